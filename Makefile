@@ -5,6 +5,7 @@ make run            Start a development broker and its web console, with its dat
 make check          Quick check: formatting, clippy and the unit tests of changed crates
 make test           Everything that CI runs. Lists the tests that this machine cannot run as skipped
 make test-console   All browser tests of the web console; make test runs a short form
+make test-python    Only the Python package's checks and tests: ARGS="-k name"
 make screenshots    Capture every page of the console in both themes, into console/screenshots
 make verify         make test, plus rustdoc and hours of simulation: SEEDS=n
 make fix            Apply clippy's fixes and format the code
@@ -38,6 +39,7 @@ make bench          Run a benchmark:
                       NAME=failover       producer pause when a primary is killed: ROUNDS=n
                       NAME=rolling-restart  worst delivery delay while each node restarts: ROUNDS=n
                       NAME=backup         backup and restore, against copying the files: MIB=n
+                      NAME=python         the Python package against the Rust client: RECORDS=n ROUNDS=n
                       NAME=metadata       metadata throughput: SECONDS_EACH=n VNODES=n
                       NAME=console        console pages at scale, and their cost: ROUNDS=n SECONDS_EACH=n SCALE=divisor
 endef
@@ -49,7 +51,7 @@ export SEEDS
 
 .PHONY: help run check check-deploy test test-console screenshots verify fix dist sim mutants
 .PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
-.PHONY: drill-restore drill-config drill-upgrade
+.PHONY: test-python drill-restore drill-config drill-upgrade
 
 help:
 	@:$(info $(HELP))
@@ -59,6 +61,9 @@ run check test test-console screenshots verify fix dist drill-chaos drill-storag
 
 proptest audit drill-overload drill-restore drill-config drill-upgrade:
 	@$(CARGO) xtask $@
+
+test-python:
+	@$(CARGO) xtask $@ $(ARGS)
 
 BINARY = target/dist/package/malachi
 

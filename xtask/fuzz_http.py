@@ -59,7 +59,7 @@ def fuzz(api, name, options):
     viewer = log_in(api, f"{name}-viewer", name)
     call(f"{api}/topics", {"topic": "seeded"}, admin)
     call(f"{api}/topics/seeded/records", {"records": [{"key": "k", "value": "v"}]}, admin)
-    call(f"{api}/topics/seeded/groups/readers/reset", {"to": "start"}, admin)
+    call(f"{api}/topics/seeded/groups/readers", {"to": "start"}, admin)
     existing = {"topic": "seeded", "group": "readers", "username": "ann", "name": "short", "node": "n1"}
     passes = [
         (existing, ["--exclude-name-regex", DESTRUCTIVE]),

@@ -93,9 +93,37 @@ jobs:
       - uses: actions/upload-artifact@v4
         with: { name: "${{ matrix.arch }}", path: out }
 
+  wheels:
+    needs: build
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    strategy:
+      matrix:
+        include:
+          - { arch: amd64, runner: ubuntu-24.04 }
+          - { arch: arm64, runner: ubuntu-24.04-arm }
+    steps:
+      - uses: actions/checkout@v5
+      - uses: PyO3/maturin-action@v1
+        with:
+          args: --release --locked --manifest-path edge/python/Cargo.toml --out wheels
+          manylinux: "2_28"
+          rust-toolchain: ${{ env.RUSTUP_TOOLCHAIN }}
+      - uses: actions/setup-python@v6
+        with: { python-version: "3.10" }
+      - uses: actions/download-artifact@v5
+        with: { name: "${{ matrix.arch }}", path: out }
+      - name: Test the wheel on the oldest supported Python, against the released broker
+        run: |
+          tar -xzf out/malachi-linux-${{ matrix.arch }}.tar.gz -C out malachi
+          pip install wheels/*.whl -r edge/python/tests/requirements.txt
+          MALACHI_BIN="$PWD/out/malachi" pytest edge/python
+      - uses: actions/upload-artifact@v4
+        with: { name: "wheel-${{ matrix.arch }}", path: wheels }
+
   publish:
     if: github.event_name == 'push'
-    needs: build
+    needs: [build, wheels]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -19,8 +19,8 @@ fn broker_world(mutant: broker::mutants::Mutant) -> Option<WorldKind> {
         | CompleteOldest | PersistEarly | ForgetWake | ErrorIsEnd | IgnoreFailure | CountLate
         | SplitEarly | ForgetWaiting | MergeOneSide | ReadSiblings | MergedUnfiltered | KeylessWrongSpan
         | LeaveEarly | IgnoreCredit | CommitForOthers | MissChildWake | IgnoreFailedSubBatch
-        | LeaveOwnerless | TimeGoesBack | LeaveStreaming | RejoinAfterLeave | BlockAllRanges | PushAhead
-        | KeepStreams | KeepOrphans => Some(WorldKind::Broker),
+        | LeaveOwnerless | AssignFromScratch | TimeGoesBack | LeaveStreaming | RejoinAfterLeave
+        | BlockAllRanges | PushAhead | KeepStreams | KeepOrphans => Some(WorldKind::Broker),
         ObservePastGap | FollowerReadIndex | SkipStartupBarrier | ResendUnknown | CountLearner
         | MatchForeignProposal | AnyFence | TakeLease | KeepAttributes | ReadyUncovered | DeleteMigrating
         | RemoveUncopied | AnyTerm | ActAfterStepDown | ShrinkFirst | AwaitAllVnodes => {

@@ -4,7 +4,7 @@ use crate::capabilities;
 use crate::tree::{files, strip_comments_and_strings};
 
 /// Directories whose code may print.
-const MAY_PRINT: [&str; 4] = ["edge/cli/", "sim/", "bench/", "xtask/"];
+const MAY_PRINT: [&str; 5] = ["edge/client/examples/", "edge/cli/", "sim/", "bench/", "xtask/"];
 const PRINTS: [&str; 4] = ["println!", "eprintln!", "print!", "eprint!"];
 const BANNED: [&str; 3] = ["dbg!", "todo!", "unimplemented!"];
 

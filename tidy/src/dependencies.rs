@@ -5,7 +5,8 @@
 //! - `consensus` also depends on `storage` and `raft`, and `broker` on the whole core.
 //! - The server and the simulator drive the core.
 //! - The client depends on `types`, `compression` and `wire`, and the CLI on the server and the client.
-//! - The server and the CLI share their JSON shapes through `views`.
+//! - The server and the CLI share their JSON shapes through `views`. The server also runs the client's
+//!   `topic_setup` for HTTP callers.
 //! - No core crate depends, even transitively, on an async runtime, sockets or OS randomness.
 
 use crate::manifests::{Package, cargo, packages};
@@ -37,7 +38,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "types" | "tidy" | "xtask" => vec![],
         "broker" => core().filter(|name| *name != "broker").collect(),
         "views" => vec!["types", "wire"],
-        "server" => core().chain(["views"]).collect(),
+        "server" => core().chain(["views", "client"]).collect(),
         // Connects Raft groups to their log storage.
         "consensus" => vec!["types", "storage", "raft"],
         "client" => vec!["types", "compression", "wire"],
@@ -48,6 +49,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "bench" | "fuzz" => core().chain(["server", "client"]).collect(),
         // Reuses the machine description from `bench`.
         "compare" => vec!["types", "client", "bench"],
+        "python" => vec!["types", "views", "client"],
         "probe" => vec!["types", "client"],
         sibling if SIBLINGS.contains(&sibling) => vec!["types"],
         _ => return None,

@@ -20,5 +20,6 @@ mod invariants;
 mod manifests;
 mod markdown;
 mod portability;
+mod publishing;
 mod tree;
 mod vocabulary;

@@ -3,7 +3,17 @@
 use std::path::{Path, PathBuf};
 
 /// Directories with generated content.
-const SKIPPED: [&str; 6] = ["target", "data", ".git", "node_modules", "dist", "test-results"];
+const SKIPPED: [&str; 9] = [
+    "target",
+    "data",
+    ".git",
+    ".venv",
+    ".mypy_cache",
+    ".pytest_cache",
+    "node_modules",
+    "dist",
+    "test-results",
+];
 
 /// One text file of the repository.
 pub(crate) struct File {

@@ -11,6 +11,7 @@ const PROBES: &[(&str, &str)] = &[
     ("netns", NETNS),
     ("node", NODE),
     ("prometheus", "prometheus --version; promtool --version"),
+    ("python", "python3 -c 'import ensurepip, lzma, sys; sys.exit(sys.version_info < (3, 10))'"),
     ("tmpfs", r#"dir=$(mktemp -d); trap 'rmdir "$dir"' EXIT; mount -t tmpfs probe "$dir"; umount "$dir""#),
     ("two-releases", r#": "${DRILL_OLD_BINARY:?run make drill-upgrade}""#),
 ];

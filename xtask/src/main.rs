@@ -6,6 +6,7 @@ mod capabilities;
 mod check;
 mod console;
 mod fuzz;
+mod python;
 mod shell;
 mod test;
 mod upgrade_drill;
@@ -32,6 +33,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["check"] => check::changed_crates(),
         ["test"] => test::all(),
         ["test-console"] => console::in_browser("e2e"),
+        ["test-python", arguments @ ..] => python::test(arguments),
         ["screenshots"] => console::in_browser("screenshots"),
         ["verify"] => verify(),
         ["fix"] => fix(),
@@ -76,12 +78,8 @@ Starting a broker on port 4040 with its data in ./data. Ctrl-C stops it. In anot
 ",
         console::greeting()
     );
-    let settings = [
-        ("MALACHI_CONFIG_ENV", "dev"),
-        ("MALACHI_LOG_DATA_DIR", "data/log"),
-        ("MALACHI_RAFT_DATA_DIR", "data/raft"),
-    ];
-    Err(command(&malachi, "server").envs(settings).exec().into())
+    let settings = [("MALACHI_LOG_DATA_DIR", "data/log"), ("MALACHI_RAFT_DATA_DIR", "data/raft")];
+    Err(command(&malachi, "server --dev").envs(settings).exec().into())
 }
 
 fn verify() -> Result {
@@ -102,6 +100,7 @@ fn verify() -> Result {
 fn fix() -> Result {
     run(&mut cargo("clippy --workspace --all-targets --fix --allow-dirty --allow-staged"))?;
     run(&mut cargo("fmt --all"))?;
+    python::format()?;
     console::format()
 }
 
@@ -167,5 +166,9 @@ fn bench(name: &str, arguments: &[&str]) -> Result {
     } else {
         benchmark.args([&malachi, name]);
     }
-    run(benchmark.args(arguments))
+    if name == "python" {
+        benchmark.env("PYTHON", python::install()?);
+    }
+    // Keeps the developer's connection profile from redirecting the load.
+    run(benchmark.args(arguments).env("MALACHI_PROFILE", "none"))
 }

@@ -8,7 +8,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use crate::shell::{Result, cargo, check_status, command, run, variable};
-use crate::{capabilities, check, console};
+use crate::{capabilities, check, console, python};
 
 /// Every task selects the same packages, so that all of them share one build.
 pub(crate) const TESTS: &str = "test --locked --quiet --no-fail-fast --workspace --exclude malachi-sim";
@@ -32,6 +32,7 @@ pub(crate) fn all() -> Result {
     }
     // With a duration of zero, a drill injects each kind of fault once.
     run_ignored(cargo(TESTS).env("DRILL_SECONDS", "0").env_remove("RECORD"), &runnable)?;
+    skipped.extend(python::test_if_possible()?);
     skipped.extend(console::test()?);
     println!("Building and running the simulator's tests");
     let passed = first_pass.passed + runnable.len() + run_tests(cargo(SIM_TESTS).arg("--"))?.passed;

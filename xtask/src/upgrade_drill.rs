@@ -19,7 +19,15 @@ pub(crate) fn build_and_run() -> Result {
         std::fs::create_dir_all(&source)?;
         run(command("git", "archive --output").args([&format!("{source}/tree.tar"), commit.trim()]))?;
         run(command("tar", "-xf tree.tar").current_dir(&source))?;
-        run(cargo("build --locked -p malachi-cli --target-dir target").current_dir(&source))?;
+        // From outside this tree, whose Cargo configuration does not fit another commit.
+        run(cargo("build --locked -p malachi-cli")
+            .args([
+                "--manifest-path",
+                &format!("{source}/Cargo.toml"),
+                "--target-dir",
+                &format!("{source}/target"),
+            ])
+            .current_dir("/"))?;
         std::fs::rename(format!("{source}/target/debug/malachi"), &old)?;
         std::fs::remove_dir_all(&source)?;
     }

@@ -80,7 +80,7 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
             for _ in 0..count / per_connection {
                 let client = broker.client().await?;
                 for _ in 0..per_connection {
-                    let mut stream = client.subscription("one", b"all").open();
+                    let mut stream = client.subscription("one", b"all").all_ranges().open();
                     stream.next().await?;
                     streams.push(stream);
                 }

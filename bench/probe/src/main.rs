@@ -18,6 +18,7 @@ mod load;
 mod metadata;
 mod paced;
 mod probe;
+mod python;
 mod replication;
 mod restart;
 mod rolling_restart;
@@ -53,6 +54,7 @@ enum Benchmark {
     Metadata,
     Backup,
     Console,
+    Python,
 }
 
 /// Reads a numeric environment variable, which is how `make` passes its variables.
@@ -75,6 +77,7 @@ async fn main() -> Result<(), client::Error> {
         Benchmark::Backup => backup::run(&program).await,
         Benchmark::Groups => groups::run(&program).await,
         Benchmark::Console => console::run(&program).await,
+        Benchmark::Python => python::run(&program).await,
         Benchmark::Metadata => metadata::run(&program).await,
     }
 }

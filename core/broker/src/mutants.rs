@@ -69,6 +69,8 @@ pub enum Mutant {
     IgnoreFailedSubBatch,
     /// Does not reassign the ranges of a member that leaves.
     LeaveOwnerless,
+    /// Forgets the previous assignment in every rebalance.
+    AssignFromScratch,
     /// Lets a child range's append times start before its parent's last one.
     TimeGoesBack,
     /// Removes a member that still has an open stream.
@@ -183,7 +185,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 80] = [
+    pub const ALL: [Self; 81] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -209,6 +211,7 @@ impl Mutant {
         Self::MissChildWake,
         Self::IgnoreFailedSubBatch,
         Self::LeaveOwnerless,
+        Self::AssignFromScratch,
         Self::TimeGoesBack,
         Self::LeaveStreaming,
         Self::RejoinAfterLeave,

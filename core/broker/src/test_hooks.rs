@@ -66,6 +66,24 @@ impl Node {
         self.ctx.store().next_flush()
     }
 
+    /// The generation of a consumer group that this node coordinates, and each member's ranges.
+    #[must_use]
+    pub fn group_assignment(
+        &self,
+        topic: TopicId,
+        group: types::GroupName,
+    ) -> (u64, Vec<(types::MemberName, Vec<types::RangeSeq>)>) {
+        let key = crate::groups::GroupKey { topic, group };
+        let members = self.member_statuses(&key).into_iter().map(|member| (member.name, member.ranges));
+        (self.group_info(&key).generation, members.collect())
+    }
+
+    /// Whether a range of the consumer group waits for its previous owner.
+    #[must_use]
+    pub fn is_handing_over(&self, topic: TopicId, group: types::GroupName) -> bool {
+        !self.groups.awaited_members(&crate::groups::GroupKey { topic, group }).is_empty()
+    }
+
     /// Replicas queued for removal.
     pub fn removals(&self) -> impl Iterator<Item = SegmentId> {
         self.orphans.waiting()

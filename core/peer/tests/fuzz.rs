@@ -198,7 +198,13 @@ fn key(topic: u64, group: &[u8]) -> group::GroupKey {
 
 fn member_statuses(selector: u8, as_of: RaftIndex, hint: Option<NodeId>) -> Vec<MemberStatus> {
     let ranges = (0..u64::from(selector)).map(|seq| RangeSeq(seq * 3)).collect();
-    let assignment = MemberStatus::Assignment { generation: Generation(as_of.0), as_of, ranges };
+    let standing = hint.map(|_| group::Standing {
+        members: 3,
+        pending: 1,
+        must_release: true,
+        reset_after: Generation(2),
+    });
+    let assignment = MemberStatus::Assignment { generation: Generation(as_of.0), as_of, ranges, standing };
     let all = [
         assignment,
         MemberStatus::Unchanged,
@@ -305,6 +311,11 @@ fn message() -> impl Strategy<Value = Message> {
                     leaving: variant == 0,
                     waiting_ms: (variant == 1).then_some(b),
                     since_delivery_ms: (variant == 2).then_some(offset),
+                    claim: hint.map(|_| group::Claim {
+                        ranges: vec![RangeSeq(b)],
+                        has_released: variant == 1,
+                        is_relocating: variant == 2
+                    }),
                 };
                 1 + usize::from(variant)
             ]),
@@ -322,6 +333,8 @@ fn message() -> impl Strategy<Value = Message> {
                     commit_rate: (variant == 1).then_some(b),
                 },
             }),
+            Kind::Readers => Message::Readers(key(a, &short)),
+            Kind::ReadersReply => Message::ReadersReply(variant == 0),
             Kind::Loads => Message::Loads(vec![
                 Load {
                     range: segment(a, b).range,

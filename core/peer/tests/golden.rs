@@ -313,8 +313,14 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         leaving: true,
         waiting_ms: Some(10),
         since_delivery_ms: None,
+        claim: None,
     };
-    let assignment = MemberStatus::Assignment { generation, as_of, ranges: vec![RangeSeq(1), RangeSeq(2)] };
+    let assignment = MemberStatus::Assignment {
+        generation,
+        as_of,
+        ranges: vec![RangeSeq(1), RangeSeq(2)],
+        standing: None,
+    };
     let statuses = vec![
         assignment,
         MemberStatus::Unchanged,
@@ -351,6 +357,8 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (refused(group::Refusal::Unavailable), "0204".to_owned()),
         (refused(group::Refusal::Migrating), "0205".to_owned()),
         (Message::CommitReply(CommitReply::Unknown), "03".to_owned()),
+        (Message::Readers(key()), key_hex.clone()),
+        (Message::ReadersReply(true), "01".to_owned()),
         (Message::Members(key()), key_hex),
         (
             Message::MembersReply(MembersReply::Members { generation, members, commit_rate: Some(5) }),

@@ -39,9 +39,9 @@ pub const STREAMS_PER_CONNECTION_MAX: usize = 256;
 /// Size of one push on a shared connection, unless a single record is larger. Each stream may have one push
 /// queued for the socket.
 pub const SHARED_PUSH_BYTES_MAX: usize = 1024 * 1024;
-/// Session timeout: a member that is inactive for longer is removed from its consumer group.
+/// Default session timeout: a member that is inactive for longer is removed from its consumer group.
 pub const MEMBER_SESSION_MS: u64 = 30_000;
-/// Interval between checks for expired member sessions.
+/// Interval between checks for expired members in the users' consumer quotas.
 pub const MEMBER_TICK_MS: u64 = 10_000;
 /// Consumer group members in one inter-node heartbeat.
 pub const HEARTBEAT_MEMBERS_MAX: usize = 256;

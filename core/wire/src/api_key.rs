@@ -136,11 +136,17 @@ pub enum ApiKey {
     FinalizeUpgrade = 79,
     /// Performs one step of a backup or a restore.
     Backup = 85,
+    /// Creates a consumer group at a position.
+    CreateGroup = 90,
+    /// Returns the lineage and the offsets of a topic's ranges.
+    DescribeLayout = 95,
+    /// Reads only the ranges that cover one span of keys.
+    FetchSpan = 96,
 }
 
 impl ApiKey {
     /// All operations, sorted by number.
-    pub const ALL: [Self; 66] = [
+    pub const ALL: [Self; 69] = [
         Self::Auth,
         Self::CreateTopic,
         Self::Produce,
@@ -207,6 +213,9 @@ impl ApiKey {
         Self::UpgradeStatus,
         Self::FinalizeUpgrade,
         Self::Backup,
+        Self::CreateGroup,
+        Self::DescribeLayout,
+        Self::FetchSpan,
     ];
 
     /// The number on the wire.
@@ -274,6 +283,7 @@ impl ApiKey {
             Self::ProduceIdempotent => "produce_idempotent",
             Self::ProduceAfter => "produce_after",
             Self::ResetGroup => "reset_group",
+            Self::CreateGroup => "create_group",
             Self::DeleteGroup => "delete_group",
             Self::ResumeSession => "resume_session",
             Self::Rebalance => "rebalance",
@@ -282,6 +292,8 @@ impl ApiKey {
             Self::Routes => "routes",
             Self::GroupLag => "group_lag",
             Self::FetchCompressed => "fetch_compressed",
+            Self::DescribeLayout => "describe_layout",
+            Self::FetchSpan => "fetch_span",
             Self::OpenStream => "open_stream",
             Self::AckStream => "ack_stream",
             Self::CloseStream => "close_stream",
@@ -315,7 +327,7 @@ mod tests {
             assert_eq!(ApiKey::from_number(number), key);
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let expected = (0..=16).chain(31..=38).chain(40..=79).chain([85]);
+        let expected = (0..=16).chain(31..=38).chain(40..=79).chain([85, 90]).chain(95..=96);
         assert_eq!(actual, expected.collect::<Vec<_>>());
     }
 }

@@ -49,7 +49,7 @@ pub enum Write {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
     Topics(Vec<Bytes>),
-    /// User names with their PHC strings.
+    /// User names with their PHC strings. The string is empty for a name that has only ACL entries.
     PasswordHashes(Vec<(Bytes, Bytes)>),
     Export(Bytes),
     Frames(Bytes),
@@ -181,7 +181,7 @@ impl Response {
     }
 }
 
-fn list<T>(r: &mut Reader, item: fn(&mut Reader) -> Result<T, Error>) -> Result<Vec<T>, Error> {
+pub(crate) fn list<T>(r: &mut Reader, item: fn(&mut Reader) -> Result<T, Error>) -> Result<Vec<T>, Error> {
     (0..r.count(4)?).map(|_| item(r)).collect()
 }
 

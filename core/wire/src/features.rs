@@ -62,6 +62,13 @@ pub const EARLY_HELLO: u64 = 1 << 34;
 pub const DEVELOPMENT: u64 = 1 << 35;
 /// Rolling upgrades: `upgrade_status` and `finalize_upgrade`.
 pub const UPGRADES: u64 = 1 << 36;
+/// [`Notices`](crate::response::Notices) in compressed pages, and pushes without records. A member's stream must
+/// then be acknowledged within every session timeout. Both sides must advertise it.
+pub const READER_NOTICES: u64 = 1 << 40;
+/// Creating a consumer group at a position: `create_group`.
+pub const GROUP_CREATE: u64 = 1 << 41;
+/// Reading a part of a topic: `describe_layout` and `fetch_span`.
+pub const SCANS: u64 = 1 << 45;
 
 /// Time between keepalive frames. Each is an empty success response with correlation id 0.
 pub const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);

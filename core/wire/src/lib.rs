@@ -16,6 +16,7 @@ pub mod frame;
 pub mod reason;
 pub mod request;
 pub mod response;
+pub mod scan;
 pub mod vectored;
 
 pub use api_key::ApiKey;

@@ -74,9 +74,10 @@ reasons! {
     /// The broker has reached its connection limit.
     GlobalLimitExceeded = "global_limit_exceeded" =>
         "Connect to another broker, or raise `MALACHI_MAX_TOTAL_CONN`.",
-    /// The consumer group has active members.
+    /// The consumer group has running consumers.
     GroupActive = "group_active" =>
-        "Stop the consumers shown by `malachi group describe TOPIC GROUP`, or use `--force`.",
+        "Stop its consumers; see `malachi group describe TOPIC GROUP`. If all are members, a reset can use \
+         `--force`.",
     /// The available nodes cannot meet the topic's placement constraints or minimum of failure domains.
     InsufficientDomains = "insufficient_domains" =>
         "Restore missing nodes (`malachi cluster status`), or relax the rules (`malachi policy get`).",
@@ -145,7 +146,7 @@ reasons! {
          TOPIC RANGE` shows what blocks writes.",
     /// The cluster is still bootstrapping and has no metadata shards yet.
     NoRing = "no_ring" => "Check that the nodes in `MALACHI_SEED_NODES` are running, then retry.",
-    /// No consumer group with that name has committed on the topic.
+    /// The topic has no such group.
     NoSuchGroup = "no_such_group" => "See `malachi group list TOPIC`.",
     /// The node is unknown or was removed.
     NoSuchNode = "no_such_node" => "See `malachi cluster status` for the list of nodes.",

@@ -130,6 +130,11 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::SeekTime => Request::SeekTime { topic: a, at_ms: x },
         ApiKey::ListGroups => Request::ListGroups { topic: a, after: b, max: n },
         ApiKey::DescribeGroup => Request::DescribeGroup { topic: a, group: b },
+        ApiKey::DescribeLayout => Request::DescribeLayout { topic: a },
+        ApiKey::FetchSpan => {
+            let (cursor, until) = (b.unwrap_or_default(), c.map(|_| types::Offset(x)));
+            Request::FetchSpan(wire::scan::FetchSpan { topic: a, cursor, until, max: n, wait_ms: m })
+        }
         ApiKey::FetchCompressed => {
             Request::FetchCompressed(Fetch { topic: a, cursor: b, max: n, ..Fetch::default() })
         }
@@ -169,14 +174,11 @@ fn request() -> impl Strategy<Value = Request> {
         }),
         ApiKey::NewProducer => Request::NewProducer { topic: a },
         ApiKey::Routes => Request::Routes { topic: a },
-        ApiKey::ResetGroup => Request::ResetGroup(ResetGroup {
-            topic: a,
-            group: b,
-            cursor: c,
-            source_group: d,
-            force: n % 2 == 0,
-            dry_run: m % 2 == 0,
-        }),
+        key @ (ApiKey::CreateGroup | ApiKey::ResetGroup) => {
+            let (force, dry_run) = (n % 2 == 0, m % 2 == 0);
+            let reset = ResetGroup { topic: a, group: b, cursor: c, source_group: d, force, dry_run };
+            if key == ApiKey::ResetGroup { Request::ResetGroup(reset) } else { Request::CreateGroup(reset) }
+        }
         ApiKey::DeleteGroup => Request::DeleteGroup { topic: a, group: b, force: n % 2 == 0 },
         ApiKey::ProduceIdempotent | ApiKey::ProduceAfter => {
             let (producer, epoch) = (ProducerId(x.max(1)), ProducerEpoch(m));
@@ -243,18 +245,11 @@ fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
         .prop_map(|(topics, more)| TopicSummaries { topics, more });
     let topic = (summary(), prop::collection::vec(range(), 0..3), any::<bool>())
         .prop_map(|(summary, ranges, more)| TopicInfo { summary, ranges, more });
-    let codec = prop::sample::select(&types::Compression::ALL[..]);
-    let compressed =
-        (batch(), codec, bytes(40), 0..3_u64).prop_map(|(batch, compression, next_cursor, lost)| BatchPage {
-            batches: vec![Batch { compression, ..batch }],
-            next_cursor,
-            lost,
-        });
     let page = (prop::collection::vec(batch(), 0..4), bytes(40))
-        .prop_map(|(batches, next_cursor)| BatchPage { batches, next_cursor, lost: 0 });
+        .prop_map(|(batches, next_cursor)| BatchPage { batches, next_cursor, ..BatchPage::default() });
     let ok = |api_key: ApiKey| move |payload| (api_key, Response::Ok(payload));
     prop_oneof![
-        compressed.prop_map(Payload::CompressedBatches).prop_map(ok(ApiKey::FetchCompressed)),
+        groups::compressed_page().prop_map(Payload::CompressedBatches).prop_map(ok(ApiKey::FetchCompressed)),
         groups::lag().prop_map(Payload::GroupLag).prop_map(ok(ApiKey::GroupLag)),
         hello.prop_map(Payload::Hello).prop_map(ok(ApiKey::Hello)),
         users.clone().prop_map(Payload::UsersV2).prop_map(ok(ApiKey::ListUsersV2)),
@@ -643,7 +638,8 @@ fn batch_count_must_match_records_and_be_nonzero() {
             crc: 0,
             records: records.clone(),
         };
-        let page = BatchPage { batches: vec![batch], next_cursor: Bytes::from_static(b"c"), lost: 0 };
+        let page =
+            BatchPage { batches: vec![batch], next_cursor: Bytes::from_static(b"c"), ..BatchPage::default() };
         let body = encode_response(&Response::Ok(Payload::Batches(page)), 1).freeze().slice(4..);
         Reply::split(body).unwrap().decode(ApiKey::FetchBatches)
     };

@@ -278,9 +278,9 @@ fn extension_record_group_and_user_responses() {
     };
     let batches = vec![batch(1_700_000_000_100, &user_42()), batch(1_700_000_000_200, &keyless())];
     assert!(batches.iter().all(Batch::has_valid_checksum));
-    let page = BatchPage { batches, next_cursor: "c1".into(), lost: 0 };
+    let page = BatchPage { batches, next_cursor: "c1".into(), ..BatchPage::default() };
     check_response("H21", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(page)));
-    let empty = BatchPage { batches: Vec::new(), next_cursor: "c2".into(), lost: 0 };
+    let empty = BatchPage { batches: Vec::new(), next_cursor: "c2".into(), ..BatchPage::default() };
     check_response("H29", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(empty.clone())));
     let lost = BatchPage { lost: 300, ..empty };
     check_response("L1", 12, ApiKey::FetchCompressed, Response::Ok(Payload::CompressedBatches(lost)));

@@ -15,8 +15,9 @@ pub(crate) type Users = BTreeMap<String, User>;
 /// Each policy's settings, as `define_policy` takes them.
 pub(crate) type Policies = BTreeMap<String, Value>;
 
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct User {
+    /// Empty for a name that has ACL entries but no account.
     password_hash: String,
     permissions: BTreeSet<String>,
     role: Option<String>,
@@ -29,18 +30,30 @@ pub(crate) async fn users(cluster: &Cluster) -> Result<Users> {
         return Err(Error::bad_response());
     };
     let mut hashes: BTreeMap<_, _> = hashes.iter().map(|(name, hash)| (text(name), text(hash))).collect();
-    let string = |bytes: Str| text(&bytes.unwrap_or_default());
     let mut users = Users::new();
     for user in retry(async || cluster.client.users().await).await? {
         let name = string(user.username);
         // Skip a user who was created just now.
         let Some(password_hash) = hashes.remove(&name) else { continue };
-        let grants = retry(async || cluster.client.list_acls(&name).await).await?;
-        let acls = grants.into_iter().map(|grant| (string(grant.operation), string(grant.pattern))).collect();
+        let acls = acls(cluster, &name).await?;
         let permissions = user.permissions.into_iter().map(string).collect();
         users.insert(name, User { password_hash, permissions, role: user.role.as_deref().map(text), acls });
     }
+    // These have no account yet, but their entries already keep others out of a group.
+    for (name, _) in hashes.into_iter().filter(|(_, hash)| hash.is_empty()) {
+        let acls = acls(cluster, &name).await?;
+        users.insert(name, User { acls, ..User::default() });
+    }
     Ok(users)
+}
+
+async fn acls(cluster: &Cluster, name: &str) -> Result<BTreeSet<(String, String)>> {
+    let grants = retry(async || cluster.client.list_acls(name).await).await?;
+    Ok(grants.into_iter().map(|grant| (string(grant.operation), string(grant.pattern))).collect())
+}
+
+fn string(bytes: Str) -> String {
+    text(&bytes.unwrap_or_default())
 }
 
 pub(crate) async fn policies(cluster: &Cluster) -> Result<Policies> {
@@ -57,12 +70,14 @@ pub(crate) async fn policies(cluster: &Cluster) -> Result<Policies> {
 /// Returns a warning for each who differs from the backup.
 pub(crate) async fn restore_users(cluster: &Cluster, wanted: &Users, dry_run: bool) -> Result<Vec<String>> {
     let existing = if wanted.is_empty() { Users::new() } else { users(cluster).await? };
-    let mut warnings = Vec::new();
+    let extra = existing.keys().filter(|name| !wanted.contains_key(*name));
+    let mut warnings: Vec<_> =
+        extra.map(|name| format!("user {name} is not in the backup, and is kept")).collect();
     for (name, user) in wanted.iter().filter(|(name, user)| existing.get(*name) != Some(*user)) {
         let old = existing.get(name);
         if old.is_some_and(|old| old.permissions.contains("admin")) {
             warnings.push(format!("administrator {name} exists, and keeps the current password"));
-        } else if !dry_run {
+        } else if !dry_run && !user.password_hash.is_empty() {
             retry(async || replace_user(cluster, name, user).await).await?;
         }
         for (operation, pattern) in user.acls.iter().filter(|_| !dry_run) {

@@ -24,7 +24,7 @@ use types::SegmentId;
 use crate::manifest::{Chunk, Manifest, Summary};
 use crate::{Error, Result};
 
-const S3_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const S3_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An open backup location.
 #[derive(Debug)]
@@ -45,6 +45,7 @@ impl Location {
         let store = match name.split_once("://") {
             Some(("s3", rest)) => open_bucket(rest),
             Some(("file", dir)) => open_directory(dir.as_ref(), for_writing),
+            None if name.to_lowercase().starts_with("s3:") => Err("expected s3://BUCKET/PREFIX".into()),
             None => open_directory(name.as_ref(), for_writing),
             Some(_) => Err("expected a directory or s3://BUCKET/PREFIX".into()),
         };
@@ -78,7 +79,7 @@ impl Location {
             .await
     }
 
-    async fn manifest(&self, id: &str) -> Result<Manifest> {
+    pub(crate) async fn manifest(&self, id: &str) -> Result<Manifest> {
         let path = format!("backups/{id}");
         Manifest::decode(&self.get(&path, None).await?).map_err(|problem| damaged(&path, problem))
     }
@@ -145,14 +146,35 @@ fn open_bucket(path: &str) -> Opened {
     if bucket.is_empty() || !bucket.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
         return Err("invalid bucket name".into());
     }
-    // `object_store` panics on a malformed endpoint.
+    // `object_store` panics on a value that does not fit into a URL or a header.
+    for name in [
+        "ACCESS_KEY_ID",
+        "SECRET_ACCESS_KEY",
+        "SESSION_TOKEN",
+        "REGION",
+        "DEFAULT_REGION",
+        "ENDPOINT",
+        "ENDPOINT_URL",
+        "ENDPOINT_URL_S3",
+    ] {
+        let is_valid = |c: char| match name {
+            "SECRET_ACCESS_KEY" => !c.is_control(),
+            "REGION" | "DEFAULT_REGION" => c.is_ascii_alphanumeric() || "._-".contains(c),
+            _ => c.is_ascii_graphic(),
+        };
+        if std::env::var(format!("AWS_{name}")).is_ok_and(|value| !value.chars().all(is_valid)) {
+            return Err(
+                format!("AWS_{name} contains a space, a line break or another invalid character").into()
+            );
+        }
+    }
     for variable in ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"] {
         if std::env::var(variable).is_ok_and(|url| !reqwest::Url::parse(&url).is_ok_and(|url| url.has_host()))
         {
             return Err(format!("{variable} must be an http:// or https:// URL").into());
         }
     }
-    let retry = RetryConfig { retry_timeout: S3_RETRY_TIMEOUT, ..RetryConfig::default() };
+    let retry = RetryConfig { retry_timeout: S3_RETRY_TIMEOUT, max_retries: 200, ..RetryConfig::default() };
     // Plain HTTP is used only for an endpoint that starts with `http://`.
     let builder =
         AmazonS3Builder::from_env().with_bucket_name(bucket).with_allow_http(true).with_retry(retry);

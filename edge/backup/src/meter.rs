@@ -33,6 +33,13 @@ impl Meter {
         self.bytes.set(0);
     }
 
+    /// The current phase, its finished records, and its total records (0 if unknown).
+    #[must_use]
+    pub fn position(&self) -> (&'static str, u64, u64) {
+        let (phase, total) = self.phase.get();
+        (phase, self.records.get(), total)
+    }
+
     /// Bytes transferred in the current or last phase.
     #[must_use]
     pub fn bytes(&self) -> u64 {

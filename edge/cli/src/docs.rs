@@ -19,6 +19,14 @@ The `malachi` binary is the broker, the console client and the admin tool. Every
 Lists print as tables on a terminal, and as tab-separated lines without headings in a pipe. See
 [Errors](errors.md) for exit statuses and error codes, and [Settings](settings.md) to configure a broker.
 
+| Value | Notation |
+|---|---|
+| `DURATION` | `500ms`, `30s`, `1h30m`, `7d`. A bare number is refused, unless the option's help gives its unit |
+| `SIZE` | Bytes, `10GB` (decimal) or `10GiB` (binary) |
+| `TIME` | `2026-01-31T09:00:00+01:00`, `10m` (ago), `+10m`, `now`, `@SECONDS`, or 13 digits of milliseconds |
+
+In a pipe, tables give sizes in bytes and durations in milliseconds. Progress bars appear only on a terminal.
+
 ";
 
 const ERRORS_INTRO: &str = r#"# Error reference
@@ -30,7 +38,7 @@ are stable, so scripts can match them. The wording may change.
 
 ```text
 $ malachi topic describe orders
-Error: no_such_topic: The topic does not exist.
+Error: no_such_topic: no such topic "orders". Did you mean "orders.eu"?
   Operation: topic describe (topic "orders")
   Broker:    localhost:4040 (as user "admin")
   Next step: See `malachi topic list`, or create the topic with `malachi topic create TOPIC`.
@@ -46,7 +54,8 @@ also prints how many records were acknowledged.
 later ones at intervals that grow from 5 seconds to a minute:
 
 ```text
-Retry 1 of produce (topic "orders") at localhost:4040: server_shutdown: The broker is shutting down.
+Retry 1 of produce (topic "t") at localhost:4040, reconnecting: server_shutdown: The broker is shutting down.
+note: reconnected
 ```
 
 ## JSON errors
@@ -68,8 +77,8 @@ Warnings and errors from parsing the command line remain text.
 
 | Status | Meaning |
 |---|---|
-| 0 | Success, or Ctrl-C in `consume`, `subscribe` or `produce --continuous` |
-| 1 | Any error below, invalid arguments or configuration, or an interrupted `produce` |
+| 0 | Success, or an orderly stop of `consume`, `subscribe` or `produce` by Ctrl-C or SIGTERM |
+| 1 | Any error below, invalid arguments or configuration, or a stop that left records unsent |
 | 2, 3 | `malachi doctor`: a check failed (2), or could not be made (3) |
 | 78 | `malachi server` refuses to start on the data directory or cluster that it found |
 
@@ -162,7 +171,7 @@ fn cli_reference_is_up_to_date() {
         let about = command.get_about().expect("every command has a help text");
         page += &wrap(&format!("- [`{0}`](#malachi-{0}): {about}.", command.get_name()), "  ");
     }
-    page += "\n## Connection options\n\nAll commands but `server`, `config`, `data` and `completions` accept these.\n\n";
+    page += "\n## Connection options\n\nEvery command that connects accepts these. A [profile](../operators/profiles.md) saves them.\n\n";
     page += &arguments(cli.find_subcommand("produce").expect("the command exists"), true);
     page.extend(cli.get_subcommands().map(|command| section(command, 2)));
     check("cli.md", &page);

@@ -18,7 +18,7 @@ pub(crate) fn parse_host(text: &str) -> Result<String, &'static str> {
     let is_name = !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
     (is_ipv6 || is_name)
         .then(|| text.to_owned())
-        .ok_or("expected one host name or IP address, without a port")
+        .ok_or("expected one host name or IP address, without a port; --brokers takes HOST:PORT lists")
 }
 
 /// Accepts `HOST:PORT`. A fallback is used only during an outage, which is too late to find a typo.

@@ -13,7 +13,9 @@ mod failure;
 mod input;
 mod interrupt;
 mod print;
+mod progress;
 mod source;
+mod units;
 
 use std::process::ExitCode;
 
@@ -28,9 +30,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Shown at the end of `malachi --help`.
 const QUICK_START: &str = "\
-Quick start, with a broker running (`malachi server`):
+Quick start, with a broker running (`malachi server --dev`):
   malachi topic create orders
-  echo hello | malachi produce orders --file -
+  echo hello | malachi produce orders
   malachi consume orders";
 
 /// A durable, replicated log broker.

@@ -5,11 +5,14 @@
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+pub(crate) use crate::progress::Progress;
+use crate::progress::suspend;
 
 /// Prints a line to standard output.
 pub(crate) fn line(text: &dyn Display) -> io::Result<()> {
-    ignore_broken_pipe(writeln!(io::stdout().lock(), "{text}"))
+    ignore_broken_pipe(suspend(|| writeln!(io::stdout().lock(), "{text}")))
 }
 
 /// Prints a view as one line of JSON, with sorted keys.
@@ -19,27 +22,7 @@ pub(crate) fn json(view: &impl serde::Serialize) -> io::Result<()> {
 
 /// Prints a line to standard error, ignoring write errors.
 pub(crate) fn note(text: &dyn Display) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
-}
-
-/// Warns on standard error that a consumer skipped `lost` records. Does nothing if `lost` is 0.
-pub(crate) fn data_loss_warning(topic: &str, lost: u64) {
-    if lost == 0 {
-        return;
-    }
-    let records = (lost != client::Page::LOST_UNKNOWN).then_some(lost);
-    if crate::failure::reports_json() {
-        return note(&serde_json::json!({ "data_loss": { "topic": topic, "records": records } }));
-    }
-    let topic = printable(topic);
-    match records {
-        Some(records) => {
-            note(&format_args!("warning: skipped {records} record(s) of {topic} that no replica has intact"));
-        }
-        None => note(&format_args!(
-            "warning: records of {topic} may be lost here: the end of a segment is on no surviving replica"
-        )),
-    }
+    let _ = suspend(|| writeln!(io::stderr().lock(), "{text}"));
 }
 
 /// Treats a broken pipe as success, because readers such as `head` close it early.
@@ -155,55 +138,6 @@ pub(crate) fn empty_placeholder(text: &str) -> anyhow::Result<()> {
 /// Decodes UTF-8, replacing invalid sequences with U+FFFD.
 pub(crate) fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// A progress line on standard error.
-#[derive(Debug)]
-pub(crate) struct Progress {
-    start: Instant,
-    last_drawn: Option<Instant>,
-    enabled: bool,
-}
-
-impl Progress {
-    const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
-
-    /// Starts the timer. Progress is drawn only if `enabled` is set and standard error is a terminal.
-    pub(crate) fn start(enabled: bool) -> Self {
-        Self { start: Instant::now(), last_drawn: None, enabled: enabled && io::stderr().is_terminal() }
-    }
-
-    /// Draws the record count and rate, at most once per `REDRAW_INTERVAL`.
-    pub(crate) fn show(&mut self, records: u64) {
-        if self.due() {
-            let rate = per_second(records, self.start.elapsed());
-            self.write(&format_args!("{records} records   {rate} rec/s"));
-        }
-    }
-
-    /// Draws a status message, at most once per `REDRAW_INTERVAL`.
-    pub(crate) fn show_status(&mut self, text: &dyn Display) {
-        if self.due() {
-            self.write(text);
-        }
-    }
-
-    fn due(&self) -> bool {
-        self.enabled && self.last_drawn.is_none_or(|last_drawn| last_drawn.elapsed() >= Self::REDRAW_INTERVAL)
-    }
-
-    fn write(&mut self, text: &dyn Display) {
-        self.last_drawn = Some(Instant::now());
-        let _ = write!(io::stderr().lock(), "\r\x1b[K{text}");
-    }
-
-    /// Clears the progress line and returns the elapsed time.
-    pub(crate) fn finish(&mut self) -> Duration {
-        if self.enabled && self.last_drawn.take().is_some() {
-            let _ = write!(io::stderr().lock(), "\r\x1b[K");
-        }
-        self.start.elapsed()
-    }
 }
 
 /// Records per second, rounded down.

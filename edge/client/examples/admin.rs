@@ -3,14 +3,16 @@
 //!
 //! Connects to `MALACHI_ADDRESS` (default `localhost:4040`) as the development user `admin`.
 
-extern crate malachi_client as client;
-
-use client::{Client, Error, RangeState};
+use malachi_client::{Client, Error, RangeState};
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let address = std::env::var("MALACHI_ADDRESS").unwrap_or_else(|_| "localhost:4040".to_owned());
-    let client = Client::connect(&address, "admin", "admin123").await?;
+    run(&address).await
+}
+
+pub(crate) async fn run(address: &str) -> Result<(), Error> {
+    let client = Client::connect(address, "admin", "admin123").await?;
 
     client.create_topic("example-admin", 0).await?;
     let (_, ranges) = client.topic("example-admin").await?;

@@ -1,33 +1,33 @@
-//! Reads a topic as a member of a consumer group. Run several instances, each with its own member name:
-//! `cargo run -p malachi-client --example group -- m1`.
+//! Reads a topic as a member of a consumer group: `cargo run -p malachi-client --example group`. Instances that
+//! run together share the topic's ranges, and a later one resumes where they stopped.
 //!
-//! Connects to `MALACHI_ADDRESS` (default `localhost:4040`) as the development user `consumer`. Exits after
-//! five seconds without records.
+//! Connects to `MALACHI_ADDRESS` (default `localhost:4040`) as the development user `consumer`.
 
-extern crate malachi_client as client;
+#![allow(clippy::print_stdout)]
 
-use std::time::Duration;
-
-use client::{Client, Error};
+use malachi_client::{Client, Error, Event};
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let address = std::env::var("MALACHI_ADDRESS").unwrap_or_else(|_| "localhost:4040".to_owned());
-    let member = std::env::args().nth(1).unwrap_or_else(|| "m1".to_owned());
-    let client = Client::connect(&address, "consumer", "consumer123").await?;
+    println!("read {} records", run(&address).await?);
+    Ok(())
+}
 
-    let builder = client.consumer("orders").group("workers").member(member);
-    let mut consumer = builder.wait(Duration::from_secs(5)).open().await?;
-    loop {
-        let page = consumer.poll().await?;
-        if page.count == 0 {
-            break;
+pub(crate) async fn run(address: &str) -> Result<usize, Error> {
+    let client = Client::connect(address, "consumer", "consumer123").await?;
+
+    // Without `follow(false)`, the consumer would wait for new records.
+    let mut consumer = client.stream_consumer("orders").group("workers").follow(false).open().await?;
+    let mut count = 0;
+    // Asking for an event commits the previous records. A crash before that redelivers them.
+    while let Some(event) = consumer.next().await {
+        match event? {
+            Event::Records(records) => count += records.iter().count(),
+            // Assignments, reconnects, and records that retention removed.
+            other => println!("{other}"),
         }
-        // Process first, then commit. A crash in between redelivers the page (at-least-once).
-        let records = page.decode_records().map_err(|error| Error::Protocol(error.to_string()))?;
-        assert_eq!(records.len(), page.count as usize);
-        consumer.commit().await?;
     }
-    // Leaving triggers a rebalance immediately instead of after the 30 s session timeout.
-    consumer.leave().await
+    consumer.close().await?;
+    Ok(count)
 }

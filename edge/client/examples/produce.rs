@@ -2,14 +2,16 @@
 //!
 //! Connects to `MALACHI_ADDRESS` (default `localhost:4040`) as the development user `producer`.
 
-extern crate malachi_client as client;
-
-use client::{Batch, Client, Effect, Error, Reason, Record};
+use malachi_client::{Batch, Client, Effect, Error, Reason, Record};
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let address = std::env::var("MALACHI_ADDRESS").unwrap_or_else(|_| "localhost:4040".to_owned());
-    let client = Client::connect(&address, "producer", "producer123").await?;
+    run(&address).await
+}
+
+pub(crate) async fn run(address: &str) -> Result<(), Error> {
+    let client = Client::connect(address, "producer", "producer123").await?;
     match client.create_topic("orders", 0).await {
         Ok(()) | Err(Error::Refused(Reason::AlreadyExists)) => {}
         Err(error) => return Err(error),

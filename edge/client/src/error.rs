@@ -19,6 +19,18 @@ pub enum Error {
     /// The last attempt was refused, but an earlier attempt got no response and may have been stored.
     #[error("{0}; an earlier attempt got no response and may have been stored")]
     UnknownOutcome(Arc<Self>),
+    /// The record was queued behind one that failed with this error, and was not sent.
+    #[error("not sent, because an earlier record failed: {0}")]
+    NotSent(Arc<Self>),
+    /// The topic was deleted while it was being read. A new topic may have its name.
+    #[error("the topic was deleted")]
+    TopicDeleted,
+    /// The consumer reached records that no longer exist, and is configured not to skip them.
+    #[error("{0}")]
+    RecordsLost(Loss),
+    /// A commit was not confirmed, because the member lost contact with its group or the group was reset.
+    #[error("lost the assignment; uncommitted records will be delivered again")]
+    AssignmentLost,
     /// An I/O error occurred. The request may have reached the broker.
     #[error("{0}")]
     Network(Arc<io::Error>),
@@ -68,12 +80,16 @@ impl Error {
             | Self::WrongCluster(_)
             | Self::CredentialsRequired
             | Self::InvalidUsage(_)
+            | Self::TopicDeleted
+            | Self::RecordsLost(_)
+            | Self::NotSent(_)
             | Self::TooLarge { .. } => Effect::None,
             Self::RefusedUnknown(_)
             | Self::UnknownOutcome(_)
             | Self::Network(_)
             | Self::Closed
             | Self::TimedOut
+            | Self::AssignmentLost
             | Self::Protocol(_) => Effect::Unknown,
         }
     }
@@ -83,7 +99,7 @@ impl Error {
     pub fn reason(&self) -> Option<Reason> {
         match self {
             Self::Refused(reason) => Some(*reason),
-            Self::UnknownOutcome(last) => last.reason(),
+            Self::UnknownOutcome(last) | Self::NotSent(last) => last.reason(),
             Self::RefusedUnknown(_)
             | Self::Network(_)
             | Self::ConnectFailed(_)
@@ -94,6 +110,9 @@ impl Error {
             | Self::TimedOut
             | Self::Protocol(_)
             | Self::InvalidUsage(_)
+            | Self::TopicDeleted
+            | Self::RecordsLost(_)
+            | Self::AssignmentLost
             | Self::TooLarge { .. } => None,
         }
     }
@@ -103,7 +122,7 @@ impl Error {
     pub fn is_network(&self) -> bool {
         match self {
             Self::Network(_) | Self::ConnectFailed(_) | Self::Closed => true,
-            Self::UnknownOutcome(last) => last.is_network(),
+            Self::UnknownOutcome(last) | Self::NotSent(last) => last.is_network(),
             Self::Refused(_)
             | Self::RefusedUnknown(_)
             | Self::Tls(_)
@@ -112,6 +131,9 @@ impl Error {
             | Self::TimedOut
             | Self::Protocol(_)
             | Self::InvalidUsage(_)
+            | Self::TopicDeleted
+            | Self::RecordsLost(_)
+            | Self::AssignmentLost
             | Self::TooLarge { .. } => false,
         }
     }
@@ -123,14 +145,49 @@ impl Error {
         match self {
             Self::Network(_) | Self::ConnectFailed(_) | Self::Closed | Self::TimedOut => true,
             Self::Refused(reason) => *reason == Reason::ServerShutdown,
-            Self::UnknownOutcome(last) => last.is_connection_lost(),
+            Self::UnknownOutcome(last) | Self::NotSent(last) => last.is_connection_lost(),
             Self::RefusedUnknown(_)
             | Self::Tls(_)
             | Self::WrongCluster(_)
             | Self::CredentialsRequired
             | Self::Protocol(_)
             | Self::InvalidUsage(_)
+            | Self::TopicDeleted
+            | Self::RecordsLost(_)
+            | Self::AssignmentLost
             | Self::TooLarge { .. } => false,
+        }
+    }
+}
+
+/// Records that a consumer had not read, and that no longer exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loss {
+    /// What removed the records.
+    pub cause: LossCause,
+    /// Their number, if it is known. In a range that was split since, it includes other members' keys.
+    pub count: Option<u64>,
+}
+
+/// The cause of a [`Loss`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LossCause {
+    /// Retention deleted the records.
+    Retention,
+    /// No replica has the records intact.
+    Damage,
+}
+
+impl std::fmt::Display for Loss {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let cause = match self.cause {
+            LossCause::Retention => "removed by retention",
+            LossCause::Damage => "lost (damaged or missing on every replica)",
+        };
+        match self.count {
+            Some(1) => write!(f, "1 unread record was {cause}"),
+            Some(count) => write!(f, "{count} unread records were {cause}"),
+            None => write!(f, "an unknown number of unread records were {cause}"),
         }
     }
 }

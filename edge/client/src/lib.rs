@@ -6,11 +6,13 @@
 //! |---|---|
 //! | produce single records | [`BufferedProducer`]: automatic batching, one [`Receipt`] per record |
 //! | produce prepared batches | [`Producer`]: pipelined requests, exact delivery counts |
-//! | poll for records | [`Consumer`]: from a cursor, or in a consumer group |
-//! | receive pushed records | [`Subscription`]: automatic flow control, commits and heartbeats |
+//! | consume, alone or in a group | [`StreamConsumer`]: a `Stream` of records and other [`Event`]s |
+//! | control each fetch | [`Consumer`]: no background task, no events |
+//! | follow many topics on one connection | [`Subscription`]: pushed pages, no events |
+//! | read one key, a period or the newest records | [`Scanner`]: reads only what can match |
 //! | manage topics, ranges, groups, users and the cluster | [`Client`] |
 //!
-//! `examples/` has a runnable program for each. Records, cursors and group names are bytes; topic and user
+//! `examples/` has runnable programs. Records, cursors and group names are bytes; topic and user
 //! names are strings.
 //!
 //! [`Error::effect`] reports whether a failed request may have been applied. After [`Effect::None`], a retry
@@ -26,6 +28,8 @@ pub mod backoff;
 pub mod batch;
 pub mod batch_codec;
 mod error;
+#[cfg(feature = "tcp")]
+mod event;
 pub mod link;
 #[cfg(feature = "tcp")]
 mod partitioner;
@@ -33,14 +37,22 @@ mod partitioner;
 mod sequencer;
 #[cfg(feature = "tcp")]
 mod tcp;
+pub mod topic_setup;
+
+/// Compiles the example in the README.
+#[cfg(all(doctest, feature = "tcp"))]
+#[doc = include_str!("../README.md")]
+struct Readme;
 
 pub use batch::Batch;
-pub use error::{ClusterMismatch, Error};
+pub use error::{ClusterMismatch, Error, Loss, LossCause};
+#[cfg(feature = "tcp")]
+pub use event::{Event, ProducerEvent, Records};
 #[cfg(feature = "tcp")]
 pub use tcp::{
-    BufferOptions, BufferedProducer, Client, Consumer, ConsumerBuilder, Credentials, GroupReset, Options,
-    Producer, Progress, Push, Receipt, ResetTarget, RetryState, Subscription, SubscriptionBuilder,
-    TokenSource, Transport,
+    BufferOptions, BufferedProducer, Client, CommitMode, Consumer, ConsumerBuilder, Credentials, GroupReset,
+    Options, Producer, Progress, Push, Receipt, ResetTarget, RetryState, Scanner, Selection, Start,
+    StreamConsumer, StreamConsumerBuilder, Subscription, SubscriptionBuilder, TokenSource, Transport,
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsConfigError, TlsFiles};

@@ -204,12 +204,14 @@ impl Change {
             AdminRequest::MergeRanges { topic, a, b } => {
                 Some(Self::for_topic(Kind::RangesMerged, topic).with("ranges", format!("{a},{b}")))
             }
+            // Like a first commit, which is not audited either.
+            AdminRequest::CreateGroup(_) => None,
             AdminRequest::ResetGroup(reset) if reset.dry_run => None,
             AdminRequest::ResetGroup(reset) => Some(
                 Self::for_topic(Kind::GroupReset, &reset.topic)
                     .with("group", to_bounded_string(reset.group.as_deref().unwrap_or_default())),
             ),
-            AdminRequest::DeleteGroup { topic, group, .. } => Some(
+            AdminRequest::DeleteGroup { topic, group } => Some(
                 Self::for_topic(Kind::GroupDeleted, topic)
                     .with("group", to_bounded_string(group.as_deref().unwrap_or_default())),
             ),

@@ -37,6 +37,8 @@ use crate::telemetry;
 use crate::tls::{self, Tls};
 use crate::traces::{self, Traces};
 
+const DEVELOPMENT_HINT: &str =
+    "\nTo try Malachi on this machine without any settings, run `malachi server --dev`.";
 const RECOVER_HINT: &str = "or run `malachi data recover --dry-run` to see what can be rebuilt from it";
 
 /// Options for [`run`].
@@ -45,6 +47,8 @@ pub struct Options {
     /// Path of the configuration file. Environment variables override its values. Defaults to
     /// `MALACHI_CONFIG_FILE`, then to `malachi.toml` in the working directory.
     pub config_file: Option<PathBuf>,
+    /// Whether to run in development mode, as with `MALACHI_CONFIG_ENV=dev`.
+    pub development: bool,
     /// The web console. If it is empty and `MALACHI_CONSOLE_DIR` is unset, only the API is served.
     pub console: http::EmbeddedFiles,
     /// The release that the node runs as. Only the upgrade drill changes the default.
@@ -79,7 +83,8 @@ pub fn run(options: Options) -> ExitCode {
 fn start(options: &Options) -> Result<(), FatalError> {
     tls::survive_sighup().map_err(signal_error)?;
     let config::LoadedConfig { config, warnings } =
-        config::load(options.config_file.as_deref()).map_err(|problems| config_error(options, &problems))?;
+        config::load(options.config_file.as_deref(), options.development)
+            .map_err(|problems| config_error(options, &problems))?;
     let runtime = match config.connection_threads {
         0 => Builder::new_current_thread().enable_all().build(),
         threads => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
@@ -107,12 +112,13 @@ fn start(options: &Options) -> Result<(), FatalError> {
 /// Audits configuration problems and combines them into one error, one line each.
 fn config_error(options: &Options, problems: &[config::ConfigError]) -> FatalError {
     let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
-    if audit::start(config::audit_settings(options.config_file.as_deref())).is_ok() {
+    if audit::start(config::audit_settings(options.config_file.as_deref(), options.development)).is_ok() {
         for line in &lines {
             audit::Event::new(audit::Kind::ConfigValidationFailed, "startup").with("check", &**line).emit();
         }
     }
-    FatalError::General(lines.join("\n"))
+    let is_hint_useful = !options.development && config::lacks_production_settings(problems);
+    FatalError::General(lines.join("\n") + if is_hint_useful { DEVELOPMENT_HINT } else { "" })
 }
 
 async fn serve(config: Arc<Config>, options: &Options) -> Result<(), FatalError> {
@@ -460,6 +466,8 @@ fn start_core(
         (maintenance.retention, maintenance.orphan_sweep, maintenance.scrub);
     node.auto_split = maintenance.auto_split;
     node.lag = maintenance.lag;
+    node.group_session_timeout = maintenance.group_session_timeout;
+    node.group_hand_over_timeout = maintenance.group_hand_over_timeout.max(node.group_session_timeout);
     node.acl_strict = config.identity.acl_strict;
     node.group_acl_strict = config.identity.group_acl_strict;
     let lockout = config.identity.lockout;

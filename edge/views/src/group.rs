@@ -42,6 +42,8 @@ pub struct Group {
     pub retention_headroom_ms: Option<u64>,
     /// Sorted by name.
     pub members: Vec<Member>,
+    /// Members without a range, because the group has more members than the topic has ranges.
+    pub idle_members: usize,
     /// The ranges that the group is reading or has yet to reach, sorted by id.
     pub ranges: Vec<RangeLag>,
 }
@@ -102,6 +104,7 @@ impl Group {
                 idle_ms: member.idle_ms,
             }
         };
+        let assigned: usize = info.members.iter().map(|member| member.ranges as usize).sum();
         let range = |range: &response::RangeLag| RangeLag {
             range: range.range,
             lag: range.records,
@@ -119,6 +122,8 @@ impl Group {
             committed_records_per_s: lag.commit_rate.map(per_second),
             retention_headroom_ms: lag.retention_headroom_ms.map(capped),
             members: info.members.iter().map(member).collect(),
+            // A new coordinator has assigned nothing yet.
+            idle_members: if assigned == 0 { 0 } else { info.members.len().saturating_sub(assigned) },
             ranges: lag.ranges.iter().map(range).collect(),
         }
     }
@@ -199,6 +204,16 @@ pub fn id_of(name: &[u8]) -> String {
 pub fn name_of(id: &str) -> Bytes {
     let decoded = id.strip_prefix(ENCODED).and_then(|encoded| URL_SAFE_NO_PAD.decode(encoded).ok());
     decoded.unwrap_or_else(|| id.into()).into()
+}
+
+/// The one of `names` that `name` is most likely a misspelling of, if any is similar.
+pub fn nearest<'a>(name: &[u8], names: impl IntoIterator<Item = &'a Bytes>) -> Option<String> {
+    let name = lossy(name).to_lowercase();
+    let scored = names
+        .into_iter()
+        .map(|other| lossy(other))
+        .map(|other| (strsim::jaro(&name, &other.to_lowercase()), other));
+    scored.filter(|(score, _)| *score > 0.7).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, other)| other)
 }
 
 /// Converts the wire unit, thousandths of a record per second, to records per second.

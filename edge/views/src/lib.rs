@@ -42,6 +42,7 @@ pub mod group;
 pub mod history;
 mod page;
 pub mod policy;
+pub mod quantity;
 mod raft_health;
 pub mod record;
 pub mod ring;

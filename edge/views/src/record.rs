@@ -5,7 +5,8 @@
 //! ```
 //!
 //! Fields that are not valid UTF-8 use `key_base64`, `value_base64` and `headers_base64`. On input, `headers`
-//! may also be an object.
+//! may also be an object. In a line, unlike in the HTTP API, `key` and `value` may also be JSON other than
+//! a string, which stands for its own text: numbers, spacing and the order of fields stay as written.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use types::record::{Header, Record};
 use utoipa::ToSchema;
 
@@ -70,9 +72,81 @@ pub enum Error {
     MissingValue,
 }
 
+/// A [`JsonRecord`] whose key and value are not decoded yet.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with a `value`")]
+struct Line<'a> {
+    #[serde(borrow)]
+    key: Option<&'a RawValue>,
+    key_base64: Option<String>,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    value_base64: Option<String>,
+    timestamp: Option<u64>,
+    headers: Option<RecordHeaders>,
+    headers_base64: Option<Vec<[String; 2]>>,
+    append_time: Option<u64>,
+    range: Option<u64>,
+}
+
 /// Parses one line. `now` is the default timestamp.
 pub fn parse(line: &[u8], now: u64) -> Result<Record, Error> {
-    serde_json::from_slice::<JsonRecord>(line)?.into_record(now)
+    let Line { key, key_base64, value, value_base64, timestamp, headers, headers_base64, append_time, range } =
+        serde_json::from_slice(line)?;
+    let (key, value) = (key.map(unquote).transpose()?, value.map(unquote).transpose()?);
+    JsonRecord {
+        key,
+        key_base64,
+        value,
+        value_base64,
+        timestamp,
+        headers,
+        headers_base64,
+        append_time,
+        range,
+    }
+    .into_record(now)
+}
+
+/// The content of a string, or the text of any other JSON.
+fn unquote(json: &RawValue) -> serde_json::Result<String> {
+    if json.get().starts_with('"') { serde_json::from_str(json.get()) } else { Ok(json.get().to_owned()) }
+}
+
+/// The text of a field of a JSON object, without quotes. In `path`, dots separate the names of nested
+/// fields. `None` if the field is absent or null, or `object` is not a JSON object.
+#[must_use]
+pub fn field(object: &[u8], path: &str) -> Option<String> {
+    let fields: BTreeMap<String, Option<&RawValue>> = serde_json::from_slice(object).ok()?;
+    if let Some(&found) = fields.get(path) {
+        return unquote(found?).ok();
+    }
+    match path.split_once('.')? {
+        // `jq` starts a path with a dot.
+        ("", rest) => field(object, rest),
+        (name, rest) => field((*fields.get(name)?)?.get().as_bytes(), rest),
+    }
+}
+
+/// Like [`encode`], but nests a value that is a JSON object or array, if [`parse`] restores it exactly.
+#[must_use]
+pub fn encode_nested(record: &Record) -> String {
+    #[derive(Serialize)]
+    struct Nested<'a> {
+        #[serde(flatten)]
+        rest: JsonRecord,
+        value: &'a RawValue,
+    }
+    let can_nest = |text: &str| {
+        text.len() == record.value.len() && text.starts_with(['{', '[']) && !text.contains(['\n', '\r'])
+    };
+    match serde_json::from_slice::<&RawValue>(&record.value) {
+        Ok(value) if can_nest(value.get()) => {
+            let rest = JsonRecord { value: None, ..record.into() };
+            serde_json::to_string(&Nested { rest, value }).expect("valid JSON always serializes")
+        }
+        _ => encode(record),
+    }
 }
 
 /// Encodes a record as one line, without the newline.
@@ -184,7 +258,7 @@ mod tests {
             b"",
             b"{}",
             b"[]",
-            br#"{"value":1}"#,
+            br#"{"value":null}"#,
             br#"{"value":"a","value_base64":"YQ=="}"#,
             br#"{"value_base64":"?"}"#,
             br#"{"value":"a","kee":"k"}"#,
@@ -193,6 +267,26 @@ mod tests {
         for line in bad {
             assert!(parse(line, 0).is_err(), "{}", line.escape_ascii());
         }
+    }
+
+    #[test]
+    fn nested_json_is_kept_as_written() {
+        let value = r#"{"z": 123456789012345678901234567890,"a":[1.10,1e400,-0]}"#;
+        let record = parse(format!(r#"{{"key":7, "value": {value} }}"#).as_bytes(), 1).unwrap();
+        assert_eq!(encode_nested(&record), format!(r#"{{"key":"7","timestamp":1,"value":{value}}}"#));
+        for value in [value, " {}", "{} ", "[\n]", "{", "\"a\"", "null"] {
+            let record = Record { value: value.into(), ..record.clone() };
+            let line = encode_nested(&record);
+            assert_eq!((parse(line.as_bytes(), 0).unwrap(), line.lines().count()), (record, 1));
+        }
+    }
+
+    #[test]
+    fn fields_are_found_by_path() {
+        let object = br#"{"a":{"b":"x\ty","n":null},"c.d":1.50}"#;
+        let found = ["a.b", ".a.b", "c.d", "a.n", "a.b.c", "b"].map(|path| field(object, path));
+        let expected = [Some("x\ty"), Some("x\ty"), Some("1.50"), None, None, None];
+        assert_eq!(found.each_ref().map(Option::as_deref), expected);
     }
 
     fn any_bytes() -> impl Strategy<Value = Bytes> {

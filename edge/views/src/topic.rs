@@ -31,8 +31,10 @@ pub struct Topic {
     pub ranges: u32,
     pub active_ranges: u32,
     pub segments: u32,
-    /// Size of one replica of the sealed segments. The ranges report the size with active segments.
+    /// Size of one replica of the sealed segments.
     pub sealed_bytes: u64,
+    /// `sealed_bytes` plus the active segments whose primaries answered.
+    pub bytes: u64,
     /// Number of consumer groups with a committed position.
     pub groups: u32,
 }
@@ -47,9 +49,43 @@ impl From<&TopicSummary> for Topic {
             active_ranges: topic.active_ranges,
             segments: topic.segments,
             sealed_bytes: topic.bytes,
+            bytes: topic.bytes,
             groups: topic.groups,
         }
     }
+}
+
+impl Topic {
+    /// Describes a topic, and asks its primaries for the size of the active segments.
+    pub async fn gather(source: &mut impl Source, summary: &TopicSummary) -> Self {
+        let mut topic = Self::from(summary);
+        if topic.segments > 0 {
+            let bounds = segment_bounds(source, &topic.topic, 0, topic.ranges.into()).await;
+            let primaries =
+                bounds.iter().filter(|info| info.end.is_none()).filter_map(|info| info.replicas.first());
+            topic.bytes = primaries.map(|primary| primary.bytes).fold(topic.bytes, u64::saturating_add);
+        }
+        topic
+    }
+}
+
+/// The first and last segment of the ranges `first` to `last`. Empty if a request fails.
+async fn segment_bounds(source: &mut impl Source, topic: &str, first: u64, last: u64) -> Vec<SegmentInfo> {
+    let (mut bounds, mut from) = (Vec::new(), (first, 0));
+    while from.0 <= last {
+        // Two segments per range, and one more to see that the last range is complete.
+        let wanted = (last - from.0).saturating_mul(2).saturating_add(3);
+        let max = u32::try_from(wanted).unwrap_or(LIST_ITEMS_MAX);
+        let Ok(page) = source.segments(topic, from, max, Depth::Bounds).await else {
+            bounds.clear();
+            break;
+        };
+        let next = page.segments.last().map(|info| (info.range, info.segment.saturating_add(1)));
+        bounds.extend(page.segments);
+        let Some(next) = next.filter(|next| page.more && *next > from) else { break };
+        from = next;
+    }
+    bounds
 }
 
 /// A topic with all its ranges.
@@ -94,20 +130,7 @@ impl Range {
     /// so this queries the primaries. If that fails, the ranges are described from the metadata alone.
     pub async fn gather(source: &mut impl Source, topic: &str, ranges: &[RangeInfo]) -> Vec<Self> {
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Vec::new() };
-        let (mut bounds, mut from) = (Vec::new(), (first.range, 0));
-        while from.0 <= last.range {
-            // Two segments per range, and one more to see that the last range is complete.
-            let wanted = (last.range - from.0).saturating_mul(2).saturating_add(3);
-            let max = u32::try_from(wanted).unwrap_or(LIST_ITEMS_MAX);
-            let Ok(page) = source.segments(topic, from, max, Depth::Bounds).await else {
-                bounds.clear();
-                break;
-            };
-            let next = page.segments.last().map(|info| (info.range, info.segment.saturating_add(1)));
-            bounds.extend(page.segments);
-            let Some(next) = next.filter(|next| page.more && *next > from) else { break };
-            from = next;
-        }
+        let bounds = segment_bounds(source, topic, first.range, last.range).await;
         ranges.iter().map(|range| Self::new(range, &bounds)).collect()
     }
 

@@ -15,6 +15,25 @@ use super::world::World;
 use crate::invariants::{Violation, ensure};
 
 impl World {
+    /// Compares a group's assignment in `generation` with the one before.
+    fn check_stickiness(
+        &mut self,
+        topic: usize,
+        group: &bytes::Bytes,
+        generation: u64,
+    ) -> Result<(), Violation> {
+        let (Some(process), Ok(name)) = (&self.process, types::GroupName::new(group)) else { return Ok(()) };
+        let topic = &mut self.model.topics[topic];
+        topic.group(group).members.is_handing_over = process.node.is_handing_over(topic.id, name.clone());
+        let (current, shares) = process.node.group_assignment(topic.id, name);
+        let after = (current == generation).then(|| shares.into_iter().collect());
+        let known = &mut topic.group(group).members.shares;
+        match (std::mem::replace(known, after), known) {
+            (Some(before), Some(after)) => crate::invariants::assignment::sticky(&before, after),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn on_log_event(&mut self, log_event: &LogEvent) -> Result<(), Violation> {
         self.log(|| format!("   {log_event:?}"));
         match log_event {
@@ -40,6 +59,7 @@ impl World {
                 if let Some(index) = self.model.names[name].current {
                     self.model.on_assignment(index, group, *generation, *members);
                     self.reassign_fetches(index, group);
+                    self.check_stickiness(index, group, *generation)?;
                 } else {
                     // Members that were waiting for the topic get an assignment before its creation is
                     // reported.

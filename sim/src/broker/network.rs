@@ -198,6 +198,9 @@ impl World {
         if let Some(stream) = open {
             self.remove_stream(stream);
         }
+        for group in self.model.topics.iter_mut().flat_map(|topic| topic.groups.values_mut()) {
+            group.members.on_disconnect(id.0);
+        }
         self.step(Event::Disconnected(ConnectionId(id.0)))
     }
 

@@ -42,7 +42,7 @@ pub(super) fn request(request: wire::Request) -> Result<Request, Reason> {
         R::LeaveGroup { topic, group, member } => Request::LeaveGroup(Membership { topic, group, member }),
         R::Subscribe(wire::request::Subscribe { topic, group, member, window, max }) => {
             let membership = Membership { topic, group, member };
-            Request::Subscribe(broker::Subscribe { consumer: membership, window, max })
+            Request::Subscribe(broker::Subscribe { consumer: membership, window, max, notices: false })
         }
         R::StreamAck(wire::request::StreamAck { topic, group, member, cursor, count }) => {
             let membership = Membership { topic, group, member };
@@ -61,9 +61,8 @@ pub(super) fn request(request: wire::Request) -> Result<Request, Reason> {
         R::SeekTime { topic, at_ms } => Request::Admin(AdminRequest::SeekTime { topic, at_ms }),
         R::ListGroups { topic, after, max } => Request::Admin(AdminRequest::ListGroups { topic, after, max }),
         R::ResetGroup(reset) => Request::Admin(AdminRequest::ResetGroup(reset)),
-        R::DeleteGroup { topic, group, force } => {
-            Request::Admin(AdminRequest::DeleteGroup { topic, group, force })
-        }
+        R::CreateGroup(create) => Request::Admin(AdminRequest::CreateGroup(create)),
+        R::DeleteGroup { topic, group, .. } => Request::Admin(AdminRequest::DeleteGroup { topic, group }),
         R::GroupLag { topic, group, from_range, max } => {
             Request::Admin(AdminRequest::GroupLag { topic, group, from_range, max })
         }
@@ -134,6 +133,7 @@ fn batch_page(fetched: Fetched) -> BatchPage {
         batches: fetched.slices.into_iter().map(batch).collect(),
         next_cursor: fetched.cursor,
         lost: fetched.lost,
+        ..BatchPage::default()
     }
 }
 

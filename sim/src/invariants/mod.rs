@@ -3,6 +3,7 @@
 //! Each file states its rule and checks plain values, so the checks read like the rule and any world can use
 //! them.
 
+pub mod assignment;
 pub mod busy_loop;
 pub mod c_07;
 pub mod c_13;

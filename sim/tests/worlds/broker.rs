@@ -71,6 +71,7 @@ fn every_mutant_is_detected() {
         (Mutant::MissChildWake, 150),
         (Mutant::IgnoreFailedSubBatch, 100),
         (Mutant::LeaveOwnerless, 500),
+        (Mutant::AssignFromScratch, 500),
         (Mutant::TimeGoesBack, 250),
         (Mutant::KeepOrphans, 300),
         (Mutant::RejoinAfterLeave, 2000),

@@ -52,8 +52,14 @@ impl Writer {
 
 /// Consumes until `written` is set and the topic is drained. Returns the number of records per key.
 async fn read(client: Client, written: Arc<AtomicBool>) -> Result<BTreeMap<Bytes, u64>, Error> {
-    let mut consumer =
-        client.consumer(TOPIC).group("g").max(1000).wait(Duration::from_millis(200)).open().await?;
+    let mut consumer = client
+        .consumer(TOPIC)
+        .group("g")
+        .all_ranges()
+        .max(1000)
+        .wait(Duration::from_millis(200))
+        .open()
+        .await?;
     let mut next: BTreeMap<Bytes, u64> = BTreeMap::new();
     loop {
         let all_written = written.load(Ordering::Relaxed);

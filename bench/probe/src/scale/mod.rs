@@ -96,7 +96,8 @@ async fn measure_idle_consumers(broker: &Broker, probe: &mut Probe, waiting: usi
     for n in 0..waiting {
         let client = broker.client().await?;
         tasks.push(tokio::spawn(async move {
-            let mut stream = client.subscription("quiet", format!("group-{n}").as_bytes()).open();
+            let mut stream =
+                client.subscription("quiet", format!("group-{n}").as_bytes()).all_ranges().open();
             stream.next().await.map(|_| ())
         }));
     }

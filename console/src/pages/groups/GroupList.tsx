@@ -2,11 +2,13 @@ import { Code } from "@mantine/core";
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { Users } from "lucide-react";
+import { useState } from "react";
 import { useParams } from "react-router";
 import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
-import { DataTable, Empty, Link, numberColumn, Pager, Panel, SearchInput } from "@/components";
+import { ActionButton, DataTable, Empty, Link, numberColumn, Pager, Panel, SearchInput } from "@/components";
 import { formatRate } from "@/lib/format";
 import { groupPath, topicPath, usePaging, useUrlState } from "@/lib/url";
+import { CreateGroup } from "./dialogs";
 import { lagColumns } from "./lag";
 
 type Row = Schema<"GroupSummary">;
@@ -31,6 +33,18 @@ const columns: ColumnDef<Row>[] = [
   ...lagColumns<Row>(),
 ];
 
+function CreateButton({ topic }: { topic: string }) {
+  const [open, setOpen] = useState(false);
+  return (
+    <>
+      <ActionButton needs="operator" variant="default" onClick={() => setOpen(true)}>
+        Create group
+      </ActionButton>
+      {open && <CreateGroup topic={topic} onClose={() => setOpen(false)} />}
+    </>
+  );
+}
+
 /** The groups of the route's topic, or of the whole cluster if it has none. */
 export function GroupList() {
   const { topic } = useParams();
@@ -51,7 +65,13 @@ export function GroupList() {
     <Panel
       flush
       query={groups}
-      actions={!topic && <SearchInput label="Filter by topic prefix" value={prefix} onChange={setPrefix} />}
+      actions={
+        topic ? (
+          <CreateButton topic={topic} />
+        ) : (
+          <SearchInput label="Filter by topic prefix" value={prefix} onChange={setPrefix} />
+        )
+      }
       empty={({ items, next }) =>
         !items.length &&
         !next &&

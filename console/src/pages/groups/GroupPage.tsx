@@ -9,6 +9,7 @@ import {
   DataTable,
   Empty,
   Link,
+  Notice,
   numberColumn,
   Page,
   Panel,
@@ -17,7 +18,7 @@ import {
   TimeChart,
   Verdict,
 } from "@/components";
-import { formatDuration, formatRate } from "@/lib/format";
+import { formatDuration, formatRate, plural } from "@/lib/format";
 import { topicPath, useUrlState } from "@/lib/url";
 import { DeleteGroup, ResetGroup, type GroupPath } from "./dialogs";
 import { formatLag, headroom, lagColumns, timeLag } from "./lag";
@@ -120,6 +121,15 @@ export function GroupPage() {
           <Stat label="Commit rate" value={formatRate(group.committed_records_per_s)} hint="records" />
           <Stat label="Time until data loss" {...headroom(group)} hint="when retention overtakes the group" />
         </Stats>
+      )}
+      {group && group.idle_members > 0 && (
+        <Notice
+          tone="warn"
+          title={`More members than ranges: ${plural(group.idle_members, "member")} without work`}
+        >
+          Each range is read by one member. <Link to={topicPath(topic)}>Split the topic’s ranges</Link> until
+          there are {group.members.length}.
+        </Notice>
       )}
       <Panel title="Diagnosis" query={explanation}>
         {(data) => <Verdict explanation={data} />}

@@ -23,13 +23,13 @@ const TARGETS: { value: Target; label: string }[] = [
   { value: "group", label: "The position of another group" },
 ];
 
-/** The broker refuses to change a group that has members, unless it is forced. */
+/** The broker refuses to reset a group that has members, unless it is forced. */
 function useForce({ members }: Schema<"Group">) {
   const [force, setForce] = useState(false);
   const checkbox = members.length > 0 && (
     <Checkbox
       label={`Go ahead although the group has ${plural(members.length, "member")}`}
-      description="Stop the consumers first if you can. Their next commit may move the position again."
+      description="They continue from the new position."
       checked={force}
       onChange={() => setForce(!force)}
     />
@@ -37,17 +37,79 @@ function useForce({ members }: Schema<"Group">) {
   return { force, checkbox, blocked: members.length > 0 && !force };
 }
 
-export function ResetGroup({ path, group, onClose }: Props) {
+/** The fields that choose a position. */
+function useTarget(label: string) {
   const [to, setTo] = useState<Target>("start");
   const [time, setTime] = useState("");
   const [source, setSource] = useState("");
-  const { force, checkbox, blocked } = useForce(group);
   const target = {
     to,
     ...(to === "time" && { time_ms: Date.parse(time) }),
     ...(to === "group" && { source_group: source }),
   };
   const complete = to === "time" ? !!time : to !== "group" || !!source;
+  const fields = (
+    <>
+      <NativeSelect
+        label={label}
+        data={TARGETS}
+        value={to}
+        onChange={(event) => setTo(event.target.value as Target)}
+        data-autofocus
+      />
+      {to === "time" && (
+        <TextInput
+          label="Local time"
+          type="datetime-local"
+          step={1}
+          value={time}
+          onChange={(event) => setTime(event.target.value)}
+        />
+      )}
+      {to === "group" && (
+        <TextInput label="Other group" value={source} onChange={(event) => setSource(event.target.value)} />
+      )}
+    </>
+  );
+  return { target, complete, fields };
+}
+
+export function CreateGroup({ topic, onClose }: { topic: string; onClose: () => void }) {
+  const [group, setGroup] = useState("");
+  const { target, complete, fields } = useTarget("Start at");
+  const create = useMutation({
+    mutationFn: () =>
+      unwrap(
+        api.POST("/api/v1/topics/{topic}/groups/{group}", {
+          params: { path: { topic, group } },
+          body: target,
+        }),
+      ),
+    meta: { success: "Group created" },
+  });
+  return (
+    <Confirm
+      title="Create a consumer group"
+      confirmLabel="Create"
+      disabled={!group || !complete}
+      mutation={create}
+      onConfirm={create.mutate}
+      onClose={onClose}
+    >
+      <TextInput
+        label="Name"
+        value={group}
+        onChange={(event) => setGroup(event.target.value)}
+        data-autofocus
+      />
+      {fields}
+    </Confirm>
+  );
+}
+
+export function ResetGroup({ path, group, onClose }: Props) {
+  const { target, complete, fields } = useTarget("Move to");
+  const { force, checkbox, blocked } = useForce(group);
   const send = (body: Schema<"ResetGroup">) =>
     unwrap(api.POST("/api/v1/topics/{topic}/groups/{group}/reset", { params: { path }, body }));
   const preview = useQuery({
@@ -71,25 +133,7 @@ export function ResetGroup({ path, group, onClose }: Props) {
       onConfirm={reset.mutate}
       onClose={onClose}
     >
-      <NativeSelect
-        label="Move to"
-        data={TARGETS}
-        value={to}
-        onChange={(event) => setTo(event.target.value as Target)}
-        data-autofocus
-      />
-      {to === "time" && (
-        <TextInput
-          label="Local time"
-          type="datetime-local"
-          step={1}
-          value={time}
-          onChange={(event) => setTime(event.target.value)}
-        />
-      )}
-      {to === "group" && (
-        <TextInput label="Other group" value={source} onChange={(event) => setSource(event.target.value)} />
-      )}
+      {fields}
       {complete && <Loaded query={preview}>{(data) => <Preview {...data} />}</Loaded>}
       {checkbox}
     </Confirm>
@@ -112,10 +156,9 @@ function Preview({ lag_before, lag_after }: Schema<"GroupReset">) {
 
 export function DeleteGroup({ path, group, onClose }: Props) {
   const navigate = useNavigate();
-  const { force, checkbox, blocked } = useForce(group);
+  const blocked = group.members.length > 0;
   const remove = useMutation({
-    mutationFn: () =>
-      unwrap(api.DELETE("/api/v1/topics/{topic}/groups/{group}", { params: { path, query: { force } } })),
+    mutationFn: () => unwrap(api.DELETE("/api/v1/topics/{topic}/groups/{group}", { params: { path } })),
     onSuccess: () => navigate("/groups"),
     meta: { success: "Group deleted" },
   });
@@ -131,7 +174,11 @@ export function DeleteGroup({ path, group, onClose }: Props) {
     >
       The group’s position in {group.topic} is lost, so its next consumer starts from the earliest record. If
       the topic’s policy keeps unread records longer, it no longer waits for this group.
-      {checkbox}
+      {blocked && (
+        <Notice tone="warn" title="Stop its consumers first">
+          They would create the group again.
+        </Notice>
+      )}
     </Confirm>
   );
 }

@@ -1,4 +1,4 @@
-import { TextInput } from "@mantine/core";
+import { NumberInput, TextInput } from "@mantine/core";
 import { keepPreviousData, useMutation, useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { Layers, Plus } from "lucide-react";
@@ -29,7 +29,7 @@ const columns: ColumnDef<Schema<"Topic">>[] = [
   { header: "State", cell: ({ row }) => <State state={row.original.state} /> },
   numberColumn("Active ranges", (topic) => topic.active_ranges),
   numberColumn("Segments", (topic) => topic.segments),
-  numberColumn("Size of sealed segments", (topic) => topic.sealed_bytes, formatBytes),
+  numberColumn("Size", (topic) => topic.bytes, formatBytes),
   numberColumn("Consumer groups", (topic) => topic.groups),
 ];
 
@@ -84,9 +84,12 @@ export function TopicsPage() {
 
 function CreateTopic({ onClose }: { onClose: () => void }) {
   const [topic, setTopic] = useState("");
+  const [ranges, setRanges] = useState<string | number>(1);
+  const [retention, setRetention] = useState("");
+  const body = { topic, ranges: Number(ranges) || undefined, retention: retention.trim() || undefined };
   const navigate = useNavigate();
   const create = useMutation({
-    mutationFn: () => unwrap(api.POST("/api/v1/topics", { body: { topic } })),
+    mutationFn: () => unwrap(api.POST("/api/v1/topics", { body })),
     onSuccess: (created) => navigate(topicPath(created.topic)),
     meta: { success: "Topic created" },
   });
@@ -106,7 +109,22 @@ function CreateTopic({ onClose }: { onClose: () => void }) {
         onChange={(event) => setTopic(event.target.value)}
         data-autofocus
       />
-      The topic starts with one range and the cluster’s default retention.
+      <NumberInput
+        label="Initial ranges"
+        description="One for each consumer of a group. Busy ranges also split automatically"
+        min={1}
+        max={16384}
+        allowDecimal={false}
+        value={ranges}
+        onChange={setRanges}
+      />
+      <TextInput
+        label="Retention"
+        description="Such as 12h or 7d. Needs the admin role"
+        placeholder="The cluster’s default"
+        value={retention}
+        onChange={(event) => setRetention(event.target.value)}
+      />
     </Confirm>
   );
 }

@@ -66,7 +66,8 @@ pub(crate) fn serve(ctx: &mut Context, id: RequestId, request: Request) {
         Request::PasswordHashes => {
             let users = ctx.meta.cluster().users();
             let hashes = users.map(|(name, user)| (text(name.as_str()), text(&user.hash.shared())));
-            Ok(Some(Response::PasswordHashes(hashes.collect())))
+            let others = ctx.meta.cluster().grantees_without_account().map(|name| (text(name), Bytes::new()));
+            Ok(Some(Response::PasswordHashes(hashes.chain(others).collect())))
         }
         Request::Export { topic } => export(ctx, &topic).map(Some).ok_or(Reason::NoSuchTopic),
         Request::Read { segment, from } => {

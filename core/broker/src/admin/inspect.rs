@@ -187,7 +187,7 @@ impl Node {
     ) {
         let reply = match self.describable_group(session, topic, group) {
             Err(reason) => Reply::Failed(reason),
-            Ok(key) if self.is_coordinator(&key) => Reply::Group(self.group_info(&key)),
+            Ok(key) if self.is_coordinator(&key) => self.group_reply(&key, self.group_info(&key)),
             // Only the coordinator knows the members.
             Ok(key) if self.query_group_members(id, &key) => return,
             Ok(_) => Reply::Failed(Reason::NotOwner),

@@ -204,8 +204,7 @@ pub struct Fetched {
     pub cursor: Bytes,
     /// See [`wire::response::Page::lost`].
     pub lost: u64,
-    /// Offsets skipped before `cursor` because retention deleted them.
-    pub expired: u64,
+    pub notices: wire::response::Notices,
     /// Counts `slices` against the user's share of the reply memory. Keep it until they are sent.
     pub memory: crate::budget::Charge,
 }

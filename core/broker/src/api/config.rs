@@ -85,6 +85,10 @@ pub struct Config {
     pub long_polls_max: usize,
     /// Memory for the committed positions of all consumer groups. New groups are refused beyond it.
     pub position_bytes_max: usize,
+    /// How long a silent member stays in its group.
+    pub group_session_timeout: Duration,
+    /// The longest that a range waits for its previous owner's commit. At least the session timeout.
+    pub group_hand_over_timeout: Duration,
     pub budget: crate::budget::Limits,
     /// Snapshot the metadata and compact the Raft log after this many bytes of entries.
     pub snapshot_bytes: u64,
@@ -239,6 +243,8 @@ impl Config {
             records_in_flight_max: None,
             long_polls_max: limits::PENDING_FETCHES_MAX,
             position_bytes_max: 256 * 1024 * 1024,
+            group_hand_over_timeout: Duration::from_millis(limits::MEMBER_SESSION_MS),
+            group_session_timeout: Duration::from_millis(limits::MEMBER_SESSION_MS),
             budget: crate::budget::Limits::default(),
             snapshot_bytes: SNAPSHOT_BYTES_DEFAULT,
             snapshot_entries: SNAPSHOT_ENTRIES_DEFAULT,

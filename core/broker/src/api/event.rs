@@ -271,6 +271,8 @@ pub struct Subscribe {
     pub window: u32,
     /// Maximum number of records per push; 0 selects the default.
     pub max: u32,
+    /// Whether the client has [`wire::features::READER_NOTICES`].
+    pub notices: bool,
 }
 
 /// Commits positions and returns flow-control credit on a push stream.
@@ -316,7 +318,7 @@ pub enum AdminRequest {
     },
     /// Merges two ranges that are the halves of one aligned key span.
     MergeRanges { topic: Option<Bytes>, a: u64, b: u64 },
-    /// Describes a topic for a [`Scan`](crate::Scan). Has no wire form.
+    /// Describes a topic for a [`Scan`](crate::Scan).
     Layout { topic: Option<Bytes> },
     /// Finds the cursor for a timestamp.
     SeekTime {
@@ -335,6 +337,8 @@ pub enum AdminRequest {
     },
     /// Resets a consumer group's committed positions.
     ResetGroup(wire::request::ResetGroup),
+    /// Creates a consumer group at a position.
+    CreateGroup(wire::request::ResetGroup),
     /// Reports a consumer group's lag per range.
     GroupLag {
         topic: Option<Bytes>,
@@ -345,12 +349,7 @@ pub enum AdminRequest {
         max: u32,
     },
     /// Deletes a consumer group and its committed positions.
-    DeleteGroup {
-        topic: Option<Bytes>,
-        group: Option<Bytes>,
-        /// Delete the group even if it has members.
-        force: bool,
-    },
+    DeleteGroup { topic: Option<Bytes>, group: Option<Bytes> },
     /// Reports a consumer group's members and total lag.
     DescribeGroup { topic: Option<Bytes>, group: Option<Bytes> },
 }

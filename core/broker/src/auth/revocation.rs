@@ -40,6 +40,10 @@ impl AuthorizedFetches {
         self.0.remove(&connection);
     }
 
+    pub(crate) fn has_fetched(&self, connection: ConnectionId) -> bool {
+        self.0.contains_key(&connection)
+    }
+
     pub(crate) fn is_revoked(&self, id: RequestId) -> bool {
         self.0.get(&id.connection).is_some_and(|fetch| fetch.id == id && fetch.is_revoked)
     }

@@ -11,11 +11,6 @@ use super::{Charge, Pool};
 use crate::api::event::Fetch;
 use crate::auth::Session;
 
-/// The longest that a member remains in its group after the start of its last fetch.
-const MEMBER_LIFETIME: Duration = Duration::from_millis(
-    limits::FETCH_WAIT_MS_MAX as u64 + limits::MEMBER_SESSION_MS + limits::MEMBER_TICK_MS,
-);
-
 /// The names of a topic, a group and a member.
 type MemberKey = [Box<[u8]>; 3];
 
@@ -25,11 +20,15 @@ pub(crate) struct ConsumerSlots {
     /// The expiry, slot and session of each member.
     members: BTreeMap<MemberKey, (Instant, Charge, Session)>,
     sweep_at: Instant,
+    /// The longest that a member remains in its group after the start of its last fetch.
+    lifetime: Duration,
 }
 
 impl ConsumerSlots {
-    pub(crate) fn new(capacity: usize) -> Self {
-        Self { pool: Pool::new(capacity), members: BTreeMap::new(), sweep_at: Instant(0) }
+    pub(crate) fn new(capacity: usize, session_timeout: Duration) -> Self {
+        let lifetime = Duration::from_millis(u64::from(limits::FETCH_WAIT_MS_MAX) + limits::MEMBER_TICK_MS)
+            + session_timeout;
+        Self { pool: Pool::new(capacity), members: BTreeMap::new(), sweep_at: Instant(0), lifetime }
     }
 
     /// Returns `None` if the user has no slot left.
@@ -51,7 +50,7 @@ impl ConsumerSlots {
         let slot =
             self.members.remove(&key).map(|(_, slot, _)| slot).or_else(|| self.take(&session.user, now));
         let Some(slot) = slot else { return false };
-        self.members.insert(key, (now.plus(MEMBER_LIFETIME), slot, session.clone()));
+        self.members.insert(key, (now.plus(self.lifetime), slot, session.clone()));
         true
     }
 

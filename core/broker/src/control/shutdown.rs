@@ -22,6 +22,10 @@ pub(super) enum ShutdownState {
 }
 
 impl Node {
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.control.shutdown != ShutdownState::Running
+    }
+
     /// Starts the transfers. The control loop takes on no new work from now on.
     pub(crate) fn begin_graceful_shutdown(&mut self) {
         if self.control.shutdown == ShutdownState::Running {

@@ -132,7 +132,11 @@ impl Node {
             return Err(Error::InvalidCursor);
         }
         let Cursor { member, mut positions, .. } = cursor;
-        if member.is_some() && !self.is_coordinator(&key) {
+        let is_reset = member.is_none() && self.remote_members.commits.is_reset(id);
+        if member.is_none() && !is_reset && self.reads.fetches.has_fetched(id.connection) {
+            self.groups.local.attach_unnamed(key.clone(), id.connection);
+        }
+        if (member.is_some() || is_reset) && !self.is_coordinator(&key) {
             return self.forward_commit(id, key, token.clone()).map(|()| Proposed::Yes);
         }
         // Checked after forwarding, because the coordinator may assign ranges that this node has not seen.
@@ -144,18 +148,21 @@ impl Node {
         if let Some(identity) = &member
             && !self.ctx.config.has_mutant(Mutant::CommitForOthers)
         {
-            positions =
-                self.groups.owned_positions(self.ctx.meta.state_for(topic), &key, identity, positions);
+            positions = self.groups.owned_positions(&key, identity, positions);
         }
         if positions.is_empty() {
             return Ok(Proposed::Nothing);
         }
         self.ctx.commit_positions(id, &key.group, topic, positions);
+        if is_reset {
+            self.groups.fences.begin(id, key);
+        }
         Ok(Proposed::Yes)
     }
 
     /// Routes the result of a commit proposal to the peer or client that requested it.
     pub(crate) fn on_positions_committed(&mut self, id: RequestId, result: Result<(), MetadataError>) {
+        self.fence_after_reset(id);
         let result = result.map_err(Error::Meta);
         if !self.complete_forwarded_commit(id, result) {
             self.finish_commit(id, result);

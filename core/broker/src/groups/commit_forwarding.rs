@@ -2,7 +2,7 @@
 //! forwarded by peers.
 //!
 //! Only the coordinator knows which ranges a member still owns, so it proposes that member's commits. Commits
-//! made without a member go directly to the metadata.
+//! made without a member go directly to the metadata, so a forwarded cursor without a member is a reset.
 //!
 //! Invariants:
 //! - At most one coordinator proposes a commit. A request with an unknown outcome is not retried.
@@ -64,6 +64,11 @@ struct CoordinatorRequest {
 impl CommitForwarder {
     fn is_full(&self) -> bool {
         self.rpcs.len() + self.retries.len() + self.awaiting_apply.len() >= limits::GROUP_RPCS_MAX
+    }
+
+    /// Whether commit `id`, whose cursor has no member, is a reset.
+    pub(super) fn is_reset(&self, id: RequestId) -> bool {
+        self.resets.contains_key(&id) || self.inbound.contains_key(&id)
     }
 
     pub(super) fn owns_rpc(&self, rpc_id: RpcId) -> bool {
@@ -165,7 +170,7 @@ impl Node {
                 let CoordinatorRequest { id, key, operation, .. } = request;
                 if let Some(operation) = operation {
                     let operation = operation.with_commit_rate(commit_rate);
-                    self.run_group_operation_if_idle(id, key, operation, !members.is_empty());
+                    self.check_group_operation(id, key, operation, !members.is_empty());
                 }
             }
             (None, Some(Message::MembersReply(MembersReply::Members { generation, members, .. }))) => {
@@ -176,7 +181,8 @@ impl Node {
                 });
                 let members = (generation, members.collect());
                 let info = self.group_info_with_members(&request.key, members);
-                self.ctx.reply(request.id, Reply::Group(info));
+                let reply = self.group_reply(&request.key, info);
+                self.ctx.reply(request.id, reply);
             }
             (None, _) => self.on_members_query_failed(request, Reason::Unavailable),
             (Some(_), Some(Message::CommitReply(CommitReply::Stored { as_of }))) => {
@@ -219,7 +225,7 @@ impl Node {
     fn on_members_query_failed(&mut self, request: CoordinatorRequest, reason: Reason) {
         match request.operation {
             Some(operation @ GroupOperation::Lag { .. }) => {
-                self.run_group_operation_if_idle(request.id, request.key, operation, false)
+                self.check_group_operation(request.id, request.key, operation, false)
             }
             Some(GroupOperation::Reset { .. } | GroupOperation::Delete) | None => {
                 self.ctx.reply(request.id, Reply::Failed(reason));
@@ -261,10 +267,10 @@ impl Node {
         let Some(cursor) = cursor else {
             if let Some(operation) = operation {
                 let has_members = !self.group_info(&key).members.is_empty();
-                return self.run_group_operation_if_idle(id, key, operation, has_members);
+                return self.check_group_operation(id, key, operation, has_members);
             }
-            let info = self.group_info(&key);
-            return self.ctx.reply(id, Reply::Group(info));
+            let reply = self.group_reply(&key, self.group_info(&key));
+            return self.ctx.reply(id, reply);
         };
         match self.propose_positions(id, key, Some(&cursor)) {
             Ok(Proposed::Yes) => {}

@@ -10,12 +10,11 @@
 //! - Assignments are sent only in heartbeat replies, computed after the whole batch has been applied. A
 //!   change notification carries only the generation.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::group::{self, AssignmentChanged, MemberHeartbeat, MemberStatus, MembersReply};
-use types::{Generation, Instant, MemberName, NodeId, RangeSeq, TopicId, VnodeId, limits};
+use types::{Generation, Instant, MemberName, NodeId, TopicId, VnodeId, limits};
 
 use super::remote_members::RemoteMember;
 use super::{Group, GroupKey, Member, TooManyMembers};
@@ -36,7 +35,7 @@ fn base_generation(vnode: VnodeId, term: u64) -> Generation {
     Generation((term << TERM_SHIFT) | ((vnode.0 & VNODE_MASK) << VNODE_SHIFT))
 }
 
-fn vnode_tag(generation: Generation) -> u64 {
+pub(super) fn vnode_tag(generation: Generation) -> u64 {
     (generation.0 >> VNODE_SHIFT) & VNODE_MASK
 }
 
@@ -72,6 +71,7 @@ impl Node {
             self.groups.delayed.remove(&(deadline, key.clone()));
         }
         self.groups.changed.remove(key);
+        self.groups.handing_over.remove(key);
         // Use the generation's tag rather than the topic's current vnode: the topic may migrate away and
         // back.
         let latest = self.groups.last_generations.entry(vnode_tag(group.generation)).or_default();
@@ -89,12 +89,11 @@ impl Node {
         let early_statuses: Vec<Option<MemberStatus>> =
             members.iter().map(|heartbeat| self.apply_member_heartbeat(node, heartbeat)).collect();
         let mut budget = limits::HEARTBEAT_RANGES_MAX;
-        let mut assignments: BTreeMap<GroupKey, BTreeMap<MemberName, Vec<RangeSeq>>> = BTreeMap::new();
         let mut statuses = Vec::with_capacity(members.len());
         for (heartbeat, early_status) in members.into_iter().zip(early_statuses) {
             statuses.push(match early_status {
                 Some(status) => status,
-                None => self.heartbeat_status(heartbeat, &mut assignments, &mut budget),
+                None => self.heartbeat_status(&heartbeat, &mut budget),
             });
         }
         self.ctx.out.push(Action::SendResponse {
@@ -116,30 +115,41 @@ impl Node {
             self.assume_coordination(key);
         }
         let now = self.ctx.now;
+        let last_seen = Instant(now.0.saturating_sub(idle_ms.saturating_mul(1000)));
+        // A proxy goes on reporting a member that has since reconnected to another node.
+        let has_moved = self.groups.proxy_of(key, member) != Some(node)
+            && self
+                .groups
+                .member_mut(key, member)
+                .is_some_and(|known| known.waiting > 0 || known.last_seen > last_seen);
         if *leaving {
             let waiting_at =
                 self.groups.groups.get(key).and_then(|group| group.members.get(member)?.waiting_at);
             // If the member is waiting on another node, that node will report when it leaves.
             let waits_on_other_node =
                 waiting_at.is_some_and(|(other, at)| other != node && now.since(at) < REMOTE_WAIT_TTL);
-            if !waits_on_other_node && !self.groups.is_waiting(key, member) {
+            if !waits_on_other_node && !has_moved && !self.groups.is_waiting(key, member) {
                 self.remove_member(key, member);
             }
             return Some(MemberStatus::Removed);
         }
-        let last_seen = Instant(now.0.saturating_sub(idle_ms.saturating_mul(1000)));
         let waiting_at = Some((node, now)).filter(|_| *idle_ms == 0);
         let ago = |ms: u64| Instant(now.0.saturating_sub(ms.saturating_mul(1000)));
         let (waiting_since, last_delivery) =
             (heartbeat.waiting_ms.map(ago), heartbeat.since_delivery_ms.map(ago));
         match self.register_member(key, member, Member { waiting_at, ..Member::new(last_seen) }) {
             Err(TooManyMembers) => return Some(MemberStatus::Full),
-            Ok(true) => self.on_assignment_changed(key),
+            Ok(true) => self.rebalance_group(key),
             Ok(false) => {}
         }
         if let Some(group) = self.groups.groups.get_mut(key) {
             group.proxies.insert(node, now);
             if let Some(existing) = group.members.get_mut(member) {
+                if !has_moved {
+                    existing.proxy = Some((node, now));
+                    existing.is_relocating =
+                        heartbeat.claim.as_ref().is_some_and(|claim| claim.is_relocating);
+                }
                 existing.waiting_at = waiting_at.or(existing.waiting_at);
                 existing.last_delivery = existing.last_delivery.max(last_delivery);
                 if existing.waiting == 0 {
@@ -147,36 +157,30 @@ impl Node {
                 }
             }
         }
+        self.apply_claim(node, heartbeat);
         None
     }
 
-    fn heartbeat_status(
-        &self,
-        heartbeat: MemberHeartbeat,
-        assignments: &mut BTreeMap<GroupKey, BTreeMap<MemberName, Vec<RangeSeq>>>,
-        budget: &mut usize,
-    ) -> MemberStatus {
+    fn heartbeat_status(&self, heartbeat: &MemberHeartbeat, budget: &mut usize) -> MemberStatus {
         let Some(group) = self.groups.groups.get(&heartbeat.key) else { return MemberStatus::Retry };
         // During the initial rebalance delay, members keep their previous assignments.
         if group.is_delayed() || group.generation == heartbeat.known_generation {
             return MemberStatus::Unchanged;
         }
-        // Computed once per group for the whole batch.
-        let by_member =
-            assignments.entry(heartbeat.key.clone()).or_insert_with(|| group.assignment.by_member());
-        let ranges = by_member.get(&heartbeat.member).cloned().unwrap_or_default();
+        let (ranges, standing) = group.share_of(&heartbeat.member, self.groups.fences.of(&heartbeat.key));
+        let standing = heartbeat.claim.as_ref().map(|_| standing);
         if ranges.len() > *budget && *budget < limits::HEARTBEAT_RANGES_MAX {
             return MemberStatus::Retry;
         }
         *budget = budget.saturating_sub(ranges.len());
         let as_of = self.ctx.meta.topic_applied_index(heartbeat.key.topic);
-        MemberStatus::Assignment { generation: group.generation, as_of, ranges }
+        MemberStatus::Assignment { generation: group.generation, as_of, ranges, standing }
     }
 
     /// Notifies the proxies of each group whose assignment has changed.
     pub(crate) fn notify_proxies(&mut self) {
         let now = self.ctx.now;
-        let session = Duration::from_millis(limits::MEMBER_SESSION_MS);
+        let session = self.ctx.config.group_session_timeout;
         for key in std::mem::take(&mut self.groups.changed) {
             let Some(group) = self.groups.groups.get_mut(&key) else { continue };
             group.proxies.retain(|_, at| now.since(*at) <= session);
@@ -202,25 +206,35 @@ impl Node {
     /// until the new coordinator replies.
     pub(super) fn resign_coordination(&mut self, key: &GroupKey) {
         let Some(group) = self.remove_group(key) else { return };
-        let mut by_member = group.assignment.by_member();
-        let expires_at = self.ctx.now.plus(Duration::from_millis(limits::MEMBER_SESSION_MS));
+        let expires_at = self.ctx.now.plus(self.ctx.config.group_session_timeout);
         // A group in its initial rebalance delay has assigned nothing, and its generation belongs to an
         // earlier assignment.
         let has_assigned = !group.is_delayed();
-        for (name, member) in group.members {
-            if member.waiting_at.is_some() && member.waiting == 0 {
+        for (name, member) in &group.members {
+            if member.proxy.is_some() && member.waiting == 0 {
                 continue;
             }
-            let ranges = by_member.remove(&name).unwrap_or_default();
-            let cached =
-                super::remote_members::CachedAssignment { generation: group.generation, ranges, expires_at };
-            self.remote_members.adopt(key, name, &member, has_assigned.then_some(cached), self.ctx.now);
+            let (ranges, standing) = group.share_of(name, self.groups.fences.of(key));
+            let cached = super::remote_members::CachedAssignment {
+                generation: group.generation,
+                ranges,
+                standing,
+                expires_at,
+            };
+            self.remote_members.adopt(
+                key,
+                name.clone(),
+                member,
+                has_assigned.then_some(cached),
+                self.ctx.now,
+            );
         }
     }
 
-    /// Registers the members that this node was a proxy for, now that it coordinates their group.
-    pub(super) fn assume_coordination(&mut self, key: &GroupKey) {
-        let Some(members) = self.remote_members.take_group(key) else { return };
+    /// Registers the members that this node was a proxy for, now that it coordinates their group. Returns
+    /// whether there were any, in which case it has rebalanced.
+    pub(super) fn assume_coordination(&mut self, key: &GroupKey) -> bool {
+        let Some(members) = self.remote_members.take_group(key) else { return false };
         let mut waiters = Vec::new();
         for (name, member) in members {
             waiters.extend(member.waiters.into_iter().map(|(id, _, waiter)| (id, waiter)));
@@ -232,23 +246,36 @@ impl Node {
             let registered = self.register_member(
                 key,
                 &name,
-                Member { last_seen, waiting, waiting_at: None, waiting_since, last_delivery },
+                Member {
+                    last_seen,
+                    waiting,
+                    waiting_at: None,
+                    proxy: None,
+                    is_relocating: false,
+                    waiting_since,
+                    last_delivery,
+                },
             );
             if matches!(registered, Ok(false))
                 && let Some(existing) = self.groups.member_mut(key, &name)
             {
                 existing.waiting += waiting;
+                existing.proxy = existing.proxy.filter(|_| waiting == 0 && existing.last_seen > last_seen);
             }
         }
-        self.on_assignment_changed(key);
+        self.rebalance_group(key);
         self.resume_assignment_waiters(waiters);
+        true
     }
 
     /// Replies to a peer with the group's members and commit rate.
     pub(crate) fn handle_members_query(&mut self, node: NodeId, call: CallId, key: &GroupKey) {
         let reply = if self.can_coordinate() && self.is_coordinator(key) {
             let group = self.groups.groups.get(key);
-            let ranges = group.map(|group| group.assignment.by_member()).unwrap_or_default();
+            let ranges = group
+                .filter(|group| !group.is_delayed())
+                .map(|group| group.assignment.by_member())
+                .unwrap_or_default();
             let describe = |(name, member): (&MemberName, &Member)| group::Member {
                 name: name.clone(),
                 ranges: u32::try_from(ranges.get(name).map_or(0, Vec::len)).unwrap_or(u32::MAX),

@@ -12,13 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::Message;
-use peer::message::group::{AssignmentChanged, MemberHeartbeat, MemberStatus};
+use peer::message::group::{AssignmentChanged, Claim, MemberHeartbeat, MemberStatus};
+use types::cursor::SpanPosition;
 use types::{Generation, Instant, MemberName, NodeId, RangeId, TopicId, limits};
 use wire::Reason;
 
+use super::hand_over::RELEASE_CHECK_INTERVAL;
 use super::remote_members::{
     ASSIGNMENT_TIMEOUT, CachedAssignment, HEARTBEAT_INTERVAL, HeartbeatEntry, HeartbeatRpc,
-    METADATA_CATCH_UP_TIMEOUT, RETRY_BACKOFF, SESSION_TIMEOUT, Waiter,
+    METADATA_CATCH_UP_TIMEOUT, RETRY_BACKOFF, Waiter,
 };
 use super::{GroupKey, MemberAssignment, TooManyMembers};
 use crate::api::action::{Action, Reply};
@@ -110,7 +112,16 @@ impl Node {
         }
     }
 
-    pub(crate) fn record_member_delivery(&mut self, key: &GroupKey, member: &MemberName) {
+    /// Records that a member was sent the records up to `ends`.
+    pub(crate) fn record_member_delivery(
+        &mut self,
+        key: &GroupKey,
+        member: &MemberName,
+        ends: &[SpanPosition],
+    ) {
+        if let Some(keyspace) = self.ctx.meta.state_for(key.topic).full_span_of(key.topic) {
+            self.groups.local.record_delivery(key, member, ends, keyspace);
+        }
         let now = self.ctx.now;
         match self.remote_members.get_mut(key, member) {
             Some(remote) => remote.last_delivery = Some(now),
@@ -141,6 +152,7 @@ impl Node {
             return self.ctx.reply(id, Reply::LeftGroup);
         };
         remote.leaving = true;
+        remote.last_seen = now;
         self.remote_members.expedite_heartbeat(key, member, now);
         self.await_assignment(id, (key, member), Waiter::Leave);
     }
@@ -186,6 +198,7 @@ impl Node {
             self.resign_lost_groups();
         }
         self.finish_rebalance_delays();
+        self.tick_hand_overs();
         self.notify_proxies();
         self.tick_forwarded_commits();
         self.activate_staged_assignments();
@@ -228,6 +241,7 @@ impl Node {
             leadership_check,
             staged_timeout,
             delay_end,
+            self.groups.handing_over.first().map(|_| self.groups.release_check_at),
             self.remote_members.next_deadline(),
             self.remote_members.commits.next_deadline(),
         ])
@@ -244,7 +258,7 @@ impl Node {
         let overdue = self.remote_members.take_overdue(&key, &member, now);
         self.fail_assignment_waiters(overdue, Reason::NotOwner);
         let remote = self.remote_members.get_mut(&key, &member)?;
-        if remote.is_expired(now) {
+        if remote.is_expired(now, self.ctx.config.group_session_timeout) {
             self.remote_members.remove(&key, &member);
             return None;
         }
@@ -277,7 +291,9 @@ impl Node {
         while rest.peek().is_some() && self.remote_members.in_flight_to(to) < limits::HEARTBEATS_IN_FLIGHT_MAX
         {
             let members: Vec<HeartbeatEntry> = rest.by_ref().take(limits::HEARTBEAT_MEMBERS_MAX).collect();
-            let heartbeats = members.iter().map(|entry| self.build_member_heartbeat(entry)).collect();
+            let mut budget = limits::HEARTBEAT_RANGES_MAX;
+            let heartbeats =
+                members.iter().map(|entry| self.build_member_heartbeat(entry, &mut budget)).collect();
             let rpc = self.ctx.meta.allocate_rpc_id();
             self.remote_members.rpcs.insert(rpc, HeartbeatRpc { to, sent_at: now, members });
             self.ctx.out.push(Action::SendRequest {
@@ -292,14 +308,26 @@ impl Node {
         }
     }
 
-    fn build_member_heartbeat(&mut self, entry: &HeartbeatEntry) -> MemberHeartbeat {
+    /// `budget` is the number of ranges that the message can still claim.
+    fn build_member_heartbeat(&mut self, entry: &HeartbeatEntry, budget: &mut usize) -> MemberHeartbeat {
         let now = self.ctx.now;
         let millis = |at: Instant| u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
         let remote = self.remote_members.get_mut(&entry.key, &entry.member);
         let (waiting_since, last_delivery) =
             remote.map_or((None, None), |remote| (remote.waiting_since, remote.last_delivery));
-        let known =
-            self.remote_members.assignment(&entry.key, &entry.member).map(|(generation, _)| generation);
+        let cached = self.remote_members.assignment(&entry.key, &entry.member);
+        let known = cached.map(|cached| cached.generation);
+        let claim = self.peers_know_claims().then(|| {
+            let ranges: Vec<_> =
+                cached.into_iter().flat_map(|cached| &cached.ranges).copied().take(*budget).collect();
+            *budget -= ranges.len();
+            let is_asked = cached.is_some_and(|cached| cached.standing.must_release);
+            Claim {
+                ranges,
+                is_relocating: self.is_shutting_down() && waiting_since.is_none(),
+                has_released: is_asked && self.has_released(&entry.key, &entry.member),
+            }
+        });
         MemberHeartbeat {
             key: entry.key.clone(),
             member: entry.member.clone(),
@@ -308,6 +336,7 @@ impl Node {
             leaving: entry.leaving,
             waiting_ms: waiting_since.map(millis),
             since_delivery_ms: last_delivery.map(millis),
+            claim,
         }
     }
 
@@ -319,6 +348,9 @@ impl Node {
                 Some(_) | None => None,
             };
             return self.on_member_heartbeat_reply(rpc_id, statuses);
+        }
+        if self.remote_members.probes.owns_rpc(rpc_id) {
+            return self.on_readers_reply(rpc_id, matches!(message, Some(Message::ReadersReply(true))));
         }
         self.on_coordinator_reply(rpc_id, message);
     }
@@ -343,18 +375,28 @@ impl Node {
     ) {
         let now = self.ctx.now;
         let HeartbeatEntry { key, member, idle, .. } = entry;
-        // The earliest time at which the coordinator could evict the member.
-        let expires_at = sent_at.plus(SESSION_TIMEOUT.saturating_sub(*idle));
-        let known = match &status {
-            Some(MemberStatus::Assignment { generation, .. }) => Some(*generation),
-            _ => self.remote_members.assignment(key, member).map(|(generation, _)| generation),
+        let timeout = self.ctx.config.group_session_timeout;
+        // The earliest time at which the coordinator could expire the member's session.
+        let expires_at = sent_at.plus(timeout.saturating_sub(*idle));
+        let (known, standing) = match (&status, self.remote_members.assignment(key, member)) {
+            (Some(MemberStatus::Assignment { generation, standing, .. }), _) => {
+                (*generation, standing.unwrap_or_default())
+            }
+            (_, cached) => cached.map(|cached| (cached.generation, cached.standing)).unwrap_or_default(),
         };
-        let outdated = self.remote_members.changed_since(key, sent_at, known.unwrap_or(Generation(0)));
-        let next = now.plus(if outdated { BATCH_DELAY } else { HEARTBEAT_INTERVAL });
+        let outdated = self.remote_members.changed_since(key, sent_at, known);
         let Some(remote) = self.remote_members.get_mut(key, member) else { return };
+        let next = now.plus(if outdated || remote.leaving {
+            BATCH_DELAY
+        } else if standing.must_release {
+            RELEASE_CHECK_INTERVAL
+        } else {
+            HEARTBEAT_INTERVAL.min(timeout / 4)
+        });
         let heartbeat_at = match status {
-            Some(MemberStatus::Assignment { generation, as_of, ranges }) => {
-                remote.staged = Some((as_of, CachedAssignment { generation, ranges, expires_at }, now));
+            Some(MemberStatus::Assignment { generation, as_of, ranges, .. }) => {
+                remote.staged =
+                    Some((as_of, CachedAssignment { generation, ranges, standing, expires_at }, now));
                 self.remote_members.staged.insert((key.clone(), member.clone()));
                 next
             }
@@ -464,6 +506,13 @@ impl Node {
             self.on_member_heartbeat_reply(rpc_id, None);
         }
         self.fail_coordinator_requests_to(node);
+        for rpc in self.remote_members.probes.rpcs_to(node) {
+            self.on_readers_reply(rpc, false);
+        }
+        // Without claims, a restart cannot be told from a crash.
+        if self.peers_know_claims() {
+            self.groups.on_proxy_lost(node, self.ctx.now);
+        }
         // A coordinator may have gone, or a new one's announcement may have been lost.
         self.remote_members.expedite_all(self.ctx.now.plus(BATCH_DELAY));
     }

@@ -3,7 +3,8 @@
 //!
 //! Otherwise the first member to rejoin would get every range and lose most of them moments later, and
 //! records would be read twice in between. During the delay, members keep the previous coordinator's
-//! assignments, which do not overlap. Members without an assignment wait.
+//! assignments, which do not overlap. They report them, and keep them afterwards as far as balance
+//! allows. Members without an assignment wait.
 //!
 //! That includes members that reconnect because their node is restarting, so the delay must be short. The
 //! coordinator therefore announces itself to its peers instead of waiting for their periodic heartbeats.
@@ -60,7 +61,6 @@ impl Node {
             .groups
             .insert(key.clone(), Group { delay_until: Some(deadline), ..Group::new(generation) });
         self.groups.delayed.insert((deadline, key.clone()));
-        self.groups.start_eviction_timer(self.ctx.now);
         for (to, _) in self.ctx.meta.cluster().nodes().filter(|(node, _)| self.ctx.meta.is_connected(*node)) {
             let message = Message::AssignmentChanged(AssignmentChanged { key: key.clone(), generation });
             self.ctx.out.push(Action::Send { to, message });
@@ -71,7 +71,7 @@ impl Node {
     /// Whether another node may have coordinated the group until recently: a member has an assignment, or
     /// this node has just become leader.
     fn is_new_coordinator(&mut self, key: &GroupKey, known: Generation) -> bool {
-        if known > Generation(0) || self.remote_members.has_assignments(key) {
+        if known > Generation(0) || !self.remote_members.assignments(key).is_empty() {
             return true;
         }
         let Some(vnode) = self.ctx.meta.owner_of(key.topic) else { return false };
@@ -123,18 +123,17 @@ impl Node {
                 self.resign_coordination(&key);
                 continue;
             }
-            let vnode = self.ctx.meta.state_for(key.topic);
+            for (member, cached) in self.remote_members.assignments(&key) {
+                self.adopt_ranges(&key, &member, cached.generation, &cached.ranges);
+            }
             let Some(group) = self.groups.groups.get_mut(&key) else { continue };
             group.delay_until = None;
-            if !group.members.is_empty() {
-                group.set_ranges(vnode, key.topic);
+            if !self.assume_coordination(&key) {
+                self.rebalance_group(&key);
             }
-            self.assume_coordination(&key);
             let is_empty = self.groups.groups.get(&key).is_none_or(|group| group.members.is_empty());
             if is_empty {
                 self.remove_group(&key);
-            } else {
-                self.on_assignment_changed(&key);
             }
         }
         if self.groups.leader_terms.check_at <= now && self.metadata_may_be_stale() {

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - While a group has members, every current range of the topic has exactly one owner.
 //! - A member does not expire while it has a pending request or an open stream.
-//! - A member cannot commit positions for a range that was reassigned after it read them.
+//! - A member cannot commit positions for a range that was handed over or reset after it read them.
 
 mod admission;
 mod assignment;
@@ -16,19 +16,25 @@ pub mod commit;
 mod commit_forwarding;
 mod coordinator;
 mod coordinator_proxy;
+mod eviction;
+mod hand_over;
 mod initial_rebalance_delay;
 pub(crate) mod lag;
+mod local_consumers;
 mod offset_reset;
 pub(crate) mod progress;
 mod remote_members;
+mod reset_guard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::vnode::Vnode;
+use peer::message::group::Standing;
 use types::cursor::{CursorMember, SpanPosition};
-use types::{Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeId, TopicId, limits};
+use types::{
+    Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeId, RangeSeq, TopicId, limits,
+};
 
 use self::assignment::Assignment;
 use crate::api::action::{GroupInfo, LogEvent, MemberInfo, Reply};
@@ -39,8 +45,10 @@ use crate::node::Node;
 use wire::Reason;
 
 pub(crate) use coordinator_proxy::JoinResult;
+pub(crate) use offset_reset::addressed_group;
 pub(crate) use peer::message::group::GroupKey;
 pub(crate) use remote_members::RemoteMembers;
+pub(crate) use reset_guard::is_fenced;
 
 /// The smallest group key of `topic`, for range scans.
 pub(crate) fn first_key(topic: TopicId) -> GroupKey {
@@ -57,7 +65,15 @@ pub(crate) struct TooManyMembers;
 pub(crate) struct Groups {
     groups: BTreeMap<GroupKey, Group>,
     /// When to check next for expired sessions.
-    eviction_at: Option<Instant>,
+    eviction_at: Instant,
+    /// Peers whose connection was lost moments ago, and when.
+    lost_proxies: BTreeMap<NodeId, Instant>,
+    /// Groups in which a range waits for its previous owner.
+    handing_over: BTreeSet<GroupKey>,
+    release_check_at: Instant,
+    fences: reset_guard::Fences,
+    /// The consumers connected to this node, whichever node coordinates them.
+    pub(crate) local: local_consumers::LocalConsumers,
     /// The highest generation of any removed group, by vnode tag. A recreated group starts from there, so an
     /// old cursor never matches a new assignment.
     last_generations: BTreeMap<u64, Generation>,
@@ -92,6 +108,10 @@ struct Member {
     waiting: u32,
     /// The proxy that last reported the member as waiting there, and when. Cleared by a local request.
     waiting_at: Option<(NodeId, Instant)>,
+    /// The proxy through which it was last active, and the time of that report. `None` for this node.
+    proxy: Option<(NodeId, Instant)>,
+    /// That proxy has announced its shutdown, so the member has the session timeout to reconnect.
+    is_relocating: bool,
     /// Since when it has had a pending request or open stream, on any node.
     waiting_since: Option<Instant>,
     /// When it last received records.
@@ -100,7 +120,15 @@ struct Member {
 
 impl Member {
     fn new(last_seen: Instant) -> Self {
-        Self { last_seen, waiting: 0, waiting_at: None, waiting_since: None, last_delivery: None }
+        Self {
+            last_seen,
+            waiting: 0,
+            waiting_at: None,
+            proxy: None,
+            is_relocating: false,
+            waiting_since: None,
+            last_delivery: None,
+        }
     }
 }
 
@@ -108,7 +136,7 @@ impl Member {
 #[derive(Clone, Debug)]
 pub(crate) struct MemberStatus {
     pub(crate) name: MemberName,
-    pub(crate) ranges: Vec<types::RangeSeq>,
+    pub(crate) ranges: Vec<RangeSeq>,
     pub(crate) idle: Duration,
     /// Number of its pending requests and open streams on this node.
     pub(crate) waiting: u32,
@@ -135,37 +163,32 @@ impl Group {
         Generation(self.generation.0 + 1)
     }
 
-    fn names(&self) -> BTreeSet<&MemberName> {
-        self.members.keys().collect()
-    }
-
-    fn set_ranges(&mut self, vnode: &Vnode, topic: TopicId) -> bool {
-        if self.is_delayed() {
-            return false;
+    /// The ranges that the member may read, in id order, and its standing.
+    fn share_of(&self, member: &MemberName, reset_after: Generation) -> (Vec<RangeSeq>, Standing) {
+        let (mut ranges, mut pending) = (Vec::new(), 0);
+        for owned in self.assignment.ranges_of(member) {
+            match owned.since {
+                Some(_) => ranges.push(owned.range),
+                None => pending += 1,
+            }
         }
-        let next = self.next_generation();
-        let parents = |id: RangeId| {
-            let parent_seqs = vnode.range(id).map(|range| range.parents.clone()).unwrap_or_default();
-            parent_seqs.into_iter().map(|seq| RangeId { topic, seq }).collect()
-        };
-        let members: BTreeSet<&MemberName> = self.members.keys().collect();
-        let current = vnode.leaf_ranges_of(topic).map(|(id, _)| id);
-        let changed = self.assignment.set_ranges(current, parents, &members, next);
-        if changed {
-            self.generation = next;
-        }
-        changed
+        ranges.sort_unstable();
+        let members = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
+        let must_release = self.assignment.holds().iter().any(|hold| hold.member == *member);
+        (ranges, Standing { members, pending, must_release, reset_after })
     }
 }
 
 impl Groups {
-    /// When [`Node::evict_members`] must run next.
-    pub(crate) fn next_eviction(&self) -> Option<Instant> {
-        self.eviction_at.filter(|_| !self.groups.is_empty())
+    /// The members whose commits a hand-over is waiting for.
+    pub(crate) fn awaited_members(&self, key: &GroupKey) -> BTreeSet<&MemberName> {
+        let holds = self.groups.get(key).into_iter().flat_map(|group| group.assignment.holds());
+        holds.map(|hold| &hold.member).collect()
     }
 
-    fn start_eviction_timer(&mut self, now: Instant) {
-        self.eviction_at.get_or_insert(now.plus(Duration::from_millis(limits::MEMBER_TICK_MS)));
+    /// The other node that the member is connected to.
+    fn proxy_of(&self, key: &GroupKey, member: &MemberName) -> Option<NodeId> {
+        self.groups.get(key)?.members.get(member)?.proxy.map(|(node, _)| node)
     }
 
     /// The number of groups and the total number of members.
@@ -223,11 +246,13 @@ impl Groups {
     /// issued. If the group has no assignment, no other member owns anything and all positions pass.
     pub(crate) fn owned_positions(
         &self,
-        vnode: &Vnode,
         key: &GroupKey,
         committer: &CursorMember,
         positions: Vec<SpanPosition>,
     ) -> Vec<SpanPosition> {
+        if self.fences.blocks(key, committer.generation) {
+            return Vec::new();
+        }
         let Some(group) = self.groups.get(key).filter(|group| !group.is_delayed()) else { return positions };
         if group.generation == committer.generation && group.members.contains_key(&committer.member) {
             return positions;
@@ -236,15 +261,7 @@ impl Groups {
             // The cursor was issued by another vnode that owned the topic in the meantime.
             return Vec::new();
         }
-        let owns = |id: RangeId| {
-            let owner = group.assignment.owner(id);
-            owner.is_some_and(|owner| owner.member == committer.member && owner.since <= committer.generation)
-        };
-        let spans: Vec<KeySpan> = vnode
-            .leaf_ranges_of(key.topic)
-            .filter(|(id, _)| owns(*id))
-            .map(|(_, range)| range.span)
-            .collect();
+        let spans = group.assignment.committable(&committer.member, committer.generation);
         let mut owned = Vec::new();
         for position in positions {
             let overlap = spans.iter().filter_map(|span| {
@@ -264,6 +281,8 @@ impl Groups {
 pub(crate) struct MemberAssignment {
     pub(crate) cursor: CursorMember,
     pub(crate) spans: Vec<KeySpan>,
+    pub(crate) ranges: Vec<RangeSeq>,
+    pub(crate) standing: Standing,
 }
 
 impl Node {
@@ -274,16 +293,19 @@ impl Node {
         member: &MemberName,
     ) -> Result<MemberAssignment, TooManyMembers> {
         let now = self.ctx.now;
-        if self.register_member(key, member, Member::new(now))? {
-            self.on_assignment_changed(key);
-        }
+        let is_new = self.register_member(key, member, Member::new(now))?;
         if let Some(existing) = self.groups.member_mut(key, member) {
-            existing.waiting_at = None;
+            (existing.waiting_at, existing.proxy) = (None, None);
+        }
+        if is_new {
+            self.rebalance_group(key);
+        } else if self.release_local_holds(key) {
+            self.on_assignment_changed(key);
         }
         Ok(self.member_assignment(key, member))
     }
 
-    /// Adds a member or refreshes its session. Returns whether it is new.
+    /// Adds a member or refreshes its session. Returns whether it is new, in which case the caller rebalances.
     fn register_member(
         &mut self,
         key: &GroupKey,
@@ -296,9 +318,7 @@ impl Node {
             }
             let generation = self.first_generation(key.topic);
             self.groups.groups.insert(key.clone(), Group::new(generation));
-            self.groups.start_eviction_timer(self.ctx.now);
         }
-        let vnode = self.ctx.meta.state_for(key.topic);
         let group = self.groups.groups.get_mut(key).expect("the group was inserted above if it was missing");
         if let Some(existing) = group.members.get_mut(member) {
             existing.last_seen = existing.last_seen.max(state.last_seen);
@@ -307,17 +327,7 @@ impl Node {
         if group.members.len() >= limits::MEMBERS_PER_GROUP_MAX {
             return Err(TooManyMembers);
         }
-        let first = group.members.is_empty();
         group.members.insert(member.clone(), state);
-        let next = group.next_generation();
-        if group.is_delayed() {
-            return Ok(true);
-        }
-        if first {
-            group.set_ranges(vnode, key.topic);
-        } else if group.assignment.join(member, next) {
-            group.generation = next;
-        }
         Ok(true)
     }
 
@@ -325,20 +335,20 @@ impl Node {
     pub(crate) fn member_assignment(&self, key: &GroupKey, member: &MemberName) -> MemberAssignment {
         let vnode = self.ctx.meta.state_for(key.topic);
         let group = self.groups.groups.get(key).filter(|group| !group.is_delayed());
-        if group.is_none()
-            && let Some((generation, ranges)) = self.remote_members.assignment(key, member)
-        {
-            let spans = ranges.iter().filter_map(|seq| vnode.range(RangeId { topic: key.topic, seq: *seq }));
-            let mut spans: Vec<KeySpan> = spans.map(|range| range.span).collect();
-            spans.sort_unstable();
-            return MemberAssignment { cursor: CursorMember { member: member.clone(), generation }, spans };
-        }
-        let ranges = group.map(|group| group.assignment.ranges_of(member));
-        let mut spans: Vec<KeySpan> =
-            ranges.into_iter().flatten().filter_map(|id| vnode.range(id)).map(|range| range.span).collect();
+        let (generation, (ranges, standing)) = match (group, self.remote_members.assignment(key, member)) {
+            (Some(group), _) => (group.generation, group.share_of(member, self.groups.fences.of(key))),
+            (None, Some(cached)) => (cached.generation, (cached.ranges.clone(), cached.standing)),
+            (None, None) => Default::default(),
+        };
+        let known = ranges.iter().filter_map(|seq| vnode.range(RangeId { topic: key.topic, seq: *seq }));
+        let mut spans: Vec<KeySpan> = known.map(|range| range.span).collect();
         spans.sort_unstable();
-        let generation = group.map_or(Generation(0), |group| group.generation);
-        MemberAssignment { cursor: CursorMember { member: member.clone(), generation }, spans }
+        MemberAssignment {
+            cursor: CursorMember { member: member.clone(), generation },
+            spans,
+            ranges,
+            standing,
+        }
     }
 
     /// Handles a leave request. Always succeeds if the session may use the topic and the group.
@@ -392,33 +402,7 @@ impl Node {
             self.remove_group(key);
             return;
         }
-        let next = group.next_generation();
-        let remaining: BTreeSet<&MemberName> = group.members.keys().collect();
-        if !ownerless && group.assignment.leave(member, &remaining, next) {
-            group.generation = next;
-        }
-        self.on_assignment_changed(key);
-    }
-
-    /// Periodically removes members whose session has expired.
-    pub(crate) fn evict_members(&mut self) {
-        let now = self.ctx.now;
-        if self.groups.eviction_at.is_none_or(|at| at > now) {
-            return;
-        }
-        self.groups.eviction_at = Some(now.plus(Duration::from_millis(limits::MEMBER_TICK_MS)));
-        let is_expired = |member: &Member| {
-            member.waiting == 0
-                && now.since(member.last_seen) > Duration::from_millis(limits::MEMBER_SESSION_MS)
-        };
-        let mut expired = Vec::new();
-        for (key, group) in &self.groups.groups {
-            let members = group.members.iter().filter(|(_, member)| is_expired(member));
-            expired.extend(members.map(|(name, _)| (key.clone(), name.clone())));
-        }
-        for (key, member) in expired {
-            self.remove_member(&key, &member);
-        }
+        if ownerless { self.on_assignment_changed(key) } else { self.rebalance_group(key) }
     }
 
     /// Updates the assignments after a topic's ranges changed.
@@ -426,9 +410,11 @@ impl Node {
         let keys: Vec<GroupKey> = self.group_keys_of(topic);
         for key in keys {
             let vnode = self.ctx.meta.state_for(topic);
-            let Some(group) = self.groups.groups.get_mut(&key) else { continue };
-            if group.set_ranges(vnode, topic) {
-                self.on_assignment_changed(&key);
+            let Some(group) = self.groups.groups.get(&key) else { continue };
+            // Every split and merge creates a range with a higher number.
+            let newest = group.assignment.owners().iter().map(|owned| owned.range).max();
+            if vnode.leaf_ranges_of(topic).map(|(id, _)| id.seq).max() != newest {
+                self.rebalance_group(&key);
             }
         }
     }
@@ -459,11 +445,24 @@ impl Node {
             topic: String::from_utf8_lossy(&name).into_owned(),
             group: Bytes::copy_from_slice(key.group.as_bytes()),
             generation: group.generation.0,
-            members: group.names().len(),
+            members: group.members.len(),
         });
         self.groups.changed.insert(key.clone());
         self.reassign_streams(key);
         self.wake_group(&name, key);
+    }
+
+    pub(crate) fn has_positions(&self, key: &GroupKey) -> bool {
+        self.ctx.meta.state_for(key.topic).committed_at(key.topic, &key.group).is_some()
+    }
+
+    /// The reply to a describe request. A group exists while it has members or positions.
+    pub(crate) fn group_reply(&self, key: &GroupKey, info: GroupInfo) -> Reply {
+        if info.members.is_empty() && !self.has_positions(key) {
+            Reply::Failed(Reason::NoSuchGroup)
+        } else {
+            Reply::Group(info)
+        }
     }
 
     /// Describes a group for a client.
@@ -471,7 +470,9 @@ impl Node {
         let now = self.ctx.now;
         let group = self.groups.groups.get(key);
         let member = |(name, member): (&MemberName, &Member)| {
-            let owned = group.map_or(0, |group| group.assignment.ranges_of(name).count());
+            let owned = group
+                .filter(|group| !group.is_delayed())
+                .map_or(0, |group| group.assignment.ranges_of(name).count());
             MemberInfo {
                 name: Bytes::copy_from_slice(name.as_bytes()),
                 ranges: u32::try_from(owned).unwrap_or(u32::MAX),

@@ -1,11 +1,10 @@
-//! Resets a consumer group's committed positions, or deletes the group, on request.
+//! Creates, resets and deletes consumer groups on request.
 //!
-//! The coordinator must first confirm that the group has no members. A reset is then an ordinary commit, and
-//! a deletion an ordinary expiry. After a forced reset, an active member's next fetch starts at the new
-//! position. A push stream keeps its old position and overwrites the reset with its next commit.
+//! The coordinator is first asked whether the group has members. A reset is then a commit through the
+//! coordinator, and a deletion an ordinary expiry. `reset_guard` keeps consumers from undoing them.
 //!
 //! Invariants:
-//! - Nothing changes unless a coordinator reported no members or the request is forced.
+//! - Only a forced reset changes a group that has members.
 //! - Each request gets exactly one reply.
 
 use bytes::Bytes;
@@ -15,8 +14,9 @@ use wire::Reason;
 use wire::request::ResetGroup;
 
 use super::GroupKey;
+use super::commit::Proposed;
 use crate::api::action::Reply;
-use crate::api::event::RequestId;
+use crate::api::event::{AdminRequest, RequestId};
 use crate::auth::Session;
 use crate::groups::lag::LagRequester;
 use crate::metadata::MetadataError;
@@ -30,6 +30,7 @@ pub(super) enum GroupOperation {
     Reset {
         positions: Vec<SpanPosition>,
         dry_run: bool,
+        mode: ResetMode,
     },
     Delete,
     /// Reports the group's lag and commit rate.
@@ -38,6 +39,27 @@ pub(super) enum GroupOperation {
         max: u32,
         commit_rate: Option<u64>,
     },
+}
+
+/// The state that a group must be in for its positions to be set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ResetMode {
+    Missing,
+    Idle,
+    Existing,
+}
+
+/// The topic and group of a request whose outcome depends on whether the group exists.
+pub(crate) fn addressed_group(request: &AdminRequest) -> Option<(&wire::Str, &wire::Str)> {
+    match request {
+        AdminRequest::DescribeGroup { topic, group } | AdminRequest::DeleteGroup { topic, group } => {
+            Some((topic, group))
+        }
+        AdminRequest::ResetGroup(reset) | AdminRequest::CreateGroup(reset) => {
+            Some((&reset.topic, &reset.group))
+        }
+        _ => None,
+    }
 }
 
 impl GroupOperation {
@@ -54,34 +76,68 @@ impl GroupOperation {
 pub(crate) type LagChange = (u64, u64);
 
 impl Node {
-    /// Resets a group's positions. Replies once they are committed, or after the checks in a dry run.
-    pub(crate) fn reset_group(&mut self, id: RequestId, session: &Session, request: &ResetGroup) {
-        let ResetGroup { topic, group, cursor, source_group, force, dry_run } = request;
-        let operation = self.authorize_group(session, topic.as_ref(), group.as_ref()).and_then(|key| {
-            let positions = match (cursor, source_group) {
-                (Some(cursor), None) => self.reset_positions_from_cursor(key.topic, cursor)?,
-                (None, Some(like)) if !self.can_describe_group(session, like) => {
-                    return Err(Reason::PermissionDenied);
-                }
-                (None, Some(like)) => self.reset_positions_from_group(key.topic, like)?,
-                (Some(_), Some(_)) | (None, None) => return Err(Reason::InvalidCursor),
-            };
-            self.admit_group(session, &key).map_err(super::commit::Error::reason)?;
-            Ok((key, GroupOperation::Reset { positions, dry_run: *dry_run }))
-        });
-        self.start_group_operation(id, operation, *force);
+    /// Whether the request must first see the groups that were created or deleted through other nodes.
+    pub(crate) fn needs_fresh_groups(&mut self, request: &AdminRequest) -> bool {
+        let Some((Some(topic), Some(group))) = addressed_group(request) else { return false };
+        let (Some(topic), Ok(group)) = (self.topic(topic), GroupName::new(group)) else { return false };
+        let is_read = matches!(request, AdminRequest::DescribeGroup { .. });
+        self.metadata_may_be_stale() && !(is_read && self.has_positions(&GroupKey { topic, group }))
     }
 
-    /// Deletes a group. Replies once the deletion is committed.
+    /// Resets a group's positions. Replies once they are committed, or after the checks in a dry run.
+    pub(crate) fn reset_group(&mut self, id: RequestId, session: &Session, request: &ResetGroup) {
+        // Streams on an older node would not follow.
+        let is_forced = request.force && (request.dry_run || self.peers_know_claims());
+        match self.plan_reset(session, request, if is_forced { ResetMode::Existing } else { ResetMode::Idle })
+        {
+            Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
+            Ok((key, operation)) if is_forced && request.dry_run => {
+                self.start_group_operation(id, key, operation)
+            }
+            Ok((key, operation)) => self.probe_readers(id, key, operation),
+        }
+    }
+
+    /// Gives a new group its first positions. Any consumer may, since a commit would do the same.
+    pub(crate) fn create_group(&mut self, id: RequestId, session: &Session, request: &ResetGroup) {
+        match self.plan_reset(session, request, ResetMode::Missing) {
+            Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
+            Ok((key, operation)) => self.start_group_operation(id, key, operation),
+        }
+    }
+
+    fn plan_reset(
+        &mut self,
+        session: &Session,
+        request: &ResetGroup,
+        mode: ResetMode,
+    ) -> Result<(GroupKey, GroupOperation), Reason> {
+        let ResetGroup { topic, group, cursor, source_group, dry_run, .. } = request;
+        let key =
+            self.authorize_group(session, topic.as_ref(), group.as_ref(), mode == ResetMode::Missing)?;
+        let positions = match (cursor, source_group) {
+            (Some(cursor), None) => self.reset_positions_from_cursor(key.topic, cursor)?,
+            (None, Some(like)) if !self.can_describe_group(session, like) => {
+                return Err(Reason::PermissionDenied);
+            }
+            (None, Some(like)) => self.reset_positions_from_group(key.topic, like)?,
+            (Some(_), Some(_)) | (None, None) => return Err(Reason::InvalidCursor),
+        };
+        self.admit_group(session, &key).map_err(super::commit::Error::reason)?;
+        Ok((key, GroupOperation::Reset { positions, dry_run: *dry_run, mode }))
+    }
+
+    /// Deletes a group that has no consumers. Replies once the deletion is committed.
     pub(crate) fn delete_group(
         &mut self,
         id: RequestId,
         session: &Session,
         (topic, group): (Option<&Bytes>, Option<&Bytes>),
-        force: bool,
     ) {
-        let operation = self.authorize_group(session, topic, group).map(|key| (key, GroupOperation::Delete));
-        self.start_group_operation(id, operation, force);
+        match self.authorize_group(session, topic, group, false) {
+            Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
+            Ok(key) => self.probe_readers(id, key, GroupOperation::Delete),
+        }
     }
 
     /// Gets the commit rate from the coordinator, then measures the group's lag and replies.
@@ -92,46 +148,45 @@ impl Node {
         }
     }
 
-    fn start_group_operation(
-        &mut self,
-        id: RequestId,
-        operation: Result<(GroupKey, GroupOperation), Reason>,
-        force: bool,
-    ) {
-        match operation {
-            Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
-            Ok((key, operation)) if force => self.run_group_operation(id, key, operation),
-            Ok((key, operation)) if self.is_coordinator(&key) => {
-                let has_members = self.groups.groups.get(&key).is_some_and(|group| !group.members.is_empty());
-                self.run_group_operation_if_idle(id, key, operation, has_members);
-            }
-            // Only the remote coordinator knows the members.
-            Ok((key, operation)) => {
-                if !self.query_members_before(id, &key, operation) {
-                    self.ctx.reply(id, Reply::Failed(Reason::NotOwner));
-                }
-            }
+    pub(super) fn start_group_operation(&mut self, id: RequestId, key: GroupKey, operation: GroupOperation) {
+        if self.is_coordinator(&key) {
+            let has_members = self.groups.has_members(&key);
+            self.check_group_operation(id, key, operation, has_members);
+        } else if !self.query_members_before(id, &key, operation) {
+            self.ctx.reply(id, Reply::Failed(Reason::NotOwner));
         }
     }
 
-    /// Runs the operation, but refuses to reset or delete a group that has members.
-    pub(super) fn run_group_operation_if_idle(
+    /// Runs the operation if the group is in the state that it requires.
+    pub(super) fn check_group_operation(
         &mut self,
         id: RequestId,
         key: GroupKey,
         operation: GroupOperation,
         has_members: bool,
     ) {
-        if has_members && !matches!(operation, GroupOperation::Lag { .. }) {
-            self.ctx.reply(id, Reply::Failed(Reason::GroupActive));
-        } else {
-            self.run_group_operation(id, key, operation);
+        let exists = has_members || self.has_positions(&key);
+        let refusal = match operation {
+            GroupOperation::Lag { .. } => None,
+            GroupOperation::Reset { mode: ResetMode::Missing, .. } => exists.then_some(Reason::AlreadyExists),
+            _ if !exists => Some(Reason::NoSuchGroup),
+            GroupOperation::Reset { mode: ResetMode::Existing, .. } => None,
+            GroupOperation::Reset { .. } | GroupOperation::Delete => {
+                has_members.then_some(Reason::GroupActive)
+            }
+        };
+        match refusal {
+            Some(reason) => self.ctx.reply(id, Reply::Failed(reason)),
+            None => self.run_group_operation(id, key, operation),
         }
     }
 
     fn run_group_operation(&mut self, id: RequestId, key: GroupKey, operation: GroupOperation) {
         match operation {
-            GroupOperation::Delete => self.ctx.delete_group(id, key.topic, &key.group),
+            GroupOperation::Delete => {
+                self.fence_deleted_group(&key);
+                self.ctx.delete_group(id, key.topic, &key.group);
+            }
             GroupOperation::Lag { from_range, max, commit_rate } => {
                 if let Err(reason) =
                     self.measure_lag(key, LagRequester::Client { id, from_range, max }, commit_rate)
@@ -139,7 +194,7 @@ impl Node {
                     self.ctx.reply(id, Reply::Failed(reason));
                 }
             }
-            GroupOperation::Reset { positions, dry_run } => {
+            GroupOperation::Reset { positions, dry_run, mode } => {
                 let (lag_before, _) =
                     self.lag(key.topic, &self.ctx.committed_positions(&key.group, key.topic));
                 let (lag_after, _) = self.lag(key.topic, &positions);
@@ -147,7 +202,14 @@ impl Node {
                     return self.ctx.reply(id, Reply::GroupReset { lag_before, lag_after });
                 }
                 self.remote_members.commits.resets.insert(id, (lag_before, lag_after));
-                self.ctx.commit_positions(id, &key.group, key.topic, positions);
+                if mode == ResetMode::Missing {
+                    return self.ctx.commit_positions(id, &key.group, key.topic, positions);
+                }
+                let cursor = Cursor { topic: key.topic, member: None, positions }.encode();
+                match self.propose_positions(id, key, Some(&cursor)) {
+                    Ok(Proposed::Yes) => {}
+                    result => self.finish_commit(id, result.map(drop)),
+                }
             }
         }
     }
@@ -178,9 +240,11 @@ impl Node {
         session: &Session,
         topic: Option<&Bytes>,
         group: Option<&Bytes>,
+        is_new: bool,
     ) -> Result<GroupKey, Reason> {
         let name = topic.cloned().unwrap_or_default();
-        if !self.can_manage_group(session, &name, group.map_or(&[], |group| group)) {
+        let may_create = is_new && self.can_consume(session, &name, group.map(|group| &group[..]));
+        if !may_create && !self.can_manage_group(session, &name, group.map_or(&[], |group| group)) {
             return Err(Reason::PermissionDenied);
         }
         let group = self.check_group_names(&name, group.ok_or(Reason::InvalidGroup)?, None)?;
@@ -220,6 +284,11 @@ impl Node {
         let committed = vnode.positions(topic, &source);
         let full_span =
             vnode.full_span_of(topic).filter(|_| !committed.is_empty()).ok_or(Reason::NoSuchGroup)?;
-        Ok(positions::coalesce(positions::resolve(committed, &[], &[full_span])))
+        let positions = positions::resolve(committed, &[], &[full_span]);
+        if positions.len() > types::limits::CURSOR_POSITIONS_MAX {
+            Err(Reason::InvalidCursor)
+        } else {
+            Ok(positions)
+        }
     }
 }

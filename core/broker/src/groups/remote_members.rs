@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use peer::message::group::GroupKey;
+use peer::message::group::{GroupKey, Standing};
 use types::{Generation, Instant, MemberName, NodeId, RaftIndex, RangeSeq, TopicId, limits};
 
 use super::Member;
@@ -26,8 +26,6 @@ pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 pub(super) const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a staged assignment waits for the local metadata to catch up.
 pub(super) const METADATA_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an inactive member stays in its group.
-pub(super) const SESSION_TIMEOUT: Duration = Duration::from_millis(limits::MEMBER_SESSION_MS);
 
 /// All local members of remotely coordinated groups.
 #[derive(Debug, Default)]
@@ -38,6 +36,7 @@ pub(crate) struct RemoteMembers {
     /// Members whose new assignment is waiting for the local metadata to catch up.
     pub(super) staged: BTreeSet<(GroupKey, MemberName)>,
     pub(super) commits: CommitForwarder,
+    pub(super) probes: super::reset_guard::ReaderProbes,
     /// Total number of waiters across all members.
     pub(super) waiter_count: usize,
 }
@@ -76,6 +75,7 @@ pub(super) struct RemoteMember {
 pub(super) struct CachedAssignment {
     pub(super) generation: Generation,
     pub(super) ranges: Vec<RangeSeq>,
+    pub(super) standing: Standing,
     pub(super) expires_at: Instant,
 }
 
@@ -117,23 +117,17 @@ impl RemoteMembers {
 
     /// Whether `rpc_id` is a heartbeat, a forwarded commit or a member query.
     pub(crate) fn owns_rpc(&self, rpc_id: RpcId) -> bool {
-        self.rpcs.contains_key(&rpc_id) || self.commits.owns_rpc(rpc_id)
+        self.rpcs.contains_key(&rpc_id) || self.commits.owns_rpc(rpc_id) || self.probes.owns_rpc(rpc_id)
     }
 
     /// The member's cached assignment.
-    pub(crate) fn assignment(
-        &self,
-        key: &GroupKey,
-        member: &MemberName,
-    ) -> Option<(Generation, &[RangeSeq])> {
-        let cached = self.groups.get(key)?.members.get(member)?.assignment.as_ref()?;
-        Some((cached.generation, &cached.ranges))
+    pub(super) fn assignment(&self, key: &GroupKey, member: &MemberName) -> Option<&CachedAssignment> {
+        self.groups.get(key)?.members.get(member)?.assignment.as_ref()
     }
 
-    pub(super) fn has_assignments(&self, key: &GroupKey) -> bool {
-        self.groups
-            .get(key)
-            .is_some_and(|group| group.members.values().any(|remote| remote.assignment.is_some()))
+    pub(super) fn assignments(&self, key: &GroupKey) -> Vec<(MemberName, CachedAssignment)> {
+        let members = self.groups.get(key).into_iter().flat_map(|group| &group.members);
+        members.filter_map(|(name, remote)| Some((name.clone(), remote.assignment.clone()?))).collect()
     }
 
     pub(super) fn get_mut(&mut self, key: &GroupKey, member: &MemberName) -> Option<&mut RemoteMember> {
@@ -343,8 +337,8 @@ impl RemoteMember {
     }
 
     /// Whether the session has timed out and no request is waiting.
-    pub(super) fn is_expired(&self, now: Instant) -> bool {
-        self.waiters.is_empty() && self.idle(now) > SESSION_TIMEOUT
+    pub(super) fn is_expired(&self, now: Instant, timeout: Duration) -> bool {
+        self.waiters.is_empty() && self.idle(now) > timeout
     }
 }
 
@@ -362,8 +356,12 @@ mod tests {
         let remote = members.get_or_insert(&key, &member, Instant(1)).unwrap();
         remote.waiters.push((id, Instant(9), Waiter::Leave));
         members.waiter_count += 1;
-        let cached =
-            CachedAssignment { generation: Generation(7), ranges: Vec::new(), expires_at: Instant(50) };
+        let cached = CachedAssignment {
+            generation: Generation(7),
+            ranges: Vec::new(),
+            standing: Standing::default(),
+            expires_at: Instant(50),
+        };
         let previous = Member { waiting: 1, ..Member::new(Instant(3)) };
         members.adopt(&key, member.clone(), &previous, Some(cached), Instant(4));
         let remote = members.get_mut(&key, &member).unwrap();

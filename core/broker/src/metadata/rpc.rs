@@ -94,6 +94,7 @@ impl Metadata {
             | Message::MemberHeartbeatReply(_)
             | Message::CommitReply(_)
             | Message::MembersReply(_)
+            | Message::ReadersReply(_)
             | Message::Loads(_) => None,
             // Handled by the driver.
             Message::ClockProbe(_)
@@ -107,7 +108,8 @@ impl Metadata {
             | Message::MemberHeartbeats(_)
             | Message::MemberCommit(_)
             | Message::Heartbeat(_)
-            | Message::Members(_) => None,
+            | Message::Members(_)
+            | Message::Readers(_) => None,
         };
         out.extend(reply.map(|message| reply_to(caller, message)));
     }

@@ -54,6 +54,8 @@ pub(crate) enum DeferredRequest {
     /// A stream on this topic. It starts like a `GroupFetch`.
     Stream(wire::Str),
     Commit(Session, Commit),
+    /// A request that depends on whether a consumer group exists.
+    Group(Session, crate::AdminRequest),
     Backup(wire::backup::Request),
     Policies(Session, PolicyRequest),
 }
@@ -64,6 +66,7 @@ impl DeferredRequest {
         let name = match self {
             Self::Fetch(request, _) | Self::GroupFetch(request, _) => &request.topic,
             Self::Stream(topic) => topic,
+            Self::Group(_, request) => crate::groups::addressed_group(request)?.0,
             Self::Commit(_, request) => &request.topic,
             Self::Policies(_, PolicyRequest::Bind { topic, .. } | PolicyRequest::Get { topic }) => topic,
             Self::Backup(wire::backup::Request::Export { topic }) => return TopicName::new(topic).ok(),
@@ -146,6 +149,7 @@ impl Node {
                 | DeferredRequest::GroupFetch(request, deadline) => {
                     self.start_fetch(id, request, deadline, true)
                 }
+                DeferredRequest::Group(session, request) => self.on_admin_request(id, &session, &request),
                 DeferredRequest::Backup(request) => crate::admin::backup::serve(&mut self.ctx, id, request),
                 DeferredRequest::Commit(session, request) => {
                     self.commit_with_fresh_metadata(id, &session, &request)

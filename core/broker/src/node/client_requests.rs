@@ -8,6 +8,7 @@ use wire::Reason;
 use crate::api::action::Reply;
 use crate::api::event::{AdminRequest, Request, RequestId};
 use crate::auth::Session;
+use crate::metadata::stale_wait::DeferredRequest;
 use crate::node::Node;
 
 impl Node {
@@ -32,6 +33,9 @@ impl Node {
             }
             Request::CloseStream { stream } => self.close_stream(id, stream),
             Request::StreamAck(request) => self.ack_sole_stream(id, &request),
+            Request::Admin(request) if self.needs_fresh_groups(&request) => {
+                self.defer_until_fresh(id, DeferredRequest::Group(session.clone(), request));
+            }
             Request::Admin(request) => self.on_admin_request(id, session, &request),
             Request::Users(request) => self.handle_user_request(id, session, request),
             Request::Cluster(request) => self.handle_cluster_request(id, session, &request),
@@ -40,7 +44,7 @@ impl Node {
         }
     }
 
-    fn on_admin_request(&mut self, id: RequestId, session: &Session, request: &AdminRequest) {
+    pub(crate) fn on_admin_request(&mut self, id: RequestId, session: &Session, request: &AdminRequest) {
         match request {
             AdminRequest::ListTopics { prefix, after, max } => {
                 self.list_topics(id, session, prefix.as_ref(), after.as_ref(), *max);
@@ -62,8 +66,9 @@ impl Node {
                 self.list_groups(id, session, topic.as_ref(), after.as_ref(), *max);
             }
             AdminRequest::ResetGroup(request) => self.reset_group(id, session, request),
-            AdminRequest::DeleteGroup { topic, group, force } => {
-                self.delete_group(id, session, (topic.as_ref(), group.as_ref()), *force);
+            AdminRequest::CreateGroup(request) => self.create_group(id, session, request),
+            AdminRequest::DeleteGroup { topic, group } => {
+                self.delete_group(id, session, (topic.as_ref(), group.as_ref()));
             }
             AdminRequest::GroupLag { topic, group, from_range, max } => {
                 self.group_lag(id, session, (topic.as_ref(), group.as_ref()), (*from_range, *max));

@@ -47,12 +47,16 @@ impl Node {
             }
             Command::DeleteSegment { segment } => self.delete_replica_if_local(*segment),
             Command::SetOwnership(_) => self.wake_all_readers(None),
+            Command::ExpireGroup(expire) => {
+                if let Ok(group) = types::GroupName::new(&expire.group) {
+                    self.fence_deleted_group(&crate::groups::GroupKey { topic: expire.topic, group });
+                }
+            }
             // No in-memory state depends on these.
             Command::BindTopicPolicy { .. }
             | Command::PrepareSegment(_)
             | Command::SetSegmentReplicas(_)
             | Command::CommitPositions { .. }
-            | Command::ExpireGroup(_)
             | Command::BeginMigration(_)
             | Command::EndMigration(_)
             | Command::ExtractTopic(_)

@@ -185,7 +185,7 @@ impl Node {
         let long_polls = LongPolls::new(config.long_polls_max);
         let (control, admission) = (Control::new(&config), Admission::new(config.records_in_flight_max));
         Self {
-            reads: Reads::new(&config.budget),
+            reads: Reads::new(&config.budget, config.group_session_timeout),
             ctx: Context::new(config),
             topics: BTreeMap::new(),
             topic_reserve: crate::budget::Reserve::default(),
@@ -312,6 +312,7 @@ impl Node {
         self.remote_members.on_connection_closed(connection);
         self.explains.on_connection_closed(connection);
         self.drop_streams_of(connection);
+        self.groups.local.on_connection_closed(connection, self.ctx.now);
     }
 
     /// Handles output from the store, the metadata and the replica client until none is left.

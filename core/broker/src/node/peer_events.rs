@@ -40,6 +40,9 @@ impl Node {
             PeerEvent::Request { call, message: Message::Members(key) } => {
                 self.handle_members_query(node, call, &key)
             }
+            PeerEvent::Request { call, message: Message::Readers(key) } => {
+                self.handle_readers_query(node, call, &key)
+            }
             PeerEvent::Message(Message::AssignmentChanged(assigned)) => {
                 self.on_assignment_notification(node, &assigned)
             }

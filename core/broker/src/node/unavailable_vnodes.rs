@@ -133,6 +133,6 @@ fn need_of_admin(request: &AdminRequest) -> Need<'_> {
         | AdminRequest::SeekTime { topic, .. }
         | AdminRequest::DeleteGroup { topic, .. }
         | AdminRequest::DescribeGroup { topic, .. } => Need::Leader(topic),
-        AdminRequest::ResetGroup(reset) => Need::Leader(&reset.topic),
+        AdminRequest::ResetGroup(reset) | AdminRequest::CreateGroup(reset) => Need::Leader(&reset.topic),
     }
 }

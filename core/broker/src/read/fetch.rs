@@ -8,9 +8,10 @@ use bytes::Bytes;
 use types::cursor::{Cursor, SpanPosition};
 use types::{GroupName, Instant, MemberName, RangeId, TopicId, TopicName, limits};
 use wire::Reason;
+use wire::response::Notices;
 
 use crate::api::action::{Fetched, Reply};
-use crate::api::event::{Fetch, RequestId};
+use crate::api::event::{ConnectionId, Fetch, FetchFormat, RequestId};
 use crate::auth::Session;
 use crate::groups::{self, JoinResult};
 use crate::metadata::stale_wait::DeferredRequest;
@@ -127,7 +128,7 @@ impl Node {
             // The fetch must see positions that the group committed through other nodes.
             return self.defer_until_fresh(id, DeferredRequest::GroupFetch(request, deadline));
         }
-        match self.resolve_fetch_start(&request) {
+        match self.resolve_fetch_start(id.connection, &request) {
             Ok(FetchStart::UnknownCursor) if !is_fresh && self.metadata_may_be_stale() => {
                 self.defer_until_fresh(id, DeferredRequest::Fetch(request, deadline));
             }
@@ -153,6 +154,8 @@ impl Node {
                 let mut reader =
                     Reader::new(topic, positions, self.read_rotation, read_limits, purpose).for_group(group);
                 let can_wait = deadline > self.ctx.now;
+                // A member that does not commit the gap would get it again at once.
+                reader.reports_gaps = takes_notices(&request) && request.member.is_none();
                 reader.scan = request.scan.unwrap_or_default();
                 reader.ticket = self.watermarks.next_ticket();
                 let reader = if can_wait { reader } else { reader.without_waiting() };
@@ -163,7 +166,11 @@ impl Node {
 
     /// Precedence: the member's assignment, the cursor, the group's committed positions, the start of the
     /// topic.
-    fn resolve_fetch_start(&mut self, request: &Fetch) -> Result<FetchStart, Error> {
+    fn resolve_fetch_start(
+        &mut self,
+        connection: ConnectionId,
+        request: &Fetch,
+    ) -> Result<FetchStart, Error> {
         let member = request.member.as_ref().filter(|_| request.group.is_some());
         let token = request.cursor.as_ref().filter(|_| member.is_none());
         let cursor =
@@ -174,7 +181,12 @@ impl Node {
         let group = request.group.as_ref().and_then(|group| GroupName::new(group).ok());
         let member = member.and_then(|member| MemberName::new(member).ok()).zip(group.clone());
         if let Some((member, group)) = member {
-            return self.resolve_member_start(name, topic, member, group, request);
+            let key = groups::GroupKey { topic, group };
+            self.groups.local.attach(&key, &member, connection);
+            return self.resolve_member_start(name, key, member, request);
+        }
+        if let Some(group) = group.clone() {
+            self.groups.local.attach_unnamed(groups::GroupKey { topic, group }, connection);
         }
         let saved = match (cursor, &group) {
             (Some(cursor), _) if cursor.is_for_missing_topic() => Vec::new(),
@@ -194,19 +206,19 @@ impl Node {
         };
         let full_span = self.ctx.meta.state_for(topic).full_span_of(topic);
         let span = request.scan.and_then(|scan| scan.span).or(full_span);
-        let positions = positions::resolve(&saved, &[], span.as_slice());
+        let positions =
+            positions::resolve(&saved, &self.default_positions(topic, request, &saved), span.as_slice());
         Ok(FetchStart::Ready { topic: (name, topic), group, positions, member: None })
     }
 
     fn resolve_member_start(
         &mut self,
         name: Bytes,
-        topic: TopicId,
+        key: groups::GroupKey,
         member: MemberName,
-        group: GroupName,
         request: &Fetch,
     ) -> Result<FetchStart, Error> {
-        let key = groups::GroupKey { topic, group };
+        let topic = key.topic;
         let assignment = match self
             .join_or_refresh_member(&key, &member)
             .map_err(|groups::TooManyMembers| Error::Overloaded)?
@@ -215,14 +227,34 @@ impl Node {
             JoinResult::Pending => return Ok(FetchStart::AwaitingAssignment(key, member)),
         };
         let saved = self.ctx.committed_positions(&key.group, topic);
-        let positions = positions::resolve(&saved, &[], &assignment.spans);
+        let positions =
+            positions::resolve(&saved, &self.default_positions(topic, request, &saved), &assignment.spans);
         let group = Some(key.group.clone());
         let member = MemberFetch { key, cursor: assignment.cursor, request: detach(request) };
         Ok(FetchStart::Ready { topic: (name, topic), group, positions, member: Some(Box::new(member)) })
     }
 
+    /// Where a fetch starts for the keys that `saved` does not cover.
+    fn default_positions(
+        &mut self,
+        topic: TopicId,
+        request: &Fetch,
+        saved: &[SpanPosition],
+    ) -> Vec<SpanPosition> {
+        if saved.is_empty() && takes_notices(request) {
+            self.count_skips_at_start(
+                topic,
+                request.group.as_ref().and_then(|group| GroupName::new(group).ok()),
+            );
+        }
+        let covered: u64 = saved.iter().map(|position| position.span.size()).sum();
+        let is_partial =
+            self.ctx.meta.state_for(topic).full_span_of(topic).is_some_and(|all| covered < all.size());
+        if is_partial && takes_notices(request) { self.earliest_positions(topic) } else { Vec::new() }
+    }
+
     fn wait_for_topic(&mut self, id: RequestId, request: Fetch, deadline: Instant, is_fresh: bool) {
-        if deadline <= self.ctx.now || !self.long_polls.has_capacity() {
+        if expects_topic(&request) || deadline <= self.ctx.now || !self.long_polls.has_capacity() {
             return self.reply_no_topic(id, request, is_fresh);
         }
         let request = detach(&request);
@@ -237,10 +269,21 @@ impl Node {
             // consumer.
             return self.defer_until_fresh(id, DeferredRequest::Fetch(request, self.ctx.now));
         }
+        if expects_topic(&request) {
+            return self.ctx.reply(id, Reply::Failed(Reason::NoSuchTopic));
+        }
         let cursor = request.cursor.unwrap_or_else(|| Cursor::for_missing_topic().encode());
         let topic = request.topic.unwrap_or_default();
         let memory = crate::budget::Charge::default();
-        let fetched = Fetched { topic, count: 0, slices: Vec::new(), cursor, lost: 0, expired: 0, memory };
+        let fetched = Fetched {
+            topic,
+            count: 0,
+            slices: Vec::new(),
+            cursor,
+            lost: 0,
+            notices: Notices::default(),
+            memory,
+        };
         self.ctx.reply(id, Reply::Fetched(fetched));
     }
 
@@ -250,7 +293,7 @@ impl Node {
             ReadPurpose::Fetch { deadline, .. } => *deadline,
             ReadPurpose::Stream { .. } => return self.finish_stream_read(id, reader),
         };
-        if reader.is_empty() {
+        if !reader.has_news() {
             if !self.is_serving() {
                 // A suspended node cannot tell whether there is more data.
                 return self.ctx.reply(id, Reply::Failed(Reason::Unavailable));
@@ -270,6 +313,13 @@ impl Node {
                 return self.start_long_poll(id, deadline, reader);
             }
             return self.finish_empty_fetch(id, reader);
+        }
+        if let ReadPurpose::Fetch { member: Some(member), .. } = &reader.purpose
+            && self.has_member(&member.key, &member.cursor.member)
+            && self.assignment_changed(member)
+        {
+            // These records may belong to another member by now.
+            return self.start_fetch(id, member.request.clone(), deadline, false);
         }
         self.reply_to_fetch(id, reader);
     }
@@ -309,7 +359,7 @@ impl Node {
         if let ReadPurpose::Fetch { member: Some(member), .. } = &reader.purpose
             && !reader.is_empty()
         {
-            self.record_member_delivery(&member.key, &member.cursor.member);
+            self.record_member_delivery(&member.key, &member.cursor.member, reader.positions());
         }
         let reply = match reader.into_fetched() {
             Some((fetched, _)) => Reply::Fetched(fetched),
@@ -389,6 +439,9 @@ impl Node {
                 if let ReadPurpose::Fetch { deadline, member: Some(member), .. } = &reader.purpose
                     && self.assignment_changed(member)
                 {
+                    if takes_notices(&member.request) && self.ctx.meta.has_tombstone(reader.id()) {
+                        return self.ctx.reply(id, Reply::Failed(Reason::NoSuchTopic));
+                    }
                     let (request, deadline) = (member.request.clone(), *deadline);
                     return self.start_fetch(id, request, deadline, false);
                 }
@@ -419,6 +472,21 @@ impl Node {
             PendingFetch::AtEnd(reader) => self.finish_empty_fetch(id, reader),
         }
     }
+}
+
+/// Whether a consumer's fetch has a response that can report expired records.
+fn takes_notices(request: &Fetch) -> bool {
+    request.format == FetchFormat::Compressed && request.scan.is_none()
+}
+
+/// Whether a missing topic is an error, because the cursor shows that it was deleted. The older operations
+/// answer with an empty page instead.
+fn expects_topic(request: &Fetch) -> bool {
+    request.format == FetchFormat::Compressed
+        && request
+            .cursor
+            .as_ref()
+            .is_some_and(|token| Cursor::decode(token).is_ok_and(|cursor| !cursor.is_for_missing_topic()))
 }
 
 /// Deep-copies a request so that it does not pin the receive buffer while it waits. Invalid names become

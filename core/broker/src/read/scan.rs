@@ -1,15 +1,14 @@
-//! What the HTTP API needs to browse a topic: its layout, and fetches that read only a part of it.
+//! What it takes to browse a topic: its layout, and fetches that read only a part of it.
 //!
-//! The server plans the scan, and decodes and filters the records, so that none of this runs in the core.
+//! The HTTP API or the client plans the scan and filters the records, so that none of this runs in the core.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use metadata::vnode::Vnode;
-use types::keyspace::KeyHash;
-use types::{KeySpan, Keyspace, Offset, RangeId, RangeSeq, TopicId};
+use types::{KeySpan, Offset, RangeId, TopicId};
 use wire::Reason;
+pub use wire::scan::{Layout, RangeLayout};
 
 use crate::api::action::Reply;
 use crate::api::event::RequestId;
@@ -31,29 +30,6 @@ impl Scan {
     pub const RECORDS_MAX: u32 = 4096;
     /// Maximum uncompressed bytes per reply, unless its only record is larger.
     pub const BYTES_MAX: usize = 4 * 1024 * 1024;
-}
-
-/// A topic's current and former ranges, as far as this node knows them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Layout {
-    pub topic: TopicId,
-    pub keyspace: Keyspace,
-    pub hash: KeyHash,
-    pub ranges: BTreeMap<RangeSeq, RangeLayout>,
-}
-
-/// One range of a [`Layout`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RangeLayout {
-    pub span: KeySpan,
-    pub parents: Vec<RangeSeq>,
-    pub children: Vec<RangeSeq>,
-    /// Exclusive end of the sealed segments.
-    pub end: Offset,
-    /// Whether an active segment continues after `end`.
-    pub is_open: bool,
-    /// The offsets that are in no segment because they expired or were lost, in ascending order.
-    pub holes: Vec<Range<Offset>>,
 }
 
 impl Node {

@@ -18,8 +18,8 @@ use types::{GroupName, Instant, Offset, RangeId, RangeSeq, SegmentId, TopicId};
 
 use crate::api::maintenance_config::{LogEvent, SkipOrigin};
 use crate::node::Node;
-use crate::read::fetch;
 use crate::read::reader::Reader;
+use crate::read::{fetch, positions};
 use crate::write::data_loss::Gaps;
 
 /// Maximum number of corrupt offset spans remembered.
@@ -116,6 +116,45 @@ impl SkipTracker {
 }
 
 impl Node {
+    /// The start of a topic's retained records. A new reader that starts here has missed nothing.
+    pub(super) fn earliest_positions(&self, topic: TopicId) -> Vec<SpanPosition> {
+        let vnode = self.ctx.meta.state_for(topic);
+        let start_of = |position: SpanPosition| {
+            let range = RangeId { topic, seq: position.range };
+            let first = vnode.segments_of(range).next().map(|(_, segment)| segment.start);
+            let start = first.or_else(|| Some(vnode.range(range)?.sealed_end))?;
+            // Lost records are reported even to a new reader.
+            (Gaps::between(vnode, range, Offset::ZERO..start).offsets() == 0)
+                .then_some((start, first.is_none()))
+        };
+        let is_gone = |position| start_of(position).is_some_and(|(_, is_empty)| is_empty);
+        let mut all = positions::resolve(&[], &[], vnode.full_span_of(topic).as_slice());
+        let mut index = 0;
+        while let Some(&position) = all.get(index) {
+            all[index].next = start_of(position).map_or(Offset::ZERO, |(start, _)| start);
+            let children = if is_gone(position) {
+                positions::advance_to_children(vnode, topic, &mut all, index, is_gone)
+            } else {
+                None
+            };
+            index = children.map_or(index + 1, |children| children.start);
+        }
+        all
+    }
+
+    /// Counts the expired records that a reader without a position passed by starting at the earliest positions.
+    pub(super) fn count_skips_at_start(&mut self, topic: TopicId, group: Option<GroupName>) {
+        let vnode = self.ctx.meta.state_for(topic);
+        let skips = vnode.ranges_of(topic).filter_map(|(id, range)| {
+            let to = vnode.segments_of(id).next().map_or(range.sealed_end, |(_, segment)| segment.start);
+            let from = SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO };
+            (to > from.next).then(|| (from, to, Gaps::between(vnode, id, from.next..to)))
+        });
+        for (from, to, gaps) in skips.collect::<Vec<_>>() {
+            self.log_skip((topic, group.clone()), SkipOrigin::Start, from, to, gaps);
+        }
+    }
+
     /// The range's sealed end, if all offsets from `next` up to it are gone. `None` if there are no such
     /// offsets or some are still stored.
     pub(crate) fn end_of_expired(&self, range: RangeId, next: Offset) -> Option<Offset> {
@@ -181,8 +220,6 @@ impl Node {
     }
 
     fn record_skip(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset, gaps: Gaps) {
-        let (topic, group) = (reader.id(), reader.group().cloned());
-        let range = RangeId { topic, seq: position.range };
         let lost = if gaps.reserved > 0 { wire::response::Page::LOST_UNKNOWN } else { gaps.records };
         reader.lost_offsets = reader.lost_offsets.saturating_add(lost);
         reader.expired_offsets += to.since(position.next).saturating_sub(gaps.offsets());
@@ -190,6 +227,19 @@ impl Node {
             // Someone is browsing. No consumer has missed these records, so no alert should fire.
             return;
         }
+        let origin = if reader.is_positioned() { SkipOrigin::Cursor } else { SkipOrigin::Start };
+        self.log_skip((reader.id(), reader.group().cloned()), origin, position, to, gaps);
+    }
+
+    fn log_skip(
+        &mut self,
+        (topic, group): (TopicId, Option<GroupName>),
+        origin: SkipOrigin,
+        position: SpanPosition,
+        to: Offset,
+        gaps: Gaps,
+    ) {
+        let range = RangeId { topic, seq: position.range };
         let span = (position.span.start(), position.span.end());
         let key = SkipKey { topic, group: group.clone(), range: position.range, span, from: position.next };
         let (skips_max, interval) =
@@ -211,7 +261,7 @@ impl Node {
             offsets,
             lost: gaps.records.min(offsets),
             lost_unknown: gaps.reserved > 0,
-            origin: if reader.is_positioned() { SkipOrigin::Cursor } else { SkipOrigin::Start },
+            origin,
             exact,
             suppressed,
         });

@@ -16,7 +16,7 @@ fn send_greedy(broker: &mut TestBroker, request: Request) -> RequestId {
 
 fn stream() -> Request {
     let consumer = Membership { member: None, ..member("g", "") };
-    Request::Subscribe(Subscribe { consumer, window: 0, max: 1 })
+    Request::Subscribe(Subscribe { consumer, window: 0, max: 1, notices: false })
 }
 
 #[test]

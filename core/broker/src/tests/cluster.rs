@@ -8,6 +8,7 @@ mod explain;
 mod explain_outages;
 mod false_end;
 mod forwarding;
+mod hand_over;
 mod lag;
 mod leader_fencing;
 mod maintenance;

@@ -49,6 +49,8 @@ fn stale_cursor_does_not_commit_reassigned_ranges() {
     produce_many(&mut broker, 0, 100);
     let everything = broker.fetch_page(as_member("a"));
     assert_eq!(everything.values.len(), 100);
+    assert_eq!(broker.fetch_page(as_member("b")).values, [""; 0], "a is still processing them");
+    broker.fetch_page(as_member("a"));
     let b = broker.fetch_page(as_member("b"));
     assert!(!b.values.is_empty());
     assert_eq!(broker.call(commit("t", "g", &everything.cursor)), Reply::Committed);

@@ -318,3 +318,16 @@ fn expiry_horizon_survives_segment_deletion_and_restart() {
     broker.restart();
     assert_eq!(broker.call(producer.send(0, &["a"])), failed(Reason::ProducerForgotten));
 }
+
+#[test]
+fn sequence_numbers_of_a_deleted_topic_do_not_apply_to_its_successor() {
+    let mut broker = TestBroker::with_topic();
+    let producer = Producer::new(&mut broker);
+    assert_eq!(broker.call(producer.send(0, &["old"])), Reply::Stored(1));
+    assert_eq!(broker.call(Request::Admin(AdminRequest::DeleteTopic { topic: name("t") })), Reply::Done);
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    for _ in 0..2 {
+        assert_eq!(broker.call(producer.send(0, &["new"])), Reply::Stored(1));
+    }
+    assert_eq!(all_values(&mut broker), ["new"]);
+}

@@ -50,7 +50,12 @@ fn reset_to(cursor: Option<Bytes>, source_group: Option<Bytes>) -> ResetGroup {
 #[test]
 fn a_stream_that_never_acknowledges_gets_its_window_and_no_more() {
     let mut broker = broker_with_six_records();
-    let stream = broker.send(Request::Subscribe(Subscribe { consumer: member("g", "m"), window: 2, max: 2 }));
+    let stream = broker.send(Request::Subscribe(Subscribe {
+        consumer: member("g", "m"),
+        window: 2,
+        max: 2,
+        notices: false,
+    }));
     broker.run_to_idle();
     assert_eq!(broker.pushes.len(), 1);
     broker.step(Event::Pushed { stream });
@@ -73,7 +78,12 @@ fn member_that_never_commits_gets_the_same_records_again() {
 #[test]
 fn an_acknowledgement_without_reading_counts_as_read() {
     let mut broker = broker_with_six_records();
-    let stream = broker.send(Request::Subscribe(Subscribe { consumer: member("g", "m"), window: 2, max: 2 }));
+    let stream = broker.send(Request::Subscribe(Subscribe {
+        consumer: member("g", "m"),
+        window: 2,
+        max: 2,
+        notices: false,
+    }));
     broker.run_to_idle();
     broker.step(Event::Pushed { stream });
     let (end, membership) = (broker.cursor_at(u64::MAX), member("g", "m"));
@@ -148,6 +158,10 @@ fn commit_after_a_split_and_merge_keeps_its_position() {
 fn group_resets_to_start_end_or_another_group() {
     let mut broker = broker_with_six_records();
     let (start, end) = (broker.cursor_at(0), broker.cursor_at(u64::MAX));
+    assert_eq!(broker.reset_group(reset_to(Some(end.clone()), None)), failed(Reason::NoSuchGroup));
+    let create = || Request::Admin(AdminRequest::CreateGroup(reset_to(Some(start.clone()), None)));
+    assert_eq!(broker.call(create()), Reply::GroupReset { lag_before: 6, lag_after: 6 });
+    assert_eq!(broker.call(create()), failed(Reason::AlreadyExists));
     let dry = ResetGroup { dry_run: true, ..reset_to(Some(end.clone()), None) };
     assert_eq!(broker.reset_group(dry), Reply::GroupReset { lag_before: 6, lag_after: 0 });
     assert_eq!(broker.lag(), 6, "nothing has changed");
@@ -172,7 +186,7 @@ fn group_resets_to_start_end_or_another_group() {
 }
 
 #[test]
-fn active_group_is_reset_or_deleted_only_by_force() {
+fn active_group_is_reset_only_by_force_and_never_deleted() {
     let mut broker = broker_with_six_records();
     let page = broker.fetch_page(as_member("m"));
     let end = broker.cursor_at(u64::MAX);
@@ -182,10 +196,9 @@ fn active_group_is_reset_or_deleted_only_by_force() {
         "issued to a member"
     );
     assert_eq!(broker.reset_group(reset_to(Some(end.clone()), None)), failed(Reason::GroupActive));
-    let delete =
-        |force| Request::Admin(AdminRequest::DeleteGroup { topic: name("t"), group: name("g"), force });
-    assert_eq!(broker.call(delete(false)), failed(Reason::GroupActive));
-    assert_eq!(broker.call(delete(true)), failed(Reason::NoSuchGroup), "it never committed");
+    let delete = || Request::Admin(AdminRequest::DeleteGroup { topic: name("t"), group: name("g") });
+    assert_eq!(broker.call(delete()), failed(Reason::GroupActive));
+
     let forced = ResetGroup { force: true, ..reset_to(Some(end), None) };
     assert_eq!(broker.reset_group(forced), Reply::GroupReset { lag_before: 6, lag_after: 0 });
     assert_eq!(
@@ -194,8 +207,8 @@ fn active_group_is_reset_or_deleted_only_by_force() {
         "the member resumes from the reset position"
     );
     assert_eq!(broker.call(Request::LeaveGroup(member("g", "m"))), Reply::LeftGroup);
-    assert_eq!(broker.call(delete(false)), Reply::Done);
-    assert_eq!(broker.call(delete(false)), failed(Reason::NoSuchGroup));
-    assert_eq!((broker.lag(), broker.group_cause()), (6, "unknown_group".to_owned()));
-    assert_eq!(broker.call_as(NO_PERMISSIONS, delete(false)), failed(Reason::PermissionDenied));
+    assert_eq!(broker.call(delete()), Reply::Done);
+    assert_eq!(broker.call(delete()), failed(Reason::NoSuchGroup));
+    assert_eq!(broker.group_cause(), "unknown_group");
+    assert_eq!(broker.call_as(NO_PERMISSIONS, delete()), failed(Reason::PermissionDenied));
 }

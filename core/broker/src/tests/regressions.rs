@@ -175,7 +175,12 @@ fn registered_but_unused_segment_does_not_rewind_timestamps() {
 fn member_stream_cursors_carry_the_generation() {
     let mut broker = TestBroker::with_topic();
     broker.call(produce("t", &["0"]));
-    broker.send(Request::Subscribe(Subscribe { consumer: member("g", "m"), window: 0, max: 0 }));
+    broker.send(Request::Subscribe(Subscribe {
+        consumer: member("g", "m"),
+        window: 0,
+        max: 0,
+        notices: false,
+    }));
     broker.run_to_idle();
     let (_, pushed) = broker.pushes.remove(0);
     let tag = Cursor::decode(&pushed.cursor).unwrap().member.unwrap();
@@ -189,8 +194,12 @@ fn stream_on_an_invalid_topic_name_accepts_acks() {
     for topic in [name("a/b"), None] {
         let mut broker = TestBroker::new();
         let membership = Membership { topic, group: name("g"), member: None };
-        let stream =
-            broker.send(Request::Subscribe(Subscribe { consumer: membership.clone(), window: 0, max: 0 }));
+        let stream = broker.send(Request::Subscribe(Subscribe {
+            consumer: membership.clone(),
+            window: 0,
+            max: 0,
+            notices: false,
+        }));
         assert_eq!(broker.reply(stream), Some(Reply::Subscribed));
         assert_eq!(
             broker.call(Request::StreamAck(StreamAck { consumer: membership, cursor: None, count: 0 })),

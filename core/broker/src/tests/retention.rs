@@ -388,6 +388,31 @@ fn node_budget_keeps_the_newest_records_and_spares_unlimited_topics() {
 }
 
 #[test]
+fn only_readers_with_a_position_are_told_of_expired_records() {
+    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(1000));
+    broker.produce_records(5);
+    let cursor = broker.fetch_page(Fetch { max: 2, ..fetch("t") }).cursor;
+    assert_eq!(broker.call(commit("t", "old", &cursor)), Reply::Committed);
+    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    broker.produce_records(4);
+    broker.age(5 * MINUTE);
+    for (group, expired) in [("old", 7), ("new", 0)] {
+        let consumer = member(group, "m");
+        let stream =
+            broker.send(Request::OpenStream(crate::Subscribe { consumer, window: 0, max: 0, notices: true }));
+        (0..3).for_each(|_| broker.step(Event::Pushed { stream }));
+        assert!(broker.pushes.last().unwrap().1.notices.at_end);
+        assert_eq!(broker.pushes.drain(..).map(|(_, push)| push.notices.expired).sum::<u64>(), expired);
+    }
+    let poll =
+        Fetch { cursor: Some(cursor), wait_ms: 9000, format: crate::FetchFormat::Compressed, ..fetch("t") };
+    let Reply::Fetched(page) = broker.call(Request::Fetch(poll.clone())) else { panic!("no page") };
+    assert_eq!((page.count, page.notices.expired), (0, 7));
+    assert_eq!(broker.call(Request::Admin(AdminRequest::DeleteTopic { topic: name("t") })), Reply::Done);
+    assert_eq!(broker.call(Request::Fetch(poll)), failed(Reason::NoSuchTopic));
+}
+
+#[test]
 fn burst_above_the_topic_budget_keeps_its_newest_records() {
     let mut broker = new_broker(|config| {
         (config.segment_bytes, config.segment_age) = (1 << 20, Some(600 * MINUTE));

@@ -5,7 +5,8 @@ use crate::api::event::{StreamAck, Subscribe};
 
 impl TestBroker {
     fn subscribe(&mut self, membership: Membership, window: u32, max: u32) -> RequestId {
-        let id = self.send(Request::Subscribe(Subscribe { consumer: membership, window, max }));
+        let id =
+            self.send(Request::Subscribe(Subscribe { consumer: membership, window, max, notices: false }));
         self.run_to_idle();
         assert_eq!(self.reply(id), Some(Reply::Subscribed));
         id
@@ -80,11 +81,12 @@ fn a_stream_waits_for_its_topic_and_ends_with_it() {
     assert_eq!(broker.node.gauges().streams, 0);
     let denied = broker.call_as(
         NO_PERMISSIONS,
-        Request::Subscribe(Subscribe { consumer: without_member(), window: 0, max: 0 }),
+        Request::Subscribe(Subscribe { consumer: without_member(), window: 0, max: 0, notices: false }),
     );
     assert_eq!(denied, failed(Reason::PermissionDenied));
     let null = Membership { group: None, ..without_member() };
-    let reply = broker.call(Request::Subscribe(Subscribe { consumer: null, window: 0, max: 0 }));
+    let reply =
+        broker.call(Request::Subscribe(Subscribe { consumer: null, window: 0, max: 0, notices: false }));
     assert_eq!(reply, failed(Reason::InvalidGroup));
 }
 

@@ -338,6 +338,7 @@ fn group_grant_excludes_other_users_from_every_operation() {
     let consumer = Permissions { consume: true, ..NO_PERMISSIONS };
     broker.call(produce("t", &["a"]));
     let cursor = broker.fetch_page(fetch("t")).cursor;
+    assert_eq!(broker.call(commit("t", "own", &cursor)), Reply::Committed);
     let reset = |group, cursor, source_group| {
         let reset = wire::request::ResetGroup {
             topic: name("t"),
@@ -353,13 +354,13 @@ fn group_grant_excludes_other_users_from_every_operation() {
         Request::Fetch(Fetch { group: name("g"), ..fetch("t") }),
         Request::Fetch(Fetch { group: name("g"), member: name("m"), ..fetch("t") }),
         commit("t", "g", &cursor),
-        Request::Subscribe(Subscribe { consumer: member("g", "m"), window: 0, max: 0 }),
+        Request::Subscribe(Subscribe { consumer: member("g", "m"), window: 0, max: 0, notices: false }),
         Request::LeaveGroup(member("g", "m")),
         Request::Admin(Admin::DescribeGroup { topic: name("t"), group: name("g") }),
         Request::Admin(Admin::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 }),
         reset("own", None, name("g")),
         reset("g", Some(cursor.clone()), None),
-        Request::Admin(Admin::DeleteGroup { topic: name("t"), group: name("g"), force: true }),
+        Request::Admin(Admin::DeleteGroup { topic: name("t"), group: name("g") }),
     ];
     let allow_first = |broker: &mut TestBroker, count| {
         for (index, request) in requests.iter().enumerate() {
@@ -368,6 +369,8 @@ fn group_grant_excludes_other_users_from_every_operation() {
             } else {
                 None
             };
+            // The subscription keeps the group from being deleted, which is not a matter of access.
+            let error = error.filter(|reason| *reason != Reason::GroupActive);
             assert_eq!(error, (index >= count).then_some(Reason::PermissionDenied), "{request:?}");
         }
     };
@@ -400,7 +403,7 @@ fn stored_group_name_stays_usable_until_it_is_deleted() {
     broker.apply_command(&Command::CommitPositions { commits: vec![stored] });
     broker.restart();
     assert_eq!(broker.call(commit("t", OLD, &token)), Reply::Committed);
-    let delete = crate::AdminRequest::DeleteGroup { topic: name("t"), group: name(OLD), force: false };
+    let delete = crate::AdminRequest::DeleteGroup { topic: name("t"), group: name(OLD) };
     assert_eq!(broker.call(Request::Admin(delete)), Reply::Done);
     assert_eq!(broker.call(commit("t", OLD, &token)), failed(Reason::InvalidGroup));
     let join = Fetch { group: name("g"), member: name(OLD), ..fetch("t") };

@@ -201,6 +201,10 @@ pub(super) struct Grants {
 }
 
 impl Grants {
+    pub(super) fn grantees(&self) -> impl Iterator<Item = &str> {
+        self.by_user.keys().map(UserName::as_str)
+    }
+
     pub(super) fn matches(&self, user: &str, operation: Operation, name: &str) -> bool {
         self.by_user.get(user).is_some_and(|grants| grants.patterns(operation).matches(name))
     }

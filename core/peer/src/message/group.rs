@@ -2,17 +2,22 @@
 //! are opaque here.
 //!
 //! ```text
-//! heartbeats         = list<heartbeat>                               at least one
+//! heartbeats         = list<heartbeat> [opt<claim>*]                 at least one; then one opt for each
 //! heartbeat          = key member:name known_generation:u64 idle_ms:u64 leaving:bool
 //!                      waiting_ms:opt<u64> since_delivery_ms:opt<u64>
+//! claim              = list<range:u64> has_released:bool is_relocating:bool
 //! heartbeat_reply    = list<status>                                  one per heartbeat, in order
 //! status             = 0 generation:u64 as_of:u64 list<range:u64> | 1 | 2 | 3 | 4 hint:opt<u128> | 5
+//!                    | 6 generation:u64 as_of:u64 list<range:u64> standing
+//! standing           = members:u32 pending:u32 must_release:bool reset_after:u64
 //! assignment_changed = key generation:u64
 //! member_commit      = key cursor:blob
 //! commit_reply       = 0 as_of:u64 | 1 hint:opt<u128> | 2 refusal:u8 | 3
 //! members            = key
 //! members_reply      = 0 generation:u64 list<member:name ranges:u32 idle_ms:u64> commit_rate:opt<u64>
 //!                    | 1 hint:opt<u128>
+//! readers            = key
+//! readers_reply      = bool
 //! key                = topic:u128 group:name
 //! name               = blob
 //! ```
@@ -47,6 +52,32 @@ pub struct MemberHeartbeat {
     pub waiting_ms: Option<u64>,
     /// Milliseconds since the member last received records on this node; `None` if it never has.
     pub since_delivery_ms: Option<u64>,
+    /// `None` before machine version 2.
+    pub claim: Option<Claim>,
+}
+
+/// What a member holds in its known generation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// In ascending order. A new coordinator leaves them with the member.
+    pub ranges: Vec<RangeSeq>,
+    /// The member has committed everything that it received from other ranges.
+    pub has_released: bool,
+    /// The sender is shutting down while the member is between polls, so it will be slow to reconnect.
+    pub is_relocating: bool,
+}
+
+/// A member's situation in one generation, apart from the ranges that it reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Standing {
+    /// Number of members in the group.
+    pub members: u32,
+    /// Number of ranges that are being handed over to the member.
+    pub pending: u32,
+    /// A hand-over is waiting for this member's [`Claim::has_released`].
+    pub must_release: bool,
+    /// The last generation before the group was reset; 0 for none.
+    pub reset_after: Generation,
 }
 
 /// The coordinator's reply to one heartbeat.
@@ -60,6 +91,8 @@ pub enum MemberStatus {
         as_of: RaftIndex,
         /// In ascending order.
         ranges: Vec<RangeSeq>,
+        /// Present if the heartbeat had a claim.
+        standing: Option<Standing>,
     },
     /// The node already has the current assignment.
     Unchanged,
@@ -182,6 +215,33 @@ pub(super) fn encode_heartbeats(members: &[MemberHeartbeat], out: &mut BytesMut)
         put_opt_u64(out, heartbeat.waiting_ms);
         put_opt_u64(out, heartbeat.since_delivery_ms);
     }
+    if members.iter().any(|heartbeat| heartbeat.claim.is_some()) {
+        for heartbeat in members {
+            out.put_bool(heartbeat.claim.is_some());
+            if let Some(claim) = &heartbeat.claim {
+                put_ranges(&claim.ranges, out);
+                out.put_bool(claim.has_released);
+                out.put_bool(claim.is_relocating);
+            }
+        }
+    }
+}
+
+fn put_ranges(ranges: &[RangeSeq], out: &mut BytesMut) {
+    out.put_count(ranges.len());
+    ranges.iter().for_each(|range| out.put_u64(range.0));
+}
+
+fn read_ranges(reader: &mut Reader) -> Result<Vec<RangeSeq>, CodecError> {
+    let count = reader.count(8)?;
+    if count > limits::ACTIVE_RANGES_PER_TOPIC_MAX {
+        return Err(CodecError::Invalid("a range count"));
+    }
+    let ranges: Vec<RangeSeq> = (0..count).map(|_| reader.u64().map(RangeSeq)).collect::<Result<_, _>>()?;
+    if !ranges.is_sorted_by(|previous, next| previous < next) {
+        return Err(CodecError::Invalid("the sort order"));
+    }
+    Ok(ranges)
 }
 
 pub(super) fn read_heartbeats(reader: &mut Reader) -> Result<Vec<MemberHeartbeat>, CodecError> {
@@ -193,20 +253,49 @@ pub(super) fn read_heartbeats(reader: &mut Reader) -> Result<Vec<MemberHeartbeat
         let (key, member) = (GroupKey::read(reader)?, member(reader)?);
         let (known_generation, idle_ms) = (Generation(reader.u64()?), reader.u64()?);
         let (leaving, waiting_ms, since_delivery_ms) = (reader.bool()?, opt_u64(reader)?, opt_u64(reader)?);
-        Ok(MemberHeartbeat { key, member, known_generation, idle_ms, leaving, waiting_ms, since_delivery_ms })
+        Ok(MemberHeartbeat {
+            key,
+            member,
+            known_generation,
+            idle_ms,
+            leaving,
+            waiting_ms,
+            since_delivery_ms,
+            claim: None,
+        })
     };
-    (0..count).map(read_heartbeat).collect()
+    let mut members = (0..count).map(read_heartbeat).collect::<Result<Vec<_>, CodecError>>()?;
+    if reader.remaining() > 0 {
+        for heartbeat in &mut members {
+            if reader.bool()? {
+                heartbeat.claim = Some(Claim {
+                    ranges: read_ranges(reader)?,
+                    has_released: reader.bool()?,
+                    is_relocating: reader.bool()?,
+                });
+            }
+        }
+        if members.iter().all(|heartbeat| heartbeat.claim.is_none()) {
+            return Err(CodecError::Invalid("an empty list of claims"));
+        }
+    }
+    Ok(members)
 }
 
 impl MemberStatus {
     fn encode(&self, out: &mut BytesMut) {
         match self {
-            Self::Assignment { generation, as_of, ranges } => {
-                out.put_u8(0);
+            Self::Assignment { generation, as_of, ranges, standing } => {
+                out.put_u8(if standing.is_some() { 6 } else { 0 });
                 out.put_u64(generation.0);
                 out.put_u64(as_of.0);
-                out.put_count(ranges.len());
-                ranges.iter().for_each(|range| out.put_u64(range.0));
+                put_ranges(ranges, out);
+                if let Some(standing) = standing {
+                    out.put_u32(standing.members);
+                    out.put_u32(standing.pending);
+                    out.put_bool(standing.must_release);
+                    out.put_u64(standing.reset_after.0);
+                }
             }
             Self::Unchanged => out.put_u8(1),
             Self::Removed => out.put_u8(2),
@@ -221,18 +310,16 @@ impl MemberStatus {
 
     fn read(reader: &mut Reader) -> Result<Self, CodecError> {
         Ok(match reader.u8()? {
-            0 => {
+            tag @ (0 | 6) => {
                 let (generation, as_of) = (Generation(reader.u64()?), index(reader)?);
-                let count = reader.count(8)?;
-                if count > limits::ACTIVE_RANGES_PER_TOPIC_MAX {
-                    return Err(CodecError::Invalid("a range count"));
+                let ranges = read_ranges(reader)?;
+                let mut standing = None;
+                if tag == 6 {
+                    let (members, pending, must_release) = (reader.u32()?, reader.u32()?, reader.bool()?);
+                    let reset_after = Generation(reader.u64()?);
+                    standing = Some(Standing { members, pending, must_release, reset_after });
                 }
-                let ranges: Vec<RangeSeq> =
-                    (0..count).map(|_| reader.u64().map(RangeSeq)).collect::<Result<_, _>>()?;
-                if !ranges.is_sorted_by(|previous, next| previous < next) {
-                    return Err(CodecError::Invalid("the sort order"));
-                }
-                Self::Assignment { generation, as_of, ranges }
+                Self::Assignment { generation, as_of, ranges, standing }
             }
             1 => Self::Unchanged,
             2 => Self::Removed,

@@ -49,6 +49,8 @@ pub enum Kind {
     CommitReply,
     Members,
     MembersReply,
+    Readers,
+    ReadersReply,
     Loads,
     ClockProbe,
     ClockSample,
@@ -58,7 +60,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 32] = [
         Self::Raft,
         Self::RaftBulk,
         Self::Attributes,
@@ -83,6 +85,8 @@ impl Kind {
         Self::CommitReply,
         Self::Members,
         Self::MembersReply,
+        Self::Readers,
+        Self::ReadersReply,
         Self::Loads,
         Self::ClockProbe,
         Self::ClockSample,
@@ -119,6 +123,8 @@ impl Kind {
             Self::CommitReply => REPLY | 9,
             Self::Members => REQUEST | 10,
             Self::MembersReply => REPLY | 10,
+            Self::Readers => REQUEST | 11,
+            Self::ReadersReply => REPLY | 11,
             Self::Loads => ONE_WAY | 5,
             Self::ClockProbe => ONE_WAY | 6,
             Self::ClockSample => ONE_WAY | 7,
@@ -186,6 +192,8 @@ impl Message {
             Self::CommitReply(_) => Kind::CommitReply,
             Self::Members(_) => Kind::Members,
             Self::MembersReply(_) => Kind::MembersReply,
+            Self::Readers(_) => Kind::Readers,
+            Self::ReadersReply(_) => Kind::ReadersReply,
             Self::Loads(_) => Kind::Loads,
             Self::ClockProbe(_) => Kind::ClockProbe,
             Self::ClockSample(_) => Kind::ClockSample,

@@ -67,6 +67,9 @@ pub enum Message {
     /// Asks a consumer group's coordinator for the member list.
     Members(group::GroupKey),
     MembersReply(group::MembersReply),
+    /// Asks whether consumers on the receiver use a group without being its members.
+    Readers(group::GroupKey),
+    ReadersReply(bool),
     /// A non-empty batch of load reports for ranges whose vnode the receiver leads.
     Loads(Vec<load::Load>),
     /// Asks for a [`ClockSample`]. Carries the sender's monotonic time, which the receiver only echoes.
@@ -310,7 +313,7 @@ impl Message {
             | Self::MemberCommit(_)
             | Self::CommitReply(_)
             | Self::Members(_)
-            | Self::MembersReply(_)
+            | Self::MembersReply(_) | Self::Readers(_) | Self::ReadersReply(_)
             | Self::Loads(_) => StreamId::for_key(Class::Request, 0),
         }
     }

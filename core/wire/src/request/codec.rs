@@ -78,6 +78,8 @@ impl Request {
             ApiKey::ProduceBatch => Self::ProduceBatch(ProduceBatch::decode(r)?),
             ApiKey::FetchBatches => Self::FetchBatches(Fetch::decode(r)?),
             ApiKey::FetchCompressed => Self::FetchCompressed(Fetch::decode(r)?),
+            ApiKey::DescribeLayout => Self::DescribeLayout { topic: r.opt_blob()? },
+            ApiKey::FetchSpan => Self::FetchSpan(crate::scan::FetchSpan::decode(r)?),
             ApiKey::OpenStream => Self::OpenStream(Subscribe::decode(r)?),
             ApiKey::AckStream => Self::AckStream { stream: r.u32()?, cursor: r.opt_blob()?, count: r.u32()? },
             ApiKey::CloseStream => Self::CloseStream { stream: r.u32()? },
@@ -92,6 +94,7 @@ impl Request {
                 from_range: r.u64()?,
                 max: r.u32()?,
             },
+            ApiKey::CreateGroup => Self::CreateGroup(ResetGroup::decode(r)?),
             ApiKey::ResetGroup => Self::ResetGroup(ResetGroup::decode(r)?),
             ApiKey::DeleteGroup => {
                 Self::DeleteGroup { topic: r.opt_blob()?, group: r.opt_blob()?, force: r.bool()? }
@@ -231,7 +234,7 @@ impl Request {
                 out.put_u64(*from_range);
                 out.put_u32(*max);
             }
-            Self::ResetGroup(reset) => reset.encode(out),
+            Self::ResetGroup(reset) | Self::CreateGroup(reset) => reset.encode(out),
             Self::DeleteGroup { topic, group, force } => {
                 put_strings(out, [topic, group]);
                 out.put_bool(*force);
@@ -261,6 +264,8 @@ impl Request {
             Self::Rebalance { dry_run } => out.put_bool(*dry_run),
             Self::ListFlags | Self::FinalizeUpgrade => {}
             Self::Backup(step) => step.encode(out),
+            Self::DescribeLayout { topic } => out.put_opt_blob(topic.as_deref()),
+            Self::FetchSpan(fetch) => fetch.encode(out),
             Self::UpgradeStatus { stop } => put_opt_node(out, *stop),
             Self::EnableFlag { flag, dry_run } => {
                 put_strings(out, [flag]);

@@ -186,6 +186,10 @@ pub enum Request {
     FetchBatches(Fetch),
     /// Reads batches as stored, for clients that can decompress them.
     FetchCompressed(Fetch),
+    /// Returns the lineage and the offsets of a topic's ranges.
+    DescribeLayout { topic: Str },
+    /// Reads only the ranges that cover one span of keys.
+    FetchSpan(crate::scan::FetchSpan),
     /// Opens a multiplexed push stream. The request's correlation id becomes the stream id.
     OpenStream(Subscribe),
     /// Commits and returns credit on a multiplexed stream.
@@ -229,6 +233,8 @@ pub enum Request {
     },
     /// Resets a consumer group's committed positions.
     ResetGroup(ResetGroup),
+    /// Like a reset, for a group that does not exist. `force` is ignored.
+    CreateGroup(ResetGroup),
     /// Deletes a consumer group and its committed positions.
     DeleteGroup {
         topic: Str,
@@ -390,6 +396,8 @@ impl Request {
             Self::ProduceBatch(_) => ApiKey::ProduceBatch,
             Self::FetchBatches(_) => ApiKey::FetchBatches,
             Self::FetchCompressed(_) => ApiKey::FetchCompressed,
+            Self::DescribeLayout { .. } => ApiKey::DescribeLayout,
+            Self::FetchSpan(_) => ApiKey::FetchSpan,
             Self::OpenStream(_) => ApiKey::OpenStream,
             Self::AckStream { .. } => ApiKey::AckStream,
             Self::CloseStream { .. } => ApiKey::CloseStream,
@@ -398,6 +406,7 @@ impl Request {
             Self::DescribeGroup { .. } => ApiKey::DescribeGroup,
             Self::GroupLag { .. } => ApiKey::GroupLag,
             Self::ResetGroup(_) => ApiKey::ResetGroup,
+            Self::CreateGroup(_) => ApiKey::CreateGroup,
             Self::DeleteGroup { .. } => ApiKey::DeleteGroup,
             Self::UnlockUser { .. } => ApiKey::UnlockUser,
             Self::ListUsersPage { .. } => ApiKey::ListUsersPage,

@@ -1,16 +1,16 @@
 //! Fetch responses made of batches, each with its append time and checksum.
 //!
 //! ```text
-//! payload = list<batch> next_cursor:str [lost:u64]
+//! payload = list<batch> next_cursor:str [lost:u64 [notices]]
 //! batch   = [flags:u8] append_time:u64 count:u32 crc:u32 records:blob
 //! ```
 
-use bytes::{BufMut, Bytes};
+use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
 use types::record::{Record, RecordScanner};
 use types::{Compression, limits};
 
-use super::put_envelope;
+use super::{Notices, put_envelope};
 use crate::request::checksum;
 use crate::{Malformed, VectoredBuf};
 
@@ -31,8 +31,10 @@ pub struct BatchPage {
     pub batches: Vec<Batch>,
     /// Where to resume; never null.
     pub next_cursor: Bytes,
-    /// See [`Page::lost`](super::Page::lost). Encoded only in the compressed layout, and only if nonzero.
+    /// See [`Page::lost`](super::Page::lost). Encoded only in the compressed layout.
     pub lost: u64,
+    /// Encoded only in the compressed layout. See [`READER_NOTICES`](crate::features::READER_NOTICES).
+    pub notices: Notices,
 }
 
 /// Consecutive records from one append.
@@ -65,24 +67,30 @@ impl BatchPage {
             batches.push(Batch::decode(reader, layout)?);
         }
         let next_cursor = reader.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?;
-        let mut lost = 0;
+        let mut page = Self { batches, next_cursor, ..Self::default() };
         if layout == Layout::Compressed && reader.remaining() > 0 {
-            lost = Some(reader.u64()?)
-                .filter(|lost| *lost > 0)
-                .ok_or(Error::Invalid("a lost-record count of zero"))?;
+            page.lost = reader.u64()?;
+            if reader.remaining() > 0 {
+                page.notices = Notices::decode(reader)?;
+            } else if page.lost == 0 {
+                return Err(Error::Invalid("a lost-record count of zero"));
+            }
         }
-        Ok(Self { batches, next_cursor, lost })
+        Ok(page)
     }
 
     pub(super) fn encode(&self, correlation_id: u32, layout: Layout, out: &mut VectoredBuf) {
         let header_bytes = BATCH_HEADER_BYTES + usize::from(layout == Layout::Compressed);
         let batches: usize = self.batches.iter().map(|batch| header_bytes + batch.records.len()).sum();
-        let reports_loss = layout == Layout::Compressed && self.lost > 0;
-        put_envelope(
-            out,
-            correlation_id,
-            4 + batches + 5 + self.next_cursor.len() + 8 * usize::from(reports_loss),
-        );
+        let mut trailer = BytesMut::new();
+        let has_notices = self.notices != Notices::default();
+        if layout == Layout::Compressed && (self.lost > 0 || has_notices) {
+            trailer.put_u64(self.lost);
+            if has_notices {
+                self.notices.encode(&mut trailer);
+            }
+        }
+        put_envelope(out, correlation_id, 4 + batches + 5 + self.next_cursor.len() + trailer.len());
         out.fields().put_count(self.batches.len());
         for batch in &self.batches {
             let fields = out.fields();
@@ -99,9 +107,7 @@ impl BatchPage {
             out.push_shared(batch.records.clone());
         }
         out.fields().put_opt_blob(Some(&self.next_cursor));
-        if reports_loss {
-            out.fields().put_u64(self.lost);
-        }
+        out.fields().extend_from_slice(&trailer);
     }
 }
 

@@ -13,6 +13,7 @@ mod groups;
 mod hello;
 mod inspect;
 mod login;
+mod notices;
 mod page;
 mod placement;
 mod raft_status;
@@ -32,6 +33,7 @@ pub use groups::{GroupInfo, GroupLag, GroupNames, MemberInfo, RangeLag};
 pub use hello::Hello;
 pub use inspect::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
 pub use login::LoginRefusal;
+pub use notices::{Assignment, Notices};
 pub use page::Page;
 pub use placement::{Flag, FlagEnabled, Flags, Rebalancing, VnodeMove};
 pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus};
@@ -132,6 +134,8 @@ pub enum Payload {
     FlagEnabled(FlagEnabled),
     /// The result of a backup or restore step. Publishing a topic returns `Empty`.
     Backup(crate::backup::Response),
+    /// The lineage and the offsets of a topic's ranges.
+    Layout(Box<crate::scan::Layout>),
     /// The progress of a rolling upgrade.
     UpgradeStatus(Box<UpgradeStatus>),
     /// One page of segments and their replicas.
@@ -227,9 +231,12 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         ApiKey::DescribeTopic => Payload::Topic(TopicInfo::decode(r)?),
         ApiKey::SplitRange => Payload::Split { left: r.u64()?, right: r.u64()? },
         ApiKey::MergeRanges => Payload::Merged(r.u64()?),
-        ApiKey::ResetGroup => Payload::GroupReset { lag_before: r.u64()?, lag_after: r.u64()? },
+        ApiKey::ResetGroup | ApiKey::CreateGroup => {
+            Payload::GroupReset { lag_before: r.u64()?, lag_after: r.u64()? }
+        }
         ApiKey::FetchBatches => Payload::Batches(BatchPage::decode(r, Layout::Plain)?),
-        ApiKey::FetchCompressed | ApiKey::OpenStream => {
+        ApiKey::DescribeLayout => Payload::Layout(Box::new(crate::scan::Layout::decode(r)?)),
+        ApiKey::FetchCompressed | ApiKey::FetchSpan | ApiKey::OpenStream => {
             Payload::CompressedBatches(BatchPage::decode(r, Layout::Compressed)?)
         }
         ApiKey::SeekTime => Payload::Cursor(r.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?),
@@ -316,6 +323,7 @@ fn encode_payload(payload: &Payload, fields: &mut BytesMut) {
         Payload::Flags(flags) => flags.encode(fields),
         Payload::FlagEnabled(enabled) => enabled.encode(fields),
         Payload::Backup(result) => result.encode(fields),
+        Payload::Layout(layout) => layout.encode(fields),
         Payload::UpgradeStatus(status) => status.encode(fields),
         Payload::Segments(page) => page.encode(fields),
         Payload::Explanation(explanation) => explanation.encode(fields),

@@ -1,9 +1,11 @@
 //! Proptest strategies for consumer group responses.
 
 use proptest::prelude::*;
-use wire::response::{GroupInfo, GroupLag, GroupNames, MemberInfo, RangeLag};
+use wire::response::{
+    Assignment, Batch, BatchPage, GroupInfo, GroupLag, GroupNames, MemberInfo, Notices, RangeLag,
+};
 
-use super::bytes;
+use super::{batch, bytes};
 
 pub(crate) fn names() -> impl Strategy<Value = GroupNames> {
     (prop::collection::vec(bytes(12), 0..4), any::<bool>())
@@ -40,6 +42,23 @@ pub(crate) fn lag() -> impl Strategy<Value = GroupLag> {
             retention_headroom_ms,
             ranges,
             more,
+        },
+    )
+}
+
+pub(crate) fn compressed_page() -> impl Strategy<Value = BatchPage> {
+    let codec = prop::sample::select(&types::Compression::ALL[..]);
+    let assignment = any::<(Vec<u64>, [u32; 3])>().prop_map(|(ranges, [pending, members, topic_ranges])| {
+        Assignment { ranges, pending, members, topic_ranges }
+    });
+    let notices = (0..2_u64, any::<[bool; 2]>(), prop::option::of(assignment))
+        .prop_map(|(expired, [at_end, reset], assignment)| Notices { expired, at_end, reset, assignment });
+    (batch(), codec, bytes(40), 0..3_u64, notices).prop_map(
+        |(batch, compression, next_cursor, lost, notices)| BatchPage {
+            notices,
+            batches: vec![Batch { compression, ..batch }],
+            next_cursor,
+            lost,
         },
     )
 }

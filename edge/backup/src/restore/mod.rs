@@ -1,5 +1,6 @@
 //! Restores a backup: checks it and the target, adds policies and users, stages replicas, and publishes topics.
 
+mod choose;
 mod plan;
 mod stage;
 
@@ -63,8 +64,8 @@ pub async fn restore(
     options: &RestoreOptions,
     meter: &Meter,
 ) -> Result<Restored> {
-    let mut manifest = location.choose(options.backup.as_deref(), options.until).await?;
-    let mut warnings = select(&mut manifest, options)?;
+    let (mut manifest, mut warnings) = choose::backup(location, &cluster.id()?, options).await?;
+    warnings.extend(select(&mut manifest, options)?);
     let millis =
         options.until.and_then(|time| time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok());
     let (until, target) = (WallTime(millis.unwrap_or(u64::MAX)), cluster.id()?);
@@ -100,6 +101,9 @@ pub async fn restore(
             .for_each(jobs, async |cluster, job| job.run(cluster, location, bytes_max, meter).await)
             .await?;
         for plan in &plans {
+            for job in plan.jobs() {
+                job.confirm(cluster).await?;
+            }
             plan.publish(cluster).await?;
         }
     }

@@ -68,6 +68,17 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// Checks that the replicas are still complete. Hours may have passed, and nothing repairs them yet.
+    pub(super) async fn confirm(&self, cluster: &Cluster) -> Result<()> {
+        for &node in &self.row.replicas {
+            if Some(self.write(cluster, node, Write::Open { base: self.row.start }).await?) != self.row.end()
+            {
+                return Err(self.changed(node));
+            }
+        }
+        Ok(())
+    }
+
     async fn write(&self, cluster: &Cluster, node: NodeId, write: Write) -> Result<Offset> {
         match cluster.step(Request::Stage { segment: self.segment, node, write }).await? {
             Response::End(end) => Ok(end),

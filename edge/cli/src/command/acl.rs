@@ -12,6 +12,7 @@ use crate::print;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List a user's ACL entries
+    #[command(visible_alias = "ls")]
     List(List),
     /// Allow a user to produce to or consume from matching topics, or to use matching consumer groups
     Grant(AclEntry),

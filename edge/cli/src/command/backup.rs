@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::num::NonZeroU64;
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use backup::{Cluster, CreateOptions, Error, Location, Meter, RestoreOptions, Restored, Summary};
 use serde_json::json;
@@ -11,12 +11,11 @@ use serde_json::json;
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::print::{self, Progress, Table};
+use crate::units;
 
 /// Time between progress reports on a terminal, and in a log.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// Unix milliseconds of 13 digits. A smaller number is probably in seconds, and would restore no records.
-const PLAUSIBLE_MILLIS: std::ops::Range<u64> = 1_000_000_000_000..10_000_000_000_000;
 
 /// Subcommands of `backup`.
 #[derive(Debug, clap::Subcommand)]
@@ -25,7 +24,7 @@ pub(crate) enum Command {
     ///
     /// Includes every record that was acknowledged before the command began, and copies only those that
     /// LOCATION lacks. If it is interrupted, run it again.
-    Create(Box<Create>),
+    Create(Create),
     /// List the finished backups, oldest first (needs no broker)
     #[command(visible_alias = "ls")]
     List(Common),
@@ -92,9 +91,9 @@ pub(crate) struct Restore {
     /// Restore only these topics, with their groups and policies; the cluster may have other topics
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
     topics: Vec<String>,
-    /// Leave out records appended after this time: Unix milliseconds, or UTC as in 2026-01-31T12:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    to_time: Option<SystemTime>,
+    /// Leave out records appended after this time: RFC 3339 (2026-01-31T12:00:00Z) or a duration ago (10m)
+    #[arg(long, value_name = "TIME", value_parser = units::parse_time, allow_hyphen_values = true)]
+    to_time: Option<u64>,
     /// Accept a backup that was created with gaps
     #[arg(long)]
     allow_gaps: bool,
@@ -106,21 +105,13 @@ pub(crate) struct Restore {
 }
 
 fn parse_rate(text: &str) -> Result<NonZeroU64, &'static str> {
-    let bytes = parse_size::parse_size(text.trim_end_matches("/s")).ok();
+    let bytes = units::parse_size(text.trim_end_matches("/s")).ok();
     bytes.and_then(NonZeroU64::new).ok_or("expected a positive size, such as 50MB")
-}
-
-fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
-    let millis = text.parse().ok().filter(|millis| PLAUSIBLE_MILLIS.contains(millis));
-    millis
-        .map(|millis| UNIX_EPOCH + Duration::from_millis(millis))
-        .or_else(|| humantime::parse_rfc3339(text).ok())
-        .ok_or("expected Unix milliseconds (13 digits), or a UTC time such as 2026-01-31T12:00:00Z")
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Create(args) => create(*args).await,
+        Command::Create(args) => create(args).await,
         Command::List(args) => list(args).await,
         Command::Verify(args) => verify(args).await,
     }?;
@@ -189,7 +180,8 @@ async fn list(args: Common) -> anyhow::Result<()> {
 
 pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
     let Restore { transfer, backup, topics, to_time, allow_gaps, dry_run, connect } = args;
-    let options = RestoreOptions { backup, topics, until: to_time, allow_gaps, dry_run };
+    let until = to_time.map(|millis| UNIX_EPOCH + Duration::from_millis(millis));
+    let options = RestoreOptions { backup, topics, until, allow_gaps, dry_run };
     let cluster = open(&connect).await?;
     let (restored, bytes) = transfer
         .run(false, async |location, meter| backup::restore(&cluster, location, &options, meter).await)
@@ -227,7 +219,11 @@ impl Transfer {
             match tokio::time::timeout(if redraws { REDRAW_INTERVAL } else { LOG_INTERVAL }, &mut work).await
             {
                 Ok(result) => break result,
-                Err(_) if redraws => line.show_status(&meter),
+                Err(_) if redraws => {
+                    let (phase, done, total) = meter.position();
+                    line.show_status(&format_args!("{phase}: {done} records, {} MiB", meter.bytes() >> 20));
+                    line.set(done, total);
+                }
                 Err(_) if self.common.json => print::note(&json!({ "progress": meter.to_string() })),
                 Err(_) => print::note(&meter),
             }

@@ -92,12 +92,14 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
         Command::Inspect(source) | Command::Verify(source) | Command::Export(Export { source, .. }) => source,
         Command::Recover(args) => return recover(args).map(|()| ExitCode::SUCCESS),
     };
+    let mut progress = print::Progress::of("reading the data directories");
     let data = NodeData::open(&source.log_dir, &source.raft_dir)?;
     let topics = match command {
         Command::Export(args) => vec![export(&data, args)?],
         Command::Verify(_) => data.read_all(Depth::All)?,
         _ => data.read_all(Depth::Unsealed)?,
     };
+    progress.finish();
     let report = Report { data, topics };
     if source.json {
         print::line(&report.to_json())?
@@ -133,7 +135,9 @@ fn recover(args: &Recover) -> anyhow::Result<()> {
     let mut backup = if args.force { Recovery::resume(log_dir, raft_dir)? } else { None };
     let mut report = json!({ "dry_run": args.dry_run, "resumed": backup.is_some() });
     if backup.is_none() {
+        let mut progress = print::Progress::of("reading the data directories");
         let plan = Recovery::plan(log_dir, raft_dir)?;
+        progress.finish();
         let risks = plan.risks.iter().map(|risk| json!({ "kind": risk.kind, "detail": risk.detail }));
         report["plan"] = json!({
             "topics": plan.topics,

@@ -2,33 +2,50 @@
 
 use std::process::ExitCode;
 
-use client::{Error, GroupLag, GroupReset, RangeLag, Reason, ResetTarget};
-use views::group::{Group, id_of, name_of, per_second};
+use bytes::Bytes;
+use client::{Client, Error, GroupInfo, GroupLag, GroupReset, Reason, ResetTarget, topic_setup};
+use futures_util::{StreamExt, stream};
+use serde_json::json;
+use views::group::{Group, GroupDeleted, GroupSummary, name_of};
 
 use crate::connect::{self, ConnectArgs};
-use crate::failure;
-use crate::print::{self, Table};
+use crate::failure::{self, Code};
+use crate::print::{self, Progress, Table};
 use crate::source::Remote;
+use crate::units;
+
+/// Topics or groups that `group list` queries at a time.
+const QUERIES_IN_FLIGHT: usize = 16;
 
 /// Subcommands of `group`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// List a topic's consumer groups
+    /// List the consumer groups of all topics, or of one, with their members and lag
+    #[command(visible_alias = "ls", alias = "report")]
     List(List),
-    /// Show a consumer group's members and lag
-    Describe(Describe),
-    /// Reset a consumer group's committed position to the start, the end, a timestamp or another group's
-    /// position
+    /// Show a consumer group's lag, and its members with their ranges
+    #[command(alias = "info")]
+    Describe(GroupArgs),
+    /// Create a consumer group at a position (default: the start) before its consumers run
+    ///
+    /// This is optional: the first consumer that names a group creates it.
+    #[command(alias = "add")]
+    Create(Create),
+    /// Move a consumer group's committed position to the start, the end, a time or another group's position
+    #[command(alias = "seek")]
     Reset(Reset),
-    /// Delete a consumer group and its committed position
-    Delete(Delete),
+    /// Split the topic until it has a range for every member of the group
+    Split(GroupArgs),
+    /// Delete a consumer group and its committed position; its consumers must be stopped
+    #[command(visible_alias = "rm")]
+    Delete(GroupArgs),
 }
 
 /// Arguments of `group list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
-    /// Topic name
-    topic: String,
+    /// Topic name (default: all topics)
+    topic: Option<String>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -36,9 +53,9 @@ pub(crate) struct List {
     connect: ConnectArgs,
 }
 
-/// Arguments of `group describe`.
+/// Arguments of the commands that act on one group.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Describe {
+pub(crate) struct GroupArgs {
     /// Topic name
     topic: String,
     /// Consumer group name
@@ -48,164 +65,272 @@ pub(crate) struct Describe {
     json: bool,
     #[command(flatten)]
     connect: ConnectArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(id = "to", multiple = false)]
+struct Position {
+    /// The earliest retained record
+    #[arg(long, alias = "to-earliest")]
+    to_start: bool,
+    /// After the latest record
+    #[arg(long, alias = "to-latest")]
+    to_end: bool,
+    /// The first record appended at or after this time: a duration ago (10m) or RFC 3339
+    /// (2026-01-31T08:00:00Z)
+    #[arg(long, alias = "to-datetime", value_name = "TIME", value_parser = units::parse_time)]
+    #[arg(allow_hyphen_values = true)]
+    to_time: Option<u64>,
+    /// The position of another consumer group on this topic
+    #[arg(long, value_name = "GROUP")]
+    to_group: Option<String>,
+}
+
+/// Arguments of `group create`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Create {
+    #[command(flatten)]
+    position: Position,
+    #[command(flatten)]
+    target: GroupArgs,
 }
 
 /// Arguments of `group reset`.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("to").required(true).multiple(false))]
+#[command(mut_group("to", |group| group.required(true)))]
 pub(crate) struct Reset {
-    /// Topic name
-    topic: String,
-    /// Consumer group name
-    group: String,
-    /// Reset to the earliest retained record
-    #[arg(long, group = "to")]
-    to_start: bool,
-    /// Reset to after the latest record
-    #[arg(long, group = "to")]
-    to_end: bool,
-    /// Reset to the first record appended at or after this Unix time in milliseconds
-    #[arg(long, group = "to", value_name = "MS")]
-    to_time: Option<u64>,
-    /// Reset to the position of another consumer group on this topic
-    #[arg(long, group = "to", value_name = "GROUP")]
-    to_group: Option<String>,
-    /// Reset even if the group has active members
+    #[command(flatten)]
+    position: Position,
+    /// Reset even if the group has members; they continue from the new position
     #[arg(long)]
     force: bool,
     /// Show the resulting lag without changing the position
     #[arg(long)]
     dry_run: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    connect: ConnectArgs,
-}
-
-/// Arguments of `group delete`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Delete {
-    /// Topic name
-    topic: String,
-    /// Consumer group name
-    group: String,
-    /// Delete even if the group has active members
-    #[arg(long)]
-    force: bool,
-    #[command(flatten)]
-    connect: ConnectArgs,
+    target: GroupArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List(args) => list(args).await,
         Command::Describe(args) => describe(args).await,
+        Command::Create(args) => create(args).await,
         Command::Reset(args) => reset(args).await,
+        Command::Split(args) => split(args).await,
         Command::Delete(args) => delete(args).await,
     }?;
     Ok(ExitCode::SUCCESS)
 }
 
+/// Prints every group that can be listed, and then fails if anything is missing from the table.
 async fn list(args: List) -> anyhow::Result<()> {
-    let client = args.connect.open(connect::ADMIN).await?;
-    let names = client.groups(&args.topic).await?;
-    // An old name that cannot be printed or typed is listed by its id, which the other subcommands accept.
-    let is_printable = |name: &[u8]| types::name::escape(name).as_bytes() == name;
-    let names = names.iter().map(|name| if is_printable(name) { print::lossy(name) } else { id_of(name) });
-    if args.json {
-        return Ok(print::json(&names.collect::<Vec<_>>())?);
+    let client = &args.connect.open(connect::ADMIN).await?;
+    let mut progress = Progress::of("measuring lag");
+    let topics = match &args.topic {
+        Some(topic) => vec![topic.clone()],
+        None => client.topics("").await?.iter().map(|topic| print::lossy(&topic.name)).collect(),
+    };
+    let (mut groups, mut rows, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
+    let mut listed = stream::iter(&topics)
+        .map(|topic| async move { (topic, client.groups(topic).await) })
+        .buffered(QUERIES_IN_FLIGHT);
+    while let Some((topic, names)) = listed.next().await {
+        match names {
+            Ok(names) => groups.extend(names.into_iter().map(|name| (topic, name))),
+            Err(error) if args.topic.is_some() => return Err(error.into()),
+            Err(error) if is_hidden(&error) => {}
+            Err(error) => {
+                outcome = Err(anyhow::Error::from(error).context(format!("topic {topic:?} is not listed")))
+            }
+        }
     }
-    let mut table = Table::new(&["GROUP"]);
-    names.for_each(|name| table.row(vec![name]));
-    Ok(table.print("(no groups)")?)
+    let mut measured = stream::iter(&groups)
+        .map(|(topic, name)| async move { (topic, name, measure(client, topic, name).await) })
+        .buffered(QUERIES_IN_FLIGHT);
+    while let Some((topic, name, result)) = measured.next().await {
+        match result {
+            Ok((info, lag)) => rows.push(GroupSummary::new(topic, name, Some(&info), Some(&lag))),
+            Err(error) if is_hidden(&error) => {}
+            Err(error) => {
+                rows.push(GroupSummary::new(topic, name, None, None));
+                outcome = outcome.and(Err(anyhow::Error::from(error).context("some lag is unknown")));
+            }
+        }
+        progress.set(rows.len() as u64, groups.len() as u64);
+    }
+    progress.finish();
+    if args.json { print::json(&rows) } else { print_list(rows) }?;
+    outcome
 }
 
-async fn describe(args: Describe) -> anyhow::Result<()> {
-    let client = args.connect.open(connect::ADMIN).await?;
-    let group = client.describe_group(&args.topic, &name_of(&args.group)).await?;
-    let lag = match client.group_lag(&args.topic, &name_of(&args.group)).await {
+/// Whether a listed topic or group has been deleted since, or is closed to this user.
+fn is_hidden(error: &Error) -> bool {
+    matches!(error.reason(), Some(Reason::NoSuchTopic | Reason::NoSuchGroup | Reason::PermissionDenied))
+}
+
+fn print_list(rows: Vec<GroupSummary>) -> std::io::Result<()> {
+    let mut table = Table::new(&["TOPIC", "GROUP", "MEMBERS", "LAG", "OLDEST UNREAD"]);
+    for row in rows {
+        // An old name that cannot be printed or typed is listed by its id, which the other subcommands accept.
+        let is_printable = name_of(&row.id) == print::printable(&row.group);
+        table.row(vec![
+            row.topic,
+            if is_printable { row.group } else { row.id },
+            or_dash(row.members.map(|count| count.to_string())),
+            or_dash(row.lag.map(|lag| lag_cell(lag, row.lag_exact))),
+            or_dash(row.oldest_age_ms.map(units::duration_cell)),
+        ]);
+    }
+    table.print("(no groups)")
+}
+
+async fn measure(client: &Client, topic: &str, group: &[u8]) -> Result<(GroupInfo, GroupLag), Error> {
+    let info = client.describe_group(topic, group).await?;
+    let lag = match client.group_lag(topic, group).await {
         // An older broker reports only the total lag.
         Err(Error::Refused(Reason::UnknownApiKey)) => {
-            GroupLag { records: group.lag, exact: group.lag_exact, ..GroupLag::default() }
+            GroupLag { records: info.lag, exact: info.lag_exact, ..GroupLag::default() }
         }
         lag => lag?,
     };
+    Ok((info, lag))
+}
+
+fn lag_cell(records: u64, is_exact: bool) -> String {
+    format!("{}{records}", if is_exact { "" } else { "at most " })
+}
+
+fn or_dash(cell: Option<String>) -> String {
+    cell.filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned())
+}
+
+async fn describe(args: GroupArgs) -> anyhow::Result<()> {
+    let client = args.connect.open(connect::ADMIN).await?;
+    let (topic, name) = (&args.topic, name_of(&args.group));
+    let (info, lag) = measure(&client, topic, &name).await?;
+    let group = Group::gather(&mut Remote(&client), topic, &name, &info, &lag).await;
     if args.json {
-        let view =
-            Group::gather(&mut Remote(&client), &args.topic, &name_of(&args.group), &group, &lag).await;
-        return Ok(print::json(&view)?);
+        return Ok(print::json(&group)?);
     }
-    let bound = if lag.exact { "" } else { "at most " };
-    print::line(&format_args!("lag\t{bound}{}", lag.records))?;
-    if let Some(age) = lag.oldest_ms {
-        print::line(&format_args!("oldest_age_ms\t{age}"))?;
+    print_group(&group)?;
+    if group.idle_members > 0 {
+        print::note(&format_args!(
+            "note: the group has more members than the topic has ranges, which leaves {} idle; to give each \
+             a range, run `malachi group split {topic} {}`",
+            group.idle_members,
+            print::printable(&args.group)
+        ));
     }
-    if let Some(rate) = lag.commit_rate {
-        print::line(&format_args!("committed_records_per_s\t{}", per_second(rate)))?;
-    }
-    if let Some(headroom) = lag.retention_headroom_ms {
-        print::line(&format_args!("retention_headroom_ms\t{headroom}"))?;
-    }
-    print::line(&format_args!("generation\t{}", group.generation))?;
-    let mut table = Table::new(&["MEMBER", "RANGES", "IDLE MS"]);
+    Ok(())
+}
+
+fn print_group(group: &Group) -> anyhow::Result<()> {
+    let mut table = Table::new(&["FIELD", "VALUE"]);
+    let fields = [
+        ("lag", Some(lag_cell(group.lag, group.lag_exact))),
+        ("oldest_age_ms", group.oldest_age_ms.map(|age| age.to_string())),
+        ("committed_records_per_s", group.committed_records_per_s.map(|rate| rate.to_string())),
+        ("retention_headroom_ms", group.retention_headroom_ms.map(|headroom| headroom.to_string())),
+        ("generation", Some(group.generation.to_string())),
+    ];
+    fields
+        .into_iter()
+        .filter_map(|(name, value)| Some(vec![name.to_owned(), value?]))
+        .for_each(|row| table.row(row));
+    table.print("")?;
+    print::empty_placeholder("")?;
+
+    let mut table = Table::new(&["MEMBER", "RANGES", "LAST HEARTBEAT", "RANGE IDS"]);
     for member in &group.members {
-        let numbers = [u64::from(member.ranges), member.idle_ms].map(|number| number.to_string());
-        table.row([vec![print::lossy(&member.name)], numbers.to_vec()].concat());
-    }
-    table.print("(no members)")?;
-    let lagging: Vec<&RangeLag> = lag.ranges.iter().filter(|range| range.records > 0).collect();
-    if lagging.is_empty() {
-        return Ok(());
-    }
-    let mut table = Table::new(&["RANGE", "LAG", "OLDEST AGE MS", "RETENTION HEADROOM MS"]);
-    let or_dash = |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), |ms| ms.to_string());
-    for range in lagging {
-        let bound = if range.exact { "" } else { "at most " };
-        let lag = format!("{bound}{}", range.records);
+        let ids: Vec<_> = member.assignment.iter().flatten().map(u64::to_string).collect();
         table.row(vec![
-            range.range.to_string(),
-            lag,
-            or_dash(range.oldest_ms),
-            or_dash(range.retention_headroom_ms),
+            member.member.clone(),
+            member.ranges.to_string(),
+            units::duration_cell(member.idle_ms),
+            or_dash(Some(ids.join(","))),
         ]);
     }
-    Ok(table.print("")?)
+    table.print("(no members)")?;
+    print::empty_placeholder("")?;
+
+    let mut table = Table::new(&["RANGE", "LAG", "OLDEST UNREAD", "RETENTION HEADROOM"]);
+    for range in group.ranges.iter().filter(|range| range.lag > 0) {
+        table.row(vec![
+            range.range.to_string(),
+            lag_cell(range.lag, range.lag_exact),
+            or_dash(range.oldest_age_ms.map(units::duration_cell)),
+            or_dash(range.retention_headroom_ms.map(units::duration_cell)),
+        ]);
+    }
+    Ok(table.print("(no unread records)")?)
 }
 
-async fn reset(args: Reset) -> anyhow::Result<()> {
-    let client = args.connect.open(connect::ADMIN).await?;
-    let at_ms = args.to_time.unwrap_or(if args.to_end { u64::MAX } else { 0 });
-    let cursor = match &args.to_group {
-        Some(_) => None,
-        None => Some(client.seek_time(&args.topic, at_ms).await?),
+impl Position {
+    /// The other group's name, or a cursor, for [`Self::target`] to borrow.
+    async fn resolve(&self, client: &Client, topic: &str) -> Result<Bytes, Error> {
+        match &self.to_group {
+            Some(group) => Ok(name_of(group)),
+            None => {
+                client.seek_time(topic, self.to_time.unwrap_or(if self.to_end { u64::MAX } else { 0 })).await
+            }
+        }
+    }
+
+    fn target<'a>(&self, resolved: &'a [u8]) -> ResetTarget<'a> {
+        if self.to_group.is_some() { ResetTarget::Group(resolved) } else { ResetTarget::Cursor(resolved) }
+    }
+}
+
+async fn create(Create { position, target }: Create) -> anyhow::Result<()> {
+    let GroupArgs { topic, group, json, connect } = target;
+    let client = connect.open(connect::ADMIN).await?;
+    let resolved = position.resolve(&client, &topic).await?;
+    let lag = match client.create_group(&topic, &name_of(&group), position.target(&resolved)).await {
+        Err(Error::Refused(reason @ Reason::AlreadyExists)) => {
+            let code = Code { next_step: "Move it with `malachi group reset`.", ..reason.into() };
+            return Err(failure::error(code, "The consumer group already exists."));
+        }
+        lag => lag?,
     };
-    let source = args.to_group.as_deref().map(name_of);
-    let to = match (&cursor, &source) {
-        (_, Some(source)) => ResetTarget::Group(source),
-        (Some(cursor), None) => ResetTarget::Cursor(cursor),
-        (None, None) => anyhow::bail!(failure::usage("no reset target specified")),
-    };
-    let request = GroupReset { to, force: args.force, dry_run: args.dry_run };
-    let (lag_before, lag_after) = client.reset_group(&args.topic, &name_of(&args.group), request).await?;
-    if args.json {
-        let Reset { topic, group, dry_run, .. } = args;
+    if json {
+        return Ok(print::json(&json!({ "topic": topic, "group": group, "lag": lag }))?);
+    }
+    Ok(print::line(&format_args!("created group {group:?} on topic {topic:?}: lag {lag}"))?)
+}
+
+async fn reset(Reset { position, force, dry_run, target }: Reset) -> anyhow::Result<()> {
+    let GroupArgs { topic, group, json, connect } = target;
+    let client = connect.open(connect::ADMIN).await?;
+    let resolved = position.resolve(&client, &topic).await?;
+    let request = GroupReset { to: position.target(&resolved), force, dry_run };
+    let (lag_before, lag_after) = client.reset_group(&topic, &name_of(&group), request).await?;
+    if json {
         return Ok(print::json(&views::group::GroupReset { topic, group, lag_before, lag_after, dry_run })?);
     }
-    let verb = if args.dry_run { "would reset" } else { "reset" };
+    let verb = if dry_run { "would reset" } else { "reset" };
     Ok(print::line(&format_args!(
-        "{verb} group \"{}\" on topic \"{}\": lag {lag_before} before, {lag_after} after",
-        print::printable(&args.group),
-        args.topic
+        "{verb} group {group:?} on topic {topic:?}: lag {lag_before} before, {lag_after} after"
     ))?)
 }
 
-async fn delete(args: Delete) -> anyhow::Result<()> {
-    let client = args.connect.open(connect::ADMIN).await?;
-    client.delete_group(&args.topic, &name_of(&args.group), args.force).await?;
-    Ok(print::line(&format_args!(
-        "deleted group \"{}\" on topic \"{}\"",
-        print::printable(&args.group),
-        args.topic
-    ))?)
+async fn split(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::Result<()> {
+    let mut client = connect.open(connect::ADMIN).await?;
+    let members = u32::try_from(client.describe_group(&topic, &name_of(&group)).await?.members.len())?;
+    let progress = super::topic::split_progress(Some(members));
+    let ranges = topic_setup::split(&mut client, &topic, members, progress).await?;
+    if json {
+        return Ok(print::json(
+            &json!({ "topic": topic, "group": group, "members": members, "ranges": ranges }),
+        )?);
+    }
+    Ok(print::line(&format_args!("Topic {topic:?} has {ranges} range(s) for {members} member(s)"))?)
+}
+
+async fn delete(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::Result<()> {
+    connect.open(connect::ADMIN).await?.delete_group(&topic, &name_of(&group), false).await?;
+    if json {
+        return Ok(print::json(&GroupDeleted { topic, group, deleted: true })?);
+    }
+    Ok(print::line(&format_args!("deleted group {group:?} on topic {topic:?}"))?)
 }

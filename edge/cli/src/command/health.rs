@@ -24,7 +24,7 @@ pub(crate) struct Args {
     #[arg(long = "config", value_name = "FILE")]
     config_file: Option<PathBuf>,
     /// Time to wait for the answer
-    #[arg(long, default_value = "3s", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "3s", value_name = "DURATION", value_parser = crate::units::parse_duration)]
     timeout: Duration,
 }
 

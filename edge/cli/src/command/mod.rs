@@ -20,7 +20,9 @@ mod loadtest;
 mod output;
 mod policy;
 mod produce;
+mod profile;
 mod range;
+mod reading;
 mod rebalance;
 mod reshard;
 mod ring;
@@ -43,13 +45,14 @@ use crate::failure;
 pub(crate) enum Command {
     /// Run a broker in the foreground
     ///
-    /// Settings come from environment variables and --config. `malachi config show` lists them.
+    /// To try Malachi, use --dev. Settings come from environment variables and --config. `malachi config
+    /// show` lists them.
     #[cfg(feature = "server")]
     Server(server::Args),
-    /// Produce records from a file or standard input, or generate sample records
+    /// Produce one record for each line of standard input or a file
     ///
-    /// Reads one record per line from --file, or from standard input if it is piped and COUNT is omitted.
-    /// Otherwise generates COUNT sample records.
+    /// Each line is sent as soon as it is read. Ctrl-D, Ctrl-C and SIGTERM wait until all lines that were read
+    /// are acknowledged. At an invalid line, the lines before it are stored and the command fails.
     ///
     /// The topic must exist, unless you use --create. A record is acknowledged once a majority of its
     /// replicas has fsynced it. The producer is idempotent, so its automatic retries create no duplicates.
@@ -61,10 +64,10 @@ pub(crate) enum Command {
     Consume(consume::Args),
     /// Stream records from a topic as they arrive
     ///
-    /// The broker pushes records instead of being polled. A subscription always commits to a consumer group,
-    /// so a second run resumes where the first stopped. Delivery is at-least-once.
+    /// Like `consume --follow`, it starts at the earliest record; use --from-end for new records only. With
+    /// --group, the broker pushes each member its share, and a second run resumes where the first stopped.
     Subscribe(subscribe::Args),
-    /// Create, list, describe, seal and delete topics
+    /// Create, list, describe, alter, seal and delete topics
     #[command(subcommand)]
     Topic(topic::Command),
     /// List, split and merge a topic's key ranges (similar to Kafka partitions)
@@ -99,12 +102,18 @@ pub(crate) enum Command {
     /// define`, then apply it to topics with `malachi policy bind`.
     #[command(subcommand)]
     Policy(policy::Command),
-    /// List, describe, reset and delete consumer groups
+    /// List, describe, create, reset and delete consumer groups
     ///
     /// Unlike in Kafka, a consumer group belongs to one topic. Its committed position is the equivalent of
     /// Kafka's committed offsets.
     #[command(subcommand)]
     Group(group::Command),
+    /// Save brokers, TLS and credentials under a name, for all other commands
+    ///
+    /// Flags override environment variables, which override the profile. With --profile on the command line,
+    /// the variables are ignored. Profiles are stored in ~/.config/malachi/profiles.toml, with mode 0600.
+    #[command(subcommand, alias = "context")]
+    Profile(profile::Command),
     /// Manage users, passwords and roles
     #[command(subcommand)]
     User(user::Command),
@@ -201,6 +210,7 @@ impl Command {
             Self::Config(command) => finish(config::run(command)),
             #[cfg(feature = "server")]
             Self::Data(command) => finish(data::run(&command)),
+            Self::Profile(command) => finish(profile::run(command)),
             Self::Cert(command) => finish(cert::run(command)),
             Self::Completions(args) => finish(completions::run(&args)),
         }
@@ -221,7 +231,7 @@ fn run_with_threads(threads: usize, command: impl Future<Output = anyhow::Result
         _ => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
     };
     finish(match runtime {
-        Ok(runtime) => runtime.block_on(command),
+        Ok(runtime) => runtime.block_on(command).map_err(|error| runtime.block_on(failure::suggest(error))),
         Err(error) => Err(error.into()),
     })
 }

@@ -3,12 +3,16 @@
 //! The `value` format writes each value verbatim with a newline, so consuming a produced text file reproduces
 //! that file.
 
-use std::fmt::{self, Display, Write as _};
-use std::io::{self, BufWriter, IsTerminal, Write};
+use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 
 use client::{Page, Record};
+use memchr::{memchr, memmem};
+use rustix::event::{PollFd, PollFlags, poll};
 use types::record::RecordScanner;
 use views::record as json;
+
+use crate::input::batcher::{TAB, parse_delimiter};
+use crate::{failure, print};
 
 const BUFFER_BYTES: usize = 256 * 1024;
 
@@ -16,15 +20,20 @@ const BUFFER_BYTES: usize = 256 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
     /// The raw value followed by a newline
+    #[value(aliases = ["lines", "raw"])]
     Value,
-    /// Record number, key and value, with control characters escaped
+    /// The raw key, a tab, the raw value and a newline
+    Kv,
+    /// For people: record number, key, headers and value, with control characters escaped
     Full,
-    /// One JSON object per line
+    /// One JSON object per line, from which `produce --format json` restores any record exactly
     Json,
+    /// Like json, but a value that is a JSON object or array is nested instead of quoted
+    JsonNested,
 }
 
 /// The flags that choose a format.
-#[derive(Clone, Copy, Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct FormatArgs {
     /// Output format (default: full on a terminal, otherwise value)
     #[arg(long, value_enum)]
@@ -32,16 +41,23 @@ pub(crate) struct FormatArgs {
     /// Shorthand for --format json
     #[arg(long, conflicts_with = "format")]
     json: bool,
+    /// Use --format kv, with this text instead of the tab
+    #[arg(long, short = 'K', value_name = "TEXT", value_parser = parse_delimiter, conflicts_with = "json")]
+    key_delimiter: Option<String>,
 }
 
 impl FormatArgs {
-    pub(super) fn format(self) -> Format {
-        match self.format {
+    /// Locks standard output for records in the chosen format.
+    pub(super) fn open(&self) -> anyhow::Result<Output<StdoutLock<'static>>> {
+        let format = match (self.format, &self.key_delimiter) {
             _ if self.json => Format::Json,
-            Some(format) => format,
-            None if io::stdout().is_terminal() => Format::Full,
-            None => Format::Value,
-        }
+            (None | Some(Format::Kv), Some(_)) => Format::Kv,
+            (Some(_), Some(_)) => anyhow::bail!(failure::usage("--key-delimiter needs --format kv")),
+            (Some(format), None) => format,
+            (None, None) if io::stdout().is_terminal() => Format::Full,
+            (None, None) => Format::Value,
+        };
+        Ok(Output::new(format, self.key_delimiter.as_deref().unwrap_or(TAB), io::stdout().lock()))
     }
 }
 
@@ -50,108 +66,128 @@ pub(super) fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
-/// A buffered record writer that counts records.
+/// Waits until the reader of standard output has closed the pipe. On an idle topic, no write would reveal it.
+pub(super) async fn closed() -> io::Error {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || {
+        // With no events requested, only an error or a hang-up ends the wait.
+        let wait = || poll(&mut [PollFd::new(&io::stdout(), PollFlags::empty())], None);
+        rustix::io::retry_on_intr(wait).map(|_| sender.send(()))
+    });
+    match receiver.await {
+        Ok(()) => io::ErrorKind::BrokenPipe.into(),
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// A record writer that counts records.
 pub(super) struct Output<W: Write> {
     format: Format,
+    delimiter: String,
     out: BufWriter<W>,
     written: u64,
+    /// Whether a raw format has printed a record that `produce` would read back differently.
+    is_ambiguous: bool,
 }
 
 impl<W: Write> Output<W> {
-    pub(super) fn new(format: Format, out: W) -> Self {
-        Self { format, out: BufWriter::with_capacity(BUFFER_BYTES, out), written: 0 }
+    fn new(format: Format, delimiter: &str, out: W) -> Self {
+        let out = BufWriter::with_capacity(BUFFER_BYTES, out);
+        Self { format, delimiter: delimiter.to_owned(), out, written: 0, is_ambiguous: false }
     }
 
-    /// Records written so far, including those still buffered.
+    /// Records written so far.
     pub(super) fn written(&self) -> u64 {
         self.written
     }
 
-    /// Prints a heading, in the `full` format only.
-    pub(super) fn heading(&mut self, line: &dyn Display) -> io::Result<()> {
-        if self.format == Format::Full {
-            writeln!(self.out, "{line}")?;
-            self.out.flush()?;
+    /// Prints a heading or a summary, in the `full` format only.
+    pub(super) fn caption(&mut self, line: &str) -> io::Result<()> {
+        if self.format != Format::Full {
+            return Ok(());
         }
-        Ok(())
+        print::ignore_broken_pipe(writeln!(self.out, "{line}").and_then(|()| self.out.flush()))
     }
 
-    /// Prints a closing summary, in the `full` format only.
-    pub(super) fn footer(&mut self, line: &dyn Display) -> io::Result<()> {
-        if self.format == Format::Full {
-            let result = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
-            return crate::print::ignore_broken_pipe(result);
-        }
-        Ok(())
-    }
-
-    /// Prints a dot for an empty poll, in the `full` format only.
-    pub(super) fn idle(&mut self) -> io::Result<()> {
-        if self.format == Format::Full {
-            self.out.write_all(b".")?;
-            self.out.flush()?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
-
-    pub(super) fn write_page(&mut self, page: &Page) -> anyhow::Result<()> {
+    /// Writes and flushes the records of `page`, until the total reaches `limit`.
+    pub(super) fn write_page(&mut self, page: &Page, limit: u64) -> anyhow::Result<()> {
+        let room = usize::try_from(limit.saturating_sub(self.written)).unwrap_or(usize::MAX);
         match self.format {
-            Format::Value => self.write_values(page),
-            Format::Full => self.write_lines(page, |n, record| format_full(n, &record)),
-            Format::Json => self.write_lines(page, |_, record| json::encode(&record)),
+            Format::Value | Format::Kv => self.write_raw(page, room)?,
+            Format::Full => self.write_lines(page, room, format_full)?,
+            Format::Json => self.write_lines(page, room, |_, record| json::encode(record))?,
+            Format::JsonNested => self.write_lines(page, room, |_, record| json::encode_nested(record))?,
         }
+        Ok(self.out.flush()?)
     }
 
-    fn write_values(&mut self, page: &Page) -> anyhow::Result<()> {
-        for slice in &page.records {
-            for span in RecordScanner::new(slice) {
-                let span = span?;
-                let value = span.start + span.key.map_or(1, |key| 5 + key.len()) + 4;
-                self.out.write_all(&slice[value..value + span.value_bytes])?;
-                self.out.write_all(b"\n")?;
-                self.written += 1;
+    fn write_raw(&mut self, page: &Page, room: usize) -> anyhow::Result<()> {
+        let spans =
+            page.records.iter().flat_map(|slice| RecordScanner::new(slice).map(move |span| (slice, span)));
+        for (slice, span) in spans.take(room) {
+            let span = span?;
+            let value =
+                &slice[span.start + span.key.map_or(1, |key| 5 + key.len()) + 4..][..span.value_bytes];
+            self.written += 1;
+            if self.format == Format::Kv {
+                let prefix = [span.key.unwrap_or_default(), self.delimiter.as_bytes()].concat();
+                let key_len = memmem::find(&prefix, self.delimiter.as_bytes());
+                if key_len != span.key.map(<[u8]>::len) || prefix.contains(&b'\n') {
+                    self.warn_once("no key, or a delimiter in its key");
+                }
+                self.out.write_all(&prefix)?;
             }
+            if memchr(b'\n', value).is_some() {
+                self.warn_once("a newline in its value");
+            }
+            self.out.write_all(value)?;
+            self.out.write_all(b"\n")?;
         }
         Ok(())
     }
 
-    fn write_lines(&mut self, page: &Page, print: impl Fn(u64, Record) -> String) -> anyhow::Result<()> {
-        for record in page.decode_records()? {
+    fn warn_once(&mut self, problem: &str) {
+        if !std::mem::replace(&mut self.is_ambiguous, true) {
+            let n = self.written;
+            print::note(&format_args!(
+                "note: record {n} has {problem}; for an exact copy, use --format json"
+            ));
+        }
+    }
+
+    fn write_lines(
+        &mut self,
+        page: &Page,
+        room: usize,
+        line: fn(u64, &Record) -> String,
+    ) -> anyhow::Result<()> {
+        for record in page.decode_records()?.iter().take(room) {
             self.written += 1;
-            let line = print(self.written, record);
-            self.out.write_all(line.as_bytes())?;
-            self.out.write_all(b"\n")?;
+            writeln!(self.out, "{}", line(self.written, record))?;
         }
         Ok(())
     }
 }
 
 fn format_full(n: u64, record: &Record) -> String {
-    let mut line = format!("[{n}] key=");
-    let written = match &record.key {
-        None => line.write_str("(no key)"),
-        Some(key) => printable(key, &mut line),
-    };
-    let written =
-        written.and_then(|()| line.write_str("  ")).and_then(|()| printable(&record.value, &mut line));
-    written.expect("writing to a String cannot fail");
-    line
+    let key = record.key.as_deref().map_or_else(|| "(no key)".to_owned(), printable);
+    let mut line = format!("[{n}] key={key}");
+    for header in &record.headers {
+        line += &format!(" [{}={}]", printable(&header.name), printable(&header.value));
+    }
+    line + "  " + &printable(&record.value)
 }
 
-/// Appends `bytes` as text, escaping control characters other than tab.
-fn printable(bytes: &[u8], line: &mut String) -> fmt::Result {
-    for c in String::from_utf8_lossy(bytes).chars() {
-        if c.is_control() && c != '\t' {
-            write!(line, "{}", c.escape_default())?;
-        } else {
-            line.write_char(c)?;
+/// Escapes invalid UTF-8, and control characters other than tab.
+fn printable(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c.is_control() && c != '\t' { text.extend(c.escape_default()) } else { text.push(c) }
         }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
-    Ok(())
+    text
 }
 
 #[cfg(test)]
@@ -170,13 +206,11 @@ mod tests {
     fn printed(format: Format, records: &[Record]) -> String {
         let batch: Batch = records.iter().collect();
         let produce = batch.into_produce(None);
-        let page =
-            Page { count: produce.count, records: vec![produce.records], next_cursor: Bytes::new(), lost: 0 };
+        let page = Page { count: produce.count, records: vec![produce.records], ..Page::default() };
         let mut out = Vec::new();
-        let mut output = Output::new(format, &mut out);
-        output.write_page(&page).unwrap();
+        let mut output = Output::new(format, TAB, &mut out);
+        output.write_page(&page, u64::MAX).unwrap();
         assert_eq!(output.written(), records.len() as u64);
-        output.flush().unwrap();
         drop(output);
         String::from_utf8(out).unwrap()
     }
@@ -190,7 +224,10 @@ mod tests {
     #[test]
     fn full_format_shows_keys_and_escapes_control_bytes() {
         let records = [record(None, "a"), record(Some("k"), "\u{1b}[2J")];
-        assert_eq!(printed(Format::Full, &records), "[1] key=(no key)  a\n[2] key=k  \\u{1b}[2J\n");
+        assert_eq!(
+            printed(Format::Full, &records),
+            "[1] key=(no key) [h=v]  a\n[2] key=k [h=v]  \\u{1b}[2J\n"
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@ use views::policy::{Policies, TopicPolicy};
 
 use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
+use crate::units;
 
 /// Subcommands of `policy`.
 #[derive(Debug, clap::Subcommand)]
@@ -15,10 +16,12 @@ pub(crate) enum Command {
     /// Show a topic's effective settings and the source of each
     Get(Get),
     /// List storage policies
+    #[command(visible_alias = "ls")]
     List(List),
     /// Create or replace a policy; omitted settings inherit the cluster defaults
     Define(Box<Define>),
     /// Delete a policy that no topic is bound to
+    #[command(visible_alias = "rm")]
     Delete(Delete),
     /// Apply a policy to a topic
     Bind(Bind),
@@ -53,22 +56,28 @@ pub(crate) struct List {
 pub(crate) struct Define {
     /// Policy name
     name: String,
-    /// Delete sealed segments older than this, like retention.ms ("off" for no age limit)
-    #[arg(long, value_name = "MS", value_parser = number)]
+    /// Delete sealed segments older than this, such as 7d, like retention.ms ("off" for no age limit)
+    #[arg(long, value_name = "DURATION", value_parser = age)]
+    max_age: Option<Value>,
+    #[arg(long, hide = true, conflicts_with = "max_age", value_parser = age_ms)]
     max_age_ms: Option<Value>,
     /// Delete a range's oldest sealed segments while it is larger than this, like retention.bytes ("off" for
     /// no size limit)
-    #[arg(long, value_name = "BYTES", value_parser = number)]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Value>,
     /// Like --max-bytes, but for all ranges of a topic together, however often it splits
-    #[arg(long, value_name = "BYTES", value_parser = number)]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
     max_topic_bytes: Option<Value>,
     /// Delete sealed segments older than this once every consumer group has read them (requires
-    /// --unread-max-age-ms)
-    #[arg(long, value_name = "MS", value_parser = number)]
+    /// --unread-max-age)
+    #[arg(long, value_name = "DURATION", value_parser = age)]
+    read_max_age: Option<Value>,
+    #[arg(long, hide = true, conflicts_with = "read_max_age", value_parser = age_ms)]
     read_max_age_ms: Option<Value>,
-    /// Age limit for sealed segments that a consumer group has not read yet (overrides --max-age-ms)
-    #[arg(long, value_name = "MS", value_parser = number)]
+    /// Age limit for sealed segments that a consumer group has not read yet (overrides --max-age)
+    #[arg(long, value_name = "DURATION", value_parser = age)]
+    unread_max_age: Option<Value>,
+    #[arg(long, hide = true, conflicts_with = "unread_max_age", value_parser = age_ms)]
     unread_max_age_ms: Option<Value>,
     /// Node attribute, such as rack, to spread a segment's replicas across ("off" to disable)
     #[arg(long, value_name = "KEY", value_parser = key)]
@@ -147,6 +156,19 @@ fn number(text: &str) -> Result<Value, String> {
         return Ok(Value::Null);
     }
     text.parse::<u64>().map(Value::from).map_err(|_| "expected a non-negative integer or \"off\"".to_owned())
+}
+
+fn age(text: &str) -> Result<Value, String> {
+    if text == "off" { Ok(Value::Null) } else { units::parse_millis(text).map(Value::from) }
+}
+
+/// For the older flags, whose names give the unit of a bare number.
+fn age_ms(text: &str) -> Result<Value, String> {
+    number(text).or_else(|_| age(text))
+}
+
+fn size(text: &str) -> Result<Value, String> {
+    number(text).or_else(|_| units::parse_size(text).map(Value::from))
 }
 
 fn count(text: &str) -> Result<Value, &'static str> {
@@ -233,10 +255,10 @@ fn display_value(value: &Value) -> String {
 async fn define(args: Define) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let flags = [
-        ("retention.max_age_ms", args.max_age_ms),
+        ("retention.max_age_ms", args.max_age.or(args.max_age_ms)),
         ("retention.max_bytes", args.max_bytes),
-        ("retention.read_max_age_ms", args.read_max_age_ms),
-        ("retention.unread_max_age_ms", args.unread_max_age_ms),
+        ("retention.read_max_age_ms", args.read_max_age.or(args.read_max_age_ms)),
+        ("retention.unread_max_age_ms", args.unread_max_age.or(args.unread_max_age_ms)),
         ("spread_by", args.spread_by),
         ("auto_split", args.auto_split),
         ("retention.max_topic_bytes", args.max_topic_bytes),

@@ -2,30 +2,34 @@
 //!
 //! The command always reports exactly how many records were acknowledged, including after a failure.
 
+use std::ffi::OsString;
 use std::io::IsTerminal;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use client::{Batch, Client, Error, Producer};
-use tokio::time::timeout;
+use client::{Batch, Header, Producer};
+use tokio::time::{sleep, timeout};
 use types::limits;
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, RetryLog};
-use crate::input::batcher::{Batcher, Config, Format, now};
-use crate::input::{self, sample};
-use crate::interrupt::Interrupt;
-use crate::print;
+use crate::input::batcher::{self, Batcher, Config, Format};
+use crate::input::{self, Chunks, sample};
+use crate::interrupt::{self, Interrupt};
+use crate::{print, units};
 
-/// A partial batch is sent after the input has been idle for this long.
-const LINGER: Duration = Duration::from_millis(5);
 /// Time between records with `--continuous`.
 const CONTINUOUS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long requests in flight may still complete after Ctrl-C.
-const INTERRUPT_GRACE: Duration = Duration::from_secs(2);
+/// How long an orderly stop may take before the user is told what it waits for.
+const QUIET_STOP: Duration = Duration::from_secs(1);
+/// Ctrl-C also kills the program that writes the input, and its end may arrive this much before the signal.
+const SIGNAL_DELAY: Duration = Duration::from_millis(10);
+/// The flags that describe input lines.
+const INPUT_FLAGS: [&str; 4] = ["file", "format", "key_field", "key_delimiter"];
 
 /// Arguments of `produce`.
 #[derive(Debug, clap::Args)]
@@ -33,231 +37,248 @@ pub(crate) struct Args {
     /// Topic to produce to
     #[arg(env = "MALACHI_TOPIC", default_value = "events")]
     topic: String,
-    /// Number of sample records to generate (default: 10)
-    count: Option<u64>,
-    /// Read records from this file (- for standard input)
-    #[arg(long, short, value_name = "PATH", conflicts_with_all = ["count", "continuous"])]
+    /// Always refused, with advice: `nats pub` takes a value here, and release 0.1.0 took a count.
+    #[arg(hide = true)]
+    stray: Option<String>,
+    /// Read this file instead of standard input
+    #[arg(long, short, value_name = "PATH")]
     file: Option<PathBuf>,
-    /// Format of each input line
-    #[arg(long, value_enum, default_value_t = Format::Lines)]
-    format: Format,
-    /// Key for records that do not specify one; records with the same key stay in order
-    #[arg(long)]
-    key: Option<String>,
+    /// Format of each input line (default: lines)
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+    /// Use --format kv, with this text instead of the tab
+    #[arg(long, short = 'K', value_name = "TEXT", value_parser = batcher::parse_delimiter)]
+    key_delimiter: Option<String>,
+    /// Key for records that have no other; records with the same key stay in order
+    #[arg(long, short)]
+    key: Option<OsString>,
+    /// Take the key of a record that has none from this field of its JSON value, such as id or user.id. A
+    /// value without the field is an error, unless --key is given
+    #[arg(long, value_name = "FIELD")]
+    key_field: Option<String>,
+    /// Add a header to every record, as NAME=VALUE or NAME:VALUE. May be repeated
+    #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = parse_header)]
+    header: Vec<Header>,
     /// Create the topic first; fails if it already exists
     #[arg(long)]
     create: bool,
-    /// Produce one sample record per second until interrupted
-    #[arg(long, conflicts_with = "count")]
+    /// Generate N sample records instead of reading any input
+    #[arg(long, value_name = "N", conflicts_with_all = INPUT_FLAGS)]
+    sample: Option<u64>,
+    /// Generate one sample record per second, until interrupted or --sample is reached
+    #[arg(long, conflicts_with_all = INPUT_FLAGS)]
     continuous: bool,
-    /// Maximum unacknowledged batches
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
+    /// Maximum unacknowledged batches, 1 to 256
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     in_flight: u16,
-    /// Maximum batch size in bytes
-    #[arg(long, default_value_t = 1024 * 1024)]
-    batch_bytes: usize,
-    /// Maximum request size in bytes (default: the broker's MALACHI_MAX_FRAME_SIZE)
-    #[arg(long, value_parser = clap::builder::ValueParser::new(frame_bytes))]
+    /// Maximum batch size before compression. A larger record is sent by itself
+    #[arg(long, value_name = "SIZE", default_value = "1MiB", value_parser = units::parse_size)]
+    batch_bytes: u64,
+    /// Maximum request size, if lower than the broker's MALACHI_MAX_FRAME_SIZE
+    #[arg(long, value_name = "SIZE", value_parser = parse_frame_bytes)]
     frame_bytes: Option<usize>,
     /// Batch compression on the wire and on disk: none, lz4 or zstd
-    #[arg(long, default_value = "none", value_parser = connect::parse_compression)]
+    #[arg(long, short = 'z', default_value = "none", value_parser = connect::parse_compression)]
     compression: client::Compression,
-    /// Print the result as JSON
+    /// Print the result as JSON. For JSON input, use --format json
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-fn frame_bytes(text: &str) -> Result<usize, String> {
+fn parse_frame_bytes(text: &str) -> Result<usize, String> {
     let range = limits::FRAME_BYTES_MIN..=limits::FRAME_BYTES_MAX;
-    let bytes = text.parse().map_err(|_| "not a number".to_owned())?;
-    if range.contains(&bytes) { Ok(bytes) } else { Err(format!("not in {range:?}")) }
+    let bytes = usize::try_from(units::parse_size(text)?).ok().filter(|bytes| range.contains(bytes));
+    bytes.ok_or_else(|| format!("expected {} to {} bytes", range.start(), range.end()))
 }
 
-/// Where the records come from.
-enum Source {
-    Input(PathBuf),
-    Samples(u64),
-    Continuous,
+/// Splits at the first `=`, as `kcat` does, or `:`, as `rpk` and `nats` do.
+fn parse_header(text: &str) -> Result<Header, &'static str> {
+    let parts = text.split_once(['=', ':']).filter(|(name, _)| !name.is_empty());
+    let (name, value) = parts.ok_or("expected NAME=VALUE")?;
+    Ok(Header { name: name.to_owned().into(), value: value.to_owned().into() })
 }
 
 impl Args {
-    fn source(&self) -> anyhow::Result<Source> {
-        let piped = !std::io::stdin().is_terminal() && !self.connect.password_stdin;
-        let source = match (&self.file, self.count) {
-            _ if self.continuous => Source::Continuous,
-            (Some(path), _) => Source::Input(path.clone()),
-            (None, Some(count)) => Source::Samples(if count == 0 { DEFAULT_COUNT } else { count }),
-            (None, None) if piped => Source::Input("-".into()),
-            (None, None) => Source::Samples(DEFAULT_COUNT),
-        };
-        if matches!(&source, Source::Input(path) if path == Path::new("-")) && self.connect.password_stdin {
+    /// Checks the flags and opens the input. Returns `None` if the user asked for samples.
+    fn open_input(&self) -> anyhow::Result<Option<std::fs::File>> {
+        if let Some(stray) = &self.stray {
+            bail!(failure::usage(format_args!(
+                "unexpected argument {stray:?}: records come from standard input (echo VALUE | malachi \
+                 produce TOPIC), from --file PATH or from --sample N"
+            )));
+        }
+        if self.key_delimiter.is_some() && self.format() != Format::Kv {
+            bail!(failure::usage("--key-delimiter needs --format kv"));
+        }
+        if self.sample.is_some() || self.continuous {
+            return Ok(None);
+        }
+        let path = self.file.as_deref().filter(|path| *path != Path::new("-"));
+        if path.is_none() && self.connect.password_stdin {
             bail!(failure::usage("cannot read both the password and the records from standard input"));
         }
-        Ok(source)
+        let name = path.unwrap_or(Path::new("standard input")).display();
+        input::open(path).map(Some).with_context(|| format!("cannot open {name}"))
+    }
+
+    fn format(&self) -> Format {
+        self.format.unwrap_or(if self.key_delimiter.is_some() { Format::Kv } else { Format::Lines })
     }
 
     /// `broker_limit` is the maximum frame size that the broker advertised, if any.
     fn batcher(&self, broker_limit: Option<usize>) -> Batcher {
+        let frame_bytes = self.frame_bytes.into_iter().chain(broker_limit).min();
         Batcher::new(Config {
-            format: self.format,
+            format: self.format(),
             key: self.key(),
-            batch_bytes: self.batch_bytes,
-            frame_bytes: self.frame_bytes.or(broker_limit).unwrap_or(limits::FRAME_BYTES_DEFAULT),
+            key_field: self.key_field.clone(),
+            delimiter: self.key_delimiter.as_deref().unwrap_or(batcher::TAB).to_owned(),
+            headers: self.header.clone(),
+            batch_bytes: usize::try_from(self.batch_bytes).unwrap_or(usize::MAX),
+            frame_bytes: frame_bytes.unwrap_or(limits::FRAME_BYTES_DEFAULT),
             overhead_bytes: Producer::REQUEST_OVERHEAD_BYTES + self.topic.len(),
         })
     }
 
     fn key(&self) -> Option<Bytes> {
-        self.key.clone().map(Bytes::from)
+        self.key.clone().map(|key| key.into_vec().into())
     }
 }
 
-const DEFAULT_COUNT: u64 = 10;
-
 enum Outcome {
     Done,
+    /// A signal left records unsent or unacknowledged.
     Interrupted,
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let source = args.source()?;
-    let chunks = match &source {
-        Source::Input(path) => {
-            Some(input::open(path).with_context(|| format!("cannot open {}", path.display()))?)
-        }
-        Source::Samples(_) | Source::Continuous => None,
-    };
-    let verbose = chunks.is_none() && !args.json;
-    if verbose {
-        heading(&args, &source)?;
-    }
+    let input = args.open_input()?;
     let mut options =
         client::Options { compression: args.compression, ..args.connect.options(connect::PRODUCER)? };
     let client = args.connect.open_with(&mut options).await?;
-    if verbose {
-        print::line(&format_args!("Connected (authenticated as {})", args.connect.user(connect::PRODUCER)))?;
-    }
     if args.create {
         client.create_topic(&args.topic, 0).await?;
         if !args.json {
             print::line(&format_args!("Topic \"{}\" created", args.topic))?;
         }
     }
-    let interrupt = Interrupt::listen();
-    if matches!(source, Source::Continuous) {
-        return continuous(&args, &client, interrupt).await;
+    let interrupt = Interrupt::listen()?;
+    let is_typed = input.as_ref().is_some_and(IsTerminal::is_terminal);
+    if is_typed {
+        args.connect.warn_if_topic_missing(&client, &args.topic).await;
+        print::note(&format_args!("Type one record per line for {:?}. Press Ctrl-D to finish.", args.topic));
     }
-
-    let mut progress = print::Progress::start(chunks.is_some() && !args.json);
-    let mut producer = client.producer(&args.topic, args.in_flight.into());
-    producer.on_retry(RetryLog::hook());
-    let mut stop = interrupt.clone();
-    let grace_expired = async {
-        stop.wait().await;
-        tokio::time::sleep(INTERRUPT_GRACE).await;
+    let mut sender = Sender {
+        producer: client.producer(&args.topic, args.in_flight.into()),
+        batcher: args.batcher(client.server_info().map(|server| server.frame_bytes_max as usize)),
+        progress: print::Progress::start(!is_typed && !args.json),
+        interrupt: interrupt.clone(),
     };
-    let send_all = async {
-        let sent = match (chunks, &source) {
-            (Some(chunks), _) => {
-                let broker_limit = client.server_info().map(|server| server.frame_bytes_max as usize);
-                let batcher = args.batcher(broker_limit);
-                send_input(chunks, batcher, &mut producer, &mut progress, interrupt).await
-            }
-            (None, Source::Samples(count)) => send_samples(&args, *count, &mut producer, interrupt).await,
-            (None, Source::Input(_) | Source::Continuous) => Ok(Outcome::Done),
-        };
-        // Flush even after a failure, so that the counts are exact.
-        let flushed = producer.flush().await.map_err(anyhow::Error::from);
-        sent.and_then(|end| flushed.map(|()| end))
-    };
+    sender.producer.on_event(RetryLog::hook());
     let end = tokio::select! {
-        end = send_all => end,
-        () = grace_expired => {
-            producer.abandon();
+        end = sender.run(&args, input) => end,
+        () = grace_expired(interrupt) => {
+            sender.producer.abandon();
             Ok(Outcome::Interrupted)
         }
     };
-    report(&args, &producer, end, progress.finish())
+    report(&args, &sender.producer, end, sender.progress.finish()).await
 }
 
-fn heading(args: &Args, source: &Source) -> std::io::Result<()> {
-    let (address, user) = (args.connect.address(), args.connect.user(connect::PRODUCER));
-    let count = match source {
-        Source::Samples(count) => format!("  count={count}"),
-        Source::Continuous | Source::Input(_) => String::new(),
-    };
-    let key = args.key.as_ref().map_or_else(String::new, |key| format!("  key={key}"));
-    print::line(&format_args!("produce  host={address}  user={user}  topic={}{count}{key}", args.topic))
+async fn grace_expired(mut interrupt: Interrupt) {
+    interrupt.wait().await;
+    sleep(QUIET_STOP).await;
+    print::note(&"Waiting for the last records to be acknowledged. Press Ctrl-C to give up.");
+    sleep(interrupt::GRACE - QUIET_STOP).await;
 }
 
-async fn send_input(
-    mut chunks: Chunks,
-    mut batcher: Batcher,
-    producer: &mut Producer,
-    progress: &mut print::Progress,
-    mut interrupt: Interrupt,
-) -> anyhow::Result<Outcome> {
-    loop {
-        let next = async {
-            if batcher.is_empty() {
-                return Some(chunks.recv().await);
+struct Sender {
+    producer: Producer,
+    batcher: Batcher,
+    progress: print::Progress,
+    interrupt: Interrupt,
+}
+
+impl Sender {
+    async fn run(&mut self, args: &Args, input: Option<std::fs::File>) -> anyhow::Result<Outcome> {
+        let (is_finite, sent) = match input {
+            Some(file) => {
+                let size = Some(file.metadata()?).filter(|it| it.is_file()).map(|it| it.len());
+                (size.is_some(), self.send_input(input::read(file, self.interrupt.clone()), size).await)
             }
-            timeout(LINGER, chunks.recv()).await.ok()
+            None => (args.sample.is_some(), self.send_samples(args).await),
         };
-        let next = tokio::select! {
-            next = next => next,
-            () = interrupt.wait() => return Ok(Outcome::Interrupted),
-        };
-        match next {
-            // The input is idle, so send the partial batch.
-            None => producer.send(batcher.take()).await?,
-            Some(Some(chunk)) => {
+        // A signal is the normal end of a stream, but leaves a file unfinished.
+        let outcome = if is_finite && self.interrupt.is_set() { Outcome::Interrupted } else { Outcome::Done };
+        // Store everything before an invalid line too, so that the result does not depend on timing.
+        self.send_partial_batch().await?;
+        self.producer.flush().await?;
+        sent.map(|()| outcome)
+    }
+
+    /// No timer holds a line back. Batches grow only while all requests are in flight, or from a file.
+    async fn send_input(&mut self, mut chunks: Chunks, file_size: Option<u64>) -> anyhow::Result<()> {
+        let (mut arrived, mut bytes) = (Vec::new(), 0);
+        while self.producer.drive_until(chunks.recv_many(&mut arrived, usize::MAX)).await? > 0 {
+            for chunk in arrived.drain(..) {
                 let mut chunk = chunk.context("cannot read the input")?;
-                while let Some(batch) = batcher.fill(&mut chunk)? {
-                    producer.send(batch).await?;
-                    progress.show(producer.progress().stored);
-                    if interrupt.is_set() {
-                        return Ok(Outcome::Interrupted);
-                    }
+                bytes += chunk.len() as u64;
+                self.progress.set(bytes, file_size.unwrap_or(0));
+                while let Some(batch) = self.batcher.fill(&mut chunk)? {
+                    self.send(batch).await?;
                 }
             }
-            Some(None) => break,
-        }
-    }
-    for batch in batcher.finish()? {
-        producer.send(batch).await?;
-    }
-    Ok(Outcome::Done)
-}
-
-type Chunks = tokio::sync::mpsc::Receiver<std::io::Result<Bytes>>;
-
-async fn send_samples(
-    args: &Args,
-    count: u64,
-    producer: &mut Producer,
-    interrupt: Interrupt,
-) -> anyhow::Result<Outcome> {
-    let key = args.key();
-    let mut batch = Batch::default();
-    for n in 1..=count {
-        let record = sample::record(n, key.as_ref());
-        if !batch.is_empty() && batch.bytes() + record.encoded_len() > args.batch_bytes {
-            producer.send(std::mem::take(&mut batch)).await?;
-            if interrupt.is_set() {
-                return Ok(Outcome::Interrupted);
+            if file_size.is_none() {
+                self.send_partial_batch().await?;
+                self.producer.ready().await?;
             }
         }
-        batch.push(&record);
+        if self.batcher.has_partial_line() && timeout(SIGNAL_DELAY, self.interrupt.wait()).await.is_ok() {
+            print::note(&"note: the signal cut the last line short, so it was not sent");
+        } else if let Some(batch) = self.batcher.finish()? {
+            self.send(batch).await?;
+        }
+        Ok(())
     }
-    producer.send(batch).await?;
-    Ok(Outcome::Done)
+
+    async fn send_samples(&mut self, args: &Args) -> anyhow::Result<()> {
+        let key = args.key();
+        for n in 1..=args.sample.unwrap_or(u64::MAX) {
+            if args.continuous && n > 1 {
+                self.send_partial_batch().await?;
+                let _ =
+                    self.producer.drive_until(timeout(CONTINUOUS_INTERVAL, self.interrupt.wait())).await?;
+            }
+            if self.interrupt.is_set() {
+                break;
+            }
+            if let Some(batch) = self.batcher.push(sample::record(n, key.as_ref()))? {
+                self.progress.set(n, args.sample.unwrap_or(0));
+                self.send(batch).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_partial_batch(&mut self) -> anyhow::Result<()> {
+        if self.batcher.is_empty() {
+            return Ok(());
+        }
+        let batch = self.batcher.take();
+        self.send(batch).await
+    }
+
+    async fn send(&mut self, batch: Batch) -> anyhow::Result<()> {
+        self.producer.send(batch).await?;
+        self.progress.show(self.producer.progress().stored);
+        Ok(())
+    }
 }
 
 /// Prints the final counts and the error, if any.
-fn report(
+async fn report(
     args: &Args,
     producer: &Producer,
     end: anyhow::Result<Outcome>,
@@ -293,7 +314,7 @@ fn report(
             Ok(ExitCode::FAILURE)
         }
         Err(error) => {
-            failure::report(&error);
+            failure::report(&failure::suggest(error).await);
             if !args.json {
                 let prefix = match counts.stored {
                     0 => String::new(),
@@ -307,39 +328,4 @@ fn report(
             Ok(ExitCode::FAILURE)
         }
     }
-}
-
-async fn continuous(args: &Args, client: &Client, mut interrupt: Interrupt) -> anyhow::Result<ExitCode> {
-    let (mut appended, mut errors) = (0_u64, 0_u64);
-    let mut last_error = None;
-    let key = args.key();
-    for n in 1_u64.. {
-        let record = [sample::record(n, key.as_ref())];
-        let produced: Result<u32, Error> = tokio::select! {
-            produced = client.produce(&args.topic, &record) => produced,
-            () = interrupt.wait() => break,
-        };
-        match produced {
-            Ok(_) => {
-                appended += 1;
-                let mark = print::Style::Success.on_stdout("✓");
-                print::line(&format_args!("{mark} [{n}]  {}", sample::iso_8601(now())))?;
-            }
-            Err(error) => {
-                errors += 1;
-                let mark = print::Style::Failure.on_stdout("✗");
-                print::line(&format_args!("{mark} [{n}] {error}"))?;
-                // Explain an error once, not every second.
-                if last_error.replace(error.to_string()) != last_error {
-                    failure::report(&error.into());
-                }
-            }
-        }
-        tokio::select! {
-            () = tokio::time::sleep(CONTINUOUS_INTERVAL) => {}
-            () = interrupt.wait() => break,
-        }
-    }
-    print::line(&format_args!("Stopped. appended={appended} errors={errors}"))?;
-    Ok(ExitCode::SUCCESS)
 }

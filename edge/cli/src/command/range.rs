@@ -13,6 +13,7 @@ use crate::source::Remote;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List a topic's ranges
+    #[command(visible_alias = "ls")]
     List(List),
     /// Split a range into two halves (existing records are not moved)
     Split(Split),
@@ -88,8 +89,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     if args.json {
         return Ok(print::json(&ranges)?);
     }
-    let headings =
-        ["RANGE", "STATE", "KEY START", "KEY END", "PARENTS", "SEGMENTS", "RECORDS", "SEALED BYTES"];
+    let headings = ["RANGE", "STATE", "KEY START", "KEY END", "PARENTS", "SEGMENTS", "RECORDS", "SIZE"];
     let mut table = Table::new(&headings);
     for range in &ranges {
         let parents: Vec<String> = range.parents.iter().map(u64::to_string).collect();
@@ -101,7 +101,7 @@ async fn list(args: List) -> anyhow::Result<()> {
             parents.join(","),
             range.segments.to_string(),
             range.records.to_string(),
-            range.sealed_bytes.to_string(),
+            crate::units::size_cell(range.bytes),
         ]);
     }
     Ok(table.print("(no ranges)")?)

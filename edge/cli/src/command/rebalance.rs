@@ -43,6 +43,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         lease_holder::ensure_allowed(&plan)?;
         return Ok(ExitCode::SUCCESS);
     }
+    let mut progress = print::Progress::of("moving vnodes");
     let total = plan.move_count;
     let (mut last_count, mut interval) = (None, POLL_INTERVAL);
     loop {
@@ -51,6 +52,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         if plan.move_count == 0 {
             break;
         }
+        progress.set_remaining(plan.move_count.into());
         let progressed = last_count.replace(plan.move_count) != Some(plan.move_count);
         let previous_interval = std::mem::replace(&mut interval, POLL_INTERVAL);
         if !progressed {
@@ -66,6 +68,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         tokio::time::sleep(interval).await;
     }
+    progress.finish();
     if args.json {
         print::json(&Rebalanced { moved: total })?;
     } else {

@@ -41,6 +41,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         lease_holder::ensure_allowed(&plan)?;
         return Ok(ExitCode::SUCCESS);
     }
+    let mut progress = print::Progress::of("resharding");
     let mut last_version = None;
     loop {
         let (leader, _) = request_reshard(&client, &options, &args).await?;
@@ -48,6 +49,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         if status.pending.is_none() && status.vnodes == args.to {
             break;
         }
+        progress.set_remaining(status.vnodes.abs_diff(args.to).into());
         if last_version.replace(status.ring_version) != Some(status.ring_version) && !args.json {
             let current_step =
                 status.pending.map_or_else(String::new, |step| format!(": {}", describe_step(step)));
@@ -55,6 +57,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    progress.finish();
     if args.json {
         print::json(&Resharded { vnodes: args.to })?;
     } else {

@@ -81,7 +81,13 @@ async fn verify(args: Verify) -> anyhow::Result<ExitCode> {
     let status = client.cluster().await?;
     let selected = args.segment.as_deref().map(parse_segment_id).transpose()?;
     let (mut from, mut all) = (selected.unwrap_or_default(), Vec::<SegmentInfo>::new());
+    let total = match selected {
+        Some(_) => 1,
+        None => client.describe_topic(&args.topic, 0, 1).await?.summary.segments,
+    };
+    let mut progress = print::Progress::of("verifying segments");
     loop {
+        progress.set(all.len() as u64, total.into());
         let page = client.list_segments(&args.topic, from, 1, Depth::Verify).await?;
         let more = page.more && selected.is_none();
         all.extend(page.segments);
@@ -90,6 +96,7 @@ async fn verify(args: Verify) -> anyhow::Result<ExitCode> {
         anyhow::ensure!(next > from, "pagination did not advance");
         from = next;
     }
+    progress.finish();
     if let Some((range, segment)) = selected {
         all.retain(|info| (info.range, info.segment) == (range, segment));
         anyhow::ensure!(

@@ -9,6 +9,10 @@ static CONSOLE: server::EmbeddedFiles = include!(concat!(env!("OUT_DIR"), "/cons
 /// Arguments of `server`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// Run a development broker, which needs no settings: on 127.0.0.1, without TLS, with well-known passwords
+    /// and with its data in ./data
+    #[arg(long)]
+    dev: bool,
     /// Configuration file (environment variables take precedence)
     #[arg(long = "config", value_name = "FILE")]
     config_file: Option<PathBuf>,
@@ -16,5 +20,10 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> ExitCode {
     let build = if cfg!(feature = "canary") { server::Build::CANARY } else { server::Build::CURRENT };
-    server::run(server::Options { config_file: args.config_file, console: CONSOLE, build })
+    server::run(server::Options {
+        config_file: args.config_file,
+        development: args.dev,
+        console: CONSOLE,
+        build,
+    })
 }

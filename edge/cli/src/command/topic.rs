@@ -1,15 +1,23 @@
-//! `malachi topic`: creates, lists, describes, seals and deletes topics.
+//! `malachi topic`: creates, lists, describes, alters, seals and deletes topics.
 
 use std::io::{BufRead, IsTerminal};
 use std::process::ExitCode;
 
-use client::{Error, Reason};
+use client::topic_setup::{self, Limit, SetupError, TopicSettings};
+use client::{Client, Depth, Error, Reason, TopicSummary};
+use futures_util::{StreamExt, stream};
+use views::policy::TopicPolicy;
+use views::quantity;
 use views::topic::{Range, Topic, TopicCreated, TopicDeleted, TopicSealed, TopicWithRanges};
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
-use crate::print::{self, Table};
+use crate::print::{self, Progress, Table};
 use crate::source::Remote;
+use crate::units;
+
+/// Topics that `topic list` measures at a time.
+const QUERIES_IN_FLIGHT: usize = 16;
 
 /// Subcommands of `topic`.
 #[derive(Debug, clap::Subcommand)]
@@ -17,17 +25,24 @@ pub(crate) enum Command {
     /// List topics
     #[command(visible_alias = "ls")]
     List(List),
-    /// Show a topic's state, size, and range and segment counts
+    /// Show a topic's state, size, retention, and range and segment counts
+    #[command(alias = "info")]
     Describe(TopicArgs),
     /// Create a topic
     ///
-    /// There is no partition count: a topic starts with one range, which splits automatically under load or
-    /// with `malachi range split`. The broker's MALACHI_REPLICATION_FACTOR sets the number of replicas.
-    /// Set retention with `malachi policy`.
+    /// By default, a topic starts with one range, which splits automatically under load, and has the cluster's
+    /// retention and replication factor. Setting any of these needs the admin permission.
+    #[command(alias = "add")]
     Create(Create),
+    /// Change a topic's number of ranges, retention or replication factor
+    ///
+    /// Settings that you omit stay as they are. A lower retention limit also deletes existing records.
+    #[command(aliases = ["edit", "update"])]
+    Alter(Alter),
     /// Make a topic permanently read-only
     Seal(TopicArgs),
     /// Permanently delete a topic, its records and its consumer groups' positions
+    #[command(visible_alias = "rm")]
     Delete(Delete),
 }
 
@@ -61,10 +76,12 @@ pub(crate) struct TopicArgs {
 pub(crate) struct Create {
     /// Topic name: 1 to 200 characters from `A-Z a-z 0-9 . _ -`
     topic: String,
+    #[command(flatten)]
+    settings: SettingArgs,
     /// Size of the key hash space in bits, which limits how often a range can split (1 to 32; 0 means 16)
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=32))]
     keyspace_bits: u8,
-    /// Succeed if the topic already exists
+    /// Succeed if the topic already exists, and leave it as it is
     #[arg(long)]
     if_not_exists: bool,
     /// Print JSON
@@ -74,11 +91,51 @@ pub(crate) struct Create {
     connect: ConnectArgs,
 }
 
+/// Arguments of `topic alter`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Alter {
+    #[command(flatten)]
+    settings: SettingArgs,
+    #[command(flatten)]
+    target: TopicArgs,
+}
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+struct SettingArgs {
+    /// Number of ranges, like Kafka's partitions (1 to 16384). A power of two makes them equally wide
+    #[arg(long, short = 'p', alias = "partitions", value_name = "N")]
+    ranges: Option<u32>,
+    /// Delete records older than this, such as 7d ("off" for no limit, "default" for the cluster's)
+    #[arg(long, alias = "max-age", value_name = "DURATION", value_parser = parse_age, allow_negative_numbers = true)]
+    retention: Option<Limit>,
+    /// Delete the oldest records while the whole topic is larger than this, such as 10GB (or "off", "default")
+    #[arg(long, alias = "retention-bytes", value_name = "SIZE", value_parser = parse_size, allow_negative_numbers = true)]
+    retention_size: Option<Limit>,
+    /// Replicas of each segment (1 to 16)
+    #[arg(long, short, alias = "replication-factor", value_name = "N")]
+    replicas: Option<u8>,
+}
+
+impl From<SettingArgs> for TopicSettings {
+    fn from(SettingArgs { ranges, retention, retention_size, replicas }: SettingArgs) -> Self {
+        Self { ranges, retention_ms: retention, retention_bytes: retention_size, replicas }
+    }
+}
+
+fn parse_age(text: &str) -> Result<Limit, &'static str> {
+    Limit::parse(text, quantity::explicit_millis)
+        .ok_or("expected a duration with a unit such as 7d, off or default; for a size, use --retention-size")
+}
+
+fn parse_size(text: &str) -> Result<Limit, &'static str> {
+    Limit::parse(text, quantity::bytes).ok_or("expected a size such as 10GB, off or default")
+}
+
 /// Arguments of `topic delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
     /// Skip the confirmation prompt (required when standard input is not a terminal)
-    #[arg(long, short)]
+    #[arg(long, short, alias = "force", short_alias = 'f')]
     yes: bool,
     #[command(flatten)]
     target: TopicArgs,
@@ -89,6 +146,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::List(args) => list(args).await,
         Command::Describe(args) => describe(args).await,
         Command::Create(args) => create(args).await,
+        Command::Alter(args) => alter(args).await,
         Command::Seal(args) => seal(args).await,
         Command::Delete(args) => delete(args).await,
     }?;
@@ -97,49 +155,127 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let topics = client.topics(&args.prefix).await?;
+    let topics = measure(&client, &client.topics(&args.prefix).await?).await;
     if args.json {
-        return Ok(print::json(&topics.iter().map(Topic::from).collect::<Vec<_>>())?);
+        return Ok(print::json(&topics)?);
     }
-    let mut table = Table::new(&["TOPIC", "STATE", "ACTIVE RANGES", "SEGMENTS", "SEALED BYTES", "GROUPS"]);
+    let mut table = Table::new(&["TOPIC", "STATE", "ACTIVE RANGES", "SEGMENTS", "SIZE", "GROUPS"]);
     for topic in &topics {
-        let numbers =
-            [u64::from(topic.active_ranges), topic.segments.into(), topic.bytes, topic.groups.into()];
-        let mut row = vec![print::lossy(&topic.name), topic.state.name().to_owned()];
-        row.extend(numbers.map(|number| number.to_string()));
-        table.row(row);
+        table.row(vec![
+            topic.topic.clone(),
+            topic.state.name().to_owned(),
+            topic.active_ranges.to_string(),
+            topic.segments.to_string(),
+            units::size_cell(topic.bytes),
+            topic.groups.to_string(),
+        ]);
     }
     Ok(table.print("(no topics)")?)
+}
+
+/// Adds the active segments to the size of each topic, or says that this user may not ask for them.
+async fn measure(client: &Client, topics: &[TopicSummary]) -> Vec<Topic> {
+    if let Some(topic) = topics.iter().find(|topic| topic.segments > 0)
+        && let Err(Error::Refused(Reason::PermissionDenied)) =
+            client.list_segments(&print::lossy(&topic.name), (0, 0), 1, Depth::Metadata).await
+    {
+        print::note(&"note: sizes leave out active segments, which only an administrator can measure");
+        return topics.iter().map(Topic::from).collect();
+    }
+    let _progress = Progress::of("measuring sizes");
+    let gather = |topic| async move { Topic::gather(&mut Remote(client), topic).await };
+    stream::iter(topics).map(gather).buffered(QUERIES_IN_FLIGHT).collect().await
 }
 
 async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let (topic, ranges) = client.topic(&args.topic).await?;
     let ranges = Range::gather(&mut Remote(&client), &args.topic, &ranges).await;
+    let topic = measure(&client, &[topic]).await.remove(0);
+    let policy = policy(&client, &args.topic).await;
     if args.json {
-        return Ok(print::json(&TopicWithRanges { topic: Topic::from(&topic), range_list: ranges })?);
+        let mut view = serde_json::to_value(TopicWithRanges { topic, range_list: ranges })?;
+        view["policy"] = serde_json::to_value(policy)?;
+        return Ok(print::json(&view)?);
     }
     let mut table = Table::new(&["FIELD", "VALUE"]);
     let mut field = |name: &str, value: String| table.row(vec![name.to_owned(), value]);
-    field("topic", print::lossy(&topic.name));
+    field("topic", topic.topic.clone());
     field("state", topic.state.name().to_owned());
     field("keyspace_bits", topic.keyspace_bits.to_string());
-    field("ranges", topic.ranges.to_string());
     field("active_ranges", topic.active_ranges.to_string());
+    field("inactive_ranges", topic.ranges.saturating_sub(topic.active_ranges).to_string());
     field("segments", topic.segments.to_string());
     field("records", ranges.iter().map(|range| range.records).sum::<u64>().to_string());
-    field("sealed_bytes", topic.bytes.to_string());
+    field("size", units::size_cell(topic.bytes));
     field("groups", topic.groups.to_string());
+    if let Some(TopicPolicy { policy, settings, .. }) = policy {
+        let off = || "off".to_owned();
+        field("retention", settings.max_age_ms.value.map_or_else(off, units::duration_cell));
+        field("retention_size", settings.max_topic_bytes.value.map_or_else(off, units::size_cell));
+        field("replicas", settings.replication_factor.value.unwrap_or(1).to_string());
+        field("policy", policy.unwrap_or_else(|| "-".to_owned()));
+    }
     Ok(table.print("")?)
 }
 
+/// Reads the topic's settings and prints their warnings. `None` if this user cannot read them.
+async fn policy(client: &Client, topic: &str) -> Option<TopicPolicy> {
+    let policy: TopicPolicy = serde_json::from_slice(&client.topic_policy(topic).await.ok()?).ok()?;
+    for warning in &policy.warnings {
+        print::note(&format_args!("warning: {}", print::printable(warning)));
+    }
+    Some(policy)
+}
+
+/// A callback that draws the progress toward `target` ranges.
+pub(super) fn split_progress(target: Option<u32>) -> impl FnMut(u32) {
+    let mut progress = Progress::start(true);
+    move |count| {
+        progress.set(count.into(), target.unwrap_or(count).into());
+        progress.show_status(&format_args!("{count} ranges"));
+    }
+}
+
+/// Runs `setup`. If it stops halfway, even by Ctrl-C, the error says how to finish.
+async fn set_up(
+    topic: &str,
+    setup: impl Future<Output = Result<(), SetupError<Error>>>,
+) -> anyhow::Result<()> {
+    let advice = format!("`malachi topic alter {topic}` with the same options finishes it");
+    tokio::select! {
+        result = setup => result.map_err(|error| match error {
+            SetupError::Invalid(problem) => failure::usage(problem),
+            SetupError::Failed(error) => error.into(),
+            SetupError::Incomplete(error) => {
+                anyhow::Error::from(error).context(format!("the topic is only partly set up ({advice})"))
+            }
+        }),
+        Ok(()) = tokio::signal::ctrl_c() => {
+            let code = Code { next_step: "See `malachi topic describe TOPIC`.", ..Code::CANCELLED };
+            Err(failure::error(code, format!("the topic may be partly set up; {advice}")))
+        }
+    }
+}
+
 async fn create(args: Create) -> anyhow::Result<()> {
-    let client = args.connect.open(connect::PRODUCER).await?;
-    let created = match client.create_topic(&args.topic, args.keyspace_bits).await {
+    let settings = TopicSettings::from(args.settings);
+    let has_settings = settings != TopicSettings::default();
+    let mut client = args.connect.open(if has_settings { connect::ADMIN } else { connect::PRODUCER }).await?;
+    let progress = split_progress(settings.ranges);
+    let setup = topic_setup::create(&mut client, &args.topic, args.keyspace_bits, settings, progress);
+    let exists =
+        |error: &anyhow::Error| matches!(error.downcast_ref(), Some(Error::Refused(Reason::AlreadyExists)));
+    let created = match set_up(&args.topic, Box::pin(setup)).await {
         Ok(()) => true,
-        Err(Error::Refused(Reason::AlreadyExists)) if args.if_not_exists => false,
-        Err(error) => return Err(error.into()),
+        Err(error) if args.if_not_exists && exists(&error) => false,
+        Err(error) => return Err(error),
     };
+    if has_settings && !created {
+        print::note(&"note: the existing topic keeps its settings; `malachi topic alter` changes them");
+    } else if settings.replicas.is_some() {
+        policy(&client, &args.topic).await;
+    }
     if args.json {
         print::json(&TopicCreated { topic: args.topic, created })?;
     } else if created {
@@ -150,6 +286,20 @@ async fn create(args: Create) -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn alter(Alter { settings, target }: Alter) -> anyhow::Result<()> {
+    let (settings, topic) = (TopicSettings::from(settings), &target.topic);
+    anyhow::ensure!(
+        settings != TopicSettings::default(),
+        failure::usage("give --ranges, --retention, --retention-size or --replicas")
+    );
+    let mut client = target.connect.open(connect::ADMIN).await?;
+    let setup = topic_setup::alter(&mut client, topic, settings, split_progress(settings.ranges));
+    set_up(topic, Box::pin(setup)).await?;
+    policy(&client, topic).await;
+    let summary = client.describe_topic(topic, 0, 1).await?.summary;
+    print_result(&target, "altered", &Topic::gather(&mut Remote(&client), &summary).await)
+}
+
 async fn seal(args: TopicArgs) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     client.seal_topic(&args.topic).await?;
@@ -158,13 +308,17 @@ async fn seal(args: TopicArgs) -> anyhow::Result<()> {
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
     let Delete { target, yes } = args;
+    let client = target.connect.open(connect::ADMIN).await?;
+    if !yes {
+        // Report a misspelt name before asking to type it again.
+        client.describe_topic(&target.topic, 0, 1).await?;
+    }
     if !yes && !confirm_delete(&target.topic)? {
         anyhow::bail!(failure::error(
             Code::CANCELLED,
             "confirmation did not match; the topic was not deleted"
         ));
     }
-    let client = target.connect.open(connect::ADMIN).await?;
     client.delete_topic(&target.topic).await?;
     print_result(&target, "deleted", &TopicDeleted { topic: target.topic.clone(), deleted: true })
 }

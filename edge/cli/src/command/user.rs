@@ -17,14 +17,17 @@ use crate::{failure, print};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List users with their permissions and roles
+    #[command(visible_alias = "ls")]
     List(List),
     /// Create a user, who has no access until --perms or `acl grant` gives some
+    #[command(alias = "add")]
     Create(Create),
     /// Change a user's password. Anyone may change their own, by logging in with the current one
     Passwd(Passwd),
     /// Replace a user's cluster-wide permissions
     Perms(Perms),
     /// Delete a user with their ACL entries and sessions
+    #[command(visible_alias = "rm")]
     Delete(Delete),
     /// Set a user's role for the web console and HTTP API
     Role(Role),
@@ -56,8 +59,8 @@ pub(crate) struct Create {
     /// Comma-separated cluster-wide permissions: admin, produce, consume (default: none)
     #[arg(long, value_delimiter = ',')]
     perms: Vec<String>,
-    /// Role for the web console and HTTP API: viewer, operator or admin
-    #[arg(long)]
+    /// Role for the web console and HTTP API
+    #[arg(long, value_parser = ["viewer", "operator", "admin"])]
     role: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -259,7 +262,9 @@ async fn import(args: Import) -> anyhow::Result<()> {
         .map_err(|error| failure::usage(format!("expected a JSON list of users: {error}")))?;
     let client = args.connect.open_with(&mut options).await?;
     let mut report = ImportReport::default();
-    for entry in &entries {
+    let mut progress = print::Progress::of("importing users");
+    for (done, entry) in (0..).zip(&entries) {
+        progress.set(done, entries.len() as u64);
         let outcome = match ImportEntry::parse(entry) {
             Ok((user, hash)) => match client.import_user(user, &hash).await {
                 Ok(()) => Ok(()),
@@ -269,6 +274,7 @@ async fn import(args: Import) -> anyhow::Result<()> {
         };
         report.record(outcome).map_err(client::Error::Refused)?;
     }
+    progress.finish();
     if args.json {
         return Ok(print::json(&report)?);
     }

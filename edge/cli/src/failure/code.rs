@@ -55,13 +55,14 @@ codes! {
     CANCELLED = "cancelled" => "Run the command again if you still want the change.",
     /// Cannot connect to the broker.
     CONNECT_FAILED = "connect_failed" =>
-        "Check `--host`, `--port` and any firewall, or start a broker with `malachi server`.",
+        "Check `--host`, `--port` and any firewall, or start a broker with `malachi server --dev`.",
     /// The connection to the broker was lost.
     CONNECTION_LOST = "connection_lost" =>
         "Check the broker's log, then retry. If the broker requires TLS, use `--tls`.",
     /// No credentials were given, and the broker does not report development mode.
     CREDENTIALS_REQUIRED = "credentials_required" =>
-        "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--token-file`, or `--cert` without `--user`.",
+        "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--token-file`, or `--cert` without `--user`. \
+         `malachi profile create` saves them.",
     /// A stopped node's data directories are damaged.
     DATA_DAMAGED = "data_damaged" =>
         "Replace the node if its cluster still works. Otherwise see `malachi data recover --dry-run`.",
@@ -108,4 +109,6 @@ codes! {
     WRONG_CLUSTER = "wrong_cluster" =>
         "Check `--host`, `--port`, `--cluster-id`, any port forwarding, and `MALACHI_ADVERTISED_ADDRESS` on \
          the brokers. A cluster that was recreated from empty directories has a new ID.",
+    /// Retention or damage removed unread records, and `--fail-on-loss` is set.
+    RECORDS_LOST = "records_lost" => "To skip them, run the command without `--fail-on-loss`.",
 }

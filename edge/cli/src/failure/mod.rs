@@ -1,22 +1,23 @@
 //! Reports errors and retries on standard error, in one format for all commands.
 //!
 //! Commands return errors with `?`. [`report`] derives the code, cause and next step from the error's type,
-//! and takes the operation, its target and the broker from the command line.
+//! and takes the operation and its target from the command line.
 
 mod code;
+mod nearest;
 mod retry;
 
 use std::fmt::Display;
 use std::io;
 use std::sync::OnceLock;
 
-use clap::{ArgMatches, FromArgMatches};
+use clap::ArgMatches;
 use client::{Effect, Error, Reason};
 use serde_json::{Map, Value, json};
 
 pub(crate) use self::code::Code;
+pub(crate) use self::nearest::{did_you_mean, set_client, suggest};
 pub(crate) use self::retry::RetryLog;
-use crate::connect::ConnectArgs;
 use crate::input::batcher;
 use crate::print::{self, Style};
 
@@ -40,16 +41,30 @@ const READ_ONLY: &[&str] =
     &["list", "ls", "get", "describe", "status", "verify", "explain", "ring", "add", "doctor"];
 
 static INVOCATION: OnceLock<Invocation> = OnceLock::new();
-static USER: OnceLock<String> = OnceLock::new();
+static DESTINATION: OnceLock<Destination> = OnceLock::new();
+
+/// Where and as whom the command connects.
+#[derive(Debug)]
+pub(crate) struct Destination {
+    /// The addresses, separated by commas.
+    pub(crate) brokers: String,
+    pub(crate) user: String,
+    pub(crate) profile: Option<String>,
+}
 
 /// Records the command line for later reports.
 pub(crate) fn set_invocation(matches: &ArgMatches) {
     INVOCATION.get_or_init(|| Invocation::new(matches));
 }
 
-/// Records the login user for later reports. Its default depends on the command.
-pub(crate) fn set_user(user: &str) {
-    USER.get_or_init(|| user.to_owned());
+/// Records the destination for later reports.
+pub(crate) fn set_destination(destination: Destination) {
+    DESTINATION.get_or_init(|| destination);
+}
+
+/// The addresses of the destination, once the command has chosen one.
+pub(crate) fn brokers() -> Option<&'static str> {
+    DESTINATION.get().map(|destination| destination.brokers.as_str())
 }
 
 /// Creates an error with a cause that is more specific than the code's description.
@@ -87,7 +102,7 @@ pub(crate) fn report(error: &anyhow::Error) {
     let is_refusal = [Reason::Sealed, Reason::Migrating].map(Code::from).contains(code)
         && !matches!(&*invocation.operation, "produce" | "loadtest");
     let outcome_unknown = failure.outcome_unknown && invocation.writes && !is_refusal;
-    let next_step = match &invocation.broker {
+    let next_step = match brokers() {
         Some(broker) if [Code::CONNECT_FAILED, Code::CONNECTION_LOST].contains(code) => {
             format!("Is the server running at {broker}? {}", code.next_step)
         }
@@ -102,9 +117,9 @@ pub(crate) fn report(error: &anyhow::Error) {
     let label = Style::Failure.on_stderr("Error:");
     print::note(&format_args!("{label} {}", print::printable(&failure.to_string())));
     print::note(&format_args!("  Operation: {}", invocation.describe()));
-    if let Some(broker) = &invocation.broker {
-        let user = USER.get().map(|user| format!(" (as user {user:?})")).unwrap_or_default();
-        print::note(&format_args!("  Broker:    {broker}{user}"));
+    if let Some(Destination { brokers, user, profile }) = DESTINATION.get() {
+        let profile = profile.as_ref().map(|name| format!(", profile {name:?}")).unwrap_or_default();
+        print::note(&format_args!("  Broker:    {brokers} (as user {user:?}{profile})"));
     }
     if outcome_unknown {
         print::note(&"  Outcome:   Unknown. The request may have been applied, or may still be.");
@@ -119,8 +134,6 @@ struct Invocation {
     operation: String,
     /// Kinds and names, such as `("topic", "orders")`.
     target: Vec<(&'static str, String)>,
-    /// `None` for commands that do not connect.
-    broker: Option<String>,
     writes: bool,
     json: bool,
 }
@@ -140,19 +153,19 @@ impl Invocation {
         let is = |id, expected: &str| value(id).is_some_and(|value| value == expected);
         let kind = |id| match id {
             "name" if path.contains(&"policy") => "policy",
+            "name" if path.contains(&"profile") => "profile",
             "name" => "user",
             _ => id,
         };
-        let connect = value("host").and_then(|_| ConnectArgs::from_arg_matches(matches).ok());
         let read_only = path.iter().any(|word| READ_ONLY.contains(word))
-            || (path == ["consume"] && value("group").is_none());
+            || (matches!(path[..], ["consume" | "subscribe"]) && value("group").is_none());
         Self {
             operation: path.join(" "),
             target: TARGET_ARGS.iter().filter_map(|&id| Some((kind(id), value(id)?))).collect(),
-            broker: connect.map(|connect| connect.all_addresses()),
             writes: !read_only && !is("dry_run", "true"),
             // The `--format` of `produce` describes its input.
-            json: is("json", "true") || (is("format", "json") && path != ["produce"]),
+            json: is("json", "true")
+                || ((is("format", "json") || is("format", "json-nested")) && path != ["produce"]),
         }
     }
 
@@ -174,8 +187,8 @@ impl Invocation {
             "cause": failure.cause,
             "operation": self.operation,
             "target": target,
-            "broker": self.broker,
-            "user": USER.get(),
+            "broker": brokers(),
+            "user": DESTINATION.get().map(|destination| &destination.user),
         })
     }
 }
@@ -228,7 +241,7 @@ impl From<&Error> for Failure {
         let failure = match error {
             Error::Refused(reason) => plain((*reason).into()),
             Error::RefusedUnknown(token) => detailed(Code::UNKNOWN_ERROR, token),
-            Error::UnknownOutcome(last) => Self::from(&**last),
+            Error::UnknownOutcome(last) | Error::NotSent(last) => Self::from(&**last),
             Error::ConnectFailed(io) if io.kind() == io::ErrorKind::NotFound => {
                 detailed(Code::DNS_FAILED, io)
             }
@@ -240,6 +253,9 @@ impl From<&Error> for Failure {
             Error::TimedOut => plain(Code::REQUEST_TIMEOUT),
             Error::Protocol(detail) => detailed(Code::BAD_RESPONSE, detail),
             Error::InvalidUsage(detail) => Self::new(Code::INVALID_USAGE, detail),
+            Error::TopicDeleted => Self::new(Reason::NoSuchTopic.into(), error),
+            Error::RecordsLost(_) => Self::new(Code::RECORDS_LOST, error),
+            Error::AssignmentLost => Self::new(Reason::NotOwner.into(), error),
             Error::TooLarge { .. } => Self::new(Reason::FrameTooLarge.into(), error),
         };
         Self { outcome_unknown: error.effect() == Effect::Unknown, ..failure }

@@ -3,7 +3,7 @@
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use client::Error;
+use client::{Error, ProducerEvent};
 use serde_json::json;
 
 use super::{Failure, Invocation};
@@ -19,13 +19,22 @@ pub(crate) struct RetryLog {
     retries: u64,
     printed_at: Option<Instant>,
     interval: Duration,
+    /// Whether a lost connection was reported, and its return was not.
+    is_reconnecting: bool,
 }
 
 impl RetryLog {
-    /// Returns a hook for a producer or subscription.
-    pub(crate) fn hook() -> impl FnMut(&Error) + Send + 'static {
+    /// Returns a hook for a producer.
+    pub(crate) fn hook() -> impl FnMut(&ProducerEvent) + Send + 'static {
         let mut log = Self::default();
-        move |error| log.record(error)
+        move |event| {
+            if let ProducerEvent::Retrying(error) = event {
+                log.record(error);
+            } else if log.is_reconnecting {
+                log = Self::default();
+                print::note(&"note: reconnected");
+            }
+        }
     }
 
     /// Records the retry of a login, on any connection of this process.
@@ -45,8 +54,10 @@ impl RetryLog {
             fields["retries"] = self.retries.into();
             return print::note(&json!({ "retry": fields }));
         }
-        let (operation, broker) = (invocation.describe(), invocation.broker.as_deref().unwrap_or_default());
-        print::note(&format_args!("Retry {} of {operation} at {broker}: {failure}", self.retries));
+        let (operation, broker) = (invocation.describe(), super::brokers().unwrap_or_default());
+        self.is_reconnecting |= error.is_connection_lost();
+        let action = if error.is_connection_lost() { ", reconnecting" } else { "" };
+        print::note(&format_args!("Retry {} of {operation} at {broker}{action}: {failure}", self.retries));
     }
 
     /// Counts a retry and returns whether to print it.

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Every line becomes exactly one record, in order, regardless of chunk boundaries. A plain line's value is
-//!   everything but the newline, so carriage returns and empty lines are preserved.
+//!   everything but the newline, so carriage returns and empty lines are preserved. Only JSON input skips
+//!   blank lines.
 //! - A final line without a newline still counts.
 //! - At most one partial line is buffered. A line that exceeds the frame limit is rejected without reading
 //!   the rest of it.
@@ -10,18 +11,31 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::{Buf, Bytes, BytesMut};
-use client::{Batch, Record};
-use memchr::{memchr, memchr_iter};
+use client::{Batch, Header, Record};
+use memchr::{memchr, memchr_iter, memmem};
 use views::record as json;
+
+/// The default key delimiter.
+pub(crate) const TAB: &str = "\t";
+
+/// Parses `--key-delimiter`, in which `\t` stands for a tab.
+pub(crate) fn parse_delimiter(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.contains('\n') {
+        return Err("expected at least one character, and no newline");
+    }
+    Ok(text.replace("\\t", TAB))
+}
 
 /// The format of an input line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
     /// Each line is a record value
+    #[value(aliases = ["value", "raw"])]
     Lines,
     /// Key and value separated by a tab
     Kv,
-    /// A JSON object with key, value, timestamp and headers
+    /// A JSON object with key, value, timestamp and headers. The value is a string or any other JSON
+    #[value(alias = "json-nested")]
     Json,
 }
 
@@ -30,9 +44,11 @@ pub(crate) enum Format {
 pub(crate) enum Error {
     #[error("line {line}: the record exceeds the frame limit of {frame_bytes} bytes (see --frame-bytes)")]
     TooLong { line: u64, frame_bytes: usize },
-    #[error("line {line}: no TAB between key and value")]
-    NoTab { line: u64 },
-    #[error("line {line}: {error}")]
+    #[error("line {line}: no {} between key and value", .delimiter.replace(TAB, "TAB"))]
+    NoDelimiter { line: u64, delimiter: String },
+    #[error("line {line}: the value is not a JSON object with the field {field:?} (see --key-field)")]
+    NoKeyField { line: u64, field: String },
+    #[error("line {line}: {error} (to store each line as it is, leave out --format json)")]
     Json { line: u64, error: json::Error },
 }
 
@@ -41,6 +57,12 @@ pub(crate) struct Config {
     pub(crate) format: Format,
     /// The key for records that do not specify one.
     pub(crate) key: Option<Bytes>,
+    /// The field of a JSON value that is tried before `key`.
+    pub(crate) key_field: Option<String>,
+    /// What ends the key in [`Format::Kv`].
+    pub(crate) delimiter: String,
+    /// Added to every record, after its own.
+    pub(crate) headers: Vec<Header>,
     /// Maximum batch size. A larger record gets a batch of its own.
     pub(crate) batch_bytes: usize,
     /// Maximum request size that the broker accepts.
@@ -62,8 +84,7 @@ pub(crate) struct Batcher {
 
 impl Batcher {
     pub(crate) fn new(config: Config) -> Self {
-        let batch = Batch::with_capacity(config.batch_bytes);
-        Self { config, partial: BytesMut::new(), batch, full: None, line: 0 }
+        Self { config, partial: BytesMut::new(), batch: Batch::default(), full: None, line: 0 }
     }
 
     /// Consumes lines from `chunk` until a batch is full or the chunk is empty. Call again after each
@@ -99,7 +120,8 @@ impl Batcher {
 
     /// Takes the current batch. An incomplete line stays buffered.
     pub(crate) fn take(&mut self) -> Batch {
-        std::mem::replace(&mut self.batch, Batch::with_capacity(self.config.batch_bytes))
+        let next = Batch::with_capacity(self.batch.bytes());
+        std::mem::replace(&mut self.batch, next)
     }
 
     /// Whether the current batch has no records.
@@ -107,14 +129,21 @@ impl Batcher {
         self.batch.is_empty()
     }
 
-    /// Returns the remaining records at the end of the input, in up to two batches.
-    pub(crate) fn finish(mut self) -> Result<Vec<Batch>, Error> {
-        if !self.partial.is_empty() {
-            let line = self.partial.split();
-            self.add(&line, now())?;
-        }
-        let rest = [self.full.take(), Some(self.batch)];
-        Ok(rest.into_iter().flatten().filter(|batch| !batch.is_empty()).collect())
+    /// Whether the input so far ends in the middle of a line.
+    pub(crate) fn has_partial_line(&self) -> bool {
+        !self.partial.is_empty()
+    }
+
+    /// Ends the last line at the end of the input. Returns a batch like [`fill`](Self::fill).
+    pub(crate) fn finish(&mut self) -> Result<Option<Batch>, Error> {
+        if self.has_partial_line() { self.fill(&mut Bytes::from_static(b"\n")) } else { Ok(None) }
+    }
+
+    /// Adds a generated record in place of a line. Returns a batch like [`fill`](Self::fill).
+    pub(crate) fn push(&mut self, record: Record) -> Result<Option<Batch>, Error> {
+        self.line += 1;
+        self.add_record(record)?;
+        Ok(self.full.take())
     }
 
     fn buffer_partial(&mut self, part: &[u8]) -> Result<(), Error> {
@@ -136,31 +165,42 @@ impl Batcher {
 
     fn add(&mut self, line: &[u8], now: u64) -> Result<(), Error> {
         self.line += 1;
-        match self.config.format {
-            Format::Lines => {
-                self.ensure_capacity(
-                    self.config.key.as_ref().map_or(1, |key| 5 + key.len()) + line.len() + 16,
-                )?;
-                self.batch.push_parts(self.config.key.as_deref(), line, now);
-            }
+        let (key, value) = match self.config.format {
+            Format::Lines => (None, line),
             Format::Kv => {
-                let tab = memchr(b'\t', line).ok_or(Error::NoTab { line: self.line })?;
-                self.ensure_capacity(5 + tab + line.len() - tab - 1 + 16)?;
-                self.batch.push_parts(Some(&line[..tab]), &line[tab + 1..], now);
+                let delimiter = &self.config.delimiter;
+                let at = memmem::find(line, delimiter.as_bytes())
+                    .ok_or_else(|| Error::NoDelimiter { line: self.line, delimiter: delimiter.clone() })?;
+                (Some(&line[..at]), &line[at + delimiter.len()..])
             }
+            Format::Json if line.trim_ascii().is_empty() => return Ok(()),
             Format::Json => {
-                let mut record =
+                let record =
                     json::parse(line, now).map_err(|error| Error::Json { line: self.line, error })?;
-                record.key = record.key.or_else(|| self.config.key.clone());
-                self.add_record(&record)?;
+                return self.add_record(record);
             }
+        };
+        if self.config.key_field.is_some() || !self.config.headers.is_empty() {
+            let (key, value) = (key.map(Bytes::copy_from_slice), Bytes::copy_from_slice(value));
+            return self.add_record(Record { key, value, timestamp: now, headers: Vec::new() });
         }
+        // The common case allocates nothing per record.
+        let key_bytes = key.or(self.config.key.as_deref()).map_or(1, |key| 5 + key.len());
+        self.ensure_capacity(key_bytes + value.len() + 16)?;
+        self.batch.push_parts(key.or(self.config.key.as_deref()), value, now);
         Ok(())
     }
 
-    fn add_record(&mut self, record: &Record) -> Result<(), Error> {
+    fn add_record(&mut self, mut record: Record) -> Result<(), Error> {
+        let Config { key, key_field, headers, .. } = &self.config;
+        let from_field = || json::field(&record.value, key_field.as_ref()?).map(Bytes::from);
+        record.key = record.key.or_else(from_field).or_else(|| key.clone());
+        if let (None, Some(field)) = (&record.key, key_field) {
+            return Err(Error::NoKeyField { line: self.line, field: field.clone() });
+        }
+        record.headers.extend_from_slice(headers);
         self.ensure_capacity(record.encoded_len())?;
-        self.batch.push(record);
+        self.batch.push(&record);
         Ok(())
     }
 
@@ -193,7 +233,16 @@ mod tests {
     use super::*;
 
     fn config(format: Format) -> Config {
-        Config { format, key: None, batch_bytes: 100, frame_bytes: 200, overhead_bytes: 20 }
+        Config {
+            format,
+            key: None,
+            key_field: None,
+            delimiter: TAB.to_owned(),
+            headers: Vec::new(),
+            batch_bytes: 100,
+            frame_bytes: 200,
+            overhead_bytes: 20,
+        }
     }
 
     fn batches(config: &Config, chunks: &[&[u8]]) -> Result<Vec<Batch>, Error> {
@@ -207,6 +256,7 @@ mod tests {
             assert!(chunk.is_empty());
         }
         batches.extend(batcher.finish()?);
+        batches.extend(Some(batcher.take()).filter(|batch| !batch.is_empty()));
         Ok(batches)
     }
 
@@ -237,7 +287,10 @@ mod tests {
         let records = records(batches(&config(Format::Kv), &[b"k\tv\tw\n\tempty key\n"]).unwrap());
         let parts: Vec<_> = records.iter().map(|r| (r.key.as_deref().unwrap(), &r.value[..])).collect();
         assert_eq!(parts, [(&b"k"[..], &b"v\tw"[..]), (b"", b"empty key")]);
-        assert!(matches!(batches(&config(Format::Kv), &[b"k\tv\nx\n"]), Err(Error::NoTab { line: 2 })));
+        assert!(matches!(
+            batches(&config(Format::Kv), &[b"k\tv\nx\n"]),
+            Err(Error::NoDelimiter { line: 2, .. })
+        ));
     }
 
     #[test]
@@ -254,7 +307,7 @@ mod tests {
 
     #[test]
     fn invalid_json_reports_its_line_number() {
-        let input = b"{\"value\":\"a\"}\n{\"value\":1}\n";
+        let input = b"{\"value\":\"a\"}\n{\"value\":}\n";
         assert!(matches!(batches(&config(Format::Json), &[input]), Err(Error::Json { line: 2, .. })));
     }
 

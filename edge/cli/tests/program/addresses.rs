@@ -65,7 +65,7 @@ fn requests(node: &Node, operation: &str) -> u64 {
 fn remote_primary<'a>(nodes: &'a [Node; 3], runtime: &Runtime) -> (&'a Node, String) {
     create_topic(&nodes[0], "t", runtime);
     nodes.iter().for_each(|node| wait_for_topic(node, "t", runtime));
-    assert_ok(&cli(&nodes[0], "produce t 1 --no-direct-routing"));
+    assert_ok(&cli(&nodes[0], "produce t --sample 1 --no-direct-routing"));
     let mut found = None;
     wait_for("a route to the primary", || {
         found = nodes.iter().find_map(|node| {
@@ -91,7 +91,7 @@ fn records_avoid_an_advertised_address_that_leads_to_another_cluster() {
     let (bootstrap, advertised) = remote_primary(&nodes, &runtime);
     assert_eq!(advertised, address);
 
-    assert_ok(&cli(bootstrap, "produce t 50 --batch-bytes 1 --in-flight 1 --no-direct-routing"));
+    assert_ok(&cli(bootstrap, "produce t --sample 50 --batch-bytes 1 --in-flight 1 --no-direct-routing"));
     assert_eq!(requests(&foreign, "hello"), before);
 
     let mut producer = runtime.block_on(bootstrap.admin()).producer("t", 1);
@@ -144,7 +144,7 @@ fn foreign_broker_at_the_bootstrap_address_is_an_error_on_every_connection() {
     assert!(matches!(error, Error::ConnectFailed(_)), "{error}");
 
     let (foreign, _foreign) = take_over_port(&own, &runtime);
-    assert_ok(&cli(&foreign, "produce t 1"));
+    assert_ok(&cli(&foreign, "produce t --sample 1"));
     let found = runtime.block_on(foreign.admin()).cluster_id().unwrap();
     let message = format!("{} belongs to cluster {found}, expected {id}", own.fixture.address());
     let errors = runtime.block_on(async {
@@ -157,7 +157,7 @@ fn foreign_broker_at_the_bootstrap_address_is_an_error_on_every_connection() {
         ]
     });
     assert_eq!(errors.map(|error| error.unwrap().to_string()), [message.as_str(); 5]);
-    let refused = cli(&foreign, &format!("produce t 1 --cluster-id {id}"));
+    let refused = cli(&foreign, &format!("produce t --sample 1 --cluster-id {id}"));
     let report = text(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1));
     assert!(report.starts_with("Error: wrong_cluster: ") && report.contains(&message), "{report}");

@@ -1,6 +1,8 @@
 //! Tests the admin commands against a scripted broker.
 
-use crate::shell::fake::FakeBroker;
+use wire::{Reason, Request};
+
+use crate::shell::fake::{FakeBroker, ScriptAction};
 use crate::shell::{assert_ok, run, run_err, run_ok, text};
 
 #[test]
@@ -39,6 +41,17 @@ fn topics_are_listed_described_sealed_and_deleted() {
 }
 
 #[test]
+fn a_half_created_topic_is_reported() {
+    let fake = FakeBroker::scripted(|request| match request {
+        Request::GetPolicy { .. } => ScriptAction::Refuse(Reason::NoSuchTopic),
+        Request::SplitRange { range: 2, .. } => ScriptAction::Refuse(Reason::NoQuorum),
+        _ => ScriptAction::Serve,
+    });
+    let error = run_err(&fake, &["topic", "create", "t", "--ranges", "4", "--if-not-exists"]);
+    assert!(error.contains("no_quorum: the topic is only partly set up (`malachi topic alter t`"), "{error}");
+}
+
+#[test]
 fn ranges_are_split_and_merged() {
     let fake = FakeBroker::start().topic("t");
     assert_eq!(run_ok(&fake, &["range", "list", "t"]), "0\tactive\t0\t65536\t\t1\t0\t0\n");
@@ -64,12 +77,11 @@ fn groups_are_listed_and_described() {
     assert_ok(&run(&fake, &["produce", "t"], Some(b"a\nb\nc\n")));
     run_ok(&fake, &["consume", "t", "--group", "workers", "--limit", "2"]);
     run_ok(&fake, &["consume", "t", "--group", "audit"]);
-    assert_eq!(run_ok(&fake, &["group", "list", "t"]), "audit\nworkers\n");
-    assert_eq!(run_ok(&fake, &["group", "list", "t", "--json"]), "[\"audit\",\"workers\"]\n");
+    assert!(run_ok(&fake, &["group", "list", "t"]).ends_with("\nt\tworkers\t1\t1\t1500\n"));
     let described = run_ok(&fake, &["group", "describe", "t", "workers"]);
     assert_eq!(
         described,
-        "lag\t1\noldest_age_ms\t1500\ncommitted_records_per_s\t2.5\nretention_headroom_ms\t60000\ngeneration\t1\nm1\t1\t5\n0\t1\t1500\t-\n1\t1\t1500\t-\n"
+        "lag\t1\noldest_age_ms\t1500\ncommitted_records_per_s\t2.5\nretention_headroom_ms\t60000\ngeneration\t1\nm1\t1\t5\t-\n0\t1\t1500\t-\n1\t1\t1500\t-\n"
     );
     let json = run_ok(&fake, &["group", "describe", "t", "workers", "--json"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();

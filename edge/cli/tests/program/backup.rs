@@ -96,6 +96,7 @@ fn a_restore_keeps_order_times_positions_and_access() {
         "policy bind t p",
         "user create ann a-long-enough-secret",
         "acl grant ann consume t",
+        "acl grant nobody-yet group reserved",
     ] {
         ok(&source, line);
     }
@@ -125,7 +126,7 @@ fn a_restore_keeps_order_times_positions_and_access() {
     for group in [None, Some("slow"), Some("fast")] {
         assert_eq!(history(&target, group), history(&source, group));
     }
-    for line in ["user list", "acl list ann", "policy list", "range list empty"] {
+    for line in ["user list", "acl list ann", "acl list nobody-yet", "policy list", "range list empty"] {
         assert_eq!(ok(&target, line), ok(&source, line));
     }
     runtime().block_on(async {
@@ -142,6 +143,37 @@ fn a_restore_keeps_order_times_positions_and_access() {
         assert_eq!((&history(&target, None), &history(&target, Some("slow"))), (&early, &slow));
         produce(&target, 99..100);
         assert_eq!(history(&target, Some("fast")).values().flatten().count(), 10);
+    }
+}
+
+#[test]
+fn a_topic_deleted_between_backups_is_reported_and_can_be_restored() {
+    let (source, target) = (Fixture::new(), Fixture::new());
+    let _brokers = (source.start(), target.start());
+    let dir = source.dir.path().join("backup").display().to_string();
+    ok(&source, "topic create t");
+    ok(&source, "topic create other");
+    produce(&source, 0..3);
+    ok(&source, &format!("backup create {dir}"));
+    let time = humantime::format_rfc3339_millis(std::time::SystemTime::now());
+    ok(&source, "topic delete t --yes");
+    ok(&source, &format!("backup create {dir}"));
+    ok(&target, &format!("backup create {dir}"));
+    let plan = |flags: &str| json(&target, &format!("restore {dir} --dry-run{flags}"))["restored"].take();
+    assert!(plan(&format!(" --to-time {time}"))["warnings"].to_string().contains("30 records of topic t"));
+    assert_eq!(plan(&format!(" --to-time {time} --topic t"))["records"], 30);
+    assert_eq!(plan("")["topics"], 1, "the backup of the empty target is passed over");
+}
+
+#[test]
+fn malformed_s3_variables_are_named() {
+    for (name, value) in [
+        ("AWS_ACCESS_KEY_ID", "key\n"),
+        ("AWS_ENDPOINT_URL", "http://localhost:1 "),
+        ("AWS_REGION", "eu west"),
+    ] {
+        let output = command(&Fixture::new(), "backup list s3://bucket").env(name, value).output().unwrap();
+        assert!(output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(name));
     }
 }
 

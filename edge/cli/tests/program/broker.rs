@@ -8,7 +8,7 @@ use crate::process::{Fixture, wait_for};
 use serde_json::Value;
 
 fn malachi(fixture: &Fixture, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_malachi"));
+    let mut command = crate::shell::binary();
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MALACHI_")) {
         command.env_remove(name);
@@ -111,7 +111,7 @@ fn topics_and_ranges() {
 
     run_ok(&fixture, &["topic", "seal", "orders"]);
     assert_eq!(json(&fixture, &["topic", "describe", "orders"])["state"], "sealed");
-    assert!(run_err(&fixture, &["produce", "orders", "1"]).starts_with("Error: unroutable: "));
+    assert!(run_err(&fixture, &["produce", "orders", "--sample", "1"]).starts_with("Error: unroutable: "));
     assert_eq!(by_key(&run_ok(&fixture, &["consume", "orders", "--json"])), in_order(0..400));
     run_ok(&fixture, &["topic", "delete", "orders", "--yes"]);
     assert!(run_err(&fixture, &["topic", "describe", "orders"]).starts_with("Error: no_such_topic: "));
@@ -139,7 +139,6 @@ fn following_while_ranges_split() {
         run_ok(&fixture, &["range", "split", "t", &ranges[0]["range"].to_string()]);
     }
     assert_eq!(by_key(&seen), in_order(0..300));
-    // The position is committed with every idle poll.
     wait_for("everything to be committed", || json(&fixture, &["group", "describe", "t", "g"])["lag"] == 0);
     interrupt(child);
     assert_eq!(run_ok(&fixture, &["consume", "t", "--group", "g"]), "");
@@ -153,6 +152,7 @@ fn groups_members_and_streams() {
     run_ok(&fixture, &["range", "split", "t", "0"]);
     run_ok_with_input(&fixture, &["produce", "t", "--format", "kv"], &keyed(0..200));
 
+    run_ok(&fixture, &["group", "create", "t", "g"]);
     let mut children: Vec<Child> = ["m1", "m2"]
         .iter()
         .map(|member| {
@@ -176,7 +176,7 @@ fn groups_members_and_streams() {
         found.dedup();
         assert_eq!(*found, expected, "{key}");
     }
-    assert_eq!(json(&fixture, &["group", "list", "t"]), serde_json::json!(["g"]));
+    assert_eq!(json(&fixture, &["group", "list", "t"])[0]["group"], "g");
     wait_for("the members to leave", || {
         json(&fixture, &["group", "describe", "t", "g"])["members"] == serde_json::json!([])
     });
@@ -200,8 +200,8 @@ fn reading_from_a_time() {
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() > between
     });
     run_ok_with_input(&fixture, &["produce", "t"], "late\n");
-    assert_eq!(run_ok(&fixture, &["consume", "t", "--from-time", &between.to_string()]), "late\n");
-    assert_eq!(run_ok(&fixture, &["consume", "t", "--from-time", "0"]), "early\nlate\n");
+    assert_eq!(run_ok(&fixture, &["consume", "t", "--since", &between.to_string()]), "late\n");
+    assert_eq!(run_ok(&fixture, &["consume", "t", "--since", "1h"]), "early\nlate\n");
     assert_eq!(run_ok(&fixture, &["consume", "t", "--from-end"]), "");
 }
 
@@ -222,19 +222,19 @@ fn users_and_acls() {
     let as_bob = |args: &[&str], password: &str| {
         malachi(&fixture, args).env("MALACHI_USER", "bob").env("MALACHI_PASS", password).output().unwrap()
     };
-    assert!(as_bob(&["produce", "orders", "1"], "s3cret-pass-12").status.success());
-    let denied = as_bob(&["produce", "secrets", "1"], "s3cret-pass-12");
+    assert!(as_bob(&["produce", "orders", "--sample", "1"], "s3cret-pass-12").status.success());
+    let denied = as_bob(&["produce", "secrets", "--sample", "1"], "s3cret-pass-12");
     assert!(denied.stderr.starts_with(b"Error: permission_denied: "), "{denied:?}");
     assert!(!as_bob(&["user", "list"], "s3cret-pass-12").status.success());
 
     run_ok_with_input(&fixture, &["user", "passwd", "bob", "-"], "another-pass-1\n");
-    let old = as_bob(&["produce", "orders", "1"], "s3cret-pass-12");
+    let old = as_bob(&["produce", "orders", "--sample", "1"], "s3cret-pass-12");
     assert!(old.stderr.starts_with(b"Error: invalid_credentials: "), "{old:?}");
-    assert!(as_bob(&["produce", "orders", "1"], "another-pass-1").status.success());
+    assert!(as_bob(&["produce", "orders", "--sample", "1"], "another-pass-1").status.success());
     run_ok(&fixture, &["acl", "revoke", "bob", "produce", "orders"]);
-    assert!(!as_bob(&["produce", "orders", "1"], "another-pass-1").status.success());
+    assert!(!as_bob(&["produce", "orders", "--sample", "1"], "another-pass-1").status.success());
     run_ok(&fixture, &["user", "delete", "bob"]);
-    assert!(!as_bob(&["produce", "orders", "1"], "another-pass-1").status.success());
+    assert!(!as_bob(&["produce", "orders", "--sample", "1"], "another-pass-1").status.success());
     assert!(
         run_err(&fixture, &["user", "create", "admin", "some-pass-12345"]).contains("Error: user_exists")
     );

@@ -76,7 +76,7 @@ fn assert_sweeps_expire_nothing(nodes: &[Node]) {
 fn assert_unharmed(nodes: &[Node], values: &str) {
     let (node, day_ms) = (&nodes[0], 86_400_000);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
-    let from = |time: u128| run(node, &["consume", "t", "--from-time", &time.to_string()]);
+    let from = |time: u128| run(node, &["consume", "t", "--since", &time.to_string()]);
     assert_eq!(from(now - day_ms), values);
     assert_eq!(from(now + day_ms), "");
     run(node, &["policy", "define", "short", "--max-age-ms", "0"]);
@@ -168,10 +168,10 @@ fn single_node_that_starts_ahead_keeps_its_records_and_recovers() {
     let mut from = String::new();
     wait_for("a seek to the present to find nothing", || {
         from = now().to_string();
-        run(node, &["consume", "t", "--from-time", &from]).is_empty()
+        run(node, &["consume", "t", "--since", &from]).is_empty()
     });
     produce(node, "new");
-    assert_eq!(run(node, &["consume", "t", "--from-time", &from]), "new\n");
+    assert_eq!(run(node, &["consume", "t", "--since", &from]), "new\n");
     assert_sweeps_expire_nothing(&nodes);
     run(node, &["policy", "define", "short", "--max-age-ms", "0"]);
     run(node, &["policy", "bind", "t", "short"]);

@@ -31,7 +31,7 @@ fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
             output.status.success() && stdout.contains("third") && !stdout.contains("econd"),
             "{output:?}"
         );
-        assert!(stderr.contains("warning: skipped 1 record(s) of t"), "{output:?}");
+        assert!(stderr.contains("warning: topic t: 1 unread record was lost"), "{output:?}");
     }
 
     // A client that does not opt in through `hello` gets no loss count.

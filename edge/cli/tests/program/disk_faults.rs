@@ -241,7 +241,7 @@ fn dead_volume_is_reported_and_its_ranges_move() {
     // A client that starts at the withdrawn node moves to its fallback broker.
     let [sick_port, fallback] =
         [nodes[sick].fixture.port.to_string(), format!("127.0.0.1:{}", healthy.fixture.port)];
-    let produce = ["produce", "t0", "1", "--port", &sick_port, "--fallback-brokers", &fallback];
+    let produce = ["produce", "t0", "--sample", "1", "--port", &sick_port, "--fallback-brokers", &fallback];
     malachi(&healthy.fixture, "admin", &produce).unwrap();
 }
 

@@ -21,9 +21,9 @@ fn error_of(fake: &FakeBroker, line: &str) -> String {
 fn every_command_names_its_operation_target_and_broker() {
     let fake = refusing(Reason::PermissionDenied);
     for (line, operation) in [
-        ("produce t 1", r#"produce (topic "t")"#),
+        ("produce t --sample 1", r#"produce (topic "t")"#),
         ("consume t --group g", r#"consume (topic "t", group "g")"#),
-        ("subscribe t", r#"subscribe (topic "t", group "stream")"#),
+        ("subscribe t", r#"subscribe (topic "t")"#),
         ("topic ls", "topic list"),
         ("range merge t 1 2", r#"range merge (topic "t", range "1", other_range "2")"#),
         ("segment verify t 0/1", r#"segment verify (topic "t", segment "0/1")"#),
@@ -55,11 +55,11 @@ fn every_command_names_its_operation_target_and_broker() {
 fn only_writes_have_an_unknown_outcome() {
     for reason in [Reason::NoQuorum, Reason::Timeout, Reason::Unavailable] {
         let fake = refusing(reason);
-        let error = error_of(&fake, "produce t 1");
+        let error = error_of(&fake, "produce t --sample 1");
         for part in [reason.description(), "Outcome:   Unknown", "malachi cluster status"] {
             assert!(error.contains(part), "{error}");
         }
-        for line in ["topic list", "consume t", "rebalance --dry-run"] {
+        for line in ["topic list", "group list t", "rebalance --dry-run"] {
             assert!(!error_of(&fake, line).contains("Outcome:"), "{line}");
         }
     }
@@ -91,7 +91,7 @@ fn wrong_password_names_the_user() {
 #[test]
 fn json_error_is_one_object_on_standard_error() {
     let fake = refusing(Reason::NoQuorum);
-    let error: Value = serde_json::from_str(&error_of(&fake, "produce t 1 --json")).unwrap();
+    let error: Value = serde_json::from_str(&error_of(&fake, "produce t --sample 1 --json")).unwrap();
     let expected = json!({
         "code": "no_quorum",
         "cause": Reason::NoQuorum.description(),
@@ -113,7 +113,7 @@ fn a_burst_of_retries_prints_one_line() {
         _ => ScriptAction::Serve,
     })
     .topic("t");
-    let output = run(&fake, &["produce", "t", "1"], None);
+    let output = run(&fake, &["produce", "t", "--sample", "1"], None);
     assert_ok(&output);
     let (broker, cause) = (&fake.address, Reason::Migrating.description());
     assert_eq!(
@@ -126,7 +126,7 @@ fn a_burst_of_retries_prints_one_line() {
 fn sealed_range_leaves_only_a_produce_in_doubt() {
     let fake = refusing(Reason::Sealed);
     for (line, is_unknown) in
-        [("range split t 0", false), ("range merge t 1 2", false), ("produce t 1", true)]
+        [("range split t 0", false), ("range merge t 1 2", false), ("produce t --sample 1", true)]
     {
         let error = error_of(&fake, line);
         assert!(error.contains("Error: sealed") && error.contains("Outcome:") == is_unknown, "{error}");
@@ -140,7 +140,7 @@ fn interrupt_ends_the_retries_on_a_full_cluster() {
         _ => ScriptAction::Serve,
     });
     let fake = fake.topic("t").features(features::BATCHES | features::IDEMPOTENCE);
-    let mut child = malachi(&fake, &["produce", "t", "3"]).spawn().unwrap();
+    let mut child = malachi(&fake, &["produce", "t", "--sample", "3"]).spawn().unwrap();
     let (mut stderr, mut output) = (BufReader::new(child.stderr.take().unwrap()), String::new());
     stderr.read_line(&mut output).unwrap();
     assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());

@@ -3,6 +3,10 @@
 
 #![allow(clippy::unwrap_used)]
 
+// The client's examples use its published name.
+#[cfg(feature = "server")]
+extern crate client as malachi_client;
+
 #[cfg(feature = "server")]
 mod addresses;
 mod admin;
@@ -11,6 +15,8 @@ mod backup;
 #[cfg(feature = "server")]
 mod broker;
 #[cfg(feature = "server")]
+mod client_examples;
+#[cfg(feature = "server")]
 mod clocks;
 #[cfg(feature = "server")]
 mod cluster;
@@ -18,6 +24,8 @@ mod commands;
 mod compression;
 #[cfg(feature = "server")]
 mod connections;
+#[cfg(feature = "server")]
+mod consumer_groups;
 #[cfg(feature = "server")]
 mod corruption;
 #[cfg(feature = "server")]
@@ -31,6 +39,8 @@ mod drill;
 #[cfg(feature = "server")]
 mod drills;
 mod errors;
+#[cfg(feature = "server")]
+mod everyday;
 #[cfg(feature = "server")]
 mod explain;
 #[cfg(feature = "server")]
@@ -57,6 +67,8 @@ mod process;
 mod processes;
 #[cfg(feature = "server")]
 mod readiness;
+#[cfg(feature = "server")]
+mod records;
 #[cfg(feature = "server")]
 mod restart;
 #[cfg(feature = "server")]

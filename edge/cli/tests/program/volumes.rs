@@ -28,7 +28,7 @@ fn appends_leave_a_reserve_and_node_starts_on_a_full_volume() {
     let fixture = Fixture::new();
     let _volume = Volume::new(&fixture.log_dir(), 16);
     let broker = start(&fixture);
-    admin(&fixture, "produce kept 5 --create").unwrap();
+    admin(&fixture, "produce kept --sample 5 --create").unwrap();
     let load = "loadtest --topic large --duration 1 --connections 1 --record-size 500000";
     wait_for("the volume to be full", || admin(&fixture, load).unwrap().contains("storage_full"));
     let mut filler = std::fs::File::create(fixture.log_dir().join("filler")).unwrap();
@@ -39,7 +39,7 @@ fn appends_leave_a_reserve_and_node_starts_on_a_full_volume() {
     let _broker = start(&fixture);
     assert_eq!(admin(&fixture, "consume kept").unwrap().lines().count(), 5);
     admin(&fixture, "topic delete large -y").unwrap();
-    wait_for("writes to be accepted again", || admin(&fixture, "produce kept 1").is_ok());
+    wait_for("writes to be accepted again", || admin(&fixture, "produce kept --sample 1").is_ok());
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn on_a_full_volume_positions_are_committed_and_segments_expire() {
         .with("MALACHI_RETENTION_INTERVAL_MS", "100");
     let _volume = Volume::new(&fixture.log_dir(), 16);
     let _broker = start(&fixture);
-    admin(&fixture, "produce kept 5 --create").unwrap();
+    admin(&fixture, "produce kept --sample 5 --create").unwrap();
     let load = "loadtest --topic large --duration 1 --connections 1 --record-size 100000";
     wait_for("the volume to be full", || admin(&fixture, load).unwrap().contains("storage_full"));
     let read = |line| admin(&fixture, line).unwrap().lines().count();
@@ -103,7 +103,7 @@ fn deleted_replica_files_are_detected_and_rebuilt() {
     brokers.iter_mut().flatten().for_each(|broker| broker.allow_log("malachi_server::log_events"));
     let fixture = &nodes[0].fixture;
     create_topic(&nodes[0], "t", &runtime());
-    admin(fixture, "produce t 5").unwrap();
+    admin(fixture, "produce t --sample 5").unwrap();
     admin(fixture, "range split t 0").unwrap();
     let is_complete =
         || admin(fixture, "segment verify t").is_ok_and(|output| output.matches("\tcomplete\t").count() == 3);

@@ -8,11 +8,12 @@ use wire::response::{
     Grant, GroupInfo, GroupLag, GroupNames, RangeInfo, TopicInfo, TopicSummaries, TopicSummary, User,
     UserDetails, UserDetailsPage, UserPage, UserV2,
 };
-use wire::{Payload, Request, Str};
+use wire::{Payload, Reason, Request, Str};
 
 use super::Client;
 use super::client::{string, unexpected_payload};
 use crate::Error;
+use crate::topic_setup::{self, Requester, SetupError, TopicSettings};
 
 /// Items requested per page when fetching a complete list.
 pub(super) const PAGE_SIZE: u32 = 1000;
@@ -28,6 +29,17 @@ pub struct GroupReset<'a> {
     pub dry_run: bool,
 }
 
+impl GroupReset<'_> {
+    fn into_request(self, topic: &str, group: &[u8]) -> ResetGroup {
+        let Self { to, force, dry_run } = self;
+        let (cursor, source_group) = match to {
+            ResetTarget::Cursor(cursor) => (string(cursor), None),
+            ResetTarget::Group(other) => (None, string(other)),
+        };
+        ResetGroup { topic: text(topic), group: string(group), cursor, source_group, force, dry_run }
+    }
+}
+
 /// The position that a consumer group is reset to.
 #[derive(Clone, Copy, Debug)]
 pub enum ResetTarget<'a> {
@@ -37,10 +49,46 @@ pub enum ResetTarget<'a> {
     Group(&'a [u8]),
 }
 
+impl Requester for Client {
+    type Error = Error;
+
+    async fn send(&mut self, request: Request) -> Result<Payload, Error> {
+        self.call(request).await
+    }
+
+    fn refusal(reason: Reason) -> Error {
+        Error::Refused(reason)
+    }
+
+    fn is_refusal(error: &Error, reason: Reason) -> bool {
+        error.reason() == Some(reason)
+    }
+}
+
 impl Client {
     /// Creates a topic whose keys hash to `2^keyspace_bits` tokens. Pass 0 for the broker's default.
     pub async fn create_topic(&self, topic: &str, keyspace_bits: u8) -> Result<(), Error> {
         self.call_empty(Request::CreateTopic { topic: text(topic), keyspace_bits }).await
+    }
+
+    /// Creates a topic with a range count, retention or a replication factor. See [`topic_setup::create`].
+    pub async fn create_topic_with(
+        &self,
+        topic: &str,
+        keyspace_bits: u8,
+        settings: TopicSettings,
+    ) -> Result<(), SetupError<Error>> {
+        topic_setup::create(&mut self.clone(), topic, keyspace_bits, settings, drop).await
+    }
+
+    /// Changes the given settings of a topic and keeps the others. See [`topic_setup::alter`].
+    pub async fn alter_topic(&self, topic: &str, settings: TopicSettings) -> Result<(), SetupError<Error>> {
+        topic_setup::alter(&mut self.clone(), topic, settings, drop).await
+    }
+
+    /// Splits a topic's widest ranges until it has at least `ranges` active ones. Returns how many it has.
+    pub async fn split_topic(&self, topic: &str, ranges: u32) -> Result<u32, Error> {
+        topic_setup::split(&mut self.clone(), topic, ranges, drop).await
     }
 
     /// Returns one page of the topics that start with `prefix`, sorted by name. `after` is exclusive; a `max`
@@ -192,13 +240,17 @@ impl Client {
         group: &[u8],
         reset: GroupReset<'_>,
     ) -> Result<(u64, u64), Error> {
-        let GroupReset { to, force, dry_run } = reset;
-        let (cursor, source_group) = match to {
-            ResetTarget::Cursor(cursor) => (string(cursor), None),
-            ResetTarget::Group(other) => (None, string(other)),
-        };
-        let (topic, group) = (text(topic), string(group));
-        let request = Request::ResetGroup(ResetGroup { topic, group, cursor, source_group, force, dry_run });
+        self.position_group(Request::ResetGroup(reset.into_request(topic, group))).await
+    }
+
+    /// Creates a consumer group at a position, before its consumers start. Returns its lag in records. Fails
+    /// with `already_exists` if the group has a position or members.
+    pub async fn create_group(&self, topic: &str, group: &[u8], to: ResetTarget<'_>) -> Result<u64, Error> {
+        let request = GroupReset { to, force: false, dry_run: false }.into_request(topic, group);
+        Ok(self.position_group(Request::CreateGroup(request)).await?.1)
+    }
+
+    async fn position_group(&self, request: Request) -> Result<(u64, u64), Error> {
         let Payload::GroupReset { lag_before, lag_after } = self.call(request).await? else {
             return Err(unexpected_payload());
         };
@@ -206,7 +258,7 @@ impl Client {
     }
 
     /// Deletes a consumer group and its committed position. Fails with `group_active` if the group has
-    /// members, unless `force` is set.
+    /// members. Only brokers of release 0.1.0 let `force` override that.
     pub async fn delete_group(&self, topic: &str, group: &[u8], force: bool) -> Result<(), Error> {
         self.call_empty(Request::DeleteGroup { topic: text(topic), group: string(group), force }).await
     }

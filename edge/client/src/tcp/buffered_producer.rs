@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Records are stored in submission order, to the extent that [`Producer`] preserves it.
-//! - Each receipt completes exactly once. After a failure, every later record fails with the same error, so
+//! - Each receipt completes exactly once. After a failure, every later record fails with `NotSent`, so
 //!   that none can overtake the failed one.
 
 use tokio::sync::{mpsc, oneshot};
@@ -62,12 +62,12 @@ enum Command {
 }
 
 impl BufferedProducer {
-    pub(super) fn start(client: &Client, topic: &str, options: BufferOptions) -> Self {
+    pub(super) fn start(client: &Client, topic: &str, producer: Producer, options: BufferOptions) -> Self {
         let (commands, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let capacity =
             client.frame_bytes_max().saturating_sub(Producer::REQUEST_OVERHEAD_BYTES + topic.len());
         let task = Task {
-            producer: client.producer(topic, options.in_flight_max),
+            producer,
             commands: receiver,
             batch_bytes: options.batch_bytes.clamp(1, capacity.max(1)),
             pending: PendingBatch::default(),
@@ -185,12 +185,16 @@ impl Task {
 
     /// Fails all unsent records and every record queued from now on.
     async fn fail_all(mut self, error: &Error) {
+        let not_sent = Error::NotSent(error.clone().into());
         let unsent = self.pending.receipts.into_iter().chain(self.overflow.map(|(_, receipt)| receipt));
         // The caller may have dropped the receipt.
-        unsent.chain(self.flushes).for_each(|receipt| drop(receipt.send(Err(error.clone()))));
+        unsent.for_each(|receipt| drop(receipt.send(Err(not_sent.clone()))));
+        self.flushes.into_iter().for_each(|flush| drop(flush.send(Err(error.clone()))));
         while let Some(command) = self.commands.recv().await {
-            let (Command::Append(_, receipt) | Command::Flush(receipt)) = command;
-            let _ = receipt.send(Err(error.clone()));
+            let _ = match command {
+                Command::Append(_, receipt) => receipt.send(Err(not_sent.clone())),
+                Command::Flush(flush) => flush.send(Err(error.clone())),
+            };
         }
     }
 }

@@ -15,7 +15,7 @@ use super::connection::{Connection, PendingResponse, Session};
 use super::routes::RouteCache;
 use super::{BufferOptions, BufferedProducer, ConsumerBuilder, Options, Producer, SubscriptionBuilder};
 use crate::sequencer::Sequencer;
-use crate::{Batch, ClusterId, Error, Record, batch_codec, link};
+use crate::{Batch, ClusterId, Error, ProducerEvent, Record, batch_codec, link};
 
 /// An authenticated connection to a broker.
 ///
@@ -110,7 +110,21 @@ impl Client {
     /// Creates a [`BufferedProducer`] with a custom batch size and in-flight limit.
     #[must_use]
     pub fn buffered_producer_with(&self, topic: &str, options: BufferOptions) -> BufferedProducer {
-        BufferedProducer::start(self, topic, options)
+        self.buffered_producer_observed(topic, options, |_| {})
+    }
+
+    /// Creates a [`BufferedProducer`] that tells `hook` of each retry and of the recovery. The hook must not
+    /// block.
+    #[must_use]
+    pub fn buffered_producer_observed(
+        &self,
+        topic: &str,
+        options: BufferOptions,
+        hook: impl FnMut(&ProducerEvent) + Send + 'static,
+    ) -> BufferedProducer {
+        let mut producer = self.producer(topic, options.in_flight_max);
+        producer.on_event(hook);
+        BufferedProducer::start(self, topic, producer, options)
     }
 
     /// Starts building a consumer. It opens its own connection, because a long poll blocks the requests

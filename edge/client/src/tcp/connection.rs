@@ -28,6 +28,9 @@ use crate::link::Received;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Send buffer size at which backpressure applies.
 const OUTGOING_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Queued messages of a stream that use no credit: its confirmation, notices and final error. A notice can
+/// follow each push of the largest window.
+const STREAM_NOTICES_MAX: usize = 16 * 1024;
 
 /// The destination of a response.
 #[derive(Debug)]
@@ -162,8 +165,8 @@ impl Connection {
         subscribe: Subscribe,
         session: Session,
     ) -> Result<mpsc::Receiver<StreamEvent>, Error> {
-        // Each push holds at least one record. Two more slots hold the open confirmation and the final error.
-        let (sender, receiver) = mpsc::channel(subscribe.window_effective() as usize + 2);
+        // The window bounds the pushes that hold records.
+        let (sender, receiver) = mpsc::channel(subscribe.window_effective() as usize + STREAM_NOTICES_MAX);
         let command =
             Command { request: Request::OpenStream(subscribe), ticket: Ticket::Stream(sender), session };
         self.commands.send(command).await.map_err(|_| Error::Closed)?;

@@ -1,7 +1,7 @@
 //! The polling consumer.
 //!
-//! A group member always fetches its assigned ranges from the group's committed position. A consumer with a
-//! group but no member name starts at the committed position and then follows its cursor. A consumer without
+//! A group member always fetches its assigned ranges from the group's committed position. With `all_ranges`,
+//! a consumer with a group starts at the committed position and then follows its cursor. A consumer without
 //! a group uses only its cursor.
 //!
 //! Invariants:
@@ -9,6 +9,7 @@
 //! - Fetching never commits. Uncommitted records are redelivered after a restart, or on the next poll for a
 //!   member.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ pub struct ConsumerBuilder {
     topic: String,
     group: Str,
     member: Str,
+    joins: bool,
     cursor: Str,
     max: u32,
     wait: Duration,
@@ -38,25 +40,33 @@ pub struct ConsumerBuilder {
 impl ConsumerBuilder {
     pub(super) fn new(options: Arc<Options>, topic: &str) -> Self {
         let (topic, wait) = (topic.to_owned(), Duration::from_secs(5));
-        Self { options, topic, group: None, member: None, cursor: None, max: 0, wait }
+        Self { options, topic, group: None, member: None, joins: true, cursor: None, max: 0, wait }
     }
 
-    /// Sets the consumer group. The consumer starts at the group's committed position and can commit.
+    /// Joins this consumer group. Each poll then reads the assigned ranges from the committed position, so
+    /// commit every page, and poll again within the broker's session timeout.
     #[must_use]
     pub fn group(mut self, group: impl Into<Bytes>) -> Self {
         self.group = Some(group.into());
         self
     }
 
-    /// Joins the group under this member name and reads only the assigned ranges. Requires
-    /// [`group`](Self::group).
+    /// Uses the group's position without joining the group, and so reads every range. Only one such reader
+    /// should use a group at a time. [`member`](Self::member) overrides this.
+    #[must_use]
+    pub fn all_ranges(mut self) -> Self {
+        self.joins = false;
+        self
+    }
+
+    /// Sets the member name, which must be unique in the group. Default: `HOST-PID-RANDOM`.
     #[must_use]
     pub fn member(mut self, member: impl Into<Bytes>) -> Self {
         self.member = Some(member.into());
         self
     }
 
-    /// Starts at a saved cursor. Cannot be combined with [`member`](Self::member).
+    /// Starts at a saved cursor. With a group, this requires [`all_ranges`](Self::all_ranges).
     #[must_use]
     pub fn cursor(mut self, cursor: impl Into<Bytes>) -> Self {
         self.cursor = Some(cursor.into());
@@ -80,7 +90,8 @@ impl ConsumerBuilder {
     /// Opens the consumer's connection. Returns [`Error::InvalidUsage`] if a member has no group or has a
     /// cursor.
     pub async fn open(self) -> Result<Consumer, Error> {
-        let Self { options, topic, group, member, cursor, max, wait } = self;
+        let Self { options, topic, group, member, joins, cursor, max, wait } = self;
+        let member = member.or_else(|| (joins && group.is_some()).then(generate_member_name));
         if member.is_some() && group.is_none() {
             return Err(Error::InvalidUsage("a member requires a consumer group"));
         }
@@ -104,10 +115,20 @@ impl ConsumerBuilder {
     }
 }
 
+/// The default time between a member's heartbeats: half of the shortest session timeout that brokers allow.
+pub(super) const MEMBER_HEARTBEAT: Duration = Duration::from_secs(1);
+
+/// A unique member name that tells an operator where the member runs.
+pub(super) fn generate_member_name() -> Bytes {
+    let system = rustix::system::uname();
+    let random = RandomState::new().hash_one(()) >> 32;
+    format!("{:.64}-{}-{random:08x}", system.nodename().to_string_lossy(), std::process::id()).into()
+}
+
 const MEMBER_CANNOT_SEEK: Error =
     Error::InvalidUsage("a group member reads from the committed position and cannot seek");
 
-/// Polls one topic for records.
+/// Polls one topic for records. Most applications want [`StreamConsumer`](super::StreamConsumer) instead.
 ///
 /// The transient errors `not_owner`, `migrating` and `overloaded` are retried indefinitely. Connection and
 /// failover errors are retried for [`Options::reconnect_timeout`]. All other errors are returned.

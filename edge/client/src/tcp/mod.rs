@@ -16,8 +16,10 @@ mod policies;
 mod producer;
 mod progress;
 mod routes;
+mod scan;
 mod socket;
 mod stream;
+mod stream_consumer;
 mod subscription;
 #[cfg(feature = "tls")]
 mod tls;
@@ -30,6 +32,8 @@ pub use consumer::{Consumer, ConsumerBuilder, RetryState};
 pub use credentials::{Credentials, TokenSource};
 pub use producer::Producer;
 pub use progress::Progress;
+pub use scan::{Scanner, Selection};
+pub use stream_consumer::{CommitMode, Start, StreamConsumer, StreamConsumerBuilder};
 pub use subscription::{Push, Subscription, SubscriptionBuilder};
 #[cfg(feature = "tls")]
 pub use tls::{Tls, TlsConfigError, TlsFiles};
@@ -68,7 +72,7 @@ pub struct Options {
     pub connect_timeout: Duration,
     /// Timeout for a response, in addition to a fetch's long-poll wait. Default: 30 s.
     pub request_timeout: Duration,
-    /// How long a consumer or subscription keeps reconnecting before it returns an error. Zero disables
+    /// How long a [`Consumer`] or [`Subscription`] keeps reconnecting before it returns an error. Zero disables
     /// reconnecting. Direct [`Client`] calls always return the error. It also bounds how long any login is
     /// retried after `rate_limit_exceeded` or `overloaded`. Default: 30 s.
     pub reconnect_timeout: Duration,

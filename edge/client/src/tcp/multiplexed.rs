@@ -22,7 +22,7 @@ use crate::{Error, batch_codec};
 
 /// Minimum interval between acknowledgements while the stream has spare credit. Each one costs the brokers an
 /// fsync that competes with appends.
-const ACK_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const ACK_INTERVAL: Duration = Duration::from_millis(20);
 /// Credit is returned immediately once it exceeds the window divided by this value.
 const ACK_WINDOW_DIVISOR: u32 = 4;
 
@@ -78,6 +78,7 @@ impl Task {
     ) -> Result<(), Error> {
         let generation = self.generation.fetch_add(1, Ordering::AcqRel) + 1;
         let (mut sent_at, mut retry_at) = (Instant::now(), None);
+        let (mut assignment, mut acked_assignment, mut lost) = (0, 0, 0_u64);
         loop {
             // Non-members send heartbeats too: only a request distinguishes an idle topic from a hung broker.
             let next_ack_at = sent_at + if open.pending_credit > 0 { ACK_INTERVAL } else { self.heartbeat };
@@ -87,8 +88,15 @@ impl Task {
                 // it.
                 biased;
                 pushed = open.pushes.recv() => {
-                    let page = batch_codec::decompress(decode_push(pushed)?.1, self.options.frame_bytes_max)?;
-                    self.deliver(ReceivedPage { generation, page })?;
+                    let (_, mut page) = decode_push(pushed)?;
+                    assignment += u64::from(page.notices.assignment.is_some());
+                    // The application gets no empty pushes, so it learns of a gap with the next records.
+                    lost = lost.saturating_add(page.lost);
+                    if !page.batches.is_empty() {
+                        page.lost = std::mem::take(&mut lost);
+                        let page = batch_codec::decompress(page, self.options.frame_bytes_max)?;
+                        self.deliver(ReceivedPage { generation, assignment, page })?;
+                    }
                     retry.reset();
                     backoff.reset();
                 }
@@ -105,6 +113,9 @@ impl Task {
                 ack = self.acks.recv() => match ack {
                     None => return Ok(()),
                     Some(ack) if ack.generation == generation => {
+                        if std::mem::replace(&mut acked_assignment, ack.assignment) != ack.assignment {
+                            open.commit_previous_assignment().await?;
+                        }
                         open.cursor = Some(ack.cursor);
                         open.pending_credit += ack.count;
                     }
@@ -134,6 +145,16 @@ impl OpenStream<'_> {
         let cursor = self.cursor.clone().filter(|_| count > 0);
         let request = Request::AckStream { stream: self.stream, cursor, count };
         self.ack_in_flight = Some((self.connection.submit(request, self.session).await?, count));
+        Ok(())
+    }
+
+    /// Sends the cursor that is about to be replaced by one that may cover fewer ranges. If the broker refuses
+    /// it, the next owner of those ranges repeats their last records.
+    async fn commit_previous_assignment(&mut self) -> Result<(), Error> {
+        if self.pending_credit > 0 {
+            let request = Request::AckStream { stream: self.stream, cursor: self.cursor.take(), count: 0 };
+            drop(self.connection.submit(request, self.session).await?);
+        }
         Ok(())
     }
 

@@ -34,7 +34,7 @@ use super::routes::{RouteTable, TopicRoutes};
 use crate::backoff::Backoff;
 use crate::partitioner::SubBatch;
 use crate::sequencer::Sequencer;
-use crate::{Batch, Error};
+use crate::{Batch, Error, ProducerEvent};
 
 /// How often to check for a route change while waiting for a response.
 const ROUTE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -56,7 +56,7 @@ pub struct Producer {
     backoff: Backoff,
     /// The producer id and when it was issued. `None` if idempotence is disabled or unsupported.
     sequencer: Option<(Sequencer, Instant)>,
-    on_retry: Box<dyn FnMut(&Error) + Send>,
+    on_event: Box<dyn FnMut(&ProducerEvent) + Send>,
 }
 
 /// Result channels for a batch: one per record, or empty.
@@ -143,13 +143,22 @@ impl Producer {
             in_flight: VecDeque::new(),
             tracker: ProgressTracker::default(),
             failed: None,
-            on_retry: Box::new(|_| {}),
+            on_event: Box::new(|_| {}),
         }
     }
 
-    /// Registers a hook that is called with the error before each retry delay.
-    pub fn on_retry(&mut self, hook: impl FnMut(&Error) + Send + 'static) {
-        self.on_retry = Box::new(hook);
+    /// Sets the hook that is told of each retry and of the recovery. It must not block.
+    pub fn on_event(&mut self, hook: impl FnMut(&ProducerEvent) + Send + 'static) {
+        self.on_event = Box::new(hook);
+    }
+
+    /// Like [`on_event`](Self::on_event), whose hook it replaces, but only for the error before each retry.
+    pub fn on_retry(&mut self, mut hook: impl FnMut(&Error) + Send + 'static) {
+        self.on_event(move |event| {
+            if let ProducerEvent::Retrying(error) = event {
+                hook(error);
+            }
+        });
     }
 
     /// Returns the delivery counts of all completed requests.
@@ -172,14 +181,33 @@ impl Producer {
     /// An error may come from an earlier batch. After an error nothing is in flight, and
     /// [`progress`](Self::progress) is final.
     pub async fn send(&mut self, batch: Batch) -> Result<(), Error> {
+        self.ready().await?;
+        self.dispatch(batch, Receipts::new()).await;
+        Ok(())
+    }
+
+    /// Waits until [`send`](Self::send) would not wait for a response. Fails like `send`. Not cancel safe.
+    pub async fn ready(&mut self) -> Result<(), Error> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
         while !self.has_capacity() {
             self.complete_oldest().await?;
         }
-        self.dispatch(batch, Receipts::new()).await;
         Ok(())
+    }
+
+    /// Awaits `future`, and meanwhile completes and retries the batches in flight. Use this to wait for
+    /// input: otherwise a failure goes unnoticed until the next call. Not cancel safe.
+    pub async fn drive_until<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Error> {
+        let mut future = std::pin::pin!(future);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.wait_for_oldest() => self.complete_oldest().await?,
+                output = &mut future => return Ok(output),
+            }
+        }
     }
 
     /// Whether another batch may be sent. The pipeline must drain before a route change, or records with the
@@ -417,12 +445,14 @@ impl Producer {
 
     /// Retries one batch until it is stored or fails permanently.
     async fn retry(&mut self, mut batch: FailedBatch, mut skip_delay: bool) -> Result<(), Box<FailedBatch>> {
+        let mut is_reported = false;
         loop {
             let Some(delay) = batch.retry_delay(&mut self.backoff) else {
                 return Err(Box::new(batch));
             };
             if !std::mem::take(&mut skip_delay) {
-                (self.on_retry)(&batch.error);
+                (self.on_event)(&ProducerEvent::Retrying(batch.error.clone()));
+                is_reported = true;
                 sleep(delay).await;
 
                 if matches!(batch.error, Error::TimedOut) {
@@ -435,6 +465,9 @@ impl Producer {
             match self.submit(&mut batch.delivery).await.into_result().await {
                 Ok(count) => {
                     self.backoff.reset();
+                    if is_reported {
+                        (self.on_event)(&ProducerEvent::Recovered);
+                    }
                     self.tracker.record_stored(batch.delivery.batch_id, count, false);
                     complete_receipts(batch.receipts, &Ok(()));
                     return Ok(());
@@ -465,6 +498,9 @@ impl Producer {
             let (error, receipts) = (batch.reported_error(), batch.receipts);
             complete_receipts(receipts, &Err(error));
         }
+        // The caller's error stands for all failed batches, not only the one that was refused.
+        let hides_unknown = self.tracker.progress.unknown > 0 && error.effect() == Effect::None;
+        let error = if hides_unknown { Error::UnknownOutcome(Arc::new(error)) } else { error };
         self.failed = Some(error.clone());
         error
     }

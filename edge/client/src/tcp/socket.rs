@@ -162,7 +162,7 @@ impl Socket {
     }
 
     /// Transfers bytes until `decode` finds a message. One that arrived before an I/O error is still returned.
-    async fn read<T>(
+    pub(super) async fn read<T>(
         &mut self,
         decode: impl Fn(&mut Link<Ticket>) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
@@ -272,6 +272,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::KEEPALIVE
         | features::STORAGE_FULL
         | features::LOGIN_RETRY
+        | features::READER_NOTICES
         | discovery
 }
 

@@ -36,6 +36,8 @@ pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct ReceivedPage {
     pub(super) generation: u64,
+    /// Counts the member's assignments on that connection.
+    pub(super) assignment: u64,
     pub(super) page: Page,
 }
 
@@ -43,6 +45,7 @@ pub(super) struct ReceivedPage {
 #[derive(Debug)]
 pub(super) struct PageAck {
     pub(super) generation: u64,
+    pub(super) assignment: u64,
     pub(super) cursor: Bytes,
     pub(super) count: u32,
 }
@@ -211,7 +214,7 @@ impl Task {
             match received {
                 Received::Push(page) => {
                     received_any = true;
-                    self.deliver(ReceivedPage { generation, page })?;
+                    self.deliver(ReceivedPage { generation, assignment: 0, page })?;
                 }
                 Received::AckRefused(id, response) => acks.on_refused(id, response, backoff)?,
                 Received::StreamEnded(_, response) => {

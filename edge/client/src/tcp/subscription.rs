@@ -20,6 +20,7 @@ use wire::response::Page;
 
 use super::Options;
 use super::connection::Connection;
+use super::consumer::{MEMBER_HEARTBEAT, generate_member_name};
 use super::stream::{PageAck, ReceivedPage, Task};
 use crate::Error;
 
@@ -31,9 +32,10 @@ pub struct SubscriptionBuilder {
     topic: Bytes,
     group: Bytes,
     member: Str,
+    joins: bool,
     window: u32,
     max: u32,
-    heartbeat: Duration,
+    heartbeat: Option<Duration>,
 }
 
 impl SubscriptionBuilder {
@@ -49,13 +51,22 @@ impl SubscriptionBuilder {
             topic: Bytes::copy_from_slice(topic.as_bytes()),
             group: Bytes::copy_from_slice(group),
             member: None,
+            joins: true,
             window: 0,
             max: 0,
-            heartbeat: Duration::from_secs(10),
+            heartbeat: None,
         }
     }
 
-    /// Joins the group under this member name and receives only the assigned ranges.
+    /// Uses the group's position without joining the group, and so reads every range. Only one such reader
+    /// should use a group at a time. [`member`](Self::member) overrides this.
+    #[must_use]
+    pub fn all_ranges(mut self) -> Self {
+        self.joins = false;
+        self
+    }
+
+    /// Sets the member name, which must be unique in the group. Default: `HOST-PID-RANDOM`.
     #[must_use]
     pub fn member(mut self, member: impl Into<Bytes>) -> Self {
         self.member = Some(member.into());
@@ -77,10 +88,11 @@ impl SubscriptionBuilder {
         self
     }
 
-    /// Sets the heartbeat interval. Brokers evict a member after 30 s of silence. Default: 10 s.
+    /// Sets the heartbeat interval. Keep a member's well below the broker's session timeout. Default: 1 s, or
+    /// 10 s with [`all_ranges`](Self::all_ranges).
     #[must_use]
     pub fn heartbeat(mut self, heartbeat: Duration) -> Self {
-        self.heartbeat = heartbeat;
+        self.heartbeat = Some(heartbeat);
         self
     }
 
@@ -95,8 +107,10 @@ impl SubscriptionBuilder {
     /// resubscribe.
     #[must_use]
     pub fn open_with(self, hook: impl FnMut(&Error) + Send + 'static) -> Subscription {
-        let Self { options, shared, topic, group, member, window, max, heartbeat } = self;
-        let heartbeat = heartbeat.max(Duration::from_millis(1));
+        let Self { options, shared, topic, group, member, joins, window, max, heartbeat } = self;
+        let member = member.or_else(|| joins.then(generate_member_name));
+        let default_heartbeat = if member.is_some() { MEMBER_HEARTBEAT } else { Duration::from_secs(10) };
+        let heartbeat = heartbeat.unwrap_or(default_heartbeat).max(Duration::from_millis(1));
         let subscribe = Subscribe { topic: Some(topic), group: Some(group), member, window, max };
         // A page has at least one record, so the window bounds pages as well.
         let window = subscribe.window_effective().min(limits::STREAM_WINDOW_MAX) as usize;
@@ -117,7 +131,8 @@ impl SubscriptionBuilder {
     }
 }
 
-/// A stream of records pushed by the broker, with at-least-once delivery.
+/// A stream of records pushed by the broker, with at-least-once delivery. Most applications want
+/// [`StreamConsumer`](super::StreamConsumer) instead.
 #[derive(Debug)]
 pub struct Subscription {
     pages: mpsc::Receiver<Result<ReceivedPage, Error>>,
@@ -139,10 +154,10 @@ impl Subscription {
         self.ack().await?;
         loop {
             let Some(received) = self.pages.recv().await else { return Err(Error::Closed) };
-            let ReceivedPage { generation, page } = received?;
+            let ReceivedPage { generation, assignment, page } = received?;
             if generation == self.generation.load(Ordering::Acquire) {
                 let cursor = page.next_cursor.clone();
-                self.unacked = Some(PageAck { generation, cursor, count: page.count });
+                self.unacked = Some(PageAck { generation, assignment, cursor, count: page.count });
                 return Ok(page);
             }
         }

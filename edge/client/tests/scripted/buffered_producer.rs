@@ -131,7 +131,8 @@ async fn permanent_failure_fails_all_later_records() {
     let failed = buffered.send(record(1)).await.unwrap().stored().await.unwrap_err();
     assert!(matches!(failed, Error::Refused(Reason::NoQuorum)) && failed.effect() == Effect::Unknown);
     let later = buffered.send(record(2)).await.unwrap().stored().await;
-    assert!(matches!(later, Err(Error::Refused(Reason::NoQuorum))));
+    let later = later.unwrap_err();
+    assert_eq!((later.reason(), later.effect()), (Some(Reason::NoQuorum), client::Effect::None));
     assert!(buffered.flush().await.is_err());
     assert_eq!(fake.values("t"), ["0"]);
 }
@@ -146,4 +147,24 @@ async fn oversized_record_does_not_affect_others() {
     assert!(matches!(refused, Err(Error::TooLarge { .. })));
     buffered.send(record("x".repeat((1 << 20) - 100))).await.unwrap().stored().await.unwrap();
     assert_eq!(fake.values("t").len(), 1);
+}
+
+#[tokio::test]
+async fn a_reconnect_is_reported_to_the_hook() {
+    let mut is_first = true;
+    let fake = FakeBroker::scripted(move |request| match request {
+        client::Request::ProduceIdempotent(_) if std::mem::take(&mut is_first) => ScriptAction::ServeAndClose,
+        _ => ScriptAction::Serve,
+    });
+    let fake = fake.topic("t").features(client::features::BATCHES | client::features::IDEMPOTENCE);
+    let client = Client::connect(&fake.address, "user", "password").await.unwrap();
+    let (sender, events) = std::sync::mpsc::channel();
+    let producer = client.buffered_producer_observed("t", BufferOptions::default(), move |event| {
+        sender.send(event.to_string()).unwrap()
+    });
+    producer.send(record(0)).await.unwrap().stored().await.unwrap();
+    assert_eq!(
+        Vec::from_iter(events.try_iter()),
+        ["reconnecting (the server closed the connection)", "recovered"]
+    );
 }

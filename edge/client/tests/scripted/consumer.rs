@@ -63,7 +63,7 @@ async fn consumer_without_group_follows_its_cursor() {
 async fn group_resumes_from_committed_position() {
     let fake = FakeBroker::start().topic("t");
     let client = populate(&fake, 6).await;
-    let open = || client.consumer("t").group("g").max(2).wait(NO_WAIT).open();
+    let open = || client.consumer("t").group("g").all_ranges().max(2).wait(NO_WAIT).open();
     let mut consumer = open().await.unwrap();
     assert_eq!(values(&consumer.poll().await.unwrap()), numbers(0..2));
     consumer.commit().await.unwrap();
@@ -95,10 +95,21 @@ async fn member_reads_from_committed_position_and_leaves() {
 }
 
 #[tokio::test]
+async fn naming_a_group_joins_it_under_a_unique_name() {
+    let fake = FakeBroker::start().topic("t");
+    let builder = connect(&fake).await.consumer("t").group("g");
+    for _ in 0..2 {
+        builder.clone().open().await.unwrap().leave().await.unwrap();
+    }
+    let names = fake.with(|state| state.departed_members.clone());
+    assert_ne!(names[0], names[1]);
+}
+
+#[tokio::test]
 async fn seek_moves_forward_and_backward() {
     let fake = FakeBroker::start().topic("t");
     let client = populate(&fake, 5).await;
-    let mut consumer = client.consumer("t").group("g").wait(NO_WAIT).open().await.unwrap();
+    let mut consumer = client.consumer("t").group("g").all_ranges().wait(NO_WAIT).open().await.unwrap();
     consumer.seek_end().await.unwrap();
     assert_eq!(drain(&mut consumer).await, numbers(0..0));
     consumer.seek_time(3).await.unwrap();
@@ -107,7 +118,7 @@ async fn seek_moves_forward_and_backward() {
     assert_eq!(drain(&mut consumer).await, numbers(0..5));
     consumer.seek("c4").unwrap();
     consumer.commit().await.unwrap();
-    let mut successor = client.consumer("t").group("g").wait(NO_WAIT).open().await.unwrap();
+    let mut successor = client.consumer("t").group("g").all_ranges().wait(NO_WAIT).open().await.unwrap();
     assert_eq!(drain(&mut successor).await, numbers(4..5), "the position after a seek can be committed");
 }
 

@@ -12,5 +12,6 @@ mod consumer;
 mod fake;
 mod idempotence;
 mod routes;
+mod stream_consumer;
 mod subscription;
 mod tcp;

@@ -72,7 +72,7 @@ async fn member_sends_heartbeats() {
     let fake = FakeBroker::start().topic("t");
     let client = connect(&fake).await;
     let heartbeat = Duration::from_millis(5);
-    let non_member = client.subscription("t", b"g").heartbeat(heartbeat).open();
+    let non_member = client.subscription("t", b"g").all_ranges().heartbeat(heartbeat).open();
     let member = client.subscription("t", b"g").member("m1").heartbeat(heartbeat).open();
     fake.wait_until(|state| state.heartbeats.len() >= 10);
     // On a dedicated connection, only members send heartbeats.
@@ -140,12 +140,12 @@ async fn not_owner_is_retried_only_for_members() {
     let fake = refuse_once();
     let client = populate(&fake, 0..1).await;
     let (errors_tx, errors_rx) = std::sync::mpsc::channel();
-    let builder = client.subscription("t", b"g").member("m");
+    let builder = client.subscription("t", b"g");
     let mut subscription = builder.open_with(move |error| errors_tx.send(error.to_string()).unwrap());
     assert_eq!(next(&mut subscription).await, numbers(0..1));
     assert_eq!(errors_rx.try_iter().collect::<Vec<_>>(), ["not_owner"]);
     let fake = refuse_once();
-    let mut subscription = connect(&fake).await.subscription("t", b"g").open();
+    let mut subscription = connect(&fake).await.subscription("t", b"g").all_ranges().open();
     assert!(matches!(subscription.next().await, Err(Error::Refused(Reason::NotOwner))));
 }
 

@@ -2,7 +2,9 @@
 
 use broker::budget::ByteRates;
 
-use super::{Values, quantity};
+use views::quantity;
+
+use super::Values;
 use crate::budget::{MemoryLimit, cgroup};
 
 pub(super) fn memory(values: &mut Values) -> MemoryLimit {

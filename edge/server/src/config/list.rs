@@ -26,6 +26,7 @@ pub(crate) const CLIENT_VARIABLES: &[&str] = &[
     "NODE",
     "FALLBACK_BROKERS",
     "CLUSTER_ID",
+    "PROFILE",
 ];
 
 /// Unprefixed variables of the Erlang implementation, which are ignored, and the settings that replace them.
@@ -227,6 +228,8 @@ const STORAGE: &[Setting] = &[
     active("SCRUB_INTERVAL_MS", MILLIS_FROM_1, "1m", "Interval between scrub passes.").needs("SCRUB_ENABLED"),
     active("SCRUB_SEGMENTS_PER_TICK", COUNT, "1", "Segments verified per scrub pass.").needs("SCRUB_ENABLED"),
     active("SCRUB_BYTES_PER_SECOND", BYTES_FROM_1, "32MiB", "Limit on the scrubber's average read rate, in bytes per second."),
+    active("GROUP_SESSION_TIMEOUT_MS", Millis(2000, 3_600_000), "30s", "Time after which a silent consumer group member loses its ranges. Use the same value on every node."),
+    active("GROUP_HAND_OVER_TIMEOUT_MS", Millis(2000, 86_400_000), "5m", "The longest that a range waits for a live member to commit what it has read, before it moves to another. The session timeout applies if it is longer."),
     active("LAG_INTERVAL_MS", MILLIS_FROM_1, "15s", "Interval between measurements of consumer group lag and consumption rate."),
     active("LAG_METRICS_MAX_GROUPS", LAG_GROUPS, "20", "Number of consumer groups with their own metric series, highest lag first. The rest are reported as one sum."),
     active("AUTO_SPLIT", Bool, "true", "Automatically splits hot or large ranges and merges them again when their load drops. Manual splits and merges work either way."),

@@ -19,6 +19,9 @@ pub(crate) struct Maintenance {
     pub(crate) auto_split: AutoSplitConfig,
     /// How consumer group lag is measured and exported.
     pub(crate) lag: LagConfig,
+    /// When silent group members are evicted.
+    pub(crate) group_session_timeout: std::time::Duration,
+    pub(crate) group_hand_over_timeout: std::time::Duration,
 }
 
 pub(super) fn maintenance(values: &Values) -> Maintenance {
@@ -57,6 +60,8 @@ pub(super) fn maintenance(values: &Values) -> Maintenance {
             ranges_in_cluster: values.count("AUTO_SPLIT_CLUSTER_RANGES_MAX"),
             ..AutoSplitConfig::default()
         },
+        group_hand_over_timeout: values.millis("GROUP_HAND_OVER_TIMEOUT_MS"),
+        group_session_timeout: values.millis("GROUP_SESSION_TIMEOUT_MS"),
         lag: LagConfig {
             interval: values.millis("LAG_INTERVAL_MS"),
             groups_max: values.count("LAG_METRICS_MAX_GROUPS"),
@@ -81,7 +86,7 @@ mod tests {
 
     #[test]
     fn defaults_match_the_core_defaults() {
-        let Maintenance { retention, orphan_sweep, scrub, auto_split, lag } = load(&[]);
+        let Maintenance { retention, orphan_sweep, scrub, auto_split, lag, .. } = load(&[]);
         assert_eq!(lag, LagConfig::default());
         assert_eq!(retention, RetentionConfig::default());
         assert_eq!(orphan_sweep, OrphanSweepConfig::default());

@@ -22,7 +22,6 @@ mod monitoring;
 pub(crate) mod peer;
 mod peer_tls;
 mod probe;
-pub(crate) mod quantity;
 mod report;
 mod setting;
 mod sources;
@@ -234,13 +233,28 @@ pub(crate) struct LoadedConfig {
 }
 
 /// Loads the configuration from the environment and the file. The environment takes precedence.
-pub(crate) fn load(file: Option<&Path>) -> Result<LoadedConfig, Vec<ConfigError>> {
-    load_from(Sources::read(environment_variables(), file))
+pub(crate) fn load(file: Option<&Path>, development: bool) -> Result<LoadedConfig, Vec<ConfigError>> {
+    load_from(read_sources(file, development))
+}
+
+fn read_sources(file: Option<&Path>, development: bool) -> Sources {
+    let mut sources = Sources::read(environment_variables(), file);
+    if development {
+        sources.select_development();
+    }
+    sources
+}
+
+/// Whether these are the problems of a production broker that was given no settings.
+pub(crate) fn lacks_production_settings(problems: &[ConfigError]) -> bool {
+    ["TLS_CERTFILE", "TLS_KEYFILE"].iter().all(|name| {
+        problems.iter().any(|error| error.name.ends_with(name) && error.problem.starts_with("is required"))
+    })
 }
 
 /// The audit settings of a configuration that [`load`] refused, so that the refusal can be audited.
-pub(crate) fn audit_settings(file: Option<&Path>) -> crate::audit::Settings {
-    evaluate(&Sources::read(environment_variables(), file)).0.audit
+pub(crate) fn audit_settings(file: Option<&Path>, development: bool) -> crate::audit::Settings {
+    evaluate(&read_sources(file, development)).0.audit
 }
 
 fn load_from(sources: Sources) -> Result<LoadedConfig, Vec<ConfigError>> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::quantity;
+use views::quantity;
 
 /// The definition of one setting.
 #[derive(Clone, Copy, Debug)]

@@ -83,6 +83,20 @@ impl Sources {
         sources
     }
 
+    /// Applies `--dev`. It does not override another mode, because that would add users with well-known
+    /// passwords to a production node.
+    pub(super) fn select_development(&mut self) {
+        let name = "CONFIG_ENV".to_owned();
+        match self.inputs.iter().find(|input| input.name == name) {
+            None => self.inputs.push(Input { name, text: "dev".to_owned(), origin: Origin::Environment }),
+            Some(input) if input.text.trim().to_ascii_lowercase().starts_with("dev") => {}
+            Some(Input { text, origin, .. }) => {
+                let problem = format!("contradicts {PREFIX}{name}={text:?} in the {}", origin.as_str());
+                self.problems.push(ConfigError::new("--dev", problem));
+            }
+        }
+    }
+
     /// The values given for `setting` under any of its names, highest precedence first.
     pub(super) fn inputs(&self, setting: &Setting) -> impl Iterator<Item = &Input> {
         self.inputs.iter().filter(|input| setting.is_named(&input.name))

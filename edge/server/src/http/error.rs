@@ -121,7 +121,7 @@ fn name(reason: Reason) -> &'static str {
 fn next_step(reason: Reason) -> &'static str {
     match reason {
         Reason::AlreadyExists | Reason::UserExists => "Choose another name.",
-        Reason::GroupActive => "Stop its consumers first, or set `force`.",
+        Reason::GroupActive => "Stop its consumers first. If all are members, a reset can set `force`.",
         Reason::InvalidAcl => "Use a topic or group name, or a prefix followed by `*`.",
         Reason::InvalidCredentials => "Check both and try again.",
         Reason::InvalidPermissions | Reason::InvalidRole => "Use one of the allowed values.",

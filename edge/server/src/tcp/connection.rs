@@ -505,6 +505,9 @@ impl Connection<'_> {
                         Decoded::Decompress(slot, produce)
                     };
                 }
+                if let Request::OpenStream(stream) = &mut request {
+                    stream.notices = self.features & features::READER_NOTICES != 0;
+                }
                 if let Request::Subscribe(_) | Request::OpenStream(_) = &request {
                     slot.continuation = Continuation::OpenStream;
                 }

@@ -39,6 +39,9 @@ impl Connection<'_> {
                 // A client without this feature would reject the extra field as trailing bytes.
                 fetched.lost = 0;
             }
+            if self.features & wire::features::READER_NOTICES == 0 {
+                fetched.notices = wire::response::Notices::default();
+            }
         }
         if let ClientEvent::Reply { reply: Reply::Failed(reason @ Reason::StorageFull), .. } =
             &mut client_event

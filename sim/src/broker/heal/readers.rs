@@ -78,13 +78,21 @@ impl World {
         members: &[Option<Bytes>],
     ) -> Result<(), Violation> {
         let mut idle = 0;
+        let mut first_cursor = None;
         // Stop only after each member has fetched an empty page, so that all have joined.
         for turn in 0..PAGES_MAX {
             let member = members[turn % members.len()].clone();
             let conn = self.ensure_connected(client)?;
             let call = fetch::send_for_group(self, client, conn, name, (group.clone(), member));
-            let (count, cursor) = self.await_page(conn, call)?;
+            let (count, mut cursor) = self.await_page(conn, call)?;
             idle = if count == 0 { idle + 1 } else { 0 };
+            if turn == 0 && members.len() > 1 {
+                first_cursor = Some(cursor.clone());
+            }
+            // A late commit from before the second member joined must not rewind the ranges that it took over.
+            if let Some(stale) = first_cursor.take_if(|_| idle > members.len()) {
+                (cursor, idle) = (stale, 0);
+            }
             if idle > members.len() {
                 let call = groups::send_describe_with(self, client, conn, Some(name), Some(group.clone()));
                 let described = self.await_response(conn, call)?;

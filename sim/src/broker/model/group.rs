@@ -150,6 +150,12 @@ pub(in super::super) struct Members {
     last_seen: BTreeMap<Bytes, u64>,
     /// Members whose last request was to leave.
     left: BTreeSet<Bytes>,
+    /// Whether a range waits for its previous owner, so that nobody reads it.
+    pub(in super::super) is_handing_over: bool,
+    /// The connection on which each member last fetched or subscribed.
+    connections: BTreeMap<Bytes, u64>,
+    /// The last logged assignment, unless it was replaced within the same step.
+    pub(in super::super) shares: Option<crate::invariants::assignment::Shares>,
 }
 
 impl Members {
@@ -157,6 +163,15 @@ impl Members {
     pub(in super::super) fn on_request(&mut self, member: &Bytes, now: u64) {
         self.last_seen.insert(member.clone(), now);
         self.left.remove(member);
+    }
+
+    pub(in super::super) fn attach(&mut self, member: &Bytes, connection: u64) {
+        self.connections.insert(member.clone(), connection);
+    }
+
+    /// The connection's members may be evicted from now on.
+    pub(in super::super) fn on_disconnect(&mut self, connection: u64) {
+        self.last_seen.retain(|member, _| self.connections.get(member) != Some(&connection));
     }
 
     /// Refreshes a member's session when it gets a reply.
@@ -239,7 +254,9 @@ impl Members {
 
     /// Whether the member is alive and the last logged assignment had no other members.
     pub(in super::super) fn is_sole_member(&self, member: &Bytes, now: u64) -> bool {
-        self.assignment.is_some_and(|(_, count)| count == 1) && self.is_alive(member, now)
+        self.assignment.is_some_and(|(_, count)| count == 1)
+            && !self.is_handing_over
+            && self.is_alive(member, now)
     }
 
     /// Whether the member has neither left nor exceeded the session timeout.

@@ -227,6 +227,7 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId) {
                 (start, version) = (group.position.clone(), group.version);
                 if let Some(member) = &op.member {
                     group.members.on_request(member, now);
+                    group.members.attach(member, call.conn.0);
                 }
             }
             (_, _) => {}
@@ -321,6 +322,7 @@ fn check_page(world: &mut World, id: CallId, op: &Fetch, fetched: &Fetched) -> R
             let spans = bounds.end.covers().map(<[_]>::to_vec).unwrap_or_default();
             group.members.record_assignment(member, *generation, &spans)?;
             group.members.on_reply(member, now);
+            group.members.attach(member, world.calls[id].conn.0);
         }
         None if Some(index) == world.calls[id].topic => group.observe_start(bounds.start, op.version),
         None => {}

@@ -136,6 +136,13 @@ pub(in super::super) fn check_describe_reply(
             check_members_and_lag(world, &call.to_string(), topic, &name, info)
         }
         (Reply::Failed(Reason::NoSuchTopic), None) => Ok(()),
+        (Reply::Failed(Reason::NoSuchGroup), Some(topic)) if valid => {
+            let name = name.unwrap_or_default();
+            let has_committed =
+                world.model.topics[topic].groups.get(&name).is_some_and(|group| group.committed);
+            let has_members = world.model.streams.values().any(|stream| stream.is_member(topic, &name));
+            world.expect_reply(id, reply, !has_committed && !has_members)
+        }
         (Reply::Failed(Reason::InvalidGroup), Some(_)) => world.expect_reply(id, reply, !valid),
         (_, _) => world.expect_reply(id, reply, false),
     }
@@ -173,6 +180,7 @@ fn check_members_and_lag(
         ensure(assigned == reported, "MEMBERS", || {
             format!("{caller}: reported assignment {reported:?}, last logged {assigned:?}")
         })?;
+        crate::invariants::assignment::balanced(&info.members)?;
         // Every range has one owner.
         let owned: u64 = info.members.iter().map(|member| u64::from(member.ranges)).sum();
         let leaves = topic.ranges.leaves().count() as u64;

@@ -63,6 +63,7 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId, request: Reque
         position = group.position.clone();
         if let Some(member) = &op.member {
             group.members.on_request(member, now);
+            group.members.attach(member, call.conn.0);
         }
     }
     let stream = Stream {

@@ -39,6 +39,18 @@ impl Node {
         let streams: Vec<StreamInfo> = self.streams.of_group(key).take(NAMED_MAX).collect();
         facts.extend(streams.iter().map(|stream| ("stream", self.describe_stream(stream))));
         let state = self.ctx.meta.state_for(key.topic);
+        let ranges = state.leaf_ranges_of(key.topic).count();
+        if members.len() > ranges {
+            let idle = members.len() - ranges;
+            facts.push((
+                "idle_members",
+                format!("{idle}: more members than ranges; see `malachi group split`"),
+            ));
+        }
+        let awaited = self.groups.awaited_members(key);
+        facts.extend(awaited.iter().take(NAMED_MAX).map(|member| {
+            ("hand_over", format!("waiting for {} to commit", String::from_utf8_lossy(member.as_bytes())))
+        }));
         for position in state.positions(key.topic, &key.group).iter().take(NAMED_MAX) {
             let id = RangeId { topic: key.topic, seq: position.range };
             let end = self.readable_end(id);

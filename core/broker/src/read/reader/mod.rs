@@ -23,6 +23,7 @@ use storage::format::batch::{Batch, HEADER_BYTES};
 use storage::store;
 use types::cursor::{Cursor, CursorMember, FIXED_TOKEN_BYTES_MAX, POSITION_TOKEN_BYTES_MAX, SpanPosition};
 use types::{GroupName, Instant, KeySpan, Offset, RangeId, RangeSeq, SegmentId, TopicId, limits};
+use wire::response::Notices;
 
 pub(crate) use self::reads::Reads;
 use crate::api::action::{Fetched, LogEvent, RecordSlice};
@@ -71,6 +72,8 @@ pub(crate) struct Reader {
     pub(crate) lost_offsets: u64,
     /// Offsets skipped because retention deleted them.
     pub(super) expired_offsets: u64,
+    /// Whether skipped offsets are reported at once, even without records.
+    pub(super) reports_gaps: bool,
     pub(super) scan: Scan,
     failed: Option<fetch::Error>,
     /// Ranges that were unavailable on the last attempt.
@@ -141,6 +144,7 @@ impl Reader {
             allowance: budget::Allowance::default(),
             lost_offsets: 0,
             expired_offsets: 0,
+            reports_gaps: false,
             scan: Scan::default(),
             failed: None,
             unavailable: BTreeSet::new(),
@@ -200,6 +204,16 @@ impl Reader {
         self.count == 0
     }
 
+    /// Whether there are records to deliver or a gap to report.
+    pub(super) fn has_news(&self) -> bool {
+        !self.is_empty() || (self.reports_gaps && (self.expired_offsets > 0 || self.lost_offsets > 0))
+    }
+
+    /// Whether the client will be told that it has reached the end, so that cached watermarks will not do.
+    fn reports_end(&self) -> bool {
+        !self.waits || (self.ticket > 0 && matches!(self.purpose, ReadPurpose::Stream { .. }))
+    }
+
     /// Marks a reader that will not long-poll, so it must see every record acknowledged before it arrived.
     pub(crate) fn without_waiting(self) -> Self {
         Self { waits: false, ..self }
@@ -243,7 +257,7 @@ impl Reader {
             slices: self.slices,
             cursor: cursor.encode(),
             lost: self.lost_offsets,
-            expired: self.expired_offsets,
+            notices: Notices { expired: self.expired_offsets, ..Notices::default() },
             memory: self.allowance.memory,
         };
         Some((fetched, cursor.positions))
@@ -410,7 +424,7 @@ impl Node {
                         self.skip_unavailable_range(range, &mut reader);
                     }
                 },
-                Location::End if !reader.waits && self.is_watermark_stale(range, reader.ticket) => {
+                Location::End if reader.reports_end() && self.is_watermark_stale(range, reader.ticket) => {
                     match self.await_watermark(id, range, reader) {
                         None => return,
                         Some(returned) => {

@@ -32,7 +32,7 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    pub(crate) fn new(limits: &Limits) -> Self {
+    pub(crate) fn new(limits: &Limits, session_timeout: std::time::Duration) -> Self {
         Self {
             running: BTreeMap::new(),
             waiters: BTreeMap::new(),
@@ -43,7 +43,7 @@ impl Reads {
             missing_replicas: MissingReplicas::default(),
             fetches: AuthorizedFetches::default(),
             budget: ReadBudget::new(limits),
-            consumers: ConsumerSlots::new(limits.consumers),
+            consumers: ConsumerSlots::new(limits.consumers, session_timeout),
         }
     }
 

@@ -109,6 +109,7 @@ impl Outage {
                 consumer: Membership { topic: name(topic), ..member("g", "m") },
                 window: 1,
                 max: 1,
+                notices: false,
             }),
             Request::Admin(AdminRequest::DescribeTopic { topic: name(topic), from_range: 0, max: 1 }),
             Request::Admin(AdminRequest::DeleteTopic { topic: name(topic) }),

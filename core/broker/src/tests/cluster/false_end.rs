@@ -57,7 +57,8 @@ fn idle_readers_fail_on_the_minority_side_only() {
         let (mut cluster, at_end) = read_to_the_end(nodes);
         let start = |broker: &mut TestBroker| {
             let consumer = Membership { topic: name("t"), group: name("g"), member: None };
-            let stream = broker.send(Request::OpenStream(Subscribe { consumer, window: 10, max: 10 }));
+            let stream =
+                broker.send(Request::OpenStream(Subscribe { consumer, window: 10, max: 10, notices: false }));
             (stream, broker.send(Request::Fetch(Fetch { wait_ms: 30_000, ..at_end.clone() })))
         };
         let readers: Vec<_> = cluster.nodes.iter_mut().map(start).collect();

@@ -147,8 +147,12 @@ fn long_poll_on_an_empty_topic_works_on_any_node() {
 fn stream_survives_a_restart_of_the_remote_primary() {
     let (mut cluster, primary, other) = setup();
     let membership = Membership { topic: name("t"), group: name("g"), member: None };
-    let subscribe =
-        Request::Subscribe(crate::api::event::Subscribe { consumer: membership, window: 100, max: 10 });
+    let subscribe = Request::Subscribe(crate::api::event::Subscribe {
+        consumer: membership,
+        window: 100,
+        max: 10,
+        notices: false,
+    });
     let stream = cluster.nodes[other].send(subscribe);
     cluster.advance(Duration::from_millis(100));
     let pushed = |cluster: &mut Cluster| {

@@ -183,6 +183,8 @@ fn stale_assignment_does_not_commit_reassigned_ranges() {
     let everything = fetch_page(&mut cluster, 1, &as_member("a"));
     assert_eq!(everything.values.len(), 100);
     join(&mut cluster, &[(2, "b"), (0, "c")]);
+    // Polling again releases the ranges without a commit.
+    join(&mut cluster, &[(1, "a")]);
     let reassigned = peek(&mut cluster, [(2, "b"), (0, "c")]);
     assert!(reassigned.iter().map(Vec::len).sum::<usize>() > 0);
     // Commit the stale cursor through each node.

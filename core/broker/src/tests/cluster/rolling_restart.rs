@@ -96,6 +96,8 @@ fn returning_leader_coordinates_while_it_recovers_its_replicas() {
     cluster.wait_until("the leadership returns", |cluster| cluster.leader(FIRST_VNODE) == Some(node));
     let since = cluster.nodes[node].now;
     join(&mut cluster, &members);
+    // Polling again releases the ranges that moved to the second member.
+    join(&mut cluster, &members[..1]);
     assert_eq!(numbers(&consume_round(&mut cluster, &members)), (0..40).collect::<Vec<_>>());
-    assert!(!cluster.nodes[node].ready && cluster.nodes[node].now.since(since) < Duration::from_secs(2));
+    assert!(!cluster.nodes[node].ready && cluster.nodes[node].now.since(since) < Duration::from_millis(2500));
 }

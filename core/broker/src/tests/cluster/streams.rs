@@ -10,6 +10,7 @@ fn open(cluster: &mut Cluster, node: usize, member: wire::Str) -> RequestId {
         consumer: membership,
         window: 100,
         max: 100,
+        notices: false,
     }));
     cluster.advance(Duration::from_secs(1));
     stream

@@ -78,6 +78,7 @@ fn describe_replicas(changed: &NodeChanged) -> String {
 /// Polls until the drain completes, printing a line whenever the remaining work changes.
 async fn wait_for_drain(client: &Client, args: &NodeArgs, node: &ClusterNode) -> anyhow::Result<()> {
     let name = print::printable(&print::lossy(&node.name));
+    let mut progress = print::Progress::of("draining");
     let mut last_line = None;
     loop {
         let status = client.cluster().await?;
@@ -100,7 +101,10 @@ async fn wait_for_drain(client: &Client, args: &NodeArgs, node: &ClusterNode) ->
                         &format!("drained \"{name}\": no Raft memberships or segment replicas remain"),
                     );
                 }
-                replicas => format!("remaining: {replicas} segment replica(s)"),
+                replicas => {
+                    progress.set_remaining(replicas);
+                    format!("remaining: {replicas} segment replica(s)")
+                }
             }
         };
         if last_line.as_ref() != Some(&remaining) {

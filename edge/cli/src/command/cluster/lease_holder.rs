@@ -45,6 +45,10 @@ pub(in crate::command) async fn call<P: Plan>(
     let Some(address) = leader.and_then(|node| node.client.as_ref()) else {
         return Ok((client.clone(), result?));
     };
+    if !options.direct_routing && !options.fallback_addresses.contains(&print::lossy(address)) {
+        let cause = format!("--no-direct-routing forbids the redirect to {}", print::lossy(address));
+        return Err(failure::error(Reason::NotLeaseHolder, cause));
+    }
     let redirected = || format!("redirected to the leader at {}", print::lossy(address));
     let leader = Client::connect_with(Options { address: print::lossy(address), ..options.clone() })
         .await

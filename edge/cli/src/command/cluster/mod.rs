@@ -19,6 +19,7 @@ pub(super) use status::describe_step;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Show the health of all nodes and Raft groups
+    #[command(aliases = ["info", "health"])]
     Status(Status),
     /// Print the settings that a new node needs to join this cluster
     Add(Add),

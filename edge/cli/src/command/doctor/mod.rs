@@ -40,8 +40,10 @@ struct Row {
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
     let status = client.cluster().await?;
+    let mut progress = print::Progress::of("checking the nodes");
     let nodes = nodes::examine(&client, &status).await;
     let findings = cluster::check(&client, &status, &nodes).await;
+    progress.finish();
     let mut rows: Vec<Row> = findings.into_iter().map(|finding| Row { finding, nodes: Vec::new() }).collect();
     for node in nodes {
         for finding in node.findings {

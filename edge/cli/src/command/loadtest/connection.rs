@@ -21,8 +21,19 @@ pub(super) struct RawConnection<T> {
 }
 
 impl<T> RawConnection<T> {
-    /// Connects, authenticates and checks the cluster id.
+    /// Connects to the first of the listed brokers that can be reached.
     pub(super) async fn open(options: &Options) -> Result<Self, Error> {
+        let (mut options, mut fallbacks) = (options.clone(), options.fallback_addresses.iter());
+        loop {
+            match (Self::open_one(&options).await, fallbacks.next()) {
+                (Err(error), Some(next)) if error.is_connection_lost() => options.address.clone_from(next),
+                (result, _) => return result,
+            }
+        }
+    }
+
+    /// Connects, authenticates and checks the cluster id.
+    async fn open_one(options: &Options) -> Result<Self, Error> {
         let stream = Transport::open(options).await?;
         let mut connection = Self { stream, link: Link::new(options.frame_bytes_max) };
         let string = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));

@@ -35,7 +35,7 @@ use self::worker::Worker;
 use self::workload::Workload;
 use crate::connect::{self, ConnectArgs};
 use crate::failure;
-use crate::print;
+use crate::{print, units};
 
 /// A year.
 const SECONDS_MAX: u64 = 365 * 86_400;
@@ -73,11 +73,11 @@ pub(crate) struct Args {
     /// Load generator threads (default: half of the CPUs)
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
-    /// Measurement time in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
+    /// Measurement time: seconds, or a duration such as 5m
+    #[arg(long, default_value = "10s", value_parser = |text: &str| parse_seconds(text, 1))]
     duration: u64,
-    /// Warm-up time in seconds, excluded from the results
-    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
+    /// Warm-up time, excluded from the results: seconds, or a duration such as 1m
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = |text: &str| parse_seconds(text, 0))]
     warmup: u64,
     /// Without --rate: requests in flight per connection
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
@@ -94,8 +94,8 @@ pub(crate) struct Args {
     /// Records per produce request
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     batch: u32,
-    /// Record value size in bytes
-    #[arg(long, default_value_t = 128)]
+    /// Record value size: bytes, or a size such as 1KiB
+    #[arg(long, value_name = "SIZE", default_value_t = 128, value_parser = parse_record_size)]
     record_size: usize,
     /// Number of distinct keys
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
@@ -138,6 +138,17 @@ pub(crate) struct Args {
     json: bool,
     #[command(flatten)]
     connect: ConnectArgs,
+}
+
+fn parse_seconds(text: &str, min: u64) -> Result<u64, String> {
+    let seconds = views::quantity::duration(text, Duration::from_secs(1));
+    seconds
+        .filter(|seconds| (min..=SECONDS_MAX).contains(seconds))
+        .ok_or_else(|| format!("expected whole seconds from {min}s to 365d"))
+}
+
+fn parse_record_size(text: &str) -> Result<usize, String> {
+    units::parse_size(text).map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
 }
 
 impl Args {
@@ -279,6 +290,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             Some(baseline::measure(dir, args.block_bytes(), args.connections).await?)
         }
     };
+    progress.finish();
     // Splitting ranges requires admin permission.
     let login = if args.ranges > 1 { connect::ADMIN } else { connect::APP };
     let mut options = Options { compression: args.compression, ..args.connect.options(login)? };
@@ -303,12 +315,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     if run.args.warmup > 0 {
         progress.show_status(&"warming up");
-        workers = run_phase(&run, workers, Duration::from_secs(run.args.warmup)).await?.0;
+        workers = run_phase(&run, workers, Duration::from_secs(run.args.warmup), &mut progress).await?.0;
         run.latencies.clear();
         run.saturated.store(false, std::sync::atomic::Ordering::Relaxed);
     }
     progress.show_status(&"measuring");
-    let (workers, tally) = run_phase(&run, workers, Duration::from_secs(run.args.duration)).await?;
+    let (workers, tally) =
+        run_phase(&run, workers, Duration::from_secs(run.args.duration), &mut progress).await?;
     let mut ledgers: Vec<Ledger> =
         workers.into_iter().filter_map(|worker| worker.workload.into_ledger()).collect();
     ledgers.extend(Some(prepopulated).filter(|prepopulated| prepopulated.sent > 0));
@@ -351,6 +364,7 @@ async fn run_phase(
     run: &Arc<Run>,
     workers: Vec<Worker>,
     duration: Duration,
+    progress: &mut print::Progress,
 ) -> anyhow::Result<(Vec<Worker>, Tally)> {
     let start = Instant::now();
     let deadline = start + duration;
@@ -364,8 +378,10 @@ async fn run_phase(
     let mut pacer = JoinSet::new();
     pacer.spawn(pacer::pace(paced, deadline));
     let (mut workers, mut tally) = (Vec::new(), Tally::default());
+    let mut seconds = tokio::time::interval(Duration::from_secs(1));
     while !tasks.is_empty() {
         tokio::select! {
+            _ = seconds.tick() => progress.set(start.elapsed().as_secs(), duration.as_secs()),
             Some(paced) = pacer.join_next() => paced?.context("the --rate timer failed")?,
             Some(done) = tasks.join_next() => {
                 let (worker, worker_tally) = done?;
@@ -374,6 +390,7 @@ async fn run_phase(
             }
         }
     }
+    progress.finish();
     workers.sort_by_key(|worker| worker.workload.connection());
     Ok((workers, tally))
 }

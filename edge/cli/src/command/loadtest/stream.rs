@@ -39,7 +39,7 @@ async fn receive(
         // warm-up.
         let nonce = if is_tail { 0 } else { run.epoch.elapsed().as_nanos() };
         let group = format!("loadtest-{:08x}-{connection}-{round}-{nonce}", run.id);
-        let builder = client.subscription(run.read_topic(connection), group.as_bytes());
+        let builder = client.subscription(run.read_topic(connection), group.as_bytes()).all_ranges();
         let retry = retry.clone();
         let on_retry = move |error: &Error| drop(retry.send(error.to_string()));
         let mut subscription = builder.window(run.args.window).max(run.args.max).open_with(on_retry);

@@ -1,7 +1,7 @@
 //! Creates, splits and prepopulates the topics of a run.
 
 use bytes::BytesMut;
-use client::{Batch, Client, Error, RangeState, Reason, Record};
+use client::{Batch, Client, Error, Reason, Record};
 use types::codec::Reader;
 
 use super::tag::{Ledger, RecordTag};
@@ -31,23 +31,10 @@ pub(super) async fn create(args: &Args, client: &Client, topics: &[String]) -> R
             Err(error) => return Err(error),
         }
         if args.ranges > 1 {
-            split(client, topic, args.ranges as usize).await?;
+            client.split_topic(topic, args.ranges).await?;
         }
     }
     Ok(())
-}
-
-/// Splits the widest range first, to keep range sizes even.
-async fn split(client: &Client, topic: &str, count: usize) -> Result<(), Error> {
-    loop {
-        let (_, ranges) = client.topic(topic).await?;
-        let active = || ranges.iter().filter(|range| range.state == RangeState::Active);
-        let widest = active().max_by_key(|range| (range.key_end - range.key_start, u64::MAX - range.range));
-        match widest {
-            Some(widest) if active().count() < count => client.split_range(topic, widest.range).await?,
-            Some(_) | None => return Ok(()),
-        };
-    }
 }
 
 /// How many of `count` round-robin records go to the topic at index `topic`.

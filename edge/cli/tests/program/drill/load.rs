@@ -400,7 +400,8 @@ async fn read_as_group(
     checker: &mut ReadChecker,
 ) -> Result<bool, ReadError> {
     let client = Client::connect_with(shared.options(node)).await?;
-    let consumer = client.consumer(topic).group("drill").max(1000).wait(Duration::from_millis(500));
+    let consumer =
+        client.consumer(topic).group("drill").all_ranges().max(1000).wait(Duration::from_millis(500));
     let mut consumer = consumer.open().await?;
     loop {
         let is_stopping = shared.is_stopping();

@@ -133,7 +133,7 @@ pub(crate) fn run(config: DrillConfig) {
         all.sort();
         delivered.sort();
         assert!(delivered == all, "the group resumed at the wrong record");
-        ok(&reader.fixture, "produce drill-0 10");
+        ok(&reader.fixture, "produce drill-0 --sample 10");
         assert_eq!(values(reader, "drill-0 --group paused").len(), 10);
         let acked: u64 = acked.iter().sum();
         log(&format!(

@@ -11,6 +11,7 @@ fn each_role_adds_rights_but_none_gives_access_to_records() {
     let _broker = fixture.start();
     let admin = api.login("admin", "admin123");
     admin.post("/api/v1/topics", json!({ "topic": "t" })).ok();
+    admin.post("/api/v1/topics/t/groups/g", json!({ "to": "end" })).ok();
     let ann = admin.new_user("ann", &[], None);
     // The first number is the lowest index in `roles` that is allowed.
     let roles = [None, Some("viewer"), Some("operator"), Some("admin")];
@@ -22,7 +23,10 @@ fn each_role_adds_rights_but_none_gives_access_to_records() {
         (1, "GET", "/topics/t/groups", ""),
         (1, "GET", "/topics/t/policy", ""),
         (2, "POST", "/topics", r#"{"topic":"u"}"#),
+        (2, "POST", "/topics/t/groups/h", r#"{"to":"end","dry_run":true}"#),
         (2, "POST", "/topics/t/groups/g/reset", r#"{"to":"end"}"#),
+        (2, "PATCH", "/topics/u", r#"{"ranges":2}"#),
+        (3, "PATCH", "/topics/u", r#"{"retention":"1d"}"#),
         (2, "DELETE", "/topics/u", ""),
         (2, "DELETE", "/topics/t/policy", ""),
         (3, "PUT", "/policies/p", "{}"),

@@ -41,9 +41,10 @@ fn every_node_reports_load_lag_assignment_and_disks() {
             let range = &page["items"][0];
             range["end_offset"] == 30 && range["records"] == 30 && range["bytes"].as_u64() > Some(30)
         });
+        eventually(api, "/topics", |page| page["items"][0]["bytes"].as_u64() > Some(30));
         wait_for("the preview", || {
             let preview = json!({ "to": "start", "dry_run": true });
-            api.post("/api/v1/topics/t/groups/g/reset", preview).json()["lag_after"] == 30
+            api.post("/api/v1/topics/t/groups/g", preview).json()["lag_after"] == 30
         });
         eventually(api, "/cluster/nodes/b", |node| node["disks"][1]["total_bytes"].as_u64() > Some(0));
     }

@@ -76,7 +76,7 @@ fn operator_manages_a_topic_and_the_api_agrees_with_the_cli() {
     assert_eq!(column(&all(&api, "/topics/t/segments?range=3&", 1), "end"), json!([20]));
     let verified = post("/topics/t/ranges/0/segments/0/verify", json!({}));
     assert!(verified["replicas"][0]["detail"].as_str().unwrap().starts_with("20 records"), "{verified}");
-    post("/topics/t/groups/g/reset", json!({ "to": "end" }));
+    post("/topics/t/groups/g", json!({ "to": "end" }));
 
     // Background work, such as a Raft entry, can change a value between the two reads.
     let same =
@@ -137,12 +137,21 @@ fn groups_named_like_urls_are_listed_reset_and_deleted() {
         assert_eq!(reset(json!({ "to": "end", "dry_run": true })), (json!(0), json!(5)));
         assert_eq!(reset(json!({ "to": "end" })), (json!(0), json!(0)));
         let copy = json!({ "to": "group", "source_group": group["id"], "dry_run": true });
-        assert_eq!(api.post("/api/v1/topics/a/groups/copy/reset", copy).ok()["lag_after"], 0);
+        assert_eq!(api.post("/api/v1/topics/a/groups/copy", copy).ok()["lag_after"], 0);
         assert_eq!(reset(json!({ "to": "time", "time_ms": 1 })), (json!(5), json!(5)));
         api.delete(&path).ok();
         assert_eq!(api.get(&path).error(), "404 errors.group.no_such_group");
     }
     assert_eq!(column(&all(&api, "/groups?", 100), "topic"), json!(["c"]));
+
+    let create = || api.post("/api/v1/topics/b/groups/billing", json!({ "to": "end" }));
+    assert_eq!((create().status, create().status), (200, 409));
+    let path = "/api/v1/topics/b/groups/biling";
+    for response in
+        [api.post(&format!("{path}/reset"), json!({ "to": "end" })), api.get(path), api.delete(path)]
+    {
+        assert_eq!(response.json()["message"], "Topic b has no such group: biling. Did you mean billing?");
+    }
 }
 
 /// One request per line: status, method, path and body.
@@ -200,7 +209,7 @@ fn bad_input_and_viewers_change_nothing() {
     let admin = anonymous.login("admin", "admin123");
     let viewer = admin.new_user("vera", &[], Some("viewer"));
     admin.post("/api/v1/topics", json!({ "topic": "t" })).ok();
-    admin.post("/api/v1/topics/t/groups/g/reset", json!({ "to": "end" })).ok();
+    admin.post("/api/v1/topics/t/groups/g", json!({ "to": "end" })).ok();
     let before = all(&admin, "/topics?", 100);
     for (api, requests) in
         [(&admin, BAD_REQUESTS), (&viewer, VIEWER_REQUESTS), (&anonymous, "401 GET /settings")]

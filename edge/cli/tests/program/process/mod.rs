@@ -96,6 +96,8 @@ impl Fixture {
         }
         command
             .env_remove("RUST_LOG")
+            // Never read the developer's connection profiles.
+            .env("XDG_CONFIG_HOME", self.dir.path())
             .env("MALACHI_CONFIG_ENV", "test")
             // Tests log in far more often than the default limit allows.
             .env("MALACHI_AUTH_RATE_LIMIT", "100000")

@@ -34,7 +34,7 @@ fn new_user_has_exactly_the_granted_access() {
     let admin = |line: &str| run(&fixture, ADMIN, line).unwrap();
     admin("topic create orders");
     admin("topic create payroll");
-    admin("group reset orders billing --to-start");
+    admin("group create orders billing --to-start");
     let created = admin("user create reports");
     let reports = ("reports", created.split("password: ").nth(1).unwrap().trim());
     assert!(!admin("acl grant reports consume o*").contains("warning"));
@@ -103,7 +103,11 @@ fn revocation_ends_idle_streams_long_polls_and_membership_on_every_node() {
         }
     }
     let admin = runtime.block_on(nodes[0].admin());
-    let members = || runtime.block_on(admin.describe_group("t", b"g")).ok().map(|group| group.members.len());
+    let members = || match runtime.block_on(admin.describe_group("t", b"g")) {
+        Ok(group) => Some(group.members.len()),
+        // A group that never committed ends with its last member.
+        Err(error) => (error.reason() == Some(Reason::NoSuchGroup)).then_some(0),
+    };
     wait_for("the members to join", || members() == Some(6));
     wait_for("the revocation", || run(&nodes[0].fixture, ADMIN, "user perms consumer none").is_ok());
     consumers.iter_mut().for_each(|consumer| consumer.expect_error(2, Reason::PermissionDenied));
@@ -205,7 +209,7 @@ fn hostile_names_are_refused_and_never_printed_raw() {
         "topic create N",
         "user create N",
         "policy define N",
-        "group reset t N --to-end",
+        "group create t N --to-end",
         "acl grant app group N",
         "subscribe t --group N",
         "consume t --group g --member N",

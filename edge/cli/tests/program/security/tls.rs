@@ -14,7 +14,7 @@ use crate::process::{Fixture, ports, wait_for, write};
 const PASSWORD: &str = "a-long-passphrase";
 
 fn try_cert(dir: &Path, arguments: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_malachi"));
+    let mut command = crate::shell::binary();
     command.arg("cert").args(arguments.split(' ')).arg("--dir").arg(dir).output().unwrap()
 }
 

@@ -10,8 +10,15 @@ use std::process::{Command, Output, Stdio};
 
 use fake::FakeBroker;
 
-pub(crate) fn malachi(fake: &FakeBroker, args: &[&str]) -> Command {
+/// The `malachi` binary, out of reach of the developer's connection profiles.
+pub(crate) fn binary() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_malachi"));
+    command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR")).env_remove("MALACHI_PROFILE");
+    command
+}
+
+pub(crate) fn malachi(fake: &FakeBroker, args: &[&str]) -> Command {
+    let mut command = binary();
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     for name in ["MALACHI_USER", "MALACHI_PASS", "MALACHI_TOPIC"] {
         command.env_remove(name);

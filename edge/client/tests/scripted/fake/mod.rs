@@ -167,6 +167,9 @@ impl Connection {
                     if let Request::Subscribe(subscribe) = request {
                         return self.push(id, subscribe, state, script);
                     }
+                    if let Request::OpenStream(subscribe) = request {
+                        return self.push_batches(id, &subscribe, state, script);
+                    }
                     let response = handle(request, &mut *state.lock().ok()?);
                     self.respond(id, &response)?;
                 }
@@ -311,7 +314,7 @@ fn handle(request: Request, state: &mut State) -> Response {
                     records,
                 };
                 let batches = records.into_iter().map(batch).collect();
-                Response::Ok(Payload::Batches(BatchPage { batches, next_cursor, lost: 0 }))
+                Response::Ok(Payload::Batches(BatchPage { batches, next_cursor, ..BatchPage::default() }))
             }
             Err(reason) => Response::Error(reason),
         },
@@ -322,7 +325,9 @@ fn handle(request: Request, state: &mut State) -> Response {
             Response::Ok(Payload::Empty)
         }
         Request::SeekTime { topic, at_ms } => {
-            let len = state.topics.get(&topic.unwrap_or_default()).map_or(0, Vec::len);
+            let Some(len) = state.topics.get(&topic.unwrap_or_default()).map(Vec::len) else {
+                return Response::Error(Reason::NoSuchTopic);
+            };
             // The n-th record was appended at n milliseconds.
             let offset = usize::try_from(at_ms).unwrap_or(usize::MAX).min(len);
             Response::Ok(Payload::Cursor(format!("c{offset}").into()))
@@ -342,8 +347,12 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::DescribeUsers { .. }
         | Request::UpgradeStatus { .. }
         | Request::Backup(_)
+        | Request::DescribeLayout { .. }
+        | Request::FetchSpan(_)
         | Request::FinalizeUpgrade
         | Request::ResetGroup(_)
+        | Request::CreateGroup(_)
+        | Request::GetPolicy { .. }
         | Request::DeleteGroup { .. } => Response::Error(Reason::UnknownApiKey),
         Request::ClusterStatus { .. }
         | Request::ChangeNode { .. }
@@ -381,13 +390,15 @@ fn parse_cursor(cursor: Option<&Bytes>) -> Option<usize> {
 
 fn read(fetch: &Fetch, state: &State) -> Result<(Vec<Bytes>, Bytes), Reason> {
     let topic = fetch.topic.clone().unwrap_or_default();
+    let Some(records) = state.topics.get(&topic) else {
+        return Ok((Vec::new(), types::cursor::Cursor::for_missing_topic().encode()));
+    };
     let position = |group: &Bytes| state.positions.get(&(topic.clone(), group.clone())).copied();
     let from = match (&fetch.member, &fetch.cursor, &fetch.group) {
         (None, Some(cursor), _) => parse_cursor(Some(cursor)).ok_or(Reason::InvalidCursor)?,
         (_, _, Some(group)) => position(group).unwrap_or(0),
         (_, _, None) => 0,
     };
-    let records = state.topics.get(&topic).map_or(&[][..], |records| &records[..]);
     let page: Vec<Bytes> = records.iter().skip(from).take(fetch.max_effective() as usize).cloned().collect();
     let next_cursor = format!("c{}", from + page.len()).into();
     Ok((page, next_cursor))

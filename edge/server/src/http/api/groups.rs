@@ -1,4 +1,4 @@
-//! Describes, explains, resets and deletes one consumer group.
+//! Creates, describes, explains, resets and deletes one consumer group.
 
 use serde::Deserialize;
 use types::limits::LIST_ITEMS_MAX;
@@ -6,19 +6,20 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::explain::Explanation;
-use views::group::{Group, GroupDeleted, GroupReset, name_of};
+use views::group::{Group, GroupDeleted, GroupReset, name_of, nearest};
 use views::{Source, wire_name};
 use wire::request::Subject;
 use wire::response::GroupLag;
 use wire::{Payload, Reason, Request};
 
 use super::source::{ask, node_names};
-use super::{ApiError, Caller, Json, Path, Query, Shared};
+use super::{ApiError, Caller, Json, Path, Shared};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
         .routes(routes!(describe_group))
         .routes(routes!(explain_group))
+        .routes(routes!(create_group))
         .routes(routes!(reset_group))
         .routes(routes!(delete_group))
 }
@@ -45,12 +46,8 @@ async fn describe_group(
 ) -> Result<Json<Group>, ApiError> {
     let name = name_of(&group);
     let info =
-        ask!(caller, Request::DescribeGroup { topic: wire_name(&topic), group: wire_name(&name) }, Group)?;
-    // The core describes an unknown group as one that has read nothing, which would hide a mistyped name.
-    let subject = Subject::Group { topic: wire_name(&topic), group: wire_name(&name) };
-    if info.members.is_empty() && caller.explain(subject).await?.cause == "unknown_group" {
-        return Err(Reason::NoSuchGroup.into());
-    }
+        ask!(caller, Request::DescribeGroup { topic: wire_name(&topic), group: wire_name(&name) }, Group);
+    let info = name_missing(&mut caller, &topic, &[&name], info).await?;
     let mut lag = measure_lag(&mut caller, &topic, &name, 0).await?;
     while lag.more {
         let from_range = lag.ranges.last().map_or(u64::MAX, |last| last.range + 1);
@@ -59,6 +56,27 @@ async fn describe_group(
         lag.ranges.extend(page.ranges);
     }
     Ok(Json(Group::gather(&mut caller, &topic, &name, &info, &lag).await))
+}
+
+/// Makes a `no_such_group` error say which of `names` is missing, and suggest the nearest name.
+async fn name_missing<T>(
+    caller: &mut Caller,
+    topic: &str,
+    names: &[&[u8]],
+    result: Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let error = match result {
+        Err(error) if error.is(Reason::NoSuchGroup) => error,
+        other => return other,
+    };
+    let request = Request::ListGroups { topic: wire_name(topic), after: None, max: LIST_ITEMS_MAX };
+    let known = ask!(caller, request, Groups).unwrap_or_default().names;
+    let Some(name) = names.iter().find(|name| known.iter().all(|other| other != *name)) else {
+        return Err(error);
+    };
+    let hint = nearest(name, &known).map(|other| format!(" Did you mean {other}?")).unwrap_or_default();
+    Err(error
+        .with_message(format!("Topic {topic} has no such group: {}.{hint}", String::from_utf8_lossy(name))))
 }
 
 async fn measure_lag(
@@ -104,7 +122,7 @@ struct ResetGroup {
     time_ms: Option<u64>,
     /// Only with `group`: the name or id of another group of this topic.
     source_group: Option<String>,
-    /// Proceed even if the group has members. A dry run needs this too.
+    /// Reset even if the group has members, which then follow. A dry run needs this too.
     #[serde(default)]
     force: bool,
     /// Report the resulting lag without changing the position.
@@ -113,8 +131,6 @@ struct ResetGroup {
 }
 
 /// Reset a consumer group's position
-///
-/// Creates the group if it does not exist.
 #[utoipa::path(
     post, path = "/api/v1/topics/{topic}/groups/{group}/reset", tag = "groups",
     params(GroupPath),
@@ -126,8 +142,38 @@ async fn reset_group(
     Path(GroupPath { topic, group }): Path<GroupPath>,
     Json(body): Json<ResetGroup>,
 ) -> Result<Json<GroupReset>, ApiError> {
+    set_position(&mut caller, topic, &group, body, Request::ResetGroup).await
+}
+
+/// Create a consumer group at a position
+#[utoipa::path(
+    post, path = "/api/v1/topics/{topic}/groups/{group}", tag = "groups",
+    params(GroupPath),
+    request_body = ResetGroup,
+    responses((status = 200, description = "The lag at the start and at the position", body = GroupReset)),
+)]
+async fn create_group(
+    mut caller: Caller,
+    Path(GroupPath { topic, group }): Path<GroupPath>,
+    Json(body): Json<ResetGroup>,
+) -> Result<Json<GroupReset>, ApiError> {
+    match set_position(&mut caller, topic, &group, body, Request::CreateGroup).await {
+        Err(error) if error.is(Reason::AlreadyExists) => {
+            Err(error.with_message("The group already exists. Reset it, or choose another name."))
+        }
+        result => result,
+    }
+}
+
+async fn set_position(
+    caller: &mut Caller,
+    topic: String,
+    group: &str,
+    body: ResetGroup,
+    request: fn(wire::request::ResetGroup) -> Request,
+) -> Result<Json<GroupReset>, ApiError> {
     let ResetGroup { to, time_ms, source_group, force, dry_run } = body;
-    let (name, source_group) = (name_of(&group), source_group.as_deref().map(name_of));
+    let (name, source_group) = (name_of(group), source_group.as_deref().map(name_of));
     let at_ms = match (to, time_ms, &source_group) {
         (ResetTarget::Start, None, None) => Some(0),
         (ResetTarget::End, None, None) => Some(u64::MAX),
@@ -139,7 +185,7 @@ async fn reset_group(
         }
     };
     // A reset computes its lags from the high watermarks that this node knows. A measurement refreshes them.
-    measure_lag(&mut caller, &topic, &name, 0).await?;
+    measure_lag(caller, &topic, &name, 0).await?;
     let cursor = match at_ms {
         Some(at_ms) => Some(ask!(caller, Request::SeekTime { topic: wire_name(&topic), at_ms }, Cursor)?),
         None => None,
@@ -147,13 +193,15 @@ async fn reset_group(
     let group = String::from_utf8_lossy(&name).into_owned();
     let reset = wire::request::ResetGroup {
         topic: wire_name(&topic),
-        group: Some(name),
+        group: Some(name.clone()),
         cursor,
-        source_group,
+        source_group: source_group.clone(),
         force,
         dry_run,
     };
-    match caller.request(Request::ResetGroup(reset)).await? {
+    let result = caller.request(request(reset)).await;
+    let names: Vec<&[u8]> = source_group.as_deref().into_iter().chain([&name[..]]).collect();
+    match name_missing(caller, &topic, &names, result).await? {
         Payload::GroupReset { lag_before, lag_after } => {
             Ok(Json(GroupReset { topic, group, lag_before, lag_after, dry_run }))
         }
@@ -161,27 +209,22 @@ async fn reset_group(
     }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
-struct DeleteGroup {
-    /// Proceed even if the group has members.
-    #[serde(default)]
-    force: bool,
-}
-
 /// Delete a consumer group and its position
+///
+/// Refused while the group has consumers, which would create it again.
 #[utoipa::path(
     delete, path = "/api/v1/topics/{topic}/groups/{group}", tag = "groups",
-    params(GroupPath, DeleteGroup),
+    params(GroupPath),
     responses((status = 200, description = "The group is deleted", body = GroupDeleted)),
 )]
 async fn delete_group(
     mut caller: Caller,
     Path(GroupPath { topic, group }): Path<GroupPath>,
-    Query(DeleteGroup { force }): Query<DeleteGroup>,
 ) -> Result<Json<GroupDeleted>, ApiError> {
     let name = name_of(&group);
-    caller.request(Request::DeleteGroup { topic: wire_name(&topic), group: wire_name(&name), force }).await?;
+    let result = caller
+        .request(Request::DeleteGroup { topic: wire_name(&topic), group: wire_name(&name), force: false })
+        .await;
+    name_missing(&mut caller, &topic, &[&name], result).await?;
     Ok(Json(GroupDeleted { topic, group: String::from_utf8_lossy(&name).into_owned(), deleted: true }))
 }

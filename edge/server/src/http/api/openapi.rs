@@ -39,8 +39,9 @@ pub(super) fn base() -> OpenApi {
 /// Adds the error responses to every operation, and returns the document as JSON.
 pub(super) fn render(mut document: OpenApi) -> String {
     for path in document.paths.paths.values_mut() {
-        for operation in
-            [&mut path.get, &mut path.put, &mut path.post, &mut path.delete].into_iter().flatten()
+        for operation in [&mut path.get, &mut path.put, &mut path.post, &mut path.patch, &mut path.delete]
+            .into_iter()
+            .flatten()
         {
             for (status, name, _) in ERRORS {
                 operation.responses.responses.insert(status.to_owned(), Ref::from_response_name(name).into());

@@ -1,23 +1,29 @@
-//! Lists, creates, describes, seals and deletes topics.
+//! Lists, creates, describes, alters, seals and deletes topics.
 
 use axum::http::StatusCode;
+use broker::Role;
+use client::topic_setup::{self, Limit, Requester, SetupError, TopicSettings};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::topic::{Topic, TopicCreated, TopicDeleted, TopicSealed};
-use views::{Page, wire_name};
-use wire::{Reason, Request};
+use views::{Page, quantity, wire_name};
+use wire::{Payload, Reason, Request};
 
 use super::params::{Paging, Prefix, TopicPath};
 use super::source::ask;
 use super::{ApiError, Caller, Json, Path, Query, Shared};
+
+/// How long a list of topics goes on asking for the sizes of active segments.
+const SIZING_TIME: std::time::Duration = std::time::Duration::from_secs(2);
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
         .routes(routes!(list_topics))
         .routes(routes!(create_topic))
         .routes(routes!(describe_topic))
+        .routes(routes!(alter_topic))
         .routes(routes!(seal_topic))
         .routes(routes!(delete_topic))
 }
@@ -37,7 +43,14 @@ async fn list_topics(
     let request =
         Request::ListTopics { prefix: prefix.map(Into::into), after: paging.after.map(Into::into), max };
     let page = ask!(caller, request, Topics)?;
-    Ok(Json(Page::new(page.topics.iter().map(Topic::from).collect(), page.more, |last| last.topic.clone())))
+    // Slow primaries make the remaining sizes lower bounds, and do not hold up the list.
+    let deadline = std::time::Instant::now() + SIZING_TIME;
+    let mut topics = Vec::with_capacity(page.topics.len());
+    for summary in &page.topics {
+        let has_time = std::time::Instant::now() < deadline;
+        topics.push(if has_time { Topic::gather(&mut caller, summary).await } else { summary.into() });
+    }
+    Ok(Json(Page::new(topics, page.more, |last| last.topic.clone())))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -52,11 +65,91 @@ struct CreateTopic {
     /// Succeed if the topic already exists.
     #[serde(default)]
     if_not_exists: bool,
+    /// Number of active ranges. It can only grow.
+    #[schema(minimum = 1, maximum = 16384)]
+    ranges: Option<u32>,
+    /// Age at which records are deleted: a duration with a unit, `off` or `default`. Needs the admin role.
+    #[schema(example = "7d")]
+    retention: Option<String>,
+    /// Size above which the topic's oldest records are deleted, `off` or `default`. Needs the admin role.
+    #[schema(example = "10GB")]
+    retention_size: Option<String>,
+    /// Replicas of each segment. Needs the admin role.
+    #[schema(minimum = 1, maximum = 16)]
+    replicas: Option<u8>,
+}
+
+/// An absent setting stays as it is.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct AlterTopic {
+    /// Number of active ranges. It can only grow.
+    #[schema(minimum = 1, maximum = 16384)]
+    ranges: Option<u32>,
+    /// Age at which records are deleted: a duration with a unit, `off` or `default`. Needs the admin role.
+    #[schema(example = "7d")]
+    retention: Option<String>,
+    /// Size above which the topic's oldest records are deleted, `off` or `default`. Needs the admin role.
+    #[schema(example = "10GB")]
+    retention_size: Option<String>,
+    /// Replicas of each segment. Needs the admin role.
+    #[schema(minimum = 1, maximum = 16)]
+    replicas: Option<u8>,
+}
+
+impl AlterTopic {
+    fn parse(self) -> Result<TopicSettings, ApiError> {
+        let limit = |text: Option<String>, number: fn(&str) -> Option<u64>, rule: &str| {
+            let invalid = || ApiError::invalid(format!("{rule}, off or default"));
+            text.map(|text| Limit::parse(&text, number).ok_or_else(invalid)).transpose()
+        };
+        Ok(TopicSettings {
+            ranges: self.ranges,
+            retention_ms: limit(
+                self.retention,
+                quantity::explicit_millis,
+                "retention must be a duration such as 7d",
+            )?,
+            retention_bytes: limit(
+                self.retention_size,
+                quantity::bytes,
+                "retention_size must be a size such as 10GB",
+            )?,
+            replicas: self.replicas,
+        })
+    }
+}
+
+impl Requester for Caller {
+    type Error = ApiError;
+
+    async fn send(&mut self, request: Request) -> Result<Payload, ApiError> {
+        self.request(request).await
+    }
+
+    fn refusal(reason: Reason) -> ApiError {
+        reason.into()
+    }
+
+    fn is_refusal(error: &ApiError, reason: Reason) -> bool {
+        error.is(reason)
+    }
+}
+
+impl From<SetupError<Self>> for ApiError {
+    fn from(error: SetupError<Self>) -> Self {
+        let message = error.to_string();
+        match error {
+            SetupError::Invalid(_) => Self::invalid(message),
+            SetupError::Failed(cause) | SetupError::Incomplete(cause) => cause.with_message(message),
+        }
+    }
 }
 
 /// Create a topic
 ///
-/// A topic starts with one range, which splits under load.
+/// By default, a topic starts with one range, which splits under load. If the request fails or is cut off
+/// after the topic was created, `PATCH` the topic with the same settings to finish.
 #[utoipa::path(
     post, path = "/api/v1/topics", tag = "topics",
     request_body = CreateTopic,
@@ -69,17 +162,37 @@ async fn create_topic(
     mut caller: Caller,
     Json(body): Json<CreateTopic>,
 ) -> Result<(StatusCode, Json<TopicCreated>), ApiError> {
-    let CreateTopic { topic, keyspace_bits, if_not_exists } = body;
-    if types::Keyspace::requested(keyspace_bits).is_none() {
-        return Err(ApiError::invalid("keyspace_bits must be between 0 and 32"));
+    let CreateTopic { topic, keyspace_bits, if_not_exists, ranges, retention, retention_size, replicas } =
+        body;
+    let settings = AlterTopic { ranges, retention, retention_size, replicas }.parse()?;
+    if ranges > Some(1) {
+        // A viewer with the produce permission could create the topic, but not split it.
+        caller.require(Role::Operator)?;
     }
-    match caller.request(Request::CreateTopic { topic: wire_name(&topic), keyspace_bits }).await {
-        Ok(_) => Ok((StatusCode::CREATED, Json(TopicCreated { topic, created: true }))),
-        Err(error) if if_not_exists && error.is(Reason::AlreadyExists) => {
+    match topic_setup::create(&mut caller, &topic, keyspace_bits, settings, drop).await {
+        Ok(()) => Ok((StatusCode::CREATED, Json(TopicCreated { topic, created: true }))),
+        Err(SetupError::Failed(error)) if if_not_exists && error.is(Reason::AlreadyExists) => {
             Ok((StatusCode::OK, Json(TopicCreated { topic, created: false })))
         }
-        Err(error) => Err(error),
+        Err(error) => Err(error.into()),
     }
+}
+
+/// Change a topic's range count, retention or replication factor
+#[utoipa::path(
+    patch, path = "/api/v1/topics/{topic}", tag = "topics",
+    params(TopicPath),
+    request_body = AlterTopic,
+    responses((status = 200, description = "The topic after the change", body = Topic)),
+)]
+async fn alter_topic(
+    mut caller: Caller,
+    Path(path): Path<TopicPath>,
+    Json(body): Json<AlterTopic>,
+) -> Result<Json<Topic>, ApiError> {
+    caller.require(Role::Operator)?;
+    topic_setup::alter(&mut caller, &path.topic, body.parse()?, drop).await?;
+    describe_topic(caller, Path(path)).await
 }
 
 /// Describe a topic
@@ -93,7 +206,8 @@ async fn describe_topic(
     Path(TopicPath { topic }): Path<TopicPath>,
 ) -> Result<Json<Topic>, ApiError> {
     let request = Request::DescribeTopic { topic: wire_name(topic), from_range: 0, max: 1 };
-    Ok(Json(Topic::from(&ask!(caller, request, Topic)?.summary)))
+    let summary = ask!(caller, request, Topic)?.summary;
+    Ok(Json(Topic::gather(&mut caller, &summary).await))
 }
 
 /// Make a topic permanently read-only

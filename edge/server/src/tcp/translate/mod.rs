@@ -67,6 +67,8 @@ pub(crate) fn from_wire(request: wire::Request, frame_bytes_max: usize) -> Resul
         }
         R::Commit(commit) => Ok(to_core(records::commit(commit))),
         R::Subscribe(subscribe) => Ok(to_core(Request::Subscribe(records::subscribe(subscribe)))),
+        R::DescribeLayout { topic } => Ok(to_core(Request::Admin(AdminRequest::Layout { topic }))),
+        R::FetchSpan(fetch) => Ok(Dispatch::Core(records::fetch_span(fetch)?, FetchFormat::Compressed)),
         R::FetchCompressed(fetch) => {
             Ok(Dispatch::Core(records::fetch(fetch, FetchFormat::Compressed), FetchFormat::Compressed))
         }
@@ -89,9 +91,8 @@ pub(crate) fn from_wire(request: wire::Request, frame_bytes_max: usize) -> Resul
         R::SeekTime { topic, at_ms } => Ok(admin(AdminRequest::SeekTime { topic, at_ms })),
         R::ListGroups { topic, after, max } => Ok(admin(AdminRequest::ListGroups { topic, after, max })),
         R::ResetGroup(reset) => Ok(admin(AdminRequest::ResetGroup(reset))),
-        R::DeleteGroup { topic, group, force } => {
-            Ok(admin(AdminRequest::DeleteGroup { topic, group, force }))
-        }
+        R::CreateGroup(create) => Ok(admin(AdminRequest::CreateGroup(create))),
+        R::DeleteGroup { topic, group, .. } => Ok(admin(AdminRequest::DeleteGroup { topic, group })),
         R::GroupLag { topic, group, from_range, max } => {
             Ok(admin(AdminRequest::GroupLag { topic, group, from_range, max }))
         }
@@ -193,12 +194,15 @@ fn hello(frame_bytes_max: usize) -> Hello {
             | features::GROUP_RESET
             | features::PLACEMENT
             | features::UPGRADES
+            | features::SCANS
             | features::ROUTES
             | features::GROUP_LAG
             | features::COMPRESSION
             | features::STREAMS
             | features::ORDERED_PRODUCE
             | features::LOSS_REPORTING
+            | features::READER_NOTICES
+            | features::GROUP_CREATE
             | features::CLUSTER_ID
             | features::KEEPALIVE
             | features::ACCESS_CONTROL
@@ -253,8 +257,7 @@ pub(crate) fn response(reply: Reply, form: FetchFormat) -> Option<Response> {
         Reply::Failed(reason) => return Some(Response::Error(reason)),
         // A successful subscribe or stream acknowledgement has no response.
         Reply::Subscribed | Reply::Acked => return None,
-        // Only the HTTP API asks for a layout.
-        Reply::Layout(_) => return Some(Response::Error(Reason::InternalError)),
+        Reply::Layout(layout) => Payload::Layout(Box::new(layout)),
         // The handshake consumes all login replies.
         Reply::Credentials(_) | Reply::Authenticated(_) => {
             return Some(Response::Error(Reason::InternalError));
@@ -370,7 +373,7 @@ mod tests {
         };
         assert_eq!(
             (hello.frame_bytes_max, hello.features),
-            (1024, 0b1_0000_1100_0100_0011_1111_1111_0111_1111_1111)
+            (1024, 0b1_0000_1100_0100_0011_1111_1111_0111_1111_1111 | 0b11 << 40 | 1 << 45)
         );
     }
 }

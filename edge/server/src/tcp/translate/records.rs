@@ -57,6 +57,17 @@ pub(super) fn fetch(fetch: wire::request::Fetch, format: FetchFormat) -> Request
     Request::Fetch(Fetch { topic, cursor, group, member, max, wait_ms, format, scan: None })
 }
 
+/// The span comes from the cursor, which the core checks against the topic's ranges.
+pub(super) fn fetch_span(fetch: wire::scan::FetchSpan) -> Result<Request, Reason> {
+    let wire::scan::FetchSpan { topic, cursor, until, max, wait_ms } = fetch;
+    let decoded = types::cursor::Cursor::decode(&cursor).map_err(|_| Reason::InvalidCursor)?;
+    let [position] = decoded.positions[..] else { return Err(Reason::InvalidCursor) };
+    let scan = Some(broker::Scan { span: Some(position.span), until });
+    let wait_ms = if until.is_some() { 0 } else { wait_ms };
+    let (cursor, format) = (Some(cursor), FetchFormat::Compressed);
+    Ok(Request::Fetch(Fetch { topic, cursor, group: None, member: None, max, wait_ms, format, scan }))
+}
+
 pub(super) fn commit(commit: wire::request::Commit) -> Request {
     let wire::request::Commit { topic, group, cursor } = commit;
     Request::Commit(Commit { topic, group, cursor })
@@ -68,7 +79,7 @@ pub(super) fn leave(topic: Str, group: Str, member: Str) -> Request {
 
 pub(super) fn subscribe(subscribe: wire::request::Subscribe) -> Subscribe {
     let wire::request::Subscribe { topic, group, member, window, max } = subscribe;
-    Subscribe { consumer: Membership { topic, group, member }, window, max }
+    Subscribe { consumer: Membership { topic, group, member }, window, max, notices: false }
 }
 
 pub(super) fn stream_ack(ack: wire::request::StreamAck) -> Request {
@@ -78,7 +89,7 @@ pub(super) fn stream_ack(ack: wire::request::StreamAck) -> Request {
 
 /// Builds the response for a fetch or push. Decompression and checksums run here, outside the core.
 pub(in crate::tcp) fn fetch_response(fetched: Fetched, form: FetchFormat) -> Response {
-    let Fetched { count, mut slices, cursor: next_cursor, lost, .. } = fetched;
+    let Fetched { count, mut slices, cursor: next_cursor, lost, notices, .. } = fetched;
     for slice in
         slices.iter_mut().filter(|slice| form != FetchFormat::Compressed && !slice.compression.is_none())
     {
@@ -94,11 +105,14 @@ pub(in crate::tcp) fn fetch_response(fetched: Fetched, form: FetchFormat) -> Res
             lost,
         }),
         FetchFormat::Batches => {
-            Payload::Batches(BatchPage { batches: slices.map(batch).collect(), next_cursor, lost })
+            Payload::Batches(BatchPage { batches: slices.map(batch).collect(), next_cursor, lost, notices })
         }
-        FetchFormat::Compressed => {
-            Payload::CompressedBatches(BatchPage { batches: slices.map(batch).collect(), next_cursor, lost })
-        }
+        FetchFormat::Compressed => Payload::CompressedBatches(BatchPage {
+            batches: slices.map(batch).collect(),
+            next_cursor,
+            lost,
+            notices,
+        }),
     })
 }
 

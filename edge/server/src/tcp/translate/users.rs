@@ -104,6 +104,8 @@ pub(super) fn requires_admin(key: ApiKey) -> bool {
         | ApiKey::ProduceBatch
         | ApiKey::FetchBatches
         | ApiKey::FetchCompressed
+        | ApiKey::DescribeLayout
+        | ApiKey::FetchSpan
         | ApiKey::OpenStream
         | ApiKey::AckStream
         | ApiKey::CloseStream
@@ -112,6 +114,7 @@ pub(super) fn requires_admin(key: ApiKey) -> bool {
         | ApiKey::DescribeGroup
         | ApiKey::GroupLag
         | ApiKey::ResetGroup
+        | ApiKey::CreateGroup
         | ApiKey::DeleteGroup
         | ApiKey::NewProducer
         | ApiKey::Routes

@@ -284,6 +284,7 @@ impl World {
                         consumer: membership,
                         window: streams::WINDOW,
                         max: max.max(20),
+                        notices: false,
                     }),
                     0,
                 )
@@ -381,6 +382,13 @@ impl World {
                     group.observe_generation(info.generation);
                 }
                 groups.descriptions.insert((consumer.group, id), (sent_at, info.clone()));
+                crate::invariants::assignment::balanced(&info.members)
+            }
+            (ConsumerOp::Describe, Reply::Failed(Reason::NoSuchGroup)) => {
+                // The group has no members and no commit, so it lags by everything that it received.
+                let lag = group.progress.seen.len() as u64;
+                let info = GroupInfo { generation: 0, members: Vec::new(), lag, lag_exact: true };
+                groups.descriptions.insert((consumer.group, id), (sent_at, info));
                 Ok(())
             }
             (_, Reply::Failed(reason)) => {

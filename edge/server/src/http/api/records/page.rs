@@ -169,7 +169,7 @@ impl<'a> PageBuilder<'a> {
         self.page.scanned_records += records.len() as u64;
         self.page.scanned_bytes +=
             records.iter().map(|stored| stored.record.encoded_len() as u64).sum::<u64>();
-        self.page.expired += fetched.expired;
+        self.page.expired += fetched.notices.expired;
         match fetched.lost {
             wire::response::Page::LOST_UNKNOWN => self.page.lost_unknown = true,
             lost => self.page.lost += lost,

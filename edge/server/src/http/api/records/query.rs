@@ -178,8 +178,7 @@ impl Read {
     }
 
     fn key_slot(&self, layout: &Layout) -> Option<KeySpan> {
-        let slot = u64::from(layout.keyspace.position(layout.hash, self.filter.key.as_ref()?).0);
-        KeySpan::new(slot, slot + 1)
+        self.filter.key.as_ref().map(|key| layout.slot_of(key))
     }
 
     /// The cursor's positions for the keys of this read. Fails if some are missing, as after a change of `key`.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker::{AdminRequest, Fetch, FetchFormat, Fetched, Layout, RangeLayout, Reply, Request, Scan};
+use broker::{AdminRequest, Fetch, FetchFormat, Fetched, Layout, Reply, Request, Scan};
 use bytes::Bytes;
 use types::cursor::Cursor;
 use wire::{ApiKey, Reason};
@@ -70,13 +70,7 @@ impl Topic {
         for _ in 0..SNAPSHOT_ATTEMPTS {
             let latest = self.seek(LATEST).await?;
             let mut layout = self.layout().await?;
-            // The end of a range that is being replaced is unknown until its last segment is sealed.
-            let is_settled = |range: &RangeLayout| !range.is_open || range.children.is_empty();
-            if layout.topic == latest.topic && layout.ranges.values().all(is_settled) {
-                for position in &latest.positions {
-                    let range = layout.ranges.entry(position.range);
-                    range.and_modify(|range| range.end = range.end.max(position.next));
-                }
+            if layout.extend_to(&latest) {
                 return Ok((latest, layout));
             }
             tokio::time::sleep(SNAPSHOT_INTERVAL).await;

@@ -1,16 +1,16 @@
 //! Parses integers, durations and sizes. Each function returns `None` for text that is malformed, ambiguous
-//! or too large for a `u64`.
+//! or too large for a `u64`. Broker settings and command-line flags share this notation.
 
 use std::time::Duration;
 
 /// Parses decimal digits, which single underscores may group: `10_000`.
-pub(super) fn integer(text: &str) -> Option<u64> {
+pub fn integer(text: &str) -> Option<u64> {
     let is_digits = |group: &str| !group.is_empty() && group.bytes().all(|byte| byte.is_ascii_digit());
     text.split('_').all(is_digits).then(|| text.replace('_', "").parse().ok())?
 }
 
 /// Parses a duration such as `1h 30m` into a whole number of `unit`, which is also the unit of a bare number.
-pub(super) fn duration(text: &str, unit: Duration) -> Option<u64> {
+pub fn duration(text: &str, unit: Duration) -> Option<u64> {
     integer(text).or_else(|| {
         // `humantime` would read `5M` as five months, and `1 30s` as 130 seconds.
         let is_digit = |c: char| c.is_ascii_digit();
@@ -23,13 +23,18 @@ pub(super) fn duration(text: &str, unit: Duration) -> Option<u64> {
     })
 }
 
+/// Parses a duration into milliseconds where no unit is implied, so only `0` may omit it.
+pub fn explicit_millis(text: &str) -> Option<u64> {
+    duration(text, Duration::from_millis(1)).filter(|millis| *millis == 0 || integer(text).is_none())
+}
+
 /// Parses a size such as `64MiB` or `1.5 GB` into bytes. `MB` and `M` are decimal; `MiB` and `Mi` are binary.
-pub(crate) fn bytes(text: &str) -> Option<u64> {
+pub fn bytes(text: &str) -> Option<u64> {
     integer(text).or_else(|| size_with_unit(text, &parse_size::Config::new()))
 }
 
 /// Parses a size into whole MiB. Such settings are named `*_MB`, so `10MB` means the same as `10`.
-pub(super) fn mebibytes(text: &str) -> Option<u64> {
+pub fn mebibytes(text: &str) -> Option<u64> {
     integer(text).or_else(|| {
         let bytes = size_with_unit(text, &parse_size::Config::new().with_binary())?;
         bytes.is_multiple_of(1 << 20).then_some(bytes >> 20)

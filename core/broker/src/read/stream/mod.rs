@@ -7,13 +7,17 @@
 //! - One push per stream is being written at a time, so a stalled client costs at most one push of memory.
 //! - Credit is returned only after the positions sent with it are committed.
 
+mod notices;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use types::cursor::{Cursor, CursorMember, SpanPosition};
 use types::{Generation, GroupName, Instant, MemberName, TopicId, TopicName, limits};
 use wire::Reason;
+use wire::response::Notices;
 
+use self::notices::Notifier;
 use crate::api::action::{Action, Reply};
 use crate::api::event::{ConnectionId, RequestId, StreamAck, Subscribe};
 use crate::auth::Session;
@@ -52,6 +56,8 @@ struct Stream {
     /// The assignment changed during a read, so the read must be repeated.
     reassigned: bool,
     ack_state: AckState,
+    /// Present if the client takes notices.
+    notifier: Option<Notifier>,
     _slot: crate::budget::Charge,
 }
 
@@ -201,7 +207,7 @@ impl Node {
     fn open_stream(
         &mut self,
         session: &Session,
-        Subscribe { consumer, window, max }: Subscribe,
+        Subscribe { consumer, window, max, notices }: Subscribe,
         bytes_max: usize,
     ) -> Result<Stream, Reason> {
         let name = consumer.topic.clone().unwrap_or_default();
@@ -236,6 +242,7 @@ impl Node {
             pushed_at: None,
             reassigned: false,
             ack_state: AckState::Idle,
+            notifier: notices.then(|| Notifier::new(self.ctx.now)),
             _slot: slot,
         })
     }
@@ -249,18 +256,23 @@ impl Node {
         if let Some(topic) = self.topic(&name) {
             let Some(stream) = self.streams.streams.get(&id) else { return };
             let key = groups::GroupKey { topic, group: stream.group.clone() };
+            if stream.notifier.is_some() && !self.has_positions(&key) {
+                self.count_skips_at_start(topic, Some(key.group.clone()));
+            }
             if let Some(member) = &member {
+                self.groups.local.attach(&key, member, id.connection);
                 match self.join_or_refresh_member(&key, member) {
                     Err(groups::TooManyMembers) => return self.end_stream(id, Reason::Overloaded),
                     Ok(JoinResult::Pending) => return self.defer_stream_until_assigned(id, &key, member),
                     Ok(JoinResult::Assigned(_)) => self.begin_member_wait(&key, member, self.ctx.now),
                 }
             }
-            let progress = self.stream_progress(&key, member.as_ref(), &[]);
+            let progress = self.stream_progress(id, &key, member.as_ref(), &[]);
             if let Some(stream) = self.streams.streams.get_mut(&id) {
                 stream.progress = Some(progress);
-                self.streams.by_group.insert((key, id));
+                self.streams.by_group.insert((key.clone(), id));
             }
+            self.note_assignment(id, &key, false);
         }
         self.continue_stream(id);
     }
@@ -269,6 +281,7 @@ impl Node {
     /// ones.
     fn stream_progress(
         &self,
+        id: RequestId,
         key: &groups::GroupKey,
         member: Option<&MemberName>,
         positions: &[SpanPosition],
@@ -280,8 +293,11 @@ impl Node {
             }
             None => (None, self.ctx.meta.state_for(key.topic).full_span_of(key.topic).into_iter().collect()),
         };
-        let positions =
-            positions::resolve(positions, &self.ctx.committed_positions(&key.group, key.topic), &spans);
+        let mut start = self.ctx.committed_positions(&key.group, key.topic);
+        if self.streams.streams.get(&id).is_some_and(|stream| stream.notifier.is_some()) {
+            start = positions::resolve(&start, &self.earliest_positions(key.topic), &spans);
+        }
+        let positions = positions::resolve(positions, &start, &spans);
         StreamProgress { topic: key.topic, positions, member }
     }
 
@@ -296,7 +312,8 @@ impl Node {
         };
         let credit = stream.window.saturating_sub(stream.in_flight);
         let count = if ignore_credit { stream.max } else { stream.max.min(credit) };
-        if count == 0 {
+        let notices = stream.notifier.as_mut().and_then(Notifier::take_unsent);
+        if count == 0 && notices.is_none() {
             stream.set_state(StreamState::Starved, now);
             return;
         }
@@ -307,8 +324,15 @@ impl Node {
         stream.reassigned = false;
         self.read_rotation = self.read_rotation.wrapping_add(1);
         let read_limits = ReadLimits { count, frame_bytes: stream.frame_bytes };
-        let reader = Reader::new(topic, positions, self.read_rotation, read_limits, purpose).for_group(group);
-        self.continue_read(id, reader);
+        let mut reader =
+            Reader::new(topic, positions, self.read_rotation, read_limits, purpose).for_group(group);
+        if let Some(notifier) = &stream.notifier {
+            (reader.reports_gaps, reader.ticket) = (true, notifier.ticket);
+        }
+        match notices {
+            Some(notices) => self.push_notices(id, reader, notices),
+            None => self.continue_read(id, reader),
+        }
     }
 
     /// Pushes the collected records, or waits if there are none.
@@ -324,16 +348,19 @@ impl Node {
             // The assignment changed during the read, so these records may now belong to another member.
             return self.continue_stream(id);
         }
-        if !reader.is_empty() {
+        if reader.has_news() {
             let Some((fetched, positions)) = reader.into_fetched() else {
                 return self.end_stream(id, Reason::InternalError);
             };
             stream.in_flight = stream.in_flight.saturating_add(fetched.count);
             stream.set_state(StreamState::Pushing, now);
             stream.pushed_at = Some(now);
+            if let Some(notifier) = &mut stream.notifier {
+                notifier.knows_end = false;
+            }
             let mut recipient = None;
             if let Some(progress) = &mut stream.progress {
-                progress.positions = positions;
+                progress.positions.clone_from(&positions);
                 if let Some(member) = &progress.member {
                     stream.ack_state = AckState::Awaiting(fetched.cursor.clone(), member.generation);
                 }
@@ -341,7 +368,7 @@ impl Node {
                 recipient = stream.member.clone().map(|member| (key, member));
             }
             if let Some((key, member)) = recipient {
-                self.record_member_delivery(&key, &member);
+                self.record_member_delivery(&key, &member, &positions);
             }
             self.ctx.out.push(Action::Push { stream: id, fetched });
             if self.ctx.config.has_mutant(Mutant::PushAhead) {
@@ -355,6 +382,9 @@ impl Node {
         // Keep waiting if a replica is merely unreachable.
         if reader.failed().is_some_and(|error| error != fetch::Error::Unavailable) {
             return self.end_stream(id, Reason::Storage);
+        }
+        if self.has_unreported_end(id, &reader) {
+            return self.push_notices(id, reader, Notices { at_end: true, ..Notices::default() });
         }
         self.wait_for_stream_data(id, PendingFetch::AtEnd(reader));
     }
@@ -395,6 +425,9 @@ impl Node {
     /// Stores the positions of an acknowledgement, then returns its credit.
     pub(crate) fn ack_stream(&mut self, id: RequestId, number: u64, cursor: Option<&Bytes>, count: u32) {
         let stream = RequestId { number, ..id };
+        if let Some(Stream { notifier: Some(notifier), .. }) = self.streams.streams.get_mut(&stream) {
+            notifier.heard_at = self.ctx.now;
+        }
         match self.commit_ack(id, stream, cursor) {
             Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
             Ok(Proposed::Yes) => {
@@ -460,6 +493,11 @@ impl Node {
     fn return_credit(&mut self, id: RequestId, stream_id: RequestId, cursor: Option<&Bytes>, count: u32) {
         self.ctx.reply(id, Reply::Acked);
         let Some(stream) = self.streams.streams.get_mut(&stream_id) else { return };
+        if stream.notifier.is_some() {
+            // Surplus credit lets a client start with a small window, before it knows the record size.
+            let surplus = count.saturating_sub(stream.in_flight);
+            stream.window = stream.window.saturating_add(surplus).min(limits::STREAM_WINDOW_MAX);
+        }
         stream.in_flight = stream.in_flight.saturating_sub(count);
         if let AckState::Awaiting(last, generation) = &stream.ack_state
             && cursor == Some(last)
@@ -522,13 +560,24 @@ impl Node {
                 Some(PendingFetch::AtEnd(reader)) => reader.positions(),
                 Some(PendingFetch::NoTopic(..) | PendingFetch::StreamNoTopic) | None => &progress.positions,
             };
-            let progress = self.stream_progress(key, stream.member.as_ref(), current);
+            let fenced = progress.member.as_ref().filter(|old| {
+                let new = self.member_assignment(key, &old.member);
+                groups::is_fenced(old.generation, new.standing.reset_after)
+            });
+            let is_reset = fenced.is_some();
+            if let Some(old) = fenced {
+                self.groups.local.attach(key, &old.member, id.connection);
+            }
+            let progress =
+                self.stream_progress(id, key, stream.member.as_ref(), if is_reset { &[] } else { current });
+            self.note_assignment(id, key, is_reset);
             let Some(stream) = self.streams.streams.get_mut(&id) else { continue };
             stream.progress = Some(progress);
             match stream.state {
                 StreamState::Reading if pending.is_some() => self.continue_stream(id),
                 StreamState::Reading => stream.reassigned = true,
-                StreamState::Pushing | StreamState::Starved => {}
+                StreamState::Starved => self.continue_stream(id),
+                StreamState::Pushing => {}
             }
             self.recommit_stream(id);
         }
@@ -596,7 +645,10 @@ impl Node {
         if progress.is_some() {
             self.end_member_wait(&key, &member);
         }
-        self.leave_unless_waiting(&key, &member);
+        // When this node restarts, the member keeps its ranges while it reconnects to another one.
+        if !self.is_shutting_down() {
+            self.leave_unless_waiting(&key, &member);
+        }
     }
 }
 

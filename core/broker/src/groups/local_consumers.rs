@@ -1,0 +1,115 @@
+//! What only a consumer's own node knows: its connection, and the records that it was sent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use types::cursor::SpanPosition;
+use types::{Instant, KeySpan, MemberName};
+
+use super::GroupKey;
+use crate::api::event::ConnectionId;
+use crate::read::positions;
+
+/// How long a member keeps its ranges after it lost its connection, so that it can reconnect to any node.
+pub(super) const RECONNECT_GRACE: Duration = Duration::from_secs(2);
+
+type MemberKey = (GroupKey, MemberName);
+
+#[derive(Debug, Default)]
+pub(crate) struct LocalConsumers {
+    members: BTreeMap<MemberKey, LocalMember>,
+    by_connection: BTreeMap<ConnectionId, BTreeSet<MemberKey>>,
+    /// Closed connections in `by_connection`, by the end of their grace period.
+    closed: BTreeSet<(Instant, ConnectionId)>,
+    /// The group that each connection last used without a member name.
+    unnamed: BTreeMap<ConnectionId, GroupKey>,
+}
+
+#[derive(Debug)]
+struct LocalMember {
+    connection: ConnectionId,
+    /// The end of the records that the member may be processing.
+    delivered: Vec<SpanPosition>,
+}
+
+impl LocalConsumers {
+    /// Records that a member starts again from the committed positions, so it is done with earlier records.
+    pub(crate) fn attach(&mut self, key: &GroupKey, member: &MemberName, connection: ConnectionId) {
+        let id = (key.clone(), member.clone());
+        self.remove(&id);
+        self.by_connection.entry(connection).or_default().insert(id.clone());
+        self.members.insert(id, LocalMember { connection, delivered: Vec::new() });
+    }
+
+    pub(super) fn remove(&mut self, id: &MemberKey) {
+        if let Some(old) = self.members.remove(id)
+            && let Some(ids) = self.by_connection.get_mut(&old.connection)
+        {
+            ids.remove(id);
+        }
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = &MemberKey> {
+        self.members.keys()
+    }
+
+    pub(super) fn record_delivery(
+        &mut self,
+        key: &GroupKey,
+        member: &MemberName,
+        ends: &[SpanPosition],
+        keyspace: KeySpan,
+    ) {
+        if let Some(local) = self.members.get_mut(&(key.clone(), member.clone())) {
+            local.delivered = positions::resolve(ends, &local.delivered, &[keyspace]);
+        }
+    }
+
+    /// Whether everything that the member received from outside `kept` is committed.
+    pub(super) fn has_released(
+        &self,
+        key: &GroupKey,
+        member: &MemberName,
+        kept: &[KeySpan],
+        committed: &[SpanPosition],
+    ) -> bool {
+        let Some(local) = self.members.get(&(key.clone(), member.clone())) else { return true };
+        let exempt = positions::resolve(&local.delivered, &[], kept);
+        local.delivered.iter().all(|sent| {
+            // Child ranges have higher numbers than their parents.
+            let has_reached = |done: &SpanPosition| (done.range, done.next) >= (sent.range, sent.next);
+            positions::resolve(&exempt, committed, &[sent.span]).iter().all(has_reached)
+        })
+    }
+
+    pub(crate) fn attach_unnamed(&mut self, key: GroupKey, connection: ConnectionId) {
+        self.unnamed.insert(connection, key);
+    }
+
+    pub(super) fn has_unnamed(&self, key: &GroupKey, except: Option<ConnectionId>) -> bool {
+        self.unnamed.iter().any(|(connection, used)| used == key && Some(*connection) != except)
+    }
+
+    pub(crate) fn on_connection_closed(&mut self, connection: ConnectionId, now: Instant) {
+        self.unnamed.remove(&connection);
+        if self.by_connection.contains_key(&connection) {
+            self.closed.insert((now.plus(RECONNECT_GRACE), connection));
+        }
+    }
+
+    pub(super) fn next_departure(&self) -> Option<Instant> {
+        self.closed.first().map(|(at, _)| *at)
+    }
+
+    /// Removes and returns the members that have not reconnected to this node in time.
+    pub(super) fn take_departed(&mut self, now: Instant) -> Vec<MemberKey> {
+        let mut departed = Vec::new();
+        while self.next_departure().is_some_and(|at| at <= now)
+            && let Some((_, connection)) = self.closed.pop_first()
+        {
+            departed.extend(self.by_connection.remove(&connection).unwrap_or_default());
+        }
+        departed.iter().for_each(|id| self.remove(id));
+        departed
+    }
+}

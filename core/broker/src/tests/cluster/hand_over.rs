@@ -1,0 +1,220 @@
+//! Ranges that change hands, and resets under running consumers, with the members on any node.
+
+use wire::request::ResetGroup;
+use wire::response::Assignment;
+
+use super::members::{as_member, cluster_with_four_ranges, coordinator, fetch_page, produce_numbered};
+use super::*;
+use crate::api::event::Subscribe;
+
+/// A member's stream, and what it has been told.
+struct Subscriber {
+    node: usize,
+    stream: RequestId,
+    assignment: Assignment,
+    records: u32,
+    /// The cursor of the last records.
+    cursor: Option<Bytes>,
+    at_end: bool,
+    resets: u32,
+}
+
+impl Subscriber {
+    fn open(cluster: &mut Cluster, node: usize, name: &'static str) -> Self {
+        let request = Subscribe { consumer: member("g", name), window: 1000, max: 1000, notices: true };
+        let stream = cluster.nodes[node].send(Request::OpenStream(request));
+        let mut new = Self {
+            node,
+            stream,
+            assignment: Assignment::default(),
+            records: 0,
+            cursor: None,
+            at_end: false,
+            resets: 0,
+        };
+        new.read(cluster);
+        new
+    }
+
+    /// Takes pushes for a second.
+    fn read(&mut self, cluster: &mut Cluster) -> &Self {
+        for _ in 0..10 {
+            cluster.advance(Duration::from_millis(100));
+            let broker = &mut cluster.nodes[self.node];
+            while let Some(at) = broker.pushes.iter().position(|(id, _)| *id == self.stream) {
+                let push = broker.pushes.remove(at).1;
+                self.records += push.count;
+                self.at_end = push.notices.at_end;
+                self.resets += u32::from(push.notices.reset);
+                if let Some(assignment) = push.notices.assignment {
+                    self.assignment = assignment;
+                }
+                if push.count > 0 {
+                    self.cursor = Some(push.cursor);
+                }
+                broker.step(Event::Pushed { stream: self.stream });
+            }
+        }
+        self
+    }
+
+    fn ack(&self, cluster: &mut Cluster) {
+        let ack = Request::AckStream { stream: self.stream.number, cursor: self.cursor.clone(), count: 0 };
+        assert_eq!(cluster.call(self.node, ack), Reply::Acked);
+    }
+}
+
+fn describe(cluster: &mut Cluster, node: usize) -> crate::GroupInfo {
+    match cluster
+        .call(node, Request::Admin(AdminRequest::DescribeGroup { topic: name("t"), group: name("g") }))
+    {
+        Reply::Group(info) => info,
+        reply => panic!("{reply:?}"),
+    }
+}
+
+fn rewind(cluster: &mut Cluster, node: usize, force: bool) -> Reply {
+    let seek = Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms: 0 });
+    let Reply::Cursor(start) = cluster.call(node, seek) else { panic!("no cursor") };
+    let reset = ResetGroup {
+        topic: name("t"),
+        group: name("g"),
+        cursor: Some(start),
+        source_group: None,
+        force,
+        dry_run: false,
+    };
+    cluster.call(node, Request::Admin(AdminRequest::ResetGroup(reset)))
+}
+
+/// Runs `test` on a topic of 40 records, once with each node as the first of two.
+fn on_every_node(test: impl Fn(&mut Cluster, usize, usize)) {
+    for node in 0..3 {
+        let mut cluster = cluster_with_four_ranges();
+        produce_numbered(&mut cluster, 0, 0..40);
+        test(&mut cluster, node, (node + 1) % 3);
+    }
+}
+
+#[test]
+fn new_owner_waits_for_the_previous_owners_commit() {
+    on_every_node(|cluster, node, other| {
+        let mut old = Subscriber::open(cluster, node, "a");
+        assert_eq!((old.records, old.at_end), (40, true));
+        let mut new = Subscriber::open(cluster, other, "b");
+        assert_eq!(
+            new.assignment,
+            Assignment { ranges: Vec::new(), pending: 2, members: 2, topic_ranges: 4 }
+        );
+        assert!(!new.at_end);
+        old.read(cluster).ack(cluster);
+        new.read(cluster);
+        assert_eq!((new.assignment.ranges.len(), new.records, new.at_end), (2, 0, true));
+        produce_numbered(cluster, 0, 40..80);
+        assert_eq!(old.read(cluster).records + new.read(cluster).records, 80);
+        // The finished hand-over's timeout ends no stream.
+        for _ in 0..16 {
+            old.read(cluster).ack(cluster);
+            new.read(cluster).ack(cluster);
+        }
+    });
+}
+
+#[test]
+fn hand_over_waits_for_a_live_member_and_ends_its_stream_before_giving_up() {
+    for is_silent in [false, true] {
+        on_every_node(|cluster, node, other| {
+            for config in cluster.nodes.iter_mut().map(|broker| &mut broker.node.ctx.config) {
+                config.group_session_timeout = Duration::from_secs(5);
+                config.group_hand_over_timeout = Duration::from_secs(if is_silent { 300 } else { 10 });
+            }
+            let stuck = Subscriber { cursor: None, ..Subscriber::open(cluster, node, "a") };
+            let mut new = Subscriber::open(cluster, other, "b");
+            for _ in 0..7 {
+                stuck.ack(cluster);
+                new.read(cluster).ack(cluster);
+            }
+            assert_eq!(new.records, 0);
+            (0..if is_silent { 6 } else { 3 }).for_each(|_| new.read(cluster).ack(cluster));
+            assert_eq!(cluster.nodes[node].ended_streams, [(stuck.stream, Reason::NotOwner)]);
+            assert_eq!(new.records, 40);
+        });
+    }
+}
+
+#[test]
+fn closed_connection_frees_ranges_within_three_seconds() {
+    on_every_node(|cluster, node, other| {
+        fetch_page(cluster, node, &as_member("a"));
+        let mut heir = Subscriber::open(cluster, other, "b");
+        cluster.nodes[node].step(Event::Disconnected(ConnectionId(1)));
+        assert_eq!(heir.read(cluster).records, 0, "the member may still reconnect");
+        cluster.advance(Duration::from_millis(500));
+        assert_eq!(heir.read(cluster).records, 40);
+    });
+}
+
+#[test]
+fn lost_node_frees_its_members_ranges_within_three_seconds() {
+    on_every_node(|cluster, node, other| {
+        Subscriber::open(cluster, node, "a");
+        let mut heir = Subscriber::open(cluster, other, "b");
+        cluster.isolate(node);
+        cluster.advance(Duration::from_secs(2));
+        assert_eq!(heir.read(cluster).assignment.ranges.len(), 4);
+    });
+}
+
+#[test]
+fn member_that_reconnects_to_another_node_causes_no_rebalance() {
+    on_every_node(|cluster, node, other| {
+        fetch_page(cluster, node, &as_member("a"));
+        let before = describe(cluster, node).generation;
+        cluster.nodes[node].step(Event::Disconnected(ConnectionId(1)));
+        cluster.advance(Duration::from_secs(1));
+        fetch_page(cluster, other, &as_member("a"));
+        cluster.advance(Duration::from_secs(10));
+        assert_eq!(describe(cluster, node).generation, before);
+    });
+}
+
+#[test]
+fn new_coordinator_keeps_the_assignment() {
+    let mut cluster = cluster_with_four_ranges();
+    let old = coordinator(&cluster);
+    let mut members = [(1, "d"), (2, "a"), (1, "c"), (2, "b")]
+        .map(|(offset, name)| Subscriber::open(&mut cluster, (old + offset) % 3, name));
+    let before = members.each_mut().map(|member| member.read(&mut cluster).assignment.clone());
+    assert!(before.iter().all(|assignment| assignment.ranges.len() == 1), "{before:?}");
+    let generation = describe(&mut cluster, old).generation;
+    cluster.isolate(old);
+    cluster.advance(Duration::from_secs(5));
+    assert!(describe(&mut cluster, (old + 1) % 3).generation > generation);
+    assert_eq!(members.each_mut().map(|member| member.read(&mut cluster).assignment.clone()), before);
+}
+
+#[test]
+fn stream_follows_a_forced_reset_and_cannot_undo_it() {
+    on_every_node(|cluster, node, other| {
+        let mut running = Subscriber::open(cluster, node, "a");
+        running.ack(cluster);
+        assert_eq!(rewind(cluster, other, false), failed(Reason::GroupActive));
+        assert!(matches!(rewind(cluster, other, true), Reply::GroupReset { .. }));
+        running.ack(cluster);
+        running.read(cluster);
+        assert_eq!((running.resets, running.records, describe(cluster, node).lag), (1, 80, 40));
+        running.ack(cluster);
+        assert_eq!(describe(cluster, node).lag, 0);
+    });
+}
+
+#[test]
+fn consumer_without_a_member_name_blocks_even_a_forced_reset() {
+    on_every_node(|cluster, node, other| {
+        let page = fetch_page(cluster, node, &fetch("t"));
+        assert_eq!(cluster.call(node, commit("t", "g", &page.cursor)), Reply::Committed);
+        assert_eq!(rewind(cluster, other, true), failed(Reason::GroupActive));
+        cluster.nodes[node].step(Event::Disconnected(ConnectionId(1)));
+        assert!(matches!(rewind(cluster, other, false), Reply::GroupReset { .. }));
+    });
+}

@@ -1,0 +1,240 @@
+//! Groups of `malachi consume` and `malachi subscribe` processes.
+
+use std::collections::BTreeSet;
+use std::process::{Child, Command};
+
+use tempfile::NamedTempFile;
+
+use super::relay::{Direction, Relay};
+use super::{SESSION_TIMEOUT, Topic};
+use crate::process::node::{start_cluster, three_nodes};
+use crate::process::{Fixture, wait_for, wait_until};
+
+const MEMBER: &str = "consume t --group g --follow";
+
+fn command(fixture: &Fixture, port: u16, line: &str) -> Command {
+    let mut command = fixture.command(&line.split(' ').collect::<Vec<_>>());
+    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", port.to_string());
+    command.env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123");
+    command
+}
+
+/// A `malachi` process, which is killed when this is dropped.
+struct Process {
+    child: Child,
+    stdout: NamedTempFile,
+    stderr: NamedTempFile,
+}
+
+impl Process {
+    fn start(fixture: &Fixture, line: &str) -> Self {
+        Self::spawn(command(fixture, fixture.port, line))
+    }
+
+    fn spawn(mut command: Command) -> Self {
+        let [stdout, stderr] = [(); 2].map(|()| NamedTempFile::new().unwrap());
+        let child =
+            command.stdout(stdout.reopen().unwrap()).stderr(stderr.reopen().unwrap()).spawn().unwrap();
+        Self { child, stdout, stderr }
+    }
+
+    #[track_caller]
+    fn exits(mut self, code: i32) -> Self {
+        assert!(wait_until(|| self.child.try_wait().unwrap().is_some()), "no exit: {}", self.stderr());
+        assert_eq!(self.child.wait().unwrap().code(), Some(code), "{}", self.stderr());
+        self
+    }
+
+    fn numbers(&self) -> Vec<u32> {
+        let text = std::fs::read_to_string(&self.stdout).unwrap();
+        text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')?.parse().ok()).collect()
+    }
+
+    fn stderr(&self) -> String {
+        std::fs::read_to_string(&self.stderr).unwrap()
+    }
+
+    #[track_caller]
+    fn says(&self, text: &str) {
+        assert!(wait_until(|| self.stderr().contains(text)), "no {text:?} in: {}", self.stderr());
+    }
+
+    #[track_caller]
+    fn prints(&self, number: u32) {
+        assert!(wait_until(|| self.numbers().contains(&number)), "no {number}: {}", self.stderr());
+    }
+
+    /// The ranges of the latest assignment that it reported.
+    fn ranges(&self) -> Vec<u64> {
+        let stderr = self.stderr();
+        let line = stderr.lines().rfind(|line| line.contains("assigned ")).unwrap_or_default();
+        line.find('[').and_then(|at| serde_json::from_str(&line[at..]).ok()).unwrap_or_default()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+/// Waits until the members report a balanced division of four ranges, and returns it.
+#[track_caller]
+fn balanced(members: &[Process]) -> Vec<Vec<u64>> {
+    let (mut owned, share) = (Vec::new(), 4 / members.len());
+    let is_balanced = wait_until(|| {
+        owned = members.iter().map(Process::ranges).collect();
+        let all: Vec<u64> = owned.concat();
+        (all.len(), BTreeSet::from_iter(&all).len()) == (4, 4)
+            && owned.iter().all(|ranges| (share..=share + 1).contains(&ranges.len()))
+    });
+    assert!(is_balanced, "{owned:?}");
+    owned
+}
+
+fn all_numbers(members: &[Process]) -> Vec<u32> {
+    let mut all: Vec<u32> = members.iter().flat_map(Process::numbers).collect();
+    all.sort_unstable();
+    all
+}
+
+#[test]
+fn four_consumers_share_four_ranges() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
+    let members =
+        [MEMBER, MEMBER, MEMBER, "subscribe t --group g"].map(|line| Process::start(&fixture, line));
+    balanced(&members);
+    topic.produce(0..400);
+    topic.wait_for_lag(0);
+    assert_eq!(all_numbers(&members), Vec::from_iter(0..400));
+    assert!(members.iter().all(|member| !member.numbers().is_empty()));
+}
+
+#[test]
+fn a_join_moves_only_the_new_members_share_and_an_extra_member_is_told() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
+    let (mut members, mut before) = (Vec::new(), Vec::<Vec<u64>>::new());
+    for _ in 0..4 {
+        members.push(Process::start(&fixture, MEMBER));
+        let after = balanced(&members);
+        let only_gave = |(old, new): (&Vec<u64>, &Vec<u64>)| new.iter().all(|range| old.contains(range));
+        assert!(before.iter().zip(&after).all(only_gave), "{before:?} became {after:?}");
+        before = after;
+    }
+    topic.wait_for_members(&[1, 1, 1, 1]);
+
+    let fifth = Process::start(&fixture, MEMBER);
+    fifth.says("more members (5) than ranges (4)");
+    assert_eq!(balanced(&members), before);
+    Process::start(&fixture, "group split t g").exits(0);
+    fifth.says("assigned 1 range");
+}
+
+#[test]
+fn a_killed_members_ranges_move_without_the_session_timeout() {
+    let mut nodes = three_nodes();
+    nodes.iter_mut().for_each(|node| node.fixture.env.push((SESSION_TIMEOUT.into(), "1h".into())));
+    let (_brokers, topic) = (start_cluster(&nodes), Topic::create(&nodes[0].fixture, 4));
+    let mut members = Vec::from([0, 0, 1, 2].map(|node| Process::start(&nodes[node].fixture, MEMBER)));
+    balanced(&members);
+    // One member dies on each node, so on the coordinator too.
+    for _ in 0..3 {
+        members.pop();
+        balanced(&members);
+    }
+    topic.produce(0..100);
+    wait_for("the records of all ranges", || BTreeSet::from_iter(members[0].numbers()).len() == 100);
+}
+
+#[test]
+fn a_reset_under_a_running_consumer_is_refused_or_followed() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    topic.produce(0..3);
+    let member = Process::start(&fixture, MEMBER);
+    topic.wait_for_lag(0);
+    Process::start(&fixture, "group reset t g --to-start").exits(1).says("group_active");
+    Process::start(&fixture, "group reset t g --to-start --force").exits(0);
+    member.says("the group was reset");
+    topic.wait_for_lag(0);
+    assert_eq!(member.numbers(), [0, 1, 2, 0, 1, 2]);
+}
+
+#[test]
+fn a_misspelt_group_is_refused_with_the_nearest_name() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    topic.produce(0..3);
+    Process::start(&fixture, "consume t --group billing").exits(0);
+    for line in ["group describe t biling", "group reset t biling --to-end"] {
+        let refused = Process::start(&fixture, line).exits(1);
+        refused.says("no_such_group");
+        refused.says("billing");
+    }
+    assert_eq!(topic.runtime.block_on(topic.client.groups("t")).unwrap(), ["billing"]);
+}
+
+#[test]
+fn records_removed_by_retention_are_counted_or_fail_the_reader() {
+    let fixture =
+        Fixture::new().with("MALACHI_SEGMENT_MAX_BYTES", "1").with("MALACHI_RETENTION_INTERVAL_MS", "50");
+    let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    broker.allow_log("because of retention");
+    topic.produce(0..10);
+    assert_eq!(Process::start(&fixture, "consume t --group g --limit 3").exits(0).numbers(), [0, 1, 2]);
+    Process::start(&fixture, "policy define nothing --max-bytes 0").exits(0);
+    Process::start(&fixture, "policy bind t nothing").exits(0);
+    topic.wait_for_lag(0);
+
+    let message = "7 unread records were removed by retention";
+    Process::start(&fixture, "consume t --group g --follow --fail-on-loss").exits(1).says(message);
+    Process::start(&fixture, "consume t --group g").exits(0).says(message);
+    for has_nothing_unread in ["consume t --group g", "consume t --group new", "consume t"] {
+        Process::start(&fixture, &format!("{has_nothing_unread} --fail-on-loss")).exits(0);
+    }
+}
+
+#[test]
+fn readers_cut_off_one_way_are_told_and_keep_reconnecting() {
+    let fixture = Fixture::new().with(SESSION_TIMEOUT, "1h");
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    topic.produce(0..1);
+    let cases = [(Direction::ToBroker, "g"), (Direction::ToClient, "h")].map(|(direction, group)| {
+        let relay = topic.runtime.block_on(Relay::start(fixture.address()));
+        let member =
+            Process::spawn(command(&fixture, relay.port, &format!("consume t --group {group} --follow")));
+        member.prints(0);
+        (direction, relay, member)
+    });
+    topic.wait_for_lag(0);
+    cases.iter().for_each(|(direction, relay, _)| relay.set_cut(*direction, true));
+    for (direction, relay, member) in &cases {
+        member.says("lost the assignment");
+        member.says("reconnecting");
+        relay.set_cut(*direction, false);
+    }
+    topic.produce(1..2);
+    for (_, _, member) in &cases {
+        member.says("reconnected");
+        member.prints(1);
+    }
+}
+
+#[test]
+fn a_frozen_member_is_evicted_after_the_session_timeout_and_rejoins() {
+    let fixture = Fixture::new().with(SESSION_TIMEOUT, "2s");
+    let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
+    broker.allow_log("member");
+    let members = [MEMBER; 2].map(|line| Process::start(&fixture, line));
+    balanced(&members);
+    let signal =
+        |name: &str| Command::new("kill").args([name, &members[0].child.id().to_string()]).status().unwrap();
+    signal("-STOP");
+    topic.wait_for_members(&[4]);
+    signal("-CONT");
+    members[0].says("lost the assignment");
+    topic.wait_for_members(&[2, 2]);
+}

@@ -1,0 +1,190 @@
+//! `StreamConsumer` and `Producer` against a real broker.
+
+use client::{
+    Batch, Client, CommitMode, Error, Event, Payload, ProduceBatch, ProduceIdempotent, Reason, Records,
+    Request, Start, StreamConsumer, StreamConsumerBuilder,
+};
+use futures_util::{FutureExt, TryStreamExt};
+use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime};
+
+use super::Topic;
+use super::relay::{Direction, Relay};
+use crate::process::{DEADLINE, Fixture, wait_for};
+
+impl Topic {
+    #[track_caller]
+    fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        let _context = self.runtime.enter();
+        self.runtime.block_on(tokio::time::timeout(2 * DEADLINE, future)).unwrap()
+    }
+
+    fn member(&self) -> StreamConsumerBuilder {
+        self.client.stream_consumer("t").group("g")
+    }
+
+    /// A consumer without a group, and a member.
+    fn both_kinds(&self, client: &Client) -> [StreamConsumer; 2] {
+        let builder = client.stream_consumer("t");
+        [builder.clone(), builder.group("g")].map(|builder| self.run(builder.open()).unwrap())
+    }
+
+    /// Skips events up to one of this kind, or up to the error.
+    #[track_caller]
+    fn until(&self, consumer: &mut StreamConsumer, kind: &str) -> Result<Event, Error> {
+        loop {
+            let event = self.run(consumer.next()).unwrap()?;
+            if event.kind() == kind {
+                return Ok(event);
+            }
+        }
+    }
+
+    #[track_caller]
+    fn records(&self, consumer: &mut StreamConsumer) -> Records {
+        let Event::Records(records) = self.until(consumer, "records").unwrap() else { unreachable!() };
+        records
+    }
+
+    #[track_caller]
+    fn read_to_end(&self, builder: StreamConsumerBuilder) -> Vec<u32> {
+        let mut consumer = self.run(builder.follow(false).open()).unwrap();
+        let events: Vec<Event> = self.run((&mut consumer).try_collect()).unwrap();
+        self.run(consumer.close()).unwrap();
+        events.iter().flat_map(numbers).collect()
+    }
+
+    fn recreate(&self) {
+        self.run(self.client.delete_topic("t")).unwrap();
+        self.run(self.client.create_topic("t", 0)).unwrap();
+    }
+}
+
+fn numbers(event: &Event) -> Vec<u32> {
+    let Event::Records(records) = event else { return Vec::new() };
+    records.iter().map(|record| str::from_utf8(&record.value).unwrap().parse().unwrap()).collect()
+}
+
+#[test]
+fn a_group_resumes_after_exactly_what_was_processed() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    topic.produce(0..5);
+    assert!(topic.read_to_end(topic.member().start(Start::End)).is_empty());
+    topic.produce(5..1000);
+    assert_eq!(topic.read_to_end(topic.member().start(Start::End).limit(345)), Vec::from_iter(5..350));
+
+    for mode in [CommitMode::Auto, CommitMode::Manual] {
+        let mut consumer = topic.run(topic.member().max(1).commit_mode(mode).open()).unwrap();
+        let [first, _, _] = [(); 3].map(|()| topic.records(&mut consumer));
+        topic.run(consumer.commit_through(&first)).unwrap();
+        topic.run(consumer.close()).unwrap();
+    }
+    assert_eq!(topic.read_to_end(topic.member()), Vec::from_iter(350 + 2 + 1..1000));
+
+    let dropped = topic.run(topic.member().open()).unwrap();
+    topic.wait_for_members(&[1]);
+    drop(dropped);
+    topic.wait_for_members(&[]);
+}
+
+#[test]
+fn cancelled_calls_and_a_join_neither_lose_nor_repeat_records() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
+    topic.produce(0..2000);
+    let mut first = topic.run(topic.member().max(30).open()).unwrap();
+    let mut seen = numbers(&topic.until(&mut first, "records").unwrap());
+    let mut members = [first, topic.run(topic.member().open()).unwrap()];
+    topic.wait_for_members(&[2, 2]);
+    wait_for("all records", || {
+        for event in members.iter_mut().filter_map(|member| member.next().now_or_never()) {
+            seen.extend(numbers(&event.unwrap().unwrap()));
+        }
+        seen.len() >= 2000
+    });
+    seen.sort_unstable();
+    assert_eq!(seen, Vec::from_iter(0..2000));
+}
+
+#[test]
+fn readers_are_told_of_a_deleted_missing_or_forbidden_topic() {
+    let fixture = Fixture::new();
+    let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    broker.allow_log("denied");
+    let client = topic.run(Client::connect(&fixture.address(), "consumer", "consumer123")).unwrap();
+    let open_until = |kind| {
+        topic
+            .both_kinds(&client)
+            .map(|mut consumer| topic.until(&mut consumer, kind).map(|_| consumer).unwrap())
+    };
+    let consumers = open_until("caught_up");
+    topic.run(topic.client.delete_topic("t")).unwrap();
+    for mut consumer in consumers {
+        assert!(matches!(topic.until(&mut consumer, "records"), Err(Error::TopicDeleted)));
+        assert!(topic.run(consumer.next()).is_none());
+    }
+
+    let mut consumers = open_until("waiting_for_topic");
+    topic.run(topic.client.create_topic("t", 0)).unwrap();
+    topic.produce(0..1);
+    consumers.iter_mut().for_each(|consumer| assert_eq!(topic.records(consumer).len(), 1));
+    topic.run(topic.client.set_permissions("consumer", &[])).unwrap();
+    for mut consumer in consumers {
+        assert_eq!(
+            topic.until(&mut consumer, "records").unwrap_err().reason(),
+            Some(Reason::PermissionDenied)
+        );
+    }
+}
+
+#[test]
+fn readers_notice_a_topic_that_was_recreated_while_they_were_cut_off() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let relay = topic.run(Relay::start(fixture.address()));
+    let client =
+        topic.run(Client::connect(&format!("127.0.0.1:{}", relay.port), "admin", "admin123")).unwrap();
+    let mut consumers = topic.both_kinds(&client);
+    consumers.iter_mut().for_each(|consumer| drop(topic.until(consumer, "caught_up").unwrap()));
+    relay.set_cut(Direction::ToClient, true);
+    consumers.iter_mut().for_each(|consumer| drop(topic.until(consumer, "reconnecting").unwrap()));
+    topic.recreate();
+    topic.produce(0..1);
+    relay.set_cut(Direction::ToClient, false);
+    for mut consumer in consumers {
+        assert!(matches!(topic.until(&mut consumer, "records"), Err(Error::TopicDeleted)));
+    }
+}
+
+#[test]
+fn sequence_numbers_do_not_carry_over_to_a_recreated_topic() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let batch = |number: u32| {
+        let mut batch = Batch::default();
+        batch.push_parts(Some(b"key"), number.to_string().as_bytes(), 0);
+        batch
+    };
+    let issued = topic.run(topic.client.call(Request::NewProducer { topic: Some("t".into()) })).unwrap();
+    let Payload::Producer { id, now_ms } = issued else { panic!("{issued:?}") };
+    let sequence = ProducerSequence {
+        after: None,
+        producer: ProducerId(id),
+        epoch: ProducerEpoch(0),
+        first: 0,
+        resolved_below: 0,
+        first_sent_at: WallTime(now_ms),
+    };
+    let first = ProduceBatch::from_produce(batch(0).into_produce(Some("t".into())));
+    let request = Request::ProduceIdempotent(ProduceIdempotent { sequence, batch: first });
+    let mut producer = topic.client.producer("t", 4);
+    for _ in 0..2 {
+        // Only the second of these is a duplicate, in each topic.
+        topic.run(topic.client.call(request.clone())).unwrap();
+        topic.run(topic.client.call(request.clone())).unwrap();
+        (1..10).for_each(|number| topic.run(producer.send(batch(number))).unwrap());
+        topic.run(producer.flush()).unwrap();
+        assert_eq!(topic.read_to_end(topic.client.stream_consumer("t")), Vec::from_iter(0..10));
+        topic.recreate();
+    }
+}

@@ -1,0 +1,221 @@
+//! The requests that a scan is made of, with their retries, and the filter on what they return.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use types::cursor::{Cursor, SpanPosition};
+use types::record::RecordScanner;
+use types::{Offset, TopicId, limits};
+use wire::request::Fetch;
+use wire::scan::{FetchSpan, Layout};
+use wire::{Page, Payload, Reason, Request, Str};
+
+use super::Selection;
+use crate::backoff::Backoff;
+use crate::tcp::client::{string, unexpected_payload};
+use crate::tcp::stream_consumer::SILENCE_MAX;
+use crate::{Client, Error, Event, Loss, LossCause, RetryState, batch_codec};
+
+/// The most records that a broker returns for `fetch_span`.
+pub(super) const FETCH_RECORDS_MAX: u32 = 4096;
+
+/// Consecutive selected records of one append.
+pub(super) struct Run {
+    pub(super) append_time: u64,
+    /// How many records of the response, selected or not, precede the run.
+    pub(super) index: u32,
+    pub(super) count: u32,
+    records: Bytes,
+}
+
+impl Run {
+    pub(super) fn append_to(self, page: &mut Page) {
+        page.count += self.count;
+        page.records.push(self.records);
+    }
+}
+
+/// A response, and its selected records.
+pub(super) struct Fetched {
+    pub(super) page: Page,
+    /// Records skipped because retention had removed them.
+    pub(super) expired: u64,
+    pub(super) runs: VecDeque<Run>,
+}
+
+/// One topic, seen through a selection.
+pub(super) struct Source {
+    client: Client,
+    topic: Str,
+    backoff: Backoff,
+    pub(super) selection: Selection,
+    pub(super) on_event: Box<dyn FnMut(&Event) + Send>,
+    pub(super) fail_on_loss: bool,
+    is_reconnecting: bool,
+}
+
+impl Source {
+    pub(super) fn new(client: Client, topic: &str, selection: Selection) -> Self {
+        let backoff = Backoff::new(client.options().seed);
+        Self {
+            client,
+            topic: string(topic.as_bytes()),
+            backoff,
+            selection,
+            on_event: Box::new(|_| {}),
+            fail_on_loss: true,
+            is_reconnecting: false,
+        }
+    }
+
+    pub(super) async fn seek(&mut self, at_ms: u64) -> Result<Cursor, Error> {
+        let request = Request::SeekTime { topic: self.topic.clone(), at_ms };
+        let Payload::Cursor(token) = self.call(request, Duration::ZERO).await? else {
+            return Err(unexpected_payload());
+        };
+        decode(&token)
+    }
+
+    /// A layout whose ranges include every record acknowledged so far.
+    pub(super) async fn snapshot(&mut self) -> Result<Layout, Error> {
+        let mut retry = RetryState::default();
+        loop {
+            let latest = self.seek(u64::MAX).await?;
+            let request = Request::DescribeLayout { topic: self.topic.clone() };
+            let Payload::Layout(mut layout) = self.call(request, Duration::ZERO).await? else {
+                return Err(unexpected_payload());
+            };
+            if layout.extend_to(&latest) {
+                return Ok(*layout);
+            }
+            self.wait_before_retry(&mut retry, Error::Refused(Reason::Unavailable)).await?;
+        }
+    }
+
+    /// Reads up to `max` records of one range before `until`. Also returns the offset that it reached, which
+    /// is past `from`.
+    pub(super) async fn read(
+        &mut self,
+        topic: TopicId,
+        from: SpanPosition,
+        until: Offset,
+        max: u32,
+    ) -> Result<(Fetched, Offset), Error> {
+        let cursor = Cursor { topic, member: None, positions: vec![from] }.encode();
+        let fetch = FetchSpan { topic: self.topic.clone(), cursor, until: Some(until), max, wait_ms: 0 };
+        let mut retry = RetryState::default();
+        loop {
+            let fetched = self.fetch(Request::FetchSpan(fetch.clone()), Duration::ZERO).await?;
+            if let [reached] = decode(&fetched.page.next_cursor)?.positions[..]
+                && reached.range == from.range
+                && reached.next > from.next
+            {
+                self.on_progress();
+                return Ok((fetched, reached.next));
+            }
+            // Either the topic is gone, which the seek reports, or this broker is behind.
+            self.seek(0).await?;
+            self.wait_before_retry(&mut retry, Error::Refused(Reason::Unavailable)).await?;
+        }
+    }
+
+    /// Waits up to `wait` for the records after `cursor`.
+    pub(super) async fn poll(&mut self, cursor: Bytes, wait: Duration) -> Result<Fetched, Error> {
+        let (topic, max, wait_ms) = (self.topic.clone(), limits::FETCH_RECORDS_MAX, wait.as_millis() as u32);
+        let request = match self.selection.key {
+            Some(_) => Request::FetchSpan(FetchSpan { topic, cursor, until: None, max, wait_ms }),
+            None => Request::FetchCompressed(Fetch {
+                topic,
+                cursor: Some(cursor),
+                max,
+                wait_ms,
+                ..Fetch::default()
+            }),
+        };
+        self.fetch(request, wait).await.inspect(|_| self.on_progress())
+    }
+
+    /// Reports the records that a response skipped, as an error or as events.
+    pub(super) fn report_losses(&mut self, fetched: &Fetched) -> Result<(), Error> {
+        for (cause, count) in
+            [(LossCause::Retention, fetched.expired), (LossCause::Damage, fetched.page.lost)]
+        {
+            let loss = Loss { cause, count: (count != Page::LOST_UNKNOWN).then_some(count) };
+            match count {
+                0 => {}
+                _ if self.fail_on_loss => return Err(Error::RecordsLost(loss)),
+                _ => (self.on_event)(&Event::Lost(loss)),
+            }
+        }
+        Ok(())
+    }
+
+    fn on_progress(&mut self) {
+        self.backoff.reset();
+        if std::mem::take(&mut self.is_reconnecting) {
+            (self.on_event)(&Event::Reconnected);
+        }
+    }
+
+    async fn fetch(&mut self, request: Request, wait: Duration) -> Result<Fetched, Error> {
+        let response = self.call(request, wait).await.map_err(|error| match error.reason() {
+            Some(Reason::NoSuchTopic | Reason::InvalidCursor) => Error::TopicDeleted,
+            _ => error,
+        });
+        let Payload::CompressedBatches(page) = response? else { return Err(unexpected_payload()) };
+        let expired = page.notices.expired;
+        let appends: Vec<_> = page.batches.iter().map(|batch| (batch.append_time, batch.count)).collect();
+        let page = batch_codec::decompress(page, self.client.options().frame_bytes_max)?;
+        let period = self.selection.since_ms.unwrap_or(0)..self.selection.until_ms.unwrap_or(u64::MAX);
+        let (mut runs, mut index) = (VecDeque::new(), 0);
+        for ((append_time, count), records) in appends.into_iter().zip(&page.records) {
+            match &self.selection.key {
+                _ if !period.contains(&append_time) => {}
+                None => runs.push_back(Run { append_time, index, count, records: records.clone() }),
+                Some(key) => {
+                    // The records were validated when they were decoded or decompressed.
+                    let spans = (index..).zip(RecordScanner::new(records).flatten());
+                    runs.extend(spans.filter(|(_, span)| span.key == Some(&key[..])).map(|(index, span)| {
+                        Run { append_time, index, count: 1, records: records.slice(span.start..span.end) }
+                    }));
+                }
+            }
+            index += count;
+        }
+        Ok(Fetched { page, expired, runs })
+    }
+
+    async fn call(&mut self, request: Request, wait: Duration) -> Result<Payload, Error> {
+        let mut retry = RetryState::default();
+        loop {
+            // A retry gets the full request timeout, in case the read is merely slow.
+            let is_poll = !wait.is_zero() && !self.is_reconnecting;
+            let limit = if is_poll { wait + SILENCE_MAX } else { Duration::MAX };
+            let call = self.client.call_with_extra_timeout(request.clone(), wait);
+            let result = tokio::time::timeout(limit, call).await.unwrap_or_else(|_| {
+                self.client.reset_connection();
+                Err(Error::TimedOut)
+            });
+            match result {
+                Ok(payload) => return Ok(payload),
+                Err(error) => self.wait_before_retry(&mut retry, error).await?,
+            }
+        }
+    }
+
+    async fn wait_before_retry(&mut self, retry: &mut RetryState, error: Error) -> Result<(), Error> {
+        let limit =
+            if self.selection.follow { Duration::MAX } else { self.client.options().reconnect_timeout };
+        let Some(delay) = retry.retry_delay(&error, limit, &mut self.backoff) else { return Err(error) };
+        if !std::mem::replace(&mut self.is_reconnecting, true) {
+            (self.on_event)(&Event::Reconnecting(error));
+        }
+        tokio::time::sleep(delay).await;
+        Ok(())
+    }
+}
+
+pub(super) fn decode(token: &[u8]) -> Result<Cursor, Error> {
+    Cursor::decode(token).map_err(|error| Error::Protocol(error.to_string()))
+}

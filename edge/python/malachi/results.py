@@ -1,0 +1,90 @@
+"""Admin results: dictionaries with these keys, and the others of the CLI's `--json` output."""
+
+from typing import Literal, TypedDict
+
+
+class Range(TypedDict):
+    """The keys that hash to `key_start` up to, but excluding, `key_end`. `primary` is a node id."""
+
+    range: int
+    state: Literal["active", "sealed", "replaced"]
+    key_start: int
+    key_end: int
+    parents: list[int]
+    records: int
+    bytes: int
+    primary: str | None
+
+
+class Topic(TypedDict):
+    """A topic. `range_list` includes the ranges that were split or merged."""
+
+    topic: str
+    state: Literal["active", "sealed"]
+    active_ranges: int
+    groups: int
+    range_list: list[Range]
+
+
+class Member(TypedDict):
+    """A member of a group, with the number of its ranges and, if known, their ids."""
+
+    member: str
+    ranges: int
+    assignment: list[int] | None
+    idle_ms: int
+
+
+class RangeLag(TypedDict):
+    """A group's uncommitted records in one range."""
+
+    range: int
+    lag: int
+
+
+class Group(TypedDict):
+    """A consumer group. `lag` counts uncommitted records, and is an upper bound unless `lag_exact`."""
+
+    topic: str
+    group: str
+    lag: int
+    lag_exact: bool
+    oldest_age_ms: int | None
+    members: list[Member]
+    ranges: list[RangeLag]
+
+
+class Node(TypedDict):
+    """A broker. `client` is its advertised `host:port`."""
+
+    id: str
+    name: str
+    state: str
+    health: str
+    connected: bool
+    client: str | None
+
+
+class Cluster(TypedDict):
+    """The cluster as one broker sees it. `degraded` describes the Raft groups that lack members."""
+
+    cluster_id: str | None
+    leader: str | None
+    degraded: list[str]
+    warnings: list[str]
+    nodes: list[Node]
+
+
+class User(TypedDict):
+    """A user. `role` applies to the HTTP API."""
+
+    username: str
+    permissions: list[str]
+    role: str | None
+
+
+class AclEntry(TypedDict):
+    """An operation that is allowed on a name, or on a prefix followed by `*`."""
+
+    operation: str
+    resource: str

@@ -1,0 +1,189 @@
+//! Administration. Results are the JSON of the CLI's `--json` output.
+
+use client::topic_setup::{Limit, TopicSettings};
+use client::{
+    Client, ClusterStatus, Depth, Error, Explanation, GroupReset, ResetTarget, RingPage, SegmentPage, Subject,
+};
+use pyo3::prelude::*;
+use views::access::{AclEntry, User};
+use views::cluster::Cluster;
+use views::group::Group;
+use views::topic::{Range, Topic, TopicWithRanges};
+
+use crate::call::Call;
+use crate::consumer::Position;
+use crate::failure::{Failure, Result};
+use crate::runtime::ProcessLocal;
+
+#[pyclass(frozen, module = "malachi._native")]
+pub(crate) struct Admin(ProcessLocal<Client>);
+
+/// Ranges, retention in milliseconds, retention in bytes, and replicas. A limit of `u64::MAX` means none.
+#[derive(FromPyObject)]
+struct Settings(Option<u32>, Option<u64>, Option<u64>, Option<u8>);
+
+impl From<Settings> for TopicSettings {
+    fn from(Settings(ranges, age_ms, bytes, replicas): Settings) -> Self {
+        let limit = |max| if max == u64::MAX { Limit::Off } else { Limit::Max(max) };
+        Self { ranges, retention_ms: age_ms.map(limit), retention_bytes: bytes.map(limit), replicas }
+    }
+}
+
+impl Admin {
+    pub(crate) fn new(client: Client) -> Self {
+        Self(ProcessLocal::new(client))
+    }
+
+    fn run<T: serde::Serialize, F>(&self, request: impl FnOnce(Client) -> F) -> Result<Call>
+    where
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let response = request(self.0.get()?.clone());
+        Call::spawn(async { serde_json::to_string(&response.await?).map_err(Failure::invalid) })
+    }
+}
+
+#[pymethods]
+impl Admin {
+    fn create_topic(&self, topic: String, settings: Settings) -> Result<Call> {
+        self.run(|client| async move { Ok(client.create_topic_with(&topic, 0, settings.into()).await?) })
+    }
+
+    fn alter_topic(&self, topic: String, settings: Settings) -> Result<Call> {
+        self.run(|client| async move { Ok(client.alter_topic(&topic, settings.into()).await?) })
+    }
+
+    fn delete_topic(&self, topic: String) -> Result<Call> {
+        self.run(|client| async move { Ok(client.delete_topic(&topic).await?) })
+    }
+
+    fn list_topics(&self, prefix: String) -> Result<Call> {
+        self.run(|client| async move {
+            Ok(Vec::from_iter(client.topics(&prefix).await?.iter().map(|topic| text(&topic.name))))
+        })
+    }
+
+    fn describe_topic(&self, topic: String) -> Result<Call> {
+        self.run(|client| async move {
+            let (summary, ranges) = client.topic(&topic).await?;
+            let range_list = Range::gather(&mut Remote(client), &topic, &ranges).await;
+            Ok(TopicWithRanges { topic: Topic::from(&summary), range_list })
+        })
+    }
+
+    fn split_range(&self, topic: String, range: u64) -> Result<Call> {
+        self.run(|client| async move { Ok(client.split_range(&topic, range).await?) })
+    }
+
+    fn merge_ranges(&self, topic: String, a: u64, b: u64) -> Result<Call> {
+        self.run(|client| async move { Ok(client.merge_ranges(&topic, a, b).await?) })
+    }
+
+    fn list_groups(&self, topic: String) -> Result<Call> {
+        self.run(|client| async move { Ok(Vec::from_iter(client.groups(&topic).await?.iter().map(text))) })
+    }
+
+    fn describe_group(&self, topic: String, group: String) -> Result<Call> {
+        self.run(|client| async move {
+            let info = client.describe_group(&topic, group.as_bytes()).await?;
+            let lag = client.group_lag(&topic, group.as_bytes()).await?;
+            Ok(Group::gather(&mut Remote(client), &topic, group.as_bytes(), &info, &lag).await)
+        })
+    }
+
+    fn reset_group(
+        &self,
+        topic: String,
+        group: String,
+        to: Position,
+        force: bool,
+        dry_run: bool,
+    ) -> Result<Call> {
+        self.run(|client| async move {
+            let cursor = match to {
+                Position::Time(at_ms) => client.seek_time(&topic, at_ms).await?,
+                Position::Cursor(cursor) => cursor.into(),
+            };
+            let reset = GroupReset { to: ResetTarget::Cursor(&cursor), force, dry_run };
+            Ok(client.reset_group(&topic, group.as_bytes(), reset).await?.1)
+        })
+    }
+
+    fn delete_group(&self, topic: String, group: String) -> Result<Call> {
+        self.run(|client| async move { Ok(client.delete_group(&topic, group.as_bytes(), false).await?) })
+    }
+
+    fn create_user(&self, user: String, password: String, permissions: Vec<String>) -> Result<Call> {
+        self.run(|client| async move {
+            let permissions: Vec<&str> = permissions.iter().map(String::as_str).collect();
+            Ok(client.create_user(&user, &password, &permissions).await?)
+        })
+    }
+
+    fn change_password(&self, user: String, password: String) -> Result<Call> {
+        self.run(|client| async move { Ok(client.change_password(&user, &password).await?) })
+    }
+
+    fn delete_user(&self, user: String) -> Result<Call> {
+        self.run(|client| async move { Ok(client.delete_user(&user).await?) })
+    }
+
+    fn list_users(&self) -> Result<Call> {
+        self.run(
+            |client| async move { Ok(Vec::from_iter(client.users().await?.into_iter().map(User::from))) },
+        )
+    }
+
+    fn grant_acl(&self, user: String, operation: String, pattern: String) -> Result<Call> {
+        self.run(|client| async move { Ok(client.grant_acl(&user, &operation, &pattern).await?) })
+    }
+
+    fn revoke_acl(&self, user: String, operation: String, pattern: String) -> Result<Call> {
+        self.run(|client| async move { Ok(client.revoke_acl(&user, &operation, &pattern).await?) })
+    }
+
+    fn list_acls(&self, user: String) -> Result<Call> {
+        self.run(|client| async move {
+            Ok(Vec::from_iter(client.list_acls(&user).await?.into_iter().map(AclEntry::from)))
+        })
+    }
+
+    fn describe_cluster(&self) -> Result<Call> {
+        self.run(|client| async move {
+            let (status, id) = (client.cluster().await?, client.cluster_id());
+            Ok(Cluster::gather(&mut Remote(client), &status, id).await?)
+        })
+    }
+}
+
+fn text(name: &bytes::Bytes) -> String {
+    String::from_utf8_lossy(name).into_owned()
+}
+
+struct Remote(Client);
+
+impl views::Source for Remote {
+    type Error = Error;
+
+    async fn cluster(&mut self) -> Result<ClusterStatus, Error> {
+        self.0.cluster().await
+    }
+
+    async fn ring(&mut self) -> Result<RingPage, Error> {
+        self.0.ring().await
+    }
+
+    async fn explain(&mut self, subject: Subject) -> Result<Explanation, Error> {
+        self.0.explain(subject).await
+    }
+
+    async fn segments(
+        &mut self,
+        topic: &str,
+        from: (u64, u64),
+        max: u32,
+        depth: Depth,
+    ) -> Result<SegmentPage, Error> {
+        self.0.list_segments(topic, from, max, depth).await
+    }
+}
