@@ -85,7 +85,7 @@ impl Check {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeReport {
     pub findings: Vec<Finding>,
-    /// Whether a measurement is under way, so that a later report has fewer unknown findings.
+    /// Whether a measurement is in progress, so that a later report has fewer unknown findings.
     pub is_pending: bool,
     /// The settings that must be equal on all nodes, by variable. Null if unset.
     pub shared_settings: BTreeMap<String, Option<String>>,

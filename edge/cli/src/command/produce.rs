@@ -24,7 +24,7 @@ use crate::{print, units};
 
 /// Time between records with `--continuous`.
 const CONTINUOUS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an orderly stop may take before the user is told what it waits for.
+/// How long an orderly stop may take before the command prints what it waits for.
 const QUIET_STOP: Duration = Duration::from_secs(1);
 /// Ctrl-C also kills the program that writes the input, and its end may arrive this much before the signal.
 const SIGNAL_DELAY: Duration = Duration::from_millis(10);

@@ -147,7 +147,7 @@ impl Producer {
         }
     }
 
-    /// Sets the hook that is told of each retry and of the recovery. It must not block.
+    /// Sets the hook that is called on each retry and on recovery. It must not block.
     pub fn on_event(&mut self, hook: impl FnMut(&ProducerEvent) + Send + 'static) {
         self.on_event = Box::new(hook);
     }

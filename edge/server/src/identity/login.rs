@@ -43,9 +43,9 @@ pub(crate) struct LoginAttempt {
 /// A refused login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LoginError {
-    /// What the client is told.
+    /// The error returned to the client.
     pub(crate) reason: Reason,
-    /// What the audit log is told, which may reveal more.
+    /// The cause for the audit log, which may reveal more.
     pub(crate) cause: &'static str,
 }
 

@@ -10,7 +10,7 @@ use views::cluster::{NodeDetail, NodeNames};
 
 use crate::print::lossy;
 
-/// How long to wait for measurements that are under way.
+/// How long to wait for measurements in progress.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The allowed difference from this machine's clock, which is the only outside reference.

@@ -92,7 +92,7 @@ impl StreamConsumer {
         committed.await.unwrap_or(Err(Error::Closed))
     }
 
-    /// Finishes the commits that are under way and leaves the group, within 5 s. After an error, some of them
+    /// Finishes the pending commits and leaves the group, within 5 s. After an error, some of them
     /// may be missing. Dropping the consumer does the same in the background.
     ///
     /// The records of the latest event are not committed, because the application may have failed on them.
