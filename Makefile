@@ -12,8 +12,8 @@ make fix            Apply clippy's fixes and format the code
 make dist           Build a stripped binary and a separate symbols file
 make check-deploy   Run the image and the Helm chart (needs root, Podman and Kubernetes binaries): BINARY=path
 make sim            Simulate every world, for about ten minutes: FROM=n
-                    Or select a run: WORLD=name SEED=n SEEDS=n MUTANT=name SCENARIO=name
-make mutants        Report how many seeds the simulator needs to detect each injected bug
+                    Or select a run: WORLD=name SEED=n SEEDS=n ARGS=...
+make mutants        Show that the simulator detects each bug in sim/mutants: ONLY=name,name
 make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DRILL_SECONDS=n RECORD=1
 make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n RECORD=1
 make drill-config   Roll out a good setting and several bad ones under load: SEED=n RECORD=1
@@ -78,8 +78,7 @@ SIM = $(CARGO) run --release --locked --quiet --package malachi-sim --
 flag = $(if $($2),--$1 $($2))
 
 sim:
-	@$(SIM) $(call flag,world,WORLD) $(call flag,seed,SEED) $(call flag,seeds,SEEDS) $(call flag,from,FROM) \
-	    $(call flag,mutant,MUTANT) $(call flag,scenario,SCENARIO)
+	@$(SIM) $(call flag,world,WORLD) $(call flag,seed,SEED) $(call flag,seeds,SEEDS) $(call flag,from,FROM) $(ARGS)
 
 mutants:
-	@$(SIM) --mutants
+	@$(CARGO) xtask mutants

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use server::disk::{Options, RealDisk, Snapshot};
 use storage::disk::{Completion, Job};
-use storage::store::{Action, Config, Gauges, LogEvent, Reply, Request, RequestId, Store};
+use storage::store::{Action, Config, Gauges, LogEvent, Reply, Request, RequestId, SegmentStore, Store};
 
 /// The store's tick interval, as in the server.
 const TICK: Duration = Duration::from_millis(250);

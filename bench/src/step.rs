@@ -17,6 +17,7 @@ use server::disk::{ChannelDisk, Options};
 use storage::disk::Disk;
 use types::record::Record;
 use types::{Compression, NodeId, ProducerEpoch, ProducerId, ProducerSequence, WallTime};
+use wire::Payload;
 
 use crate::cases::Scratch;
 
@@ -58,7 +59,10 @@ pub fn measure(dir: &Path, batches: u32) -> anyhow::Result<Cost> {
         driver.busy = Duration::ZERO;
         let replies = driver.call(requests);
         times.0.push(driver.busy);
-        ensure!(replies == vec![Reply::Stored(RECORDS); BATCH_REQUESTS as usize], "not stored: {replies:?}");
+        ensure!(
+            replies == vec![Reply::Ok(Payload::Stored(RECORDS)); BATCH_REQUESTS as usize],
+            "not stored: {replies:?}"
+        );
     }
     let read = driver.read_back(&records)?;
     ensure!(
@@ -121,8 +125,11 @@ impl Driver {
             busy: Duration::ZERO,
         };
         driver.run(vec![Event::WallClock(WALL), Event::Start]);
-        let replies = driver.call(vec![Request::CreateTopic { topic: Some(TOPIC.into()), keyspace_bits: 0 }]);
-        ensure!(replies == [Reply::Created], "cannot create the topic: {replies:?}");
+        let replies = driver.call(vec![Request::Wire(wire::Request::CreateTopic {
+            topic: Some(TOPIC.into()),
+            keyspace_bits: 0,
+        })]);
+        ensure!(replies == [Reply::DONE], "cannot create the topic: {replies:?}");
         Ok(driver)
     }
 

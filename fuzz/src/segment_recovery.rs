@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use storage::format::batch::{Batch, Flags, Header, Producer, Seed};
-use storage::store::{Action, Config, Reply, Request, RequestId, Store};
+use storage::store::{Action, Config, Reply, Request, RequestId, SegmentStore, Store};
 use types::{Epoch, Instant, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 use crate::memory_disk::Disk;

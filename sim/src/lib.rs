@@ -2,17 +2,21 @@
 
 pub mod bootstrap;
 pub mod broker;
+mod client_port;
 pub mod cluster;
 pub mod consensus;
 pub mod disk;
+pub mod harness;
 pub mod invariants;
 pub mod maintenance;
 pub mod membership;
-pub mod outcome;
 pub mod raft;
 pub mod raft_log;
 pub mod scale;
 pub mod store;
+mod worlds;
+
+pub use worlds::{SCENARIOS, WORLDS, World};
 
 /// The build that a seed's nodes start on. The first half of each thousand stays at machine version 1, like a
 /// cluster whose upgrade is not finalized.

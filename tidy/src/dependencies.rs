@@ -1,8 +1,9 @@
 //! Enforces the dependency layering of the workspace.
 //!
-//! - `types` depends on no other workspace crate.
+//! - `types` depends only on `derive`, whose macro it re-exports.
 //! - The crates in `SIBLINGS` depend only on `types`. The broker passes messages between them.
-//! - `consensus` also depends on `storage` and `raft`, and `broker` on the whole core.
+//! - `consensus` also depends on `storage` and `raft`, and `broker` on all of these.
+//! - `connection` speaks the client protocol to `broker`.
 //! - The server and the simulator drive the core.
 //! - The client depends on `types`, `compression` and `wire`, and the CLI on the server and the client.
 //! - The server and the CLI share their JSON shapes through `views`. The server also runs the client's
@@ -33,10 +34,12 @@ const IO_CRATES: [&str; 14] = [
 
 /// The crates that `name` may depend on, or `None` for an unknown crate.
 fn allowed(name: &str) -> Option<Vec<&'static str>> {
-    let core = || ["types"].into_iter().chain(SIBLINGS).chain(["consensus", "broker"]);
+    let core = || ["types"].into_iter().chain(SIBLINGS).chain(["consensus", "broker", "connection"]);
     let allowed = match name {
-        "types" | "tidy" | "xtask" => vec![],
-        "broker" => core().filter(|name| *name != "broker").collect(),
+        "derive" | "tidy" | "xtask" => vec![],
+        "types" => vec!["derive"],
+        "broker" => core().filter(|name| !["broker", "connection"].contains(name)).collect(),
+        "connection" => vec!["types", "compression", "wire", "broker"],
         "views" => vec!["types", "wire"],
         "server" => core().chain(["views", "client"]).collect(),
         // Connects Raft groups to their log storage.
@@ -107,7 +110,8 @@ fn core_has_no_runtime_or_os_dependencies() {
         let mut arguments = vec!["tree", "--locked", "-p", &id, "-e", "normal,build", "--prefix", "none"];
         // The Raft engine pulls in an OS-seeded RNG whose output has no effect (see
         // `core/raft/src/engine/mod.rs`), so its dependencies are skipped.
-        let has_engine = package.name == "raft" || package.dependencies.iter().any(|d| d.name == "raft");
+        let has_engine = package.name == "raft"
+            || package.dependencies.iter().any(|d| ["raft", "broker"].contains(&d.name.as_str()));
         if has_engine {
             arguments.extend(["--prune", "raft"]);
         }

@@ -1,6 +1,6 @@
-//! Checks that paths mentioned in the documentation exist and that every mutant is documented.
+//! Checks that paths mentioned in the documentation exist.
 
-use crate::tree::{files, read, root};
+use crate::tree::{files, root};
 
 const FOLDERS: [&str; 8] = ["core/", "edge/", "sim/", "docs/", "bench/", "tidy/", "xtask/", ".ci/"];
 
@@ -12,13 +12,6 @@ fn named_paths(text: &str) -> Vec<String> {
     let is_literal = |word: &&str| !word.contains(['*', '{', ' ', '<', '\n', '…']);
     let paths = quoted.chain(linked).filter(is_path).filter(is_literal);
     paths.map(|path| path.split('#').next().unwrap_or_default().trim_end_matches('/').to_owned()).collect()
-}
-
-/// Extracts the variant names of enum `name` from source text.
-fn variants<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
-    let body = text.split(&format!("pub enum {name} {{")).nth(1).and_then(|rest| rest.split("\n}").next());
-    let lines = body.unwrap_or_default().lines().map(str::trim);
-    lines.filter(|line| !line.starts_with("//")).filter_map(|line| line.strip_suffix(',')).collect()
 }
 
 #[test]
@@ -34,32 +27,7 @@ fn paths_named_in_documents_exist() {
 }
 
 #[test]
-fn every_mutant_is_documented() {
-    let document = read("docs/internals/simulation.md");
-    let mutant_files = files()
-        .into_iter()
-        .filter(|file| file.path.starts_with("core/") && file.path.ends_with("/mutants.rs"));
-    let mut count = 0;
-    for file in mutant_files {
-        let mutants = variants(&file.text, "Mutant");
-        assert!(!mutants.is_empty(), "{} defines no mutants", file.path);
-        for mutant in mutants {
-            assert!(
-                document.contains(&format!("`{mutant}`")),
-                "docs/internals/simulation.md does not mention {mutant}"
-            );
-            count += 1;
-        }
-    }
-    assert!(count > 10, "too few mutants were found");
-}
-
-#[test]
 fn rules_detect_violations() {
     let text = "see `core/gone.rs`, `core/*/src` and [here](docs/gone.md#top), not `cargo run`";
     assert_eq!(named_paths(text), ["core/gone.rs", "docs/gone.md"]);
-    assert_eq!(
-        variants("pub enum Mutant {\n    /// One.\n    One,\n    Two,\n}\n", "Mutant"),
-        ["One", "Two"]
-    );
 }

@@ -8,6 +8,7 @@
 #![cfg(test)]
 #![allow(clippy::unwrap_used)]
 
+mod broker_layers;
 #[path = "../../xtask/src/capabilities.rs"]
 mod capabilities;
 mod code;
@@ -19,6 +20,7 @@ mod file_layout;
 mod invariants;
 mod manifests;
 mod markdown;
+mod mutants;
 mod portability;
 mod publishing;
 mod tree;

@@ -4,7 +4,7 @@ use crate::manifests::cargo;
 
 #[test]
 fn the_client_and_its_dependencies_can_be_packaged() {
-    for name in ["malachi-types", "malachi-compression", "malachi-wire", "malachi-client"] {
+    for name in ["malachi-derive", "malachi-types", "malachi-compression", "malachi-wire", "malachi-client"] {
         let package =
             |flag| cargo(&["package", "--locked", "--allow-dirty", "--exclude-lockfile", flag, "-p", name]);
         assert!(package("--list").lines().any(|file| file == "LICENSE"), "{name} has no licence file");

@@ -6,6 +6,7 @@ mod capabilities;
 mod check;
 mod console;
 mod fuzz;
+mod mutants;
 mod python;
 mod shell;
 mod test;
@@ -36,6 +37,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["test-python", arguments @ ..] => python::test(arguments),
         ["screenshots"] => console::in_browser("screenshots"),
         ["verify"] => verify(),
+        ["mutants"] => mutants::check_all(target_dir()?.as_ref()),
         ["fix"] => fix(),
         ["dist"] => dist(),
         ["drill-chaos"] => test::drill("process_and_network_faults"),

@@ -4,80 +4,73 @@
 //! the actions and feeds their results back as new events. This crate does no I/O, reads no clock and uses
 //! only seeded randomness.
 //!
+//! Each module below imports only from those listed after it. Results and events travel back up through a
+//! queue in `runtime`, which `node` drains.
+//!
 //! | Module | Responsibility |
 //! |---|---|
-//! | [`api`] | Events, actions, configuration and statistics. Start here. |
-//! | [`node`] | The step function, which dispatches events to the modules below. |
-//! | [`mod@write`] | Produce: partitioning, offset assignment, replication and sealing. |
-//! | [`read`] | Fetch, long polls, push streams and seek. |
-//! | [`groups`] | Consumer groups: membership, assignment, commits and lag. |
-//! | [`auth`] | Logins, users and ACLs. |
-//! | [`budget`] | Fair shares of memory, and byte-rate quotas. |
-//! | `admin` | Topic and policy operations, and `explain`. |
-//! | [`maintenance`] | Failover, repair, retention, scrubbing and automatic split/merge. |
-//! | [`control`] | Cluster bootstrap, Raft group membership, the ring and feature flags. |
-//! | [`cluster_clock`] | The time that a majority of nodes supports, which the server passes to the node. |
-//! | `replica` | One interface to local and remote segment replicas. |
+//! | `node` | The step function, which only dispatches. |
+//! | `admin` | One handler per admin operation, and `explain`. |
+//! | [`control`] | Cluster bootstrap, Raft group membership, the ring and upgrades. |
+//! | `maintenance` | Failover, repair, retention, scrubbing and automatic split/merge. |
+//! | `groups` | Consumer groups: membership, assignment, push streams, commits and lag. |
+//! | `health` | Detects sick nodes and volumes. |
+//! | `read` | Fetch, long polls, high watermarks and seek. |
+//! | `write` | Produce: partitioning, offset assignment, replication and sealing. |
+//! | `auth` | Logins and permission checks. |
+//! | `context` | Bundles the next three into one argument. |
+//! | `replica` | The segment store, and one interface to local and remote replicas. |
 //! | [`metadata`](mod@crate::metadata) | Proposals, read barriers and the local view of the metadata. |
-//! | `runtime` | Peer liveness, randomness and store request tracking. |
+//! | `runtime` | Timers, RPCs, scans, the event queue and peer liveness. |
+//! | [`api`] | Events, actions, configuration and statistics. Start here. |
+//! | [`budget`] | Fair shares of memory, and byte-rate quotas. |
+//! | [`cluster_clock`] | The time that a majority of nodes supports, which the server passes to the node. |
 
 mod admin;
 pub mod api;
-pub mod auth;
+mod auth;
 pub mod budget;
 pub mod cluster_clock;
+mod context;
 pub mod control;
-pub mod groups;
-pub mod maintenance;
+mod groups;
+mod health;
+mod maintenance;
 pub mod metadata;
-pub mod mutants;
-pub mod node;
-pub mod read;
+mod node;
+mod read;
 mod replica;
 mod runtime;
-#[cfg(feature = "mutants")]
-pub mod test_hooks;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
-pub mod write;
+mod write;
 
 pub use ::metadata::cluster::{Constraints, LockoutRules, Policy, Setting};
 pub use ::metadata::machine::Version as MachineVersion;
 pub use ::metadata::vnode::TopicState;
 pub use ::placement::place::Policy as PlacementPolicy;
-pub use admin::inspect::RangeOutline;
-pub use api::action::{
-    Action, Actions, Credentials, EffectiveSetting, Fetched, GroupInfo, ListedPolicy, LogEvent, MemberInfo,
-    RangeInfo, RangeState, RecordSlice, RegistrationConflict, Reply, SealCause, SettingSource, StopReason,
-    TopicPolicy, TopicSummary, UserInfo,
-};
+pub use admin::RangeOutline;
+pub use api::action::{Action, Actions, LogEvent, RegistrationConflict, SealCause, StopReason};
 pub use api::build::Build;
 pub use api::config::{
     BootstrapMode, Config, MinDomains, NodeIdentity, OrphanPolicy, Placement, Rebalance, SeedUser, Timing,
 };
-pub use api::event::{
-    AclGrant, AdminRequest, CallId, ClusterRequest, Commit, ConnectionId, Event, Fetch, FetchFormat, Login,
-    Membership, PeerEvent, PolicyRequest, Produce, Request, RequestId, RpcId, StreamAck, Subscribe,
-    UserRequest, Volume, VolumeSpace,
+pub use api::dispatch::Dispatch;
+pub use api::event::{CallId, ConnectionId, Event, PeerEvent, RequestId, RpcId, Volume, VolumeSpace};
+pub use api::health_log::HealthLogEvent;
+pub use api::policy::{EffectiveSetting, ListedPolicy, SettingSource, TopicPolicy};
+pub use api::reply::{Credentials, Fetched, RecordSlice, Reply};
+pub use api::request::{
+    Fetch, FetchFormat, Login, Membership, NewPassword, Produce, Request, Scan, Subscribe,
 };
-pub use api::stats::{ClusterGauges, Gauges, QuorumStats, TopicStats};
-pub use api::trace::TraceEvent;
-pub use auth::{LockedUser, Operation, Permissions, Role, Session};
+pub use api::session::{LockedUser, Operation, Permissions, Role, Session, UserInfo};
+pub use api::stats::{
+    ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StorageFailures, TopicStats,
+};
+pub use api::trace::{Requester, TraceEvent};
+pub use control::{JoinCheck, Registration};
 pub use groups::lag::{GroupLags, LaggingGroup};
-pub use metadata::placement_rules::DomainViolations;
 pub use node::Node;
-pub use node::health::HealthLogEvent;
-pub use node::join_check::JoinCheck;
-pub use node::readiness::Registration;
-pub use read::scan::{Layout, RangeLayout, Scan};
-pub use replica::disk_health::StorageFailures;
-pub use write::idempotence::DedupStats;
-pub use write::produce::Requester;
-
-/// Whether any core crate contains the deliberate bugs that test the simulator.
-pub const HAS_MUTANTS: bool = cfg!(feature = "mutants")
-    || consensus::HAS_MUTANTS
-    || membership::HAS_MUTANTS
-    || raft::HAS_MUTANTS
-    || storage::HAS_MUTANTS;
+#[cfg(any(test, feature = "test-hooks"))]
+pub use node::test_hooks;

@@ -15,8 +15,6 @@ pub mod action;
 pub mod envelope;
 pub mod heartbeat_batch;
 pub mod host;
-#[cfg(feature = "mutants")]
-pub mod mutants;
 mod registry;
 #[cfg(test)]
 mod tests;
@@ -25,6 +23,3 @@ pub use action::{Action, Stop};
 pub use envelope::RaftEnvelope;
 pub use heartbeat_batch::Heartbeat;
 pub use host::{Config, Host};
-
-/// Whether this build contains the deliberate bugs that test the simulator.
-pub const HAS_MUTANTS: bool = cfg!(feature = "mutants");

@@ -28,9 +28,6 @@ pub struct Config {
     /// The key that authenticates packets.
     pub key: Key,
     pub tuning: Tuning,
-    /// The mutant to enable, if any.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<crate::mutants::Mutant>,
 }
 
 impl Config {
@@ -44,25 +41,7 @@ impl Config {
         control_plane: u128,
         key: Key,
     ) -> Self {
-        Self {
-            node,
-            name,
-            address,
-            incarnation,
-            ceiling,
-            control_plane,
-            key,
-            tuning: Tuning::default(),
-            #[cfg(feature = "mutants")]
-            mutant: None,
-        }
-    }
-}
-
-#[cfg(feature = "mutants")]
-impl Config {
-    pub(crate) fn has_mutant(&self, mutant: crate::mutants::Mutant) -> bool {
-        self.mutant == Some(mutant)
+        Self { node, name, address, incarnation, ceiling, control_plane, key, tuning: Tuning::default() }
     }
 }
 

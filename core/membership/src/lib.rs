@@ -36,8 +36,6 @@ mod engine;
 pub mod event;
 pub mod incarnation;
 mod machine;
-#[cfg(feature = "mutants")]
-pub mod mutants;
 mod packet;
 #[cfg(test)]
 mod tests;
@@ -47,6 +45,3 @@ pub use config::{Config, Key, Tuning};
 pub use digest::Digest;
 pub use event::{Action, Event, MemberView, Status};
 pub use machine::{Counters, Membership, TableSizes};
-
-/// Whether this build contains the deliberate bugs that test the simulator.
-pub const HAS_MUTANTS: bool = cfg!(feature = "mutants");

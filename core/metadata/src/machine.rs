@@ -9,11 +9,11 @@
 //! would. Each state machine defines its own kinds and layouts.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use types::codec::{self, Reader};
+use types::codec::{self, Codec, Reader};
 use xxhash_rust::xxh64::xxh64;
 
 /// The state machine version that all members of a Raft group apply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct Version(pub u16);
 
 impl Version {

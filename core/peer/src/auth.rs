@@ -15,32 +15,18 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
-use types::codec::Writer;
+use types::codec::{Codec, Writer};
 use types::limits;
 
 /// The authentication method. Both sides must use the same one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub enum Authentication {
     /// No authentication. For development only: anyone who can reach the port is trusted.
-    Open,
+    Open = 0,
     /// A secret shared by all nodes.
-    Secret,
+    Secret = 1,
     /// Certificates only, verified in both directions by the transport.
-    Certificate,
-}
-
-impl Authentication {
-    pub(crate) fn number(self) -> u8 {
-        match self {
-            Self::Open => 0,
-            Self::Secret => 1,
-            Self::Certificate => 2,
-        }
-    }
-
-    pub(crate) fn from_number(number: u8) -> Option<Self> {
-        [Self::Open, Self::Secret, Self::Certificate].into_iter().find(|method| method.number() == number)
-    }
+    Certificate = 2,
 }
 
 impl fmt::Display for Authentication {

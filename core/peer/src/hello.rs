@@ -9,8 +9,8 @@
 //! The identity is untrusted until the peer has authenticated. Future versions may add data to the last
 //! field, which this version skips.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use types::codec::{Error, Reader, Writer};
+use bytes::{Bytes, BytesMut};
+use types::codec::{Codec, Error, Reader, Writer};
 use types::{ControlPlaneId, Incarnation, NodeId, limits};
 
 use crate::auth::Authentication;
@@ -23,7 +23,8 @@ pub(crate) const VERSIONS: (u16, u16) = (2, 2);
 pub(crate) const NONCE_BYTES: usize = 32;
 
 /// The identity that a node presents in the handshake.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[codec(valid = Self::is_valid)]
 pub struct PeerIdentity {
     /// The node's cluster; `None` if it has not joined one.
     pub control_plane: Option<ControlPlaneId>,
@@ -97,19 +98,11 @@ impl From<Error> for HelloError {
 impl Hello {
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(256);
-        bytes.put_slice(MAGIC);
-        bytes.put_u16(self.versions.0);
-        bytes.put_u16(self.versions.1);
-        bytes.put_u8(self.authentication.number());
-        bytes.put_slice(&self.nonce);
-        put_opt_u128(&mut bytes, self.identity.control_plane.map(|id| id.0));
-        bytes.put_u128(self.identity.node.0);
-        bytes.put_u64(self.identity.incarnation.0);
-        bytes.put_u64(self.identity.features);
-        bytes.put_blob(self.identity.name.as_bytes());
-        bytes.put_blob(self.identity.build.as_bytes());
-        bytes.put_blob(self.identity.address.as_bytes());
-        put_opt_u128(&mut bytes, self.expected_peer.map(|node| node.0));
+        bytes.put_raw(MAGIC);
+        (self.versions, self.authentication).encode_to(&mut bytes);
+        bytes.put_raw(&self.nonce);
+        self.identity.encode_to(&mut bytes);
+        self.expected_peer.encode_to(&mut bytes);
         bytes.put_blob(b"");
         bytes.freeze()
     }
@@ -127,23 +120,10 @@ impl Hello {
         if common_version(VERSIONS, versions).is_none() {
             return Err(HelloError::NoCommonVersion(versions.0, versions.1));
         }
-        let authentication =
-            Authentication::from_number(reader.u8()?).ok_or(Error::Invalid("an authentication method"))?;
+        let authentication = reader.read()?;
         let nonce = reader.take(NONCE_BYTES)?[..].try_into().expect("slice has NONCE_BYTES bytes");
-        let control_plane = opt_u128(&mut reader)?.map(ControlPlaneId);
-        let node = NodeId(reader.u128()?);
-        let incarnation = Incarnation(reader.u64()?);
-        let features = reader.u64()?;
-        let name = text(&mut reader, limits::NODE_NAME_BYTES_MAX)?;
-        let build = text(&mut reader, limits::NODE_NAME_BYTES_MAX)?;
-        let address = text(&mut reader, limits::NODE_ADDRESS_BYTES_MAX)?;
-        let expected_peer = opt_u128(&mut reader)?.map(NodeId);
-        reader.blob()?;
+        let (identity, expected_peer, _extensions): (_, _, Bytes) = reader.read()?;
         reader.finish()?;
-        if name.is_empty() {
-            return Err(Error::Invalid("a node's name").into());
-        }
-        let identity = PeerIdentity { control_plane, node, incarnation, features, name, build, address };
         Ok(Self { versions, authentication, nonce, identity, expected_peer })
     }
 }
@@ -154,39 +134,9 @@ pub(crate) fn common_version(local: (u16, u16), remote: (u16, u16)) -> Option<u1
     (lowest <= highest).then_some(highest)
 }
 
+/// Printable ASCII is safe to log without escaping.
 fn is_printable(bytes: &[u8], bytes_max: usize) -> bool {
     bytes.len() <= bytes_max && bytes.iter().all(u8::is_ascii_graphic)
-}
-
-/// Reads a string and requires printable ASCII, so that it is safe to log without escaping.
-pub(crate) fn text(reader: &mut Reader, bytes_max: usize) -> Result<String, Error> {
-    let bytes = reader.blob()?;
-    if !is_printable(&bytes, bytes_max) {
-        return Err(Error::Invalid("a string"));
-    }
-    Ok(bytes.iter().map(|byte| char::from(*byte)).collect())
-}
-
-pub(crate) fn put_opt_u128(bytes: &mut BytesMut, value: Option<u128>) {
-    bytes.put_bool(value.is_some());
-    if let Some(value) = value {
-        bytes.put_u128(value);
-    }
-}
-
-pub(crate) fn opt_u128(reader: &mut Reader) -> Result<Option<u128>, Error> {
-    if reader.bool()? { reader.u128().map(Some) } else { Ok(None) }
-}
-
-pub(crate) fn put_opt_u64(bytes: &mut BytesMut, value: Option<u64>) {
-    bytes.put_bool(value.is_some());
-    if let Some(value) = value {
-        bytes.put_u64(value);
-    }
-}
-
-pub(crate) fn opt_u64(reader: &mut Reader) -> Result<Option<u64>, Error> {
-    if reader.bool()? { reader.u64().map(Some) } else { Ok(None) }
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! The node-to-node protocol: a sans-I/O state machine for one connection, and the messages it carries.
 //!
 //! This crate implements the mutual authentication handshake, framing, multiplexed streams with flow control
-//! and scheduling, RPC deadlines, and the encoding of every message (`docs/internals/peer-protocol.md` lists them). Raft
-//! messages, metadata commands and forwarded requests are opaque bytes here. The driver of a [`Link`]
-//! supplies the socket, the clock and randomness.
+//! and scheduling, RPC deadlines, and the encoding of every message (`docs/internals/peer-protocol.md` lists
+//! them). Raft messages, metadata commands and forwarded requests are opaque bytes here. The driver of a
+//! [`Link`] supplies the socket, the clock and randomness.
 //!
 //! Invariants:
 //! - Only handshake frames are decoded until the peer has authenticated.
@@ -17,7 +17,6 @@ mod hello;
 mod link;
 pub mod message;
 mod refusal;
-mod rope;
 mod stream;
 
 pub use auth::{Authentication, Secret, SecretTooShort, Trust};
@@ -25,5 +24,4 @@ pub use hello::{Peer, PeerIdentity};
 pub use link::{CallFailure, CallId, Error, Link, Received, SendError, Setup, WindowPermit};
 pub use message::Message;
 pub use refusal::Refusal;
-pub use rope::Rope;
 pub use stream::{Class, StreamId};

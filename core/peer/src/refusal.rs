@@ -8,30 +8,30 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Refusal {
     /// The two builds have no version of the protocol in common.
-    Version,
+    Version = 1,
     /// The two sides use different authentication methods.
-    Authentication,
+    Authentication = 2,
     /// The proof failed: the secrets differ, or there is a man in the middle.
-    Secret,
+    Secret = 3,
     /// The nodes belong to different clusters.
-    ControlPlane,
+    ControlPlane = 4,
     /// Both sides have the same node id: a copied data directory, or a node that dialed itself.
-    SameNode,
+    SameNode = 5,
     /// The node that accepted is not the one the dialer expected.
-    UnexpectedNode,
+    UnexpectedNode = 6,
     /// A newer incarnation of the same node is connected.
-    Superseded,
+    Superseded = 7,
     /// The two nodes already have a connection.
-    AlreadyConnected,
+    AlreadyConnected = 8,
     /// The connection limit has been reached.
-    Busy,
+    Busy = 9,
     /// The node is shutting down.
-    Closing,
+    Closing = 10,
     /// The peer violated the protocol.
-    Malformed,
+    Malformed = 11,
     /// Another live process with the same node id is connected. One of the two runs on a copied data
     /// directory.
-    Duplicate,
+    Duplicate = 12,
 }
 
 impl Refusal {
@@ -54,20 +54,7 @@ impl Refusal {
     /// The number on the wire.
     #[must_use]
     pub fn number(self) -> u16 {
-        match self {
-            Self::Version => 1,
-            Self::Authentication => 2,
-            Self::Secret => 3,
-            Self::ControlPlane => 4,
-            Self::SameNode => 5,
-            Self::UnexpectedNode => 6,
-            Self::Superseded => 7,
-            Self::AlreadyConnected => 8,
-            Self::Busy => 9,
-            Self::Closing => 10,
-            Self::Malformed => 11,
-            Self::Duplicate => 12,
-        }
+        self as u16
     }
 
     /// Returns `None` for a number introduced by a newer build.
@@ -98,17 +85,7 @@ impl Refusal {
     /// Whether a retry may succeed without operator action.
     #[must_use]
     pub fn is_transient(self) -> bool {
-        match self {
-            Self::Superseded | Self::AlreadyConnected | Self::Busy | Self::Closing => true,
-            Self::Version
-            | Self::Authentication
-            | Self::Secret
-            | Self::ControlPlane
-            | Self::SameNode
-            | Self::UnexpectedNode
-            | Self::Malformed
-            | Self::Duplicate => false,
-        }
+        matches!(self, Self::Superseded | Self::AlreadyConnected | Self::Busy | Self::Closing)
     }
 }
 

@@ -4,12 +4,11 @@
 
 extern crate malachi_peer as peer;
 
-use std::collections::BTreeSet;
-
 use bytes::{Buf, Bytes};
+use peer::Message;
 use peer::message::{
-    Attributes, ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose,
-    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
+    ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
         self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
     },
@@ -20,21 +19,16 @@ use peer::message::{
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
-use peer::{Message, Rope};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use types::{
-    ControlPlaneId, Epoch, FenceToken, Generation, GroupName, Incarnation, Instant, MemberName, NodeId,
-    Offset, Position, ProducerEpoch, ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId,
-    SegmentSeq, Term, TopicId, VnodeId, WallTime,
+    Epoch, FenceToken, Generation, GroupName, Instant, MemberName, NodeId, Offset, Position, ProducerEpoch,
+    ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId, SegmentSeq, Term, TopicId,
+    VectoredBuf, VnodeId, WallTime,
 };
 
 fn bytes(len_max: usize) -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..=len_max).prop_map(Bytes::from)
-}
-
-fn text() -> impl Strategy<Value = String> {
-    "[!-~]{0,20}"
 }
 
 fn node() -> impl Strategy<Value = Option<NodeId>> {
@@ -44,27 +38,6 @@ fn node() -> impl Strategy<Value = Option<NodeId>> {
 prop_compose! {
     fn raft_message()(vnode in any::<u64>(), message in bytes(900)) -> RaftGroupMessage {
         RaftGroupMessage { vnode: VnodeId(vnode), message }
-    }
-}
-
-prop_compose! {
-    fn attributes()(
-        control_plane in prop::option::of(any::<u128>()), numbers in any::<[u64; 2]>(), name in text(),
-        address in text(), attributes in prop::collection::btree_map(bytes(9), bytes(9), 0..5),
-        capabilities in prop::collection::btree_set(bytes(9), 0..5),
-        led_vnodes in prop::collection::btree_map(any::<u64>(), any::<u64>(), 0..5),
-    ) -> Attributes {
-        let capabilities: BTreeSet<Bytes> = capabilities;
-        Attributes {
-            control_plane: control_plane.map(ControlPlaneId),
-            incarnation: Incarnation(numbers[0]),
-            name,
-            address,
-            attributes,
-            capabilities: capabilities.into_iter().collect(),
-            ring_version: numbers[1],
-            led_vnodes: led_vnodes.into_iter().map(|(vnode, term)| (VnodeId(vnode), Term(term))).collect(),
-        }
     }
 }
 
@@ -241,9 +214,8 @@ fn message() -> impl Strategy<Value = Message> {
         (any::<[u64; 2]>(), 0_u64..1 << 62, 0_u64..1000),
         (bytes(900), bytes(20)),
         prop::collection::vec(raft_message(), 1..5),
-        attributes(),
     );
-    parts.prop_map(|((kind, variant, hint), ([a, b], index, offset), (long, short), batch, attributes)| {
+    parts.prop_map(|((kind, variant, hint), ([a, b], index, offset), (long, short), batch)| {
         let (vnode, index) = (VnodeId(a), RaftIndex(index));
         let selector = variant;
         let variant = variant % 4;
@@ -368,7 +340,6 @@ fn message() -> impl Strategy<Value = Message> {
             }),
             Kind::Raft => Message::Raft(batch),
             Kind::RaftBulk => Message::RaftBulk(batch[0].clone()),
-            Kind::Attributes => Message::Attributes(attributes),
             Kind::Forward => Message::Forward(Forward { session: a, user: short, revision: b, body: long }),
             Kind::Observe => {
                 let snapshot_progress = hint.map(|_| (index, b));
@@ -414,7 +385,7 @@ fn message() -> impl Strategy<Value = Message> {
 }
 
 fn encode(message: &Message) -> Bytes {
-    let mut out = Rope::new();
+    let mut out = VectoredBuf::new();
     message.encode(&mut out);
     out.copy_to_bytes(out.remaining())
 }

@@ -4,12 +4,13 @@
 
 extern crate malachi_peer as peer;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::{Buf, Bytes};
+use peer::Message;
 use peer::message::{
-    Attributes, ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose,
-    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
+    ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
         self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
     },
@@ -20,11 +21,10 @@ use peer::message::{
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
-use peer::{Message, Rope};
 use types::{
-    ControlPlaneId, Epoch, FenceToken, Generation, GroupName, Incarnation, Instant, MemberName, NodeId,
-    Offset, Position, ProducerEpoch, ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId,
-    SegmentSeq, Term, TopicId, VnodeId, WallTime,
+    Epoch, FenceToken, Generation, GroupName, Instant, MemberName, NodeId, Offset, Position, ProducerEpoch,
+    ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId, SegmentSeq, Term, TopicId,
+    VectoredBuf, VnodeId, WallTime,
 };
 
 fn b(text: &'static str) -> Bytes {
@@ -43,26 +43,6 @@ fn vectors() -> Vec<(Message, String)> {
 
 fn raft_vectors() -> Vec<(Message, String)> {
     let hint = Some(NodeId(5));
-    let attributes = Attributes {
-        control_plane: Some(ControlPlaneId(5)),
-        incarnation: Incarnation(3),
-        name: "a@h".to_owned(),
-        address: "h:1".to_owned(),
-        attributes: BTreeMap::from([(b("rack"), b("r1")), (b("zone"), b(""))]),
-        capabilities: vec![b("x"), b("y")],
-        ring_version: 7,
-        led_vnodes: BTreeMap::from([(VnodeId(1), Term(2))]),
-    };
-    let attributes_hex = [
-        NODE,
-        "0000000000000003",
-        "00000003614068",
-        "00000003683a31",
-        "00000002000000047261636b000000027231000000047a6f6e6500000000",
-        "0000000200000001780000000179",
-        "0000000000000007",
-        "0000000100000000000000010000000000000002",
-    ];
     let applied = ProposeReply::Applied { index: RaftIndex(6), reply: b("ok") };
     let refused = |refusal| Message::ProposeReply(ProposeReply::Refused(refusal));
     vec![
@@ -71,7 +51,6 @@ fn raft_vectors() -> Vec<(Message, String)> {
             "000000020000000000000001000000026869000000000000000200000000".into(),
         ),
         (Message::RaftBulk(raft_message(1, "hi")), "0000000000000001000000026869".into()),
-        (Message::Attributes(attributes), attributes_hex.concat()),
         (
             Message::Forward(Forward { session: 8, user: b("me"), revision: 9, body: b("req") }),
             "0000000000000008000000026d65000000000000000900000003726571".into(),
@@ -412,7 +391,7 @@ fn load() -> Load {
 fn encodings_match_golden_vectors() {
     let mut kinds = BTreeSet::new();
     for (message, hex) in vectors() {
-        let mut out = Rope::new();
+        let mut out = VectoredBuf::new();
         message.encode(&mut out);
         let bytes = out.copy_to_bytes(out.remaining());
         let written: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();

@@ -24,8 +24,6 @@ pub mod group;
 pub mod image;
 pub mod members;
 pub mod message;
-#[cfg(feature = "mutants")]
-pub mod mutants;
 #[cfg(test)]
 mod tests;
 
@@ -38,6 +36,3 @@ pub use group::{Config, Error, Group, PeerView, Recovered};
 pub use image::Image;
 pub use members::{Change, InvalidChange, Member, MemberRole, Members, ReplicaId};
 pub use message::{Body, Message};
-
-/// Whether this build contains the deliberate bugs that test the simulator.
-pub const HAS_MUTANTS: bool = cfg!(feature = "mutants");

@@ -278,15 +278,6 @@ impl Repair {
         }
     }
 
-    /// The replica whose verification is in flight.
-    #[must_use]
-    pub fn verifying(&self) -> Option<NodeId> {
-        match self.stage {
-            Stage::VerifyingSource(node) => Some(node),
-            stage => (stage == Stage::Verifying).then_some(self.target),
-        }
-    }
-
     fn on_fenced(&mut self, status: ReplicaStatus) -> RepairAction {
         self.epoch = self.epoch.max(status.epoch);
         match self.expected.diagnose(&status) {

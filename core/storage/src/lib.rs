@@ -5,12 +5,8 @@
 
 pub mod disk;
 pub mod format;
-pub mod mutants;
 pub mod raft_log;
 mod recovery;
 pub mod salvage;
 pub mod segment;
 pub mod store;
-
-/// Whether this build contains the deliberate bugs that test the simulator.
-pub const HAS_MUTANTS: bool = cfg!(feature = "mutants");

@@ -37,11 +37,10 @@ use types::{Offset, WallTime};
 use crate::disk::{FileId, Step};
 use crate::format::batch::HEADER_BYTES;
 use crate::format::meta::Meta;
-use crate::mutants::Mutant;
 use crate::segment::index::SparseIndex;
 use crate::segment::scan::{Scan, Stop, TailSearch};
 use crate::store::replay::{JournalReplay, Patch};
-use crate::store::{Config, Damage, DamageClass};
+use crate::store::{Damage, DamageClass};
 
 /// Bytes examined on each side of the checkpoint when the frame before it is corrupt.
 const PROBE_BYTES: usize = 16;
@@ -82,10 +81,6 @@ pub(crate) struct Recovery {
     meta: Meta,
     file: FileId,
     file_len: u64,
-    truncate_corruption: bool,
-    keep_tail: bool,
-    stop_at_damage: bool,
-    ignore_journal_watermark: bool,
     stage: Stage,
     scan: Scan,
     synced_watermark: u64,
@@ -119,13 +114,7 @@ enum Stage {
 impl Recovery {
     /// Starts recovery of a log file of `file_len` bytes.
     #[must_use]
-    pub(crate) fn new(
-        config: &Config,
-        meta: Meta,
-        file: FileId,
-        file_len: u64,
-        replay: JournalReplay,
-    ) -> Self {
+    pub(crate) fn new(meta: Meta, file: FileId, file_len: u64, replay: JournalReplay) -> Self {
         let result = RecoveryResult {
             end: meta.base,
             position: 0,
@@ -136,17 +125,11 @@ impl Recovery {
             end_unknown: false,
         };
         let scan = Scan::new(meta.identity(), 0, meta.base, file_len);
-        let (truncate_corruption, keep_tail) =
-            (config.has_mutant(Mutant::TruncateCorruption), config.has_mutant(Mutant::KeepTornTail));
         let synced_watermark = meta.durable_position;
         let mut recovery = Self {
             meta,
             file,
             file_len,
-            truncate_corruption,
-            keep_tail,
-            stop_at_damage: config.has_mutant(Mutant::StopAtDamage),
-            ignore_journal_watermark: config.has_mutant(Mutant::IgnoreJournalWatermark),
             stage: Stage::Scan,
             scan,
             synced_watermark,
@@ -182,7 +165,7 @@ impl Recovery {
                 self.stage = Stage::Done;
                 let ends = self.replay.patches.iter().map(|patch| patch.position + patch.bytes.len() as u64);
                 self.file_len = ends.fold(self.file_len, u64::max);
-                if let Some(damage) = self.result.damage.filter(|_| !self.stop_at_damage) {
+                if let Some(damage) = self.result.damage {
                     self.scan =
                         Scan::new(self.meta.identity(), damage.position, damage.offset, self.file_len);
                     self.stage = Stage::Scan;
@@ -326,8 +309,8 @@ impl Recovery {
             Some(Stop::Bad(damage)) => damage.class,
             Some(Stop::Limit { .. }) | None => DamageClass::Truncated,
         };
-        let journal_watermark = if self.ignore_journal_watermark { 0 } else { self.journal_watermark() };
-        let corrupt = position < synced.max(journal_watermark) && !self.truncate_corruption;
+        let journal_watermark = self.journal_watermark();
+        let corrupt = position < synced.max(journal_watermark);
         if corrupt || class == DamageClass::Unsupported {
             self.result.damage = Some(Damage { position, offset: self.result.end, class, resume_at: None });
             self.synced_watermark = synced.max(journal_watermark);
@@ -345,7 +328,7 @@ impl Recovery {
         // A torn header never decodes, but erase it anyway so that it does not confuse manual inspection.
         let header_end =
             if search.clean { position } else { self.file_len.min(position + HEADER_BYTES as u64) };
-        let erase_to = if self.keep_tail { position } else { search.frames_end.max(header_end) };
+        let erase_to = search.frames_end.max(header_end);
         self.stage = Stage::Rewrite { at: synced.min(position), read: None, erase: (position, erase_to) };
     }
 

@@ -3,8 +3,42 @@
 //! A [`Reader`] checks every length and count against the remaining input before anything is allocated for
 //! it. Decoders end with [`Reader::finish`] to reject trailing bytes. The client protocol, the disk formats
 //! and the replicated state all use this module.
+//!
+//! # Declaring a message
+//!
+//! With `#[derive(Codec)]` the declaration is the layout, so **reordering fields changes the format**.
+//!
+//! | type | encoding |
+//! |---|---|
+//! | struct, tuple | the fields in order |
+//! | enum | the explicit discriminant as a `u8`, then the variant's fields |
+//! | `Option` | `00`, or `01` and the value |
+//! | `Bytes`, `String`, names | a blob: `length:u32 bytes` |
+//! | `Vec`, `BTreeMap`, `BTreeSet` | `count:u32`, then the items; keys ascend strictly |
+//!
+//! | `#[codec(..)]` | meaning |
+//! |---|---|
+//! | `len = 1..=MAX` | bounds a blob's length or a list's count, before its contents are read |
+//! | `valid = path` | a predicate that the decoded field, or the whole type, must satisfy |
+//! | `with = Type` | uses that [`Format`] |
+//! | `trailing` | the message ends before this field if the field has its default value |
+//! | `absent = value` | the field is not encoded, and decodes as `value` |
+//!
+//! An enum without fields also gets `ALL`, the array of its variants.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+mod value;
+
+use std::ops::RangeBounds;
+
+use bytes::{Buf, Bytes, BytesMut};
+
+pub use derive::{Codec, Variants};
+pub use value::{Codec, Format};
+
+/// Exclusive bound on the offsets and counters that a peer may send, so that arithmetic cannot overflow.
+pub(crate) const NUMBER_END: u64 = 1 << 62;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -18,6 +52,23 @@ pub enum Error {
     Invalid(&'static str),
 }
 
+/// Fails with [`Error::Invalid`] unless `is_valid`.
+#[inline]
+pub fn ensure(is_valid: bool, what: &'static str) -> Result<()> {
+    if is_valid { Ok(()) } else { Err(Error::Invalid(what)) }
+}
+
+/// The minimum of `sizes`, for derived constants.
+#[must_use]
+pub const fn smallest(mut sizes: &[usize]) -> usize {
+    let mut smallest = usize::MAX;
+    while let [size, rest @ ..] = sizes {
+        smallest = if *size < smallest { *size } else { smallest };
+        sizes = rest;
+    }
+    smallest
+}
+
 /// Reads fields from the front of a shared slice.
 #[derive(Clone, Debug)]
 pub struct Reader {
@@ -28,6 +79,29 @@ impl Reader {
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         Self { rest: bytes }
+    }
+
+    /// Runs `read` on `bytes`, and rejects what it leaves unread.
+    pub fn read_all<T, E: From<Error>>(
+        bytes: Bytes,
+        read: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut reader = Self::new(bytes);
+        let value = read(&mut reader)?;
+        reader.finish()?;
+        Ok(value)
+    }
+
+    /// The unread bytes.
+    #[must_use]
+    pub fn rest(&self) -> &[u8] {
+        &self.rest
+    }
+
+    /// Checks the length of the next blob or list, without consuming it.
+    pub fn check_len(&self, allowed: impl RangeBounds<usize>, what: &'static str) -> Result<()> {
+        let len = u32::from_be_bytes(*self.rest.first_chunk().ok_or(Error::Truncated)?);
+        ensure(allowed.contains(&(len as usize)), what)
     }
 
     /// Number of unread bytes.
@@ -128,49 +202,91 @@ impl Reader {
 }
 
 /// Appends fields to a buffer.
-pub trait Writer {
+pub trait Writer: Sized {
+    /// Writes `bytes` without a length.
+    fn put_raw(&mut self, bytes: &[u8]);
+
+    /// Like [`put_raw`](Self::put_raw), but the buffer may keep a reference instead of a copy.
+    fn put_shared(&mut self, bytes: &Bytes) {
+        self.put_raw(bytes);
+    }
+
     /// Writes `length:u32 bytes`. Panics above 4 GiB, which every caller's limits rule out.
-    fn put_blob(&mut self, bytes: &[u8]);
+    fn put_blob(&mut self, bytes: &[u8]) {
+        self.put_count(bytes.len());
+        self.put_raw(bytes);
+    }
+
     /// Writes `00` (null) or `01 length:u32 bytes`.
-    fn put_opt_blob(&mut self, bytes: Option<&[u8]>);
+    fn put_opt_blob(&mut self, bytes: Option<&[u8]>) {
+        self.put_bool(bytes.is_some());
+        if let Some(bytes) = bytes {
+            self.put_blob(bytes);
+        }
+    }
+
     /// Writes a list length as a `u32`.
-    fn put_count(&mut self, count: usize);
+    fn put_count(&mut self, count: usize) {
+        u32::try_from(count).expect("lengths are limited far below 4 GiB").encode_to(self);
+    }
+
+    fn put_list(&mut self, items: &[impl Codec]) {
+        self.put_count(items.len());
+        items.iter().for_each(|item| item.encode_to(self));
+    }
+
+    /// Writes a table of `count` rows; see [`Reader::rows`].
+    fn put_rows<'a, K: Codec, V: Codec + 'a>(
+        &mut self,
+        count: usize,
+        rows: impl Iterator<Item = (K, &'a V)>,
+    ) {
+        self.put_count(count);
+        for (key, value) in rows {
+            key.encode_to(self);
+            value.encode_to(self);
+        }
+    }
+
     /// Writes the shortest LEB128 encoding; see [`Reader::varint`].
-    fn put_varint(&mut self, value: u64);
+    fn put_varint(&mut self, mut value: u64) {
+        while value >= 0x80 {
+            self.put_raw(&[0x80 | (value & 0x7f) as u8]);
+            value >>= 7;
+        }
+        self.put_raw(&[value as u8]);
+    }
+
     /// Writes `00` or `01`.
-    fn put_bool(&mut self, value: bool);
+    fn put_bool(&mut self, value: bool) {
+        self.put_raw(&[u8::from(value)]);
+    }
 }
 
 impl Writer for BytesMut {
-    fn put_blob(&mut self, bytes: &[u8]) {
-        self.put_count(bytes.len());
+    #[inline]
+    fn put_raw(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }
+}
 
-    fn put_opt_blob(&mut self, bytes: Option<&[u8]>) {
-        match bytes {
-            None => self.put_u8(0),
-            Some(bytes) => {
-                self.put_u8(1);
-                self.put_blob(bytes);
-            }
-        }
+/// A writer that only counts.
+#[derive(Debug)]
+pub struct Length(usize);
+
+impl Length {
+    /// The number of bytes that `encode` writes.
+    pub fn of(encode: impl FnOnce(&mut Self)) -> usize {
+        let mut length = Self(0);
+        encode(&mut length);
+        length.0
     }
+}
 
-    fn put_count(&mut self, count: usize) {
-        self.put_u32(u32::try_from(count).expect("lengths are limited far below 4 GiB"));
-    }
-
-    fn put_varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.put_u8(0x80 | (value & 0x7f) as u8);
-            value >>= 7;
-        }
-        self.put_u8(value as u8);
-    }
-
-    fn put_bool(&mut self, value: bool) {
-        self.put_u8(u8::from(value));
+impl Writer for Length {
+    #[inline]
+    fn put_raw(&mut self, bytes: &[u8]) {
+        self.0 += bytes.len();
     }
 }
 

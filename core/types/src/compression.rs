@@ -50,6 +50,8 @@ impl Compression {
     }
 }
 
+crate::encode_as!(Compression => u8, |codec| codec.id(), Self::from_id);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,15 +2,23 @@
 
 use std::fmt;
 
+use crate::codec::{self, Codec};
+
 macro_rules! counter {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
         pub struct $name(pub u64);
 
         impl $name {
             /// The initial value.
             pub const ZERO: Self = Self(0);
+
+            /// Whether a peer may send this value: arithmetic on it cannot overflow.
+            #[must_use]
+            pub fn is_bounded(&self) -> bool {
+                self.0 < codec::NUMBER_END
+            }
 
             /// Returns the next value. Panics on overflow, which increments of one cannot reach in practice.
             #[must_use]

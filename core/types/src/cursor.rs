@@ -28,7 +28,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::codec::{self, Reader, Writer};
+use crate::codec::{self, Codec, Reader, Writer};
 use crate::{Generation, KeySpan, MemberName, Offset, RangeSeq, TopicId, limits};
 
 const VERSION: u8 = 2;
@@ -74,7 +74,7 @@ pub struct CursorMember {
 }
 
 /// A consumer's position (range and offset) for one span of the keyspace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct SpanPosition {
     /// The range being read for this span: a current range, or an ancestor that is not fully consumed.
     pub range: RangeSeq,

@@ -8,6 +8,8 @@ use std::fmt;
 
 use xxhash_rust::xxh32::xxh32;
 
+use crate::codec::Codec;
+
 /// The hash function that partitions a topic's keys. It is stored with the topic and never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeyHash {
@@ -40,7 +42,7 @@ impl KeyHash {
 }
 
 /// A hash slot in a keyspace: `0 <= position < size`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct Position(pub u32);
 
 /// A topic's keyspace. The number of positions is a power of two from 2 to 2^32.
@@ -181,6 +183,10 @@ impl fmt::Debug for KeySpan {
         write!(f, "[{}, {})", self.start, self.end)
     }
 }
+
+crate::encode_as!(KeyHash => u8, |hash| hash.id(), Self::from_id);
+crate::encode_as!(Keyspace => u8, |keyspace| keyspace.bits, Self::from_bits);
+crate::encode_as!(KeySpan => (u64, u64), |span| (span.start, span.end), |(start, end)| Self::new(start, end));
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]

@@ -1,9 +1,12 @@
 //! Basic types shared by all other crates.
 //!
 //! Contains names and ids, keyspace, quorum and offset arithmetic, the client cursor, and a bounds-checked
-//! byte codec. This crate knows nothing about protocols, files or clocks, and depends on no other workspace
-//! crate.
+//! byte codec. This crate knows nothing about protocols, files or clocks.
 
+// Derived code names this crate as its dependents do.
+extern crate self as types;
+
+mod backoff;
 pub mod codec;
 pub mod compression;
 pub mod counters;
@@ -16,10 +19,15 @@ pub mod offset;
 pub mod producer;
 pub mod quorum;
 pub mod record;
+pub mod replica;
 pub mod ring;
+mod rng;
 pub mod selector;
 pub mod time;
+mod vectored;
 
+pub use backoff::Backoff;
+pub use codec::Codec;
 pub use compression::Compression;
 pub use counters::{Epoch, FenceToken, Generation, Incarnation, RaftIndex, Term};
 pub use ids::{
@@ -30,4 +38,6 @@ pub use keyspace::{KeySpan, Keyspace, Position};
 pub use offset::Offset;
 pub use producer::{ProducerEpoch, ProducerId, ProducerSequence};
 pub use ring::{Ring, TokenRange};
+pub use rng::Rng;
 pub use time::{Instant, WallTime};
+pub use vectored::VectoredBuf;

@@ -172,8 +172,6 @@ pub const NODE_ADDRESS_BYTES_MAX: usize = 262;
 pub const NODE_ATTRIBUTES_MAX: usize = 64;
 /// Longest value of an attribute, bytes.
 pub const NODE_ATTRIBUTE_BYTES_MAX: usize = 256;
-/// Vnodes that a node lists in one leadership announcement.
-pub const NODE_LED_VNODES_MAX: usize = 65_536;
 /// Pending long polls from Raft group observers at one node, across all groups.
 pub const OBSERVERS_MAX: usize = 65_536;
 /// Raft messages per batch.

@@ -2,14 +2,22 @@
 
 use std::fmt;
 
+use crate::codec::{self, Codec};
+
 /// A record's offset in its range. Offsets start at 0, are contiguous across segments, and are never exposed
 /// to clients.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct Offset(pub u64);
 
 impl Offset {
     /// The first record of every range.
     pub const ZERO: Self = Self(0);
+
+    /// Whether a peer may send this value: arithmetic on it cannot overflow.
+    #[must_use]
+    pub fn is_bounded(&self) -> bool {
+        self.0 < codec::NUMBER_END
+    }
 
     /// Advances by `count` records, or returns `None` on overflow.
     #[must_use]

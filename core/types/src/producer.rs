@@ -1,22 +1,23 @@
 //! Idempotent producer ids and sequence numbers, which let a broker distinguish a retry from a new request.
 //!
-//! The broker owns the deduplication state and its expiry. `docs/developers/idempotence.md` explains why that state is
-//! sufficient.
+//! The broker owns the deduplication state and its expiry. `docs/developers/idempotence.md` explains why that
+//! state is sufficient.
 
 use crate::WallTime;
+use crate::codec::Codec;
 use crate::keyspace::{Keyspace, Position};
 
 /// Identifies a producer. Ids are random so that they cannot be guessed; 0 means no producer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct ProducerId(pub u64);
 
 /// A producer-chosen epoch. Once a broker has seen an epoch, it rejects lower ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct ProducerEpoch(pub u32);
 
 /// Identifies one request of an idempotent producer. Requests with the same producer, epoch and `first` are
 /// duplicates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct ProducerSequence {
     pub producer: ProducerId,
     pub epoch: ProducerEpoch,
@@ -29,7 +30,8 @@ pub struct ProducerSequence {
     /// of its frames.
     pub first_sent_at: WallTime,
     /// The `first` of an earlier request that must precede this one: a range accepts this request only if it
-    /// already has that one. May differ between retries.
+    /// already has that one. May differ between retries. Each protocol encodes it in its own way.
+    #[codec(absent = None)]
     pub after: Option<u32>,
 }
 

@@ -11,13 +11,14 @@
 use std::collections::BTreeMap;
 
 use crate::VnodeId;
+use crate::codec::Codec;
 
 /// Number of hash slots on the ring.
 pub const HASH_SLOTS: u64 = 1 << 32;
 
 /// The interval `(after, upto]` of 32-bit hashes, wrapping around if necessary. Equal bounds mean the whole
 /// ring.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub struct TokenRange {
     /// The previous vnode's token; exclusive.
     pub after: u32,

@@ -48,6 +48,8 @@ impl Selector {
     }
 }
 
+crate::encode_as!(Selector => blob, |it| it.text.as_bytes(), |text| str::from_utf8(&text).ok()?.parse().ok());
+
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)

@@ -3,10 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::codec::Codec;
+
 /// A point on the driver's monotonic clock, in microseconds since an arbitrary start.
 ///
 /// Comparable only with instants of the same driver in the same process lifetime.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct Instant(pub u64);
 
 impl Instant {
@@ -34,7 +36,7 @@ impl Instant {
 }
 
 /// Milliseconds since the Unix epoch. Not monotonic, so use it only for display and retention.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct WallTime(pub u64);
 
 impl fmt::Display for WallTime {

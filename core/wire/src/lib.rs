@@ -1,7 +1,7 @@
 //! Encoding and decoding of the client protocol.
 //!
-//! This crate defines frames, requests, responses and error reasons (`docs/reference/protocol.md` lists them all). It does
-//! no I/O and knows nothing about sessions, topics or authorization.
+//! This crate defines frames, requests, responses and error reasons (`docs/reference/protocol.md` lists them
+//! all). It does no I/O and knows nothing about sessions, topics or authorization.
 //!
 //! Invariants:
 //! - Decoding never panics: any input yields a message or an error. Lengths and counts are checked against
@@ -9,21 +9,21 @@
 //! - A decoder consumes its whole payload, and `decode(encode(x)) == x`.
 //! - Records pass through as shared slices. They are validated once on arrival and never re-encoded.
 
-pub mod api_key;
 pub mod backup;
 pub mod features;
+mod formats;
 pub mod frame;
+mod operations;
 pub mod reason;
 pub mod request;
 pub mod response;
 pub mod scan;
-pub mod vectored;
 
-pub use api_key::ApiKey;
+pub use operations::ApiKey;
 pub use reason::{Effect, Reason, Retry};
 pub use request::Request;
 pub use response::{BatchPage, Page, Payload, Response};
-pub use vectored::VectoredBuf;
+pub use types::VectoredBuf;
 
 use bytes::Bytes;
 

@@ -2,13 +2,16 @@
 //!
 //! Clients compare reason tokens byte for byte, so a token is never renamed or reused. If several operations
 //! can return a token, its classification is the one that is safe for all of them.
+//!
+//! An error that a produce can get after routing has an unknown effect: if the request spans ranges, other
+//! ranges may have stored their sub-batches. All records are routed before any is appended.
 
-#![warn(clippy::wildcard_enum_match_arm, reason = "every reason must state its retry and effect semantics")]
-
-/// Each entry is `Name = token => next step`. Its doc comment is also the description that users see.
+/// Each entry is `Name = token, retry, effect, closes => next step`. Users see its doc comment.
 macro_rules! reasons {
-    ($($(#[doc = $doc:literal])+ $name:ident = $token:literal => $next_step:literal,)*) => {
-        /// Why a request failed. A test keeps the table in `docs/reference/protocol.md` in sync with this list.
+    ($($(#[doc = $doc:literal])+ $name:ident = $token:literal, $retry:expr, $effect:expr,
+        closes: $closes:literal => $next_step:literal,)*) => {
+        /// Why a request failed. A test keeps the table in `docs/reference/protocol.md` in sync with this
+        /// list.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Reason {
             $($(#[doc = $doc])+ $name,)*
@@ -34,6 +37,31 @@ macro_rules! reasons {
                 }
             }
 
+            /// When a retry of the same request may succeed.
+            #[must_use]
+            pub fn retry(self) -> Retry {
+                match self {
+                    $(Self::$name => $retry,)*
+                }
+            }
+
+            /// The possible side effects of a request that failed with this reason.
+            #[must_use]
+            pub fn effect(self) -> Effect {
+                match self {
+                    $(Self::$name => $effect,)*
+                }
+            }
+
+            /// Whether the broker always closes the connection after this error. It also closes it after any
+            /// error that fails authentication or terminates a subscription.
+            #[must_use]
+            pub fn closes_connection(self) -> bool {
+                match self {
+                    $(Self::$name => $closes,)*
+                }
+            }
+
             /// What a user or operator should do about the error.
             #[must_use]
             pub fn next_step(self) -> &'static str {
@@ -47,225 +75,255 @@ macro_rules! reasons {
 
 reasons! {
     /// The user is locked out after too many failed logins.
-    AccountLocked = "account_locked" =>
+    AccountLocked = "account_locked", Retry::AfterChange, Effect::None, closes: true =>
         "Wait for the lockout to expire, or ask an administrator to run `malachi user unlock USER`.",
     /// The topic already exists.
-    AlreadyExists = "already_exists" =>
+    AlreadyExists = "already_exists", Retry::Never, Effect::None, closes: false =>
         "Use the existing topic or another name. `malachi topic create --if-not-exists` accepts an existing \
          topic.",
     /// The client sent a request before logging in.
-    AuthRequired = "auth_required" => "Authenticate in the first frame of the connection.",
+    AuthRequired = "auth_required", Retry::Never, Effect::None, closes: true =>
+        "Authenticate in the first frame of the connection.",
     /// The range covers a single hash value, so it cannot be split.
-    CannotSplit = "cannot_split" =>
+    CannotSplit = "cannot_split", Retry::Never, Effect::None, closes: false =>
         "Spread the load over more keys, or create a topic with more `--keyspace-bits`.",
     /// The broker has too many connections from this IP address or user.
-    ConnectionLimitExceeded = "connection_limit_exceeded" =>
+    ConnectionLimitExceeded = "connection_limit_exceeded", Retry::AfterChange, Effect::None, closes: true =>
         "Close idle clients, or raise the broker's `MALACHI_MAX_CONN_PER_IP` or `MALACHI_MAX_TOTAL_CONN`.",
     /// The next records are lost, and `MALACHI_STOP_AT_DATA_LOSS` forbids skipping them.
-    DataLoss = "data_loss" =>
+    DataLoss = "data_loss", Retry::Never, Effect::None, closes: false =>
         "See `malachi explain range`. Restore a replica, or move past the gap with `malachi group reset \
          --to-time`.",
     /// A node is down or its build does not support the feature flag.
-    FlagUnsupported = "flag_unsupported" =>
+    FlagUnsupported = "flag_unsupported", Retry::AfterChange, Effect::None, closes: false =>
         "Upgrade or restart those nodes, or remove them with `malachi cluster remove NODE`, then retry.",
     /// The request exceeds the broker's maximum request size.
-    FrameTooLarge = "frame_too_large" =>
+    FrameTooLarge = "frame_too_large", Retry::Never, Effect::None, closes: true =>
         "Send smaller batches or records, or raise the broker's `MALACHI_MAX_FRAME_SIZE`.",
     /// The broker has reached its connection limit.
-    GlobalLimitExceeded = "global_limit_exceeded" =>
+    GlobalLimitExceeded = "global_limit_exceeded", Retry::AfterChange, Effect::None, closes: true =>
         "Connect to another broker, or raise `MALACHI_MAX_TOTAL_CONN`.",
     /// The consumer group has running consumers.
-    GroupActive = "group_active" =>
+    GroupActive = "group_active", Retry::AfterChange, Effect::None, closes: false =>
         "Stop its consumers; see `malachi group describe TOPIC GROUP`. If all are members, a reset can use \
          `--force`.",
     /// The available nodes cannot meet the topic's placement constraints or minimum of failure domains.
-    InsufficientDomains = "insufficient_domains" =>
+    InsufficientDomains = "insufficient_domains", Retry::AfterChange, Effect::Unknown, closes: false =>
         "Restore missing nodes (`malachi cluster status`), or relax the rules (`malachi policy get`).",
     /// The broker failed unexpectedly.
-    InternalError = "internal_error" =>
+    InternalError = "internal_error", Retry::BackOff, Effect::Unknown, closes: false =>
         "Retry. If it fails again, report a bug and include the broker's log.",
     /// The ACL pattern is invalid.
-    InvalidAcl = "invalid_acl" =>
+    InvalidAcl = "invalid_acl", Retry::Never, Effect::None, closes: false =>
         "Use a topic or group name, or a prefix followed by `*`. Quote the pattern in the shell.",
     /// The user name or password is wrong, or the token or certificate was not accepted.
-    InvalidCredentials = "invalid_credentials" =>
+    InvalidCredentials = "invalid_credentials", Retry::Never, Effect::None, closes: true =>
         "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--user` and `--password-stdin`. For a token or \
          certificate, the broker's audit log has the cause.",
     /// The cursor (read position) is corrupt or was not issued for this topic.
-    InvalidCursor = "invalid_cursor" =>
+    InvalidCursor = "invalid_cursor", Retry::Never, Effect::None, closes: false =>
         "Restart the consumer without its saved cursor, or set a group's position with `malachi group \
          reset`.",
     /// The feature flag name is invalid.
-    InvalidFlag = "invalid_flag" => "Use a name from `malachi flag list`.",
+    InvalidFlag = "invalid_flag", Retry::Never, Effect::None, closes: false =>
+        "Use a name from `malachi flag list`.",
     /// The consumer group or member name is missing or invalid.
-    InvalidGroup = "invalid_group" =>
+    InvalidGroup = "invalid_group", Retry::Never, Effect::None, closes: false =>
         "Use at most 255 characters from `A-Z a-z 0-9 . _ @ : / + -`, other than `.` and `..`.",
     /// The ACL entry has an invalid operation (allowed: produce, consume, group).
-    InvalidOperation = "invalid_operation" => "Use one of the allowed operations.",
+    InvalidOperation = "invalid_operation", Retry::Never, Effect::None, closes: false =>
+        "Use one of the allowed operations.",
     /// The new password is empty, too short or too common.
-    InvalidPassword = "invalid_password" =>
+    InvalidPassword = "invalid_password", Retry::Never, Effect::None, closes: false =>
         "Use at least 8 characters, or the broker's `MALACHI_MIN_PASSWORD_LEN`. Avoid the user name, common \
          words, repetitions and sequences.",
     /// The request has invalid permissions (allowed: admin, produce, consume).
-    InvalidPermissions = "invalid_permissions" =>
+    InvalidPermissions = "invalid_permissions", Retry::Never, Effect::None, closes: false =>
         "Pass a comma-separated list of allowed permissions to `--perms`.",
     /// The storage policy has an invalid name or setting.
-    InvalidPolicy = "invalid_policy" =>
+    InvalidPolicy = "invalid_policy", Retry::Never, Effect::None, closes: false =>
         "Use a name of 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`, and `--read-max-age-ms` \
          only with `--unread-max-age-ms`. Keep `--min-domains` within the replication factor.",
     /// The request has an invalid role (allowed: viewer, operator, admin, none).
-    InvalidRole = "invalid_role" => "Assign an allowed role with `malachi user role USER ROLE`.",
+    InvalidRole = "invalid_role", Retry::Never, Effect::None, closes: false =>
+        "Assign an allowed role with `malachi user role USER ROLE`.",
     /// The topic name is invalid.
-    InvalidTopicName = "invalid_topic_name" =>
+    InvalidTopicName = "invalid_topic_name", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 200 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",
     /// The user name is invalid.
-    InvalidUsername = "invalid_username" => "Use 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`.",
+    InvalidUsername = "invalid_username", Retry::Never, Effect::None, closes: false =>
+        "Use 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`.",
     /// The number of metadata shards (vnodes) is out of range.
-    InvalidVnodeCount = "invalid_vnode_count" => "Use 1 to 4096 vnodes.",
+    InvalidVnodeCount = "invalid_vnode_count", Retry::Never, Effect::None, closes: false =>
+        "Use 1 to 4096 vnodes.",
     /// No other node is active to take over this node's data.
-    LastNode = "last_node" => "Add a node first; see `malachi cluster add`.",
+    LastNode = "last_node", Retry::AfterChange, Effect::None, closes: false =>
+        "Add a node first; see `malachi cluster add`.",
     /// The broker could not decode the request.
-    MalformedRequest = "malformed_request" =>
+    MalformedRequest = "malformed_request", Retry::Never, Effect::None, closes: false =>
         "Check that the client and broker versions are compatible. If they are, report a bug in the client.",
     /// The topic's metadata is moving to another metadata shard.
-    Migrating = "migrating" => "Retry shortly. `malachi ring` shows the move.",
+    Migrating = "migrating", Retry::Soon, Effect::Unknown, closes: false =>
+        "Retry shortly. `malachi ring` shows the move.",
     /// Certificate authentication is disabled.
-    MtlsAuthDisabled = "mtls_auth_disabled" =>
+    MtlsAuthDisabled = "mtls_auth_disabled", Retry::Never, Effect::None, closes: true =>
         "Log in with a user name and password, or set the broker's `MALACHI_MTLS_AUTH`.",
     /// The listener does not check client certificates.
-    MtlsAuthUnavailable = "mtls_auth_unavailable" => "Set the broker's `MALACHI_TLS_VERIFY=verify_peer`.",
+    MtlsAuthUnavailable = "mtls_auth_unavailable", Retry::Never, Effect::None, closes: true =>
+        "Set the broker's `MALACHI_TLS_VERIFY=verify_peer`.",
     /// No live broker can store a new segment.
-    NoBrokers = "no_brokers" =>
+    NoBrokers = "no_brokers", Retry::BackOff, Effect::Unknown, closes: false =>
         "Look for dead, draining or full nodes with `malachi cluster status` and `malachi explain node \
          NODE`.",
     /// The client presented no certificate.
-    NoPeerCertificate = "no_peer_certificate" => "Present a client certificate, or log in with a password.",
+    NoPeerCertificate = "no_peer_certificate", Retry::Never, Effect::None, closes: true =>
+        "Present a client certificate, or log in with a password.",
     /// A majority of the replicas did not acknowledge the write.
-    NoQuorum = "no_quorum" =>
+    NoQuorum = "no_quorum", Retry::BackOff, Effect::Unknown, closes: false =>
         "Restore the nodes that `malachi cluster status` shows as down, then retry. `malachi explain range \
          TOPIC RANGE` shows what blocks writes.",
     /// The cluster is still bootstrapping and has no metadata shards yet.
-    NoRing = "no_ring" => "Check that the nodes in `MALACHI_SEED_NODES` are running, then retry.",
+    NoRing = "no_ring", Retry::BackOff, Effect::None, closes: false =>
+        "Check that the nodes in `MALACHI_SEED_NODES` are running, then retry.",
     /// The topic has no such group.
-    NoSuchGroup = "no_such_group" => "See `malachi group list TOPIC`.",
+    NoSuchGroup = "no_such_group", Retry::AfterChange, Effect::None, closes: false =>
+        "See `malachi group list TOPIC`.",
     /// The node is unknown or was removed.
-    NoSuchNode = "no_such_node" => "See `malachi cluster status` for the list of nodes.",
+    NoSuchNode = "no_such_node", Retry::AfterChange, Effect::None, closes: false =>
+        "See `malachi cluster status` for the list of nodes.",
     /// The storage policy does not exist.
-    NoSuchPolicy = "no_such_policy" =>
+    NoSuchPolicy = "no_such_policy", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi policy list`, or create the policy with `malachi policy define`.",
     /// The topic has no range with that ID.
-    NoSuchRange = "no_such_range" => "See `malachi range list TOPIC`.",
+    NoSuchRange = "no_such_range", Retry::Never, Effect::None, closes: false =>
+        "See `malachi range list TOPIC`.",
     /// The connection has no open stream with that ID.
-    NoSuchStream = "no_such_stream" => "Subscribe again.",
+    NoSuchStream = "no_such_stream", Retry::Never, Effect::None, closes: false =>
+        "Subscribe again.",
     /// The topic does not exist.
-    NoSuchTopic = "no_such_topic" =>
+    NoSuchTopic = "no_such_topic", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi topic list`, or create the topic with `malachi topic create TOPIC`.",
     /// The node was never drained or still holds replicas.
-    NodeNotDrained = "node_not_drained" =>
+    NodeNotDrained = "node_not_drained", Retry::AfterChange, Effect::None, closes: false =>
         "Run `malachi cluster drain NODE --wait` first. Use `--force` only for a permanently dead node: \
          data with no other replica is lost.",
     /// The two ranges cannot be merged, because they are not the two halves of one split.
-    NotBuddies = "not_buddies" =>
+    NotBuddies = "not_buddies", Retry::Never, Effect::None, closes: false =>
         "Choose two adjacent, equally sized halves from `malachi range list TOPIC`.",
     /// This node does not hold the cluster Raft leader's lease for changing metadata shards.
-    NotLeaseHolder = "not_lease_holder" =>
+    NotLeaseHolder = "not_lease_holder", Retry::Soon, Effect::None, closes: false =>
         "Retry, or connect to the leader shown by `malachi cluster status`.",
     /// This node no longer coordinates the member's consumer group.
-    NotOwner = "not_owner" => "Retry shortly, to reach the new group coordinator.",
+    NotOwner = "not_owner", Retry::Soon, Effect::None, closes: false =>
+        "Retry shortly, to reach the new group coordinator.",
     /// Token authentication is disabled.
-    OidcAuthDisabled = "oidc_auth_disabled" =>
+    OidcAuthDisabled = "oidc_auth_disabled", Retry::Never, Effect::None, closes: true =>
         "Log in with a user name and password, or set the broker's `MALACHI_OIDC_AUTH`.",
     /// Token authentication is not configured.
-    OidcMisconfigured = "oidc_misconfigured" =>
+    OidcMisconfigured = "oidc_misconfigured", Retry::Never, Effect::None, closes: true =>
         "See the broker's log: an `OIDC` setting is unusable, or the provider has not supplied its keys.",
     /// The producer's previous batch is not stored yet.
-    OutOfOrder = "out_of_order" => "Resend the unacknowledged batches in order.",
+    OutOfOrder = "out_of_order", Retry::Soon, Effect::None, closes: false =>
+        "Resend the unacknowledged batches in order.",
     /// The retry is older than the deduplication window, so the broker cannot tell whether an earlier attempt
     /// stored all of its records.
-    OutOfWindow = "out_of_window" =>
+    OutOfWindow = "out_of_window", Retry::AfterChange, Effect::Unknown, closes: false =>
         "Check which records the topic has, or resend them and accept duplicates.",
     /// The broker is saturated or has reached a capacity limit; nothing was stored.
-    Overloaded = "overloaded" =>
+    Overloaded = "overloaded", Retry::BackOff, Effect::None, closes: false =>
         "Retry with backoff, or reduce the load. At the limit of users, ACL entries, policies or group \
          members, remove some first.",
     /// The user lacks permission for the operation.
-    PermissionDenied = "permission_denied" =>
+    PermissionDenied = "permission_denied", Retry::Never, Effect::None, closes: false =>
         "Log in as another user with `--user`, or ask an administrator to check `malachi user list` and \
          `malachi acl list USER`. A consumer group may need `malachi acl grant USER group GROUP`.",
     /// The cluster could not commit the change to its metadata.
-    PersistFailed = "persist_failed" =>
+    PersistFailed = "persist_failed", Retry::BackOff, Effect::Unknown, closes: false =>
         "Check with `malachi cluster status` that a majority of the nodes is up, then retry.",
     /// A topic is bound to the storage policy.
-    PolicyInUse = "policy_in_use" => "Run `malachi policy unbind` for each such topic, or use `--force`.",
+    PolicyInUse = "policy_in_use", Retry::AfterChange, Effect::None, closes: false =>
+        "Run `malachi policy unbind` for each such topic, or use `--force`.",
     /// A producer with the same ID and a newer epoch has replaced this one.
-    ProducerFenced = "producer_fenced" => "Stop this producer, or create a new one.",
+    ProducerFenced = "producer_fenced", Retry::Never, Effect::None, closes: false =>
+        "Stop this producer, or create a new one.",
     /// The producer's deduplication state no longer covers this sequence. This attempt stored nothing, but an
     /// earlier one may have.
-    ProducerForgotten = "producer_forgotten" =>
+    ProducerForgotten = "producer_forgotten", Retry::Never, Effect::None, closes: false =>
         "Check whether the topic has the records, then continue with a new producer.",
     /// This IP address has had too many failed logins.
-    RateLimitExceeded = "rate_limit_exceeded" =>
+    RateLimitExceeded = "rate_limit_exceeded", Retry::AfterChange, Effect::None, closes: true =>
         "Wait a minute and retry, or raise the broker's `MALACHI_AUTH_RATE_LIMIT`.",
     /// The user exceeded its quota; nothing was stored.
-    RateLimited = "rate_limited" =>
+    RateLimited = "rate_limited", Retry::AfterChange, Effect::None, closes: false =>
         "Slow down, or raise the broker's `MALACHI_PUBLISH_RATE_LIMIT`.",
     /// The range is no longer active: it was split, merged or sealed.
-    Sealed = "sealed" => "See `malachi range list TOPIC` for the active ranges, then retry.",
+    Sealed = "sealed", Retry::Soon, Effect::Unknown, closes: false =>
+        "See `malachi range list TOPIC` for the active ranges, then retry.",
     /// The broker is shutting down.
-    ServerShutdown = "server_shutdown" =>
+    ServerShutdown = "server_shutdown", Retry::BackOff, Effect::Unknown, closes: true =>
         "Connect to another broker (see `--fallback-brokers`), or retry after the restart.",
     /// The token that the connection logged in with has expired.
-    SessionExpired = "session_expired" =>
+    SessionExpired = "session_expired", Retry::Soon, Effect::None, closes: true =>
         "Connect again with a new token. `--token-file` is read again for every connection.",
     /// A broker disk is full, failing or corrupt.
-    Storage = "storage" =>
+    Storage = "storage", Retry::BackOff, Effect::Unknown, closes: false =>
         "Check the broker's log and `malachi explain node NODE`, then free space or replace the disk.",
     /// The cluster is full: too few brokers have disk space for the records.
-    StorageFull = "storage_full" =>
+    StorageFull = "storage_full", Retry::BackOff, Effect::Unknown, closes: false =>
         "Grow the volumes that `malachi cluster status` names, delete a topic or shorten retention, then \
          retry.",
     /// The client closed the stream.
-    StreamClosed = "stream_closed" => "Subscribe again to continue.",
+    StreamClosed = "stream_closed", Retry::Never, Effect::None, closes: false =>
+        "Subscribe again to continue.",
     /// The broker could not complete the request in time.
-    Timeout = "timeout" => "Look for slow or unreachable nodes with `malachi cluster status`, then retry.",
+    Timeout = "timeout", Retry::BackOff, Effect::Unknown, closes: false =>
+        "Look for slow or unreachable nodes with `malachi cluster status`, then retry.",
     /// The topic has reached its consumer group limit.
-    TooManyGroups = "too_many_groups" => "Delete unused groups with `malachi group delete`.",
+    TooManyGroups = "too_many_groups", Retry::Never, Effect::None, closes: false =>
+        "Delete unused groups with `malachi group delete`.",
     /// The topic has reached its range limit.
-    TooManyRanges = "too_many_ranges" =>
+    TooManyRanges = "too_many_ranges", Retry::AfterChange, Effect::None, closes: false =>
         "Merge ranges with `malachi range merge`. If that is refused too, use a new topic.",
     /// The connection has reached its stream limit.
-    TooManyStreams = "too_many_streams" => "Close a subscription, or open another connection.",
+    TooManyStreams = "too_many_streams", Retry::AfterChange, Effect::None, closes: false =>
+        "Close a subscription, or open another connection.",
     /// A broker or a metadata shard would exceed its topic limit.
-    TooManyTopics = "too_many_topics" =>
+    TooManyTopics = "too_many_topics", Retry::AfterChange, Effect::None, closes: false =>
         "Delete unused topics, raise `MALACHI_MEMORY_LIMIT`, or use more metadata shards \
          (see `malachi reshard`).",
     /// A topic's metadata does not fit in one Raft entry, so it cannot move to another metadata shard.
-    TopicTooLarge = "topic_too_large" =>
+    TopicTooLarge = "topic_too_large", Retry::AfterChange, Effect::None, closes: false =>
         "Delete unused consumer groups or shorten retention on the largest topics in `malachi topic list`.",
     /// The metadata or replicas that the request needs are unavailable, usually because a leader election is
     /// in progress or too many nodes are down.
-    Unavailable = "unavailable" =>
+    Unavailable = "unavailable", Retry::BackOff, Effect::Unknown, closes: false =>
         "Retry in a few seconds. If it persists, run `malachi cluster status` and restore the nodes that \
          are down.",
     /// The frame is not allowed on a connection that is a push stream.
-    UnexpectedFrame = "unexpected_frame" => "Send the request on another connection.",
+    UnexpectedFrame = "unexpected_frame", Retry::Never, Effect::None, closes: false =>
+        "Send the request on another connection.",
     /// The broker does not support this operation.
-    UnknownApiKey = "unknown_api_key" => "Upgrade the broker, or use a client of the same version.",
+    UnknownApiKey = "unknown_api_key", Retry::Never, Effect::None, closes: false =>
+        "Upgrade the broker, or use a client of the same version.",
     /// The segment's primary (leader replica) did not respond.
-    Unreachable = "unreachable" =>
+    Unreachable = "unreachable", Retry::BackOff, Effect::Unknown, closes: false =>
         "Retry after the failover. If it persists, see `malachi cluster status` and `malachi explain range \
          TOPIC RANGE`.",
     /// The topic is sealed and accepts no more records.
-    Unroutable = "unroutable" => "Produce to another topic. Sealing is permanent.",
+    Unroutable = "unroutable", Retry::Never, Effect::None, closes: false =>
+        "Produce to another topic. Sealing is permanent.",
     /// The broker does not support a requested feature, or the response would exceed the frame limit.
-    Unsupported = "unsupported" => "Upgrade the broker, or request less data.",
+    Unsupported = "unsupported", Retry::Never, Effect::None, closes: false =>
+        "Upgrade the broker, or request less data.",
     /// The operation needs a newer machine version, and the rolling upgrade is not finished.
-    UpgradePending = "upgrade_pending" =>
+    UpgradePending = "upgrade_pending", Retry::AfterChange, Effect::None, closes: false =>
         "Resolve what `malachi upgrade check` reports, run `malachi upgrade finalize`, then retry.",
     /// The user already exists.
-    UserExists = "user_exists" => "Choose another name, or change the password with `malachi user passwd`.",
+    UserExists = "user_exists", Retry::Never, Effect::None, closes: false =>
+        "Choose another name, or change the password with `malachi user passwd`.",
     /// The user does not exist.
-    UserNotFound = "user_not_found" => "See `malachi user list`.",
+    UserNotFound = "user_not_found", Retry::Never, Effect::None, closes: false =>
+        "See `malachi user list`.",
 }
 
 /// The possible side effects of a failed request.
@@ -308,263 +366,6 @@ impl Reason {
         match self.retry() {
             Retry::Never | Retry::AfterChange => false,
             Retry::BackOff | Retry::Soon => true,
-        }
-    }
-
-    /// When a retry of the same request may succeed.
-    #[must_use]
-    pub fn retry(self) -> Retry {
-        match self {
-            Self::Migrating
-            | Self::NotLeaseHolder
-            | Self::NotOwner
-            | Self::OutOfOrder
-            | Self::Sealed
-            | Self::SessionExpired => Retry::Soon,
-            Self::InternalError
-            | Self::NoBrokers
-            | Self::NoQuorum
-            | Self::NoRing
-            | Self::Overloaded
-            | Self::PersistFailed
-            | Self::ServerShutdown
-            | Self::Storage
-            | Self::StorageFull
-            | Self::Timeout
-            | Self::Unavailable
-            | Self::Unreachable => Retry::BackOff,
-            Self::AccountLocked
-            | Self::ConnectionLimitExceeded
-            | Self::GlobalLimitExceeded
-            | Self::FlagUnsupported
-            | Self::GroupActive
-            | Self::InsufficientDomains
-            | Self::LastNode
-            | Self::NoSuchGroup
-            | Self::NoSuchNode
-            | Self::NoSuchPolicy
-            | Self::NoSuchTopic
-            | Self::NodeNotDrained
-            | Self::OutOfWindow
-            | Self::PolicyInUse
-            | Self::RateLimitExceeded
-            | Self::RateLimited
-            | Self::TooManyRanges
-            | Self::TooManyStreams
-            | Self::TooManyTopics
-            | Self::TopicTooLarge
-            | Self::UpgradePending => Retry::AfterChange,
-            Self::AlreadyExists
-            | Self::AuthRequired
-            | Self::CannotSplit
-            | Self::DataLoss
-            | Self::FrameTooLarge
-            | Self::InvalidAcl
-            | Self::InvalidCredentials
-            | Self::InvalidCursor
-            | Self::InvalidFlag
-            | Self::InvalidGroup
-            | Self::InvalidOperation
-            | Self::InvalidPassword
-            | Self::InvalidPermissions
-            | Self::InvalidPolicy
-            | Self::InvalidRole
-            | Self::InvalidTopicName
-            | Self::InvalidUsername
-            | Self::InvalidVnodeCount
-            | Self::MalformedRequest
-            | Self::MtlsAuthDisabled
-            | Self::MtlsAuthUnavailable
-            | Self::NoPeerCertificate
-            | Self::NoSuchRange
-            | Self::NoSuchStream
-            | Self::StreamClosed
-            | Self::NotBuddies
-            | Self::OidcAuthDisabled
-            | Self::OidcMisconfigured
-            | Self::PermissionDenied
-            | Self::ProducerFenced
-            | Self::ProducerForgotten
-            | Self::TooManyGroups
-            | Self::UnexpectedFrame
-            | Self::UnknownApiKey
-            | Self::Unroutable
-            | Self::Unsupported
-            | Self::UserExists
-            | Self::UserNotFound => Retry::Never,
-        }
-    }
-
-    /// The possible side effects of a request that failed with this reason.
-    #[must_use]
-    pub fn effect(self) -> Effect {
-        match self {
-            // The write was issued and its outcome is unknown.
-            Self::InternalError
-            | Self::NoQuorum
-            | Self::PersistFailed
-            | Self::ServerShutdown
-            | Self::Storage
-            | Self::StorageFull
-            | Self::Timeout
-            | Self::Unavailable
-            | Self::Unreachable => Effect::Unknown,
-            // Raised after routing. If the request spans ranges, other ranges may have stored their
-            // sub-batches.
-            Self::InsufficientDomains
-            | Self::Migrating
-            | Self::NoBrokers
-            | Self::OutOfWindow
-            | Self::Sealed => Effect::Unknown,
-            // Raised before any side effect. All records are routed before any is appended.
-            Self::AccountLocked
-            | Self::AlreadyExists
-            | Self::AuthRequired
-            | Self::CannotSplit
-            | Self::DataLoss
-            | Self::ConnectionLimitExceeded
-            | Self::FlagUnsupported
-            | Self::FrameTooLarge
-            | Self::GlobalLimitExceeded
-            | Self::GroupActive
-            | Self::InvalidAcl
-            | Self::InvalidCredentials
-            | Self::InvalidCursor
-            | Self::InvalidFlag
-            | Self::InvalidGroup
-            | Self::InvalidOperation
-            | Self::InvalidPassword
-            | Self::InvalidPermissions
-            | Self::InvalidPolicy
-            | Self::InvalidRole
-            | Self::InvalidTopicName
-            | Self::InvalidUsername
-            | Self::InvalidVnodeCount
-            | Self::LastNode
-            | Self::MalformedRequest
-            | Self::MtlsAuthDisabled
-            | Self::MtlsAuthUnavailable
-            | Self::NoPeerCertificate
-            | Self::NoRing
-            | Self::NoSuchGroup
-            | Self::NoSuchNode
-            | Self::NoSuchPolicy
-            | Self::NoSuchRange
-            | Self::NoSuchStream
-            | Self::StreamClosed
-            | Self::NoSuchTopic
-            | Self::NodeNotDrained
-            | Self::NotBuddies
-            | Self::NotLeaseHolder
-            | Self::NotOwner
-            | Self::OidcAuthDisabled
-            | Self::OidcMisconfigured
-            | Self::Overloaded
-            | Self::PermissionDenied
-            | Self::PolicyInUse
-            | Self::ProducerFenced
-            | Self::ProducerForgotten
-            | Self::RateLimitExceeded
-            | Self::RateLimited
-            | Self::SessionExpired
-            | Self::TooManyGroups
-            | Self::TooManyRanges
-            | Self::TooManyStreams
-            | Self::TooManyTopics
-            | Self::TopicTooLarge
-            | Self::UnexpectedFrame
-            | Self::UnknownApiKey
-            | Self::Unroutable
-            | Self::Unsupported
-            | Self::UpgradePending
-            | Self::UserExists
-            | Self::OutOfOrder
-            | Self::UserNotFound => Effect::None,
-        }
-    }
-
-    /// Whether the broker always closes the connection after this error. It also closes it after any error
-    /// that fails authentication or terminates a subscription.
-    #[must_use]
-    pub fn closes_connection(self) -> bool {
-        match self {
-            Self::AccountLocked
-            | Self::AuthRequired
-            | Self::ConnectionLimitExceeded
-            | Self::FrameTooLarge
-            | Self::GlobalLimitExceeded
-            | Self::InvalidCredentials
-            | Self::MtlsAuthDisabled
-            | Self::MtlsAuthUnavailable
-            | Self::NoPeerCertificate
-            | Self::OidcAuthDisabled
-            | Self::OidcMisconfigured
-            | Self::RateLimitExceeded
-            | Self::ServerShutdown
-            | Self::SessionExpired => true,
-            Self::AlreadyExists
-            | Self::CannotSplit
-            | Self::DataLoss
-            | Self::FlagUnsupported
-            | Self::InsufficientDomains
-            | Self::InternalError
-            | Self::InvalidAcl
-            | Self::InvalidCursor
-            | Self::InvalidFlag
-            | Self::InvalidGroup
-            | Self::InvalidOperation
-            | Self::InvalidPassword
-            | Self::InvalidPermissions
-            | Self::InvalidPolicy
-            | Self::InvalidRole
-            | Self::InvalidTopicName
-            | Self::InvalidUsername
-            | Self::InvalidVnodeCount
-            | Self::LastNode
-            | Self::MalformedRequest
-            | Self::Migrating
-            | Self::NoBrokers
-            | Self::NoQuorum
-            | Self::NoRing
-            | Self::GroupActive
-            | Self::NoSuchGroup
-            | Self::NoSuchNode
-            | Self::NoSuchPolicy
-            | Self::NoSuchRange
-            | Self::NoSuchStream
-            | Self::StreamClosed
-            | Self::NoSuchTopic
-            | Self::NodeNotDrained
-            | Self::NotBuddies
-            | Self::NotLeaseHolder
-            | Self::NotOwner
-            | Self::OutOfWindow
-            | Self::Overloaded
-            | Self::PermissionDenied
-            | Self::PersistFailed
-            | Self::PolicyInUse
-            | Self::ProducerFenced
-            | Self::ProducerForgotten
-            | Self::RateLimited
-            | Self::Sealed
-            | Self::Storage
-            | Self::StorageFull
-            | Self::Timeout
-            | Self::TooManyGroups
-            | Self::TooManyRanges
-            | Self::TooManyStreams
-            | Self::TooManyTopics
-            | Self::TopicTooLarge
-            | Self::Unavailable
-            | Self::UnexpectedFrame
-            | Self::UnknownApiKey
-            | Self::Unreachable
-            | Self::Unroutable
-            | Self::Unsupported
-            | Self::UpgradePending
-            | Self::UserExists
-            | Self::OutOfOrder
-            | Self::UserNotFound => false,
         }
     }
 }

@@ -12,6 +12,7 @@ mod groups;
 use bytes::{Buf, Bytes, BytesMut};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
+use types::Codec;
 use types::record::{Header, Record};
 use types::{NodeId, ProducerEpoch, ProducerId, ProducerSequence, VnodeId, WallTime};
 use wire::request::{

@@ -7,9 +7,8 @@ use wire::{Reason, Retry};
 
 /// Fixed delay before retrying a request that failed with `migrating` or `not_owner`.
 pub const ROUTING_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Upper bound of the first delay.
-const INITIAL_DELAY_MS: u64 = 100;
-const MAX_DELAY_MS: u64 = 5000;
+const DELAYS: types::Backoff =
+    types::Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// Exponential backoff with jitter.
 ///
@@ -17,28 +16,26 @@ const MAX_DELAY_MS: u64 = 5000;
 /// lost the same broker from reconnecting simultaneously.
 #[derive(Clone, Debug)]
 pub struct Backoff {
-    state: u64,
-    ceiling_ms: u64,
+    rng: types::Rng,
+    retries: u32,
 }
 
 impl Backoff {
     /// Creates a backoff whose sequence of delays is determined by `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self { state: seed, ceiling_ms: INITIAL_DELAY_MS }
+        Self { rng: types::Rng::new(seed), retries: 0 }
     }
 
     /// Returns the next delay: 51 to 100 ms on the first attempt, growing to at most 5 s.
     pub fn next_delay(&mut self) -> Duration {
-        let ceiling = self.ceiling_ms;
-        self.ceiling_ms = (ceiling * 2).min(MAX_DELAY_MS);
-        let half = ceiling / 2;
-        Duration::from_millis(half + 1 + self.next_random() % half)
+        self.retries = self.retries.saturating_add(1);
+        DELAYS.jittered(self.retries - 1, &mut self.rng)
     }
 
     /// Returns to the initial delay. Call this after a success.
     pub fn reset(&mut self) {
-        self.ceiling_ms = INITIAL_DELAY_MS;
+        self.retries = 0;
     }
 
     /// Returns the delay before automatically retrying a request refused with `reason`, or `None` if the
@@ -54,15 +51,6 @@ impl Backoff {
             Retry::BackOff if reason == Reason::Overloaded => Some(self.next_delay()),
             Retry::Soon | Retry::BackOff | Retry::AfterChange | Retry::Never => None,
         }
-    }
-
-    /// SplitMix64, which accepts any seed including zero.
-    fn next_random(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 }
 

@@ -36,13 +36,11 @@ impl Batch {
     }
 
     /// The encoded records, concatenated.
-    #[cfg(feature = "tcp")]
     pub(crate) fn encoded(&self) -> &[u8] {
         &self.bytes
     }
 
     /// Adds one record that is already encoded.
-    #[cfg(feature = "tcp")]
     pub(crate) fn push_encoded(&mut self, record: &[u8]) {
         self.bytes.extend_from_slice(record);
         self.count += 1;

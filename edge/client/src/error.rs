@@ -100,20 +100,7 @@ impl Error {
         match self {
             Self::Refused(reason) => Some(*reason),
             Self::UnknownOutcome(last) | Self::NotSent(last) => last.reason(),
-            Self::RefusedUnknown(_)
-            | Self::Network(_)
-            | Self::ConnectFailed(_)
-            | Self::Tls(_)
-            | Self::WrongCluster(_)
-            | Self::CredentialsRequired
-            | Self::Closed
-            | Self::TimedOut
-            | Self::Protocol(_)
-            | Self::InvalidUsage(_)
-            | Self::TopicDeleted
-            | Self::RecordsLost(_)
-            | Self::AssignmentLost
-            | Self::TooLarge { .. } => None,
+            _ => None,
         }
     }
 
@@ -123,18 +110,7 @@ impl Error {
         match self {
             Self::Network(_) | Self::ConnectFailed(_) | Self::Closed => true,
             Self::UnknownOutcome(last) | Self::NotSent(last) => last.is_network(),
-            Self::Refused(_)
-            | Self::RefusedUnknown(_)
-            | Self::Tls(_)
-            | Self::WrongCluster(_)
-            | Self::CredentialsRequired
-            | Self::TimedOut
-            | Self::Protocol(_)
-            | Self::InvalidUsage(_)
-            | Self::TopicDeleted
-            | Self::RecordsLost(_)
-            | Self::AssignmentLost
-            | Self::TooLarge { .. } => false,
+            _ => false,
         }
     }
 
@@ -146,18 +122,28 @@ impl Error {
             Self::Network(_) | Self::ConnectFailed(_) | Self::Closed | Self::TimedOut => true,
             Self::Refused(reason) => *reason == Reason::ServerShutdown,
             Self::UnknownOutcome(last) | Self::NotSent(last) => last.is_connection_lost(),
-            Self::RefusedUnknown(_)
-            | Self::Tls(_)
-            | Self::WrongCluster(_)
-            | Self::CredentialsRequired
-            | Self::Protocol(_)
-            | Self::InvalidUsage(_)
-            | Self::TopicDeleted
-            | Self::RecordsLost(_)
-            | Self::AssignmentLost
-            | Self::TooLarge { .. } => false,
+            _ => false,
         }
     }
+
+    /// Whether a reader should try again for a limited time.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.is_connection_lost()
+            || self.reason().is_some_and(|reason| is_outage(reason) || is_connection_limit(reason))
+    }
+}
+
+/// Whether brokers return `reason` during a failover, or while they cannot reach the rest of the cluster.
+pub(crate) fn is_outage(reason: Reason) -> bool {
+    matches!(reason, Reason::Unavailable | Reason::NoQuorum | Reason::Timeout)
+}
+
+/// Whether `reason` refuses a connection because of other clients, so that reconnecting later can succeed.
+pub(crate) fn is_connection_limit(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::RateLimitExceeded | Reason::ConnectionLimitExceeded | Reason::GlobalLimitExceeded
+    )
 }
 
 /// Records that a consumer had not read, and that no longer exist.

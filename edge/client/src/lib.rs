@@ -19,22 +19,22 @@
 //! cannot create duplicates.
 //!
 //! The `tcp` feature provides [`Client`] and the types above, and the `tls` feature provides [`Tls`]. Both
-//! are on by default. [`link`] and [`backoff`] are deterministic and do no I/O, so the simulator can drive
-//! them.
+//! are on by default. [`link`] and [`backoff`] are deterministic and do no I/O. Neither do the hidden
+//! modules `producer` and `consumer`, which hold the logic of [`Producer`] and [`StreamConsumer`]. They are
+//! public only so that the simulator can drive them, and may change in any release.
 
 #![warn(missing_docs)]
 
 pub mod backoff;
 pub mod batch;
 pub mod batch_codec;
+#[doc(hidden)]
+pub mod consumer;
 mod error;
-#[cfg(feature = "tcp")]
 mod event;
 pub mod link;
-#[cfg(feature = "tcp")]
-mod partitioner;
-#[cfg(feature = "tcp")]
-mod sequencer;
+#[doc(hidden)]
+pub mod producer;
 #[cfg(feature = "tcp")]
 mod tcp;
 pub mod topic_setup;
@@ -45,14 +45,15 @@ pub mod topic_setup;
 struct Readme;
 
 pub use batch::Batch;
+pub use consumer::CommitMode;
 pub use error::{ClusterMismatch, Error, Loss, LossCause};
-#[cfg(feature = "tcp")]
 pub use event::{Event, ProducerEvent, Records};
+pub use producer::Progress;
 #[cfg(feature = "tcp")]
 pub use tcp::{
-    BufferOptions, BufferedProducer, Client, CommitMode, Consumer, ConsumerBuilder, Credentials, GroupReset,
-    Options, Producer, Progress, Push, Receipt, ResetTarget, RetryState, Scanner, Selection, Start,
-    StreamConsumer, StreamConsumerBuilder, Subscription, SubscriptionBuilder, TokenSource, Transport,
+    BufferOptions, BufferedProducer, Client, Consumer, ConsumerBuilder, Credentials, GroupReset, Options,
+    Producer, Push, Receipt, ResetTarget, RetryState, Scanner, Selection, Start, StreamConsumer,
+    StreamConsumerBuilder, Subscription, SubscriptionBuilder, TokenSource, Transport,
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsConfigError, TlsFiles};

@@ -8,14 +8,15 @@ mod output;
 
 use std::net::IpAddr;
 
-use broker::{AclGrant, AdminRequest, ClusterRequest, PolicyRequest, Reply, Request, UserRequest};
+use broker::api::session::{parse_permissions, permission_names};
+use broker::{NewPassword, Reply, Request};
 use serde_json::Value;
-use wire::Reason;
-use wire::request::NodeChange;
+use wire::request::{Acl, NodeChange};
+use wire::{Payload, Reason, Str};
 
 pub(crate) use self::event::{Event, count};
 pub(crate) use self::output::{Settings, dropped_events, flush, start};
-use crate::telemetry::{to_bounded_string, truncate};
+use crate::telemetry::to_bounded_string;
 
 /// The type of an audit event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,168 +163,99 @@ impl Change {
     /// Describes the change that `request` would make, or returns `None` if the request is not audited.
     pub(crate) fn from_request(request: &Request) -> Option<Self> {
         match request {
-            Request::CreateTopic { topic, keyspace_bits } => {
-                Some(Self::for_topic(Kind::TopicCreated, topic).with("keyspace_bits", *keyspace_bits))
-            }
-            Request::Admin(admin) => Self::from_admin(admin),
-            Request::Users(users) => Self::from_users(users),
-            Request::Cluster(request) => Self::from_cluster(request),
-            Request::Backup(step) => Self::from_backup(step),
-            Request::Policies(request) => Self::from_policies(request),
-            Request::Produce(_)
-            | Request::NewProducer { .. }
-            | Request::Routes { .. }
-            | Request::Fetch(_)
-            | Request::Commit(_)
-            | Request::LeaveGroup(_)
-            | Request::Subscribe(_)
-            | Request::OpenStream(_)
-            | Request::AckStream { .. }
-            | Request::CloseStream { .. }
-            | Request::StreamAck(_) => None,
-        }
-    }
-
-    fn from_backup(step: &wire::backup::Request) -> Option<Self> {
-        use wire::backup::Request as Step;
-        match step {
-            Step::PasswordHashes => Some(Self::new(Kind::PasswordHashesExported, b"")),
-            Step::Export { topic } => Some(Self::new(Kind::TopicExported, topic)),
-            Step::Publish { topic, .. } => Some(Self::new(Kind::TopicRestored, topic)),
-            Step::Topics | Step::Read { .. } | Step::Place { .. } | Step::Stage { .. } => None,
-        }
-    }
-
-    fn from_admin(admin: &AdminRequest) -> Option<Self> {
-        match admin {
-            AdminRequest::SealTopic { topic } => Some(Self::for_topic(Kind::TopicSealed, topic)),
-            AdminRequest::DeleteTopic { topic } => Some(Self::for_topic(Kind::TopicDeleted, topic)),
-            AdminRequest::SplitRange { topic, range } => {
-                Some(Self::for_topic(Kind::RangeSplit, topic).with("range", range.to_string()))
-            }
-            AdminRequest::MergeRanges { topic, a, b } => {
-                Some(Self::for_topic(Kind::RangesMerged, topic).with("ranges", format!("{a},{b}")))
-            }
-            // Like a first commit, which is not audited either.
-            AdminRequest::CreateGroup(_) => None,
-            AdminRequest::ResetGroup(reset) if reset.dry_run => None,
-            AdminRequest::ResetGroup(reset) => Some(
-                Self::for_topic(Kind::GroupReset, &reset.topic)
-                    .with("group", to_bounded_string(reset.group.as_deref().unwrap_or_default())),
-            ),
-            AdminRequest::DeleteGroup { topic, group } => Some(
-                Self::for_topic(Kind::GroupDeleted, topic)
-                    .with("group", to_bounded_string(group.as_deref().unwrap_or_default())),
-            ),
-            AdminRequest::ListTopics { .. }
-            | AdminRequest::DescribeTopic { .. }
-            | AdminRequest::Layout { .. }
-            | AdminRequest::SeekTime { .. }
-            | AdminRequest::ListGroups { .. }
-            | AdminRequest::GroupLag { .. }
-            | AdminRequest::DescribeGroup { .. } => None,
-        }
-    }
-
-    fn from_users(users: &UserRequest) -> Option<Self> {
-        match users {
-            UserRequest::Create { username, permissions, .. } => {
-                Some(Self::user_created(username, *permissions))
-            }
-            UserRequest::Import { username, permissions, role, .. } => Some(
-                Self::user_created(username, *permissions)
-                    .with("role", role.as_deref().map(to_bounded_string)),
-            ),
-            UserRequest::SetPermissions { username, permissions } => {
-                Some(Self::new(Kind::PermissionsChanged, username).with_permissions(*permissions))
-            }
+            Request::Wire(request) => Self::from_wire(request),
             // The actor is the target.
-            UserRequest::ChangeOwnPassword { .. } => Some(Self::password_changed(b"")),
-            UserRequest::Delete { username } => Some(Self::new(Kind::UserDeleted, username)),
-            UserRequest::ChangePassword { username, .. } => Some(Self::password_changed(username)),
-            UserRequest::SetRole { username, role } => {
-                let role = to_bounded_string(role.as_deref().unwrap_or(b"none"));
-                Some(Self::new(Kind::RoleChanged, username).with("role", role))
-            }
-            UserRequest::Grant(grant) => Some(Self::for_grant(Kind::AclGranted, grant)),
-            UserRequest::Revoke(grant) => Some(Self::for_grant(Kind::AclRevoked, grant)),
-            UserRequest::Unlock { username, address } => {
-                let change = Self::new(Kind::AccountUnlocked, username);
-                Some(match address {
-                    Some(address) => change.with("address", truncate(address)),
-                    None => change,
-                })
-            }
-            UserRequest::CheckAdmin
-            | UserRequest::List
-            | UserRequest::ListRoles
-            | UserRequest::Describe { .. }
-            | UserRequest::ListPage { .. }
-            | UserRequest::ListGrants { .. } => None,
-        }
-    }
-
-    fn from_policies(request: &PolicyRequest) -> Option<Self> {
-        match request {
-            PolicyRequest::Define { name, policy } => {
+            Request::SetPassword { change: NewPassword::Own { .. }, .. } => Some(Self::password_changed(b"")),
+            Request::SetPassword { change, .. } => Some(Self::of_password(change)),
+            Request::DefinePolicy { name, policy } => {
                 // The policy's spread attribute is client-supplied, so it is truncated too.
-                let settings = serde_json::Value::from(crate::tcp::policy_settings(policy));
-                let description = to_bounded_string(settings.to_string().as_bytes());
-                Some(Self::new(Kind::PolicyDefined, name).with("policy", description))
+                let settings = Value::from(broker::api::policy::settings(policy)).to_string();
+                Some(
+                    Self::new(Kind::PolicyDefined, name)
+                        .with("policy", to_bounded_string(settings.as_bytes())),
+                )
             }
-            PolicyRequest::Delete { name, force } => {
-                Some(Self::new(Kind::PolicyDeleted, name).with("force", *force))
-            }
-            PolicyRequest::Bind { topic, name } => {
-                let name = to_bounded_string(name.as_deref().unwrap_or(b"none"));
-                Some(Self::for_topic(Kind::PolicyBound, topic).with("policy", name))
-            }
-            PolicyRequest::Get { .. } | PolicyRequest::List => None,
+            _ => None,
         }
     }
 
-    /// Dry runs change nothing and are not audited.
-    fn from_cluster(request: &ClusterRequest) -> Option<Self> {
-        match request {
-            ClusterRequest::ChangeNode { node, change, dry_run: false } => {
-                let (kind, forced) = match change {
-                    NodeChange::Drain => (Kind::NodeDrained, false),
-                    NodeChange::Undrain => (Kind::NodeUndrained, false),
-                    NodeChange::Remove => (Kind::NodeRemoved, false),
-                    NodeChange::ForceRemove => (Kind::NodeRemoved, true),
-                };
-                let change = Self::new(kind, node.to_string().as_bytes());
-                Some(if forced { change.with("force", true) } else { change })
+    /// Reads, dry runs, commits and the creation of a group are not audited.
+    fn from_wire(request: &wire::Request) -> Option<Self> {
+        use wire::Request as Wire;
+        use wire::backup::Request as Step;
+        let or_none = |name: &Str| to_bounded_string(name.as_deref().unwrap_or(b"none"));
+        Some(match request {
+            Wire::CreateTopic { topic, keyspace_bits } => {
+                Self::named(Kind::TopicCreated, topic).with("keyspace_bits", *keyspace_bits)
             }
-            ClusterRequest::Reshard { to, dry_run: false } => {
-                Some(Self::new(Kind::RingResharded, b"").with("vnodes", *to))
+            Wire::SealTopic { topic } => Self::named(Kind::TopicSealed, topic),
+            Wire::DeleteTopic { topic } => Self::named(Kind::TopicDeleted, topic),
+            Wire::SplitRange { topic, range } => {
+                Self::named(Kind::RangeSplit, topic).with("range", range.to_string())
             }
-            ClusterRequest::Rebalance { dry_run: false } => Some(Self::new(Kind::VnodesRebalanced, b"")),
-            ClusterRequest::EnableFlag { flag, dry_run: false } => {
-                Some(Self::new(Kind::FlagEnabled, flag.as_deref().unwrap_or_default()))
+            Wire::MergeRanges { topic, a, b } => {
+                Self::named(Kind::RangesMerged, topic).with("ranges", format!("{a},{b}"))
             }
-            ClusterRequest::FinalizeUpgrade => Some(Self::new(Kind::UpgradeFinalized, b"")),
-            ClusterRequest::Status { .. }
-            | ClusterRequest::UpgradeStatus { .. }
-            | ClusterRequest::ListFlags
-            | ClusterRequest::Rebalance { dry_run: true }
-            | ClusterRequest::EnableFlag { dry_run: true, .. }
-            | ClusterRequest::ChangeNode { dry_run: true, .. }
-            | ClusterRequest::Ring { .. }
-            | ClusterRequest::Segments { .. }
-            | ClusterRequest::Explain(_)
-            | ClusterRequest::Reshard { dry_run: true, .. } => None,
-        }
+            Wire::ResetGroup(reset) if !reset.dry_run => {
+                Self::named(Kind::GroupReset, &reset.topic).with("group", text(&reset.group))
+            }
+            Wire::DeleteGroup { topic, group, .. } => {
+                Self::named(Kind::GroupDeleted, topic).with("group", text(group))
+            }
+            Wire::SetPermissions { username, permissions } => Self::named(Kind::PermissionsChanged, username)
+                .with_permissions(parse_permissions(permissions).ok()?),
+            Wire::DeleteUser { username } => Self::named(Kind::UserDeleted, username),
+            Wire::SetRole { username, role } => {
+                Self::named(Kind::RoleChanged, username).with("role", or_none(role))
+            }
+            Wire::GrantAcl(grant) => Self::for_grant(Kind::AclGranted, grant),
+            Wire::RevokeAcl(grant) => Self::for_grant(Kind::AclRevoked, grant),
+            Wire::UnlockUser { username, address: None } => Self::named(Kind::AccountUnlocked, username),
+            Wire::UnlockUser { username, address } => {
+                Self::named(Kind::AccountUnlocked, username).with("address", text(address))
+            }
+            Wire::DeletePolicy { name, force } => {
+                Self::named(Kind::PolicyDeleted, name).with("force", *force)
+            }
+            Wire::BindTopicPolicy { topic, name } => {
+                Self::named(Kind::PolicyBound, topic).with("policy", or_none(name))
+            }
+            Wire::ChangeNode { node, change, dry_run: false } => {
+                let of_node = |kind| Self::new(kind, node.to_string().as_bytes());
+                match change {
+                    NodeChange::Drain => of_node(Kind::NodeDrained),
+                    NodeChange::Undrain => of_node(Kind::NodeUndrained),
+                    NodeChange::Remove => of_node(Kind::NodeRemoved),
+                    NodeChange::ForceRemove => of_node(Kind::NodeRemoved).with("force", true),
+                }
+            }
+            Wire::Reshard { to, dry_run: false } => Self::new(Kind::RingResharded, b"").with("vnodes", *to),
+            Wire::Rebalance { dry_run: false } => Self::new(Kind::VnodesRebalanced, b""),
+            Wire::EnableFlag { flag, dry_run: false } => Self::named(Kind::FlagEnabled, flag),
+            Wire::FinalizeUpgrade => Self::new(Kind::UpgradeFinalized, b""),
+            Wire::Backup(Step::PasswordHashes) => Self::new(Kind::PasswordHashesExported, b""),
+            Wire::Backup(Step::Export { topic }) => Self::new(Kind::TopicExported, topic),
+            Wire::Backup(Step::Publish { topic, .. }) => Self::new(Kind::TopicRestored, topic),
+            _ => return None,
+        })
     }
 
-    pub(crate) fn user_created(username: &[u8], permissions: broker::Permissions) -> Self {
-        Self::new(Kind::UserCreated, username).with_permissions(permissions)
+    pub(crate) fn of_password(change: &NewPassword) -> Self {
+        let created =
+            |permissions| Self::new(Kind::UserCreated, change.username()).with_permissions(permissions);
+        match change {
+            NewPassword::Create { permissions, .. } => created(*permissions),
+            NewPassword::Import { permissions, role, .. } => {
+                created(*permissions).with("role", role.as_deref().map(to_bounded_string))
+            }
+            NewPassword::Change { username } | NewPassword::Own { username } => {
+                Self::password_changed(username)
+            }
+        }
     }
 
     fn with_permissions(self, permissions: broker::Permissions) -> Self {
-        let broker::Permissions { admin, produce, consume } = permissions;
-        let all = [("admin", admin), ("produce", produce), ("consume", consume)];
-        let granted: Vec<&str> = all.iter().filter(|(_, granted)| *granted).map(|(name, _)| *name).collect();
+        let granted: Vec<String> = permission_names(permissions).iter().map(text).collect();
         self.with("permissions", granted.join(","))
     }
 
@@ -331,14 +263,12 @@ impl Change {
         Self::new(Kind::PasswordChanged, username)
     }
 
-    fn for_grant(kind: Kind, grant: &AclGrant) -> Self {
-        let (operation, pattern) = (to_bounded_string(&grant.operation), to_bounded_string(&grant.pattern));
-        let change = Self::new(kind, &grant.username);
-        change.with("operation", operation).with("pattern", pattern)
+    fn for_grant(kind: Kind, Acl { username, operation, pattern }: &Acl) -> Self {
+        Self::named(kind, username).with("operation", text(operation)).with("pattern", text(pattern))
     }
 
-    fn for_topic(kind: Kind, topic: &Option<bytes::Bytes>) -> Self {
-        Self::new(kind, topic.as_deref().unwrap_or_default())
+    fn named(kind: Kind, object: &Str) -> Self {
+        Self::new(kind, object.as_deref().unwrap_or_default())
     }
 
     fn new(kind: Kind, object: &[u8]) -> Self {
@@ -352,7 +282,7 @@ impl Change {
 
     /// Writes the audit record for a request that the core replied to.
     pub(crate) fn log_reply(&self, actor: &str, client: IpAddr, action: &str, reply: &Reply) {
-        let cleared = if let Reply::Unlocked(count) = reply { Some(*count) } else { None };
+        let cleared = if let Reply::Ok(Payload::Unlocked(count)) = reply { Some(*count) } else { None };
         self.event(actor, client, action, failure_reason(reply)).with("cleared_ips", cleared).emit();
     }
 
@@ -380,6 +310,10 @@ impl Change {
     }
 }
 
+fn text(name: &Str) -> String {
+    to_bounded_string(name.as_deref().unwrap_or_default())
+}
+
 fn failure_reason(reply: &Reply) -> Option<Reason> {
     if let Reply::Failed(reason) = reply { Some(*reason) } else { None }
 }
@@ -396,18 +330,17 @@ mod tests {
         capture(LogFormat::Json, action).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    fn bytes(text: &'static str) -> bytes::Bytes {
-        bytes::Bytes::from_static(text.as_bytes())
+    fn bytes(text: &'static str) -> Str {
+        Some(text.into())
     }
 
     #[test]
     fn record_has_every_field_on_success_and_failure() {
-        let grant =
-            AclGrant { username: bytes("ann"), operation: bytes("produce"), pattern: bytes("orders.*") };
-        let change = Change::from_request(&Request::Users(UserRequest::Grant(grant))).unwrap();
+        let grant = Acl { username: bytes("ann"), operation: bytes("produce"), pattern: bytes("orders.*") };
+        let change = Change::from_request(&Request::Wire(wire::Request::GrantAcl(grant))).unwrap();
         let client: IpAddr = "192.0.2.7".parse().unwrap();
         let lines = capture_logs(|| {
-            change.log_reply("root", client, "grant_acl", &Reply::Done);
+            change.log_reply("root", client, "grant_acl", &Reply::DONE);
             change.log_reply("eve", client, "grant_acl", &Reply::Failed(Reason::PermissionDenied));
         });
         let fields = |line: &serde_json::Value| {
@@ -450,12 +383,14 @@ mod tests {
     fn passwords_are_omitted_and_client_input_is_truncated() {
         let hash = "$argon2id$secret".into();
         let long: Vec<u8> = "\u{e9}".repeat(5000).into_bytes();
-        let create = UserRequest::Create {
-            username: long.into(),
+        let create = Request::SetPassword {
+            change: NewPassword::Create {
+                username: long.into(),
+                permissions: broker::Permissions { produce: true, ..Default::default() },
+            },
             hash,
-            permissions: broker::Permissions { produce: true, ..Default::default() },
         };
-        let change = Change::from_request(&Request::Users(create)).unwrap();
+        let change = Change::from_request(&create).unwrap();
         assert!(!format!("{change:?}").contains("secret"));
         assert_eq!(change.object.len(), FIELD_BYTES_MAX);
         assert_eq!(change.details, [("permissions", Value::from("produce"))]);
@@ -469,16 +404,15 @@ mod tests {
 
     #[test]
     fn reads_and_dry_runs_are_not_audited() {
-        for users in
-            [UserRequest::CheckAdmin, UserRequest::List, UserRequest::ListPage { after: None, max: 0 }]
-        {
-            assert_eq!(Change::from_request(&Request::Users(users)), None);
+        assert_eq!(Change::from_request(&Request::CheckAdmin), None);
+        for users in [wire::Request::ListUsers, wire::Request::ListUsersPage { after: None, max: 0 }] {
+            assert_eq!(Change::from_request(&Request::Wire(users)), None);
         }
-        let list = AdminRequest::ListTopics { prefix: None, after: None, max: 0 };
-        assert_eq!(Change::from_request(&Request::Admin(list)), None);
+        let list = wire::Request::ListTopics { prefix: None, after: None, max: 0 };
+        assert_eq!(Change::from_request(&Request::Wire(list)), None);
         let drain = |dry_run| {
             let (node, change) = (types::NodeId(7), NodeChange::Drain);
-            Change::from_request(&Request::Cluster(ClusterRequest::ChangeNode { node, change, dry_run }))
+            Change::from_request(&Request::Wire(wire::Request::ChangeNode { node, change, dry_run }))
         };
         assert_eq!(drain(true), None);
         assert_eq!(drain(false).unwrap().kind, Kind::NodeDrained);

@@ -3,43 +3,11 @@
 //! It numbers the client's requests and owns the inbox for their replies. Dropping it notifies the core of
 //! the disconnect.
 
-use broker::{ConnectionId, Event, Fetched, Reply, RequestId, Session};
-use wire::Reason;
+use broker::{ConnectionId, Event, Reply, RequestId};
+use connection::ClientEvent;
 
 use crate::driver::CoreHandle;
 use crate::inbox::{self, Inbox};
-
-/// A message delivered to a client's task.
-#[derive(Debug)]
-pub(crate) enum ClientEvent {
-    /// The reply to a request.
-    Reply {
-        /// The request number.
-        number: u64,
-        reply: Reply,
-    },
-    /// Records for a push stream.
-    Push {
-        /// Number of the request that opened the stream.
-        stream: u64,
-        fetched: Fetched,
-    },
-    StreamEnded {
-        /// Number of the request that opened the stream.
-        stream: u64,
-        reason: Reason,
-    },
-    /// The user changed their own password on this connection, and this session replaces the old one.
-    SessionRenewed(Session),
-    /// The user was modified or deleted, so the connection must close.
-    SessionRevoked,
-    /// The result of hashing a password for a request. Not sent by the core.
-    PasswordHashed {
-        /// Number of the request that needs the hash.
-        number: u64,
-        hash: Result<std::sync::Arc<str>, Reason>,
-    },
-}
 
 /// A client registered with the core. It must keep at most `in_flight_max` requests in flight.
 #[derive(Debug)]

@@ -41,13 +41,3 @@ pub use broker::Build;
 pub use http::EmbeddedFiles;
 pub use run::{Options, run};
 pub use tls::survive_sighup;
-
-// Cargo unifies features, so building the server together with the simulator enables mutants in both. Debug
-// builds may do that, for `cargo clippy --workspace`.
-#[cfg(not(debug_assertions))]
-const _: () = assert!(
-    !broker::HAS_MUTANTS,
-    "this build would compile the simulator's deliberate bugs (feature `mutants`) into the server; run \
-     `cargo build --release` without --workspace or --all-features, and build the simulator separately with \
-     `cargo build --release -p malachi-sim`"
-);

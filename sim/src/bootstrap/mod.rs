@@ -14,71 +14,29 @@
 
 mod world;
 
-use broker::control::bootstrap::Mutant;
-
 use self::world::World;
-use crate::outcome;
+use crate::harness::{Options, Outcome, Simulation, summary};
 
-pub use crate::outcome::Failure;
-
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    /// The mutant to enable.
-    pub mutant: Option<Mutant>,
-    /// Print everything that happens to standard error.
-    pub verbose: bool,
-}
-
-/// Statistics of one run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
-    pub nodes: u64,
+summary! {
+    nodes,
     /// Process starts.
-    pub boots: u64,
+    boots,
     /// Power cuts and kills while a node had no Raft log.
-    pub early_crashes: u64,
+    early_crashes,
     /// Starts that resumed an interrupted bootstrap.
-    pub resumed: u64,
+    resumed,
     /// Runs in which the node lists differ.
-    pub mismatched_lists: u64,
+    mismatched_lists,
     /// Runs in which a listed node already has a cluster and starts late.
-    pub late_members: u64,
+    late_members,
     /// Clusters with a Raft log.
-    pub clusters: u64,
+    clusters,
     /// Connections refused because the cluster ids differed.
-    pub refused: u64,
+    refused,
     /// The longest time a run took to heal, microseconds.
-    pub heal_micros: u64,
-    /// Virtual time, microseconds.
-    pub micros: u64,
-    /// Running digest of everything that happened.
-    pub trace: u64,
+    heal_micros_max,
 }
 
-impl Summary {
-    /// Adds the statistics of another run.
-    pub fn add(&mut self, other: Self) {
-        self.nodes += other.nodes;
-        self.boots += other.boots;
-        self.early_crashes += other.early_crashes;
-        self.resumed += other.resumed;
-        self.mismatched_lists += other.mismatched_lists;
-        self.late_members += other.late_members;
-        self.clusters += other.clusters;
-        self.refused += other.refused;
-        self.heal_micros = self.heal_micros.max(other.heal_micros);
-        self.micros += other.micros;
-        self.trace = self.trace.rotate_left(1) ^ other.trace;
-    }
-}
-
-/// Runs one seed.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
-    let mut world = World::new(seed, options);
-    let Err(violation) =
-        outcome::catch_panic(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal()))
-    else {
-        return Ok(world.summary());
-    };
-    Err(Failure { world: "bootstrap", scenario: None, seed, micros: world.now, violation })
+pub(crate) fn run(seed: u64, options: Options) -> Outcome {
+    World::new(seed, options).run()
 }

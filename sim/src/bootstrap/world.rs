@@ -7,9 +7,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::{ControlPlaneId, NodeId};
 
-use super::{Options, Summary};
+use super::Summary;
+use crate::harness::{Clock, Options, Report, Simulation};
 use crate::invariants::{Violation, ensure, one_cluster};
-use crate::outcome;
 
 /// The time limit for the heal phase. Nodes dial each other twice a second.
 const HEAL_MICROS: u64 = 30_000_000;
@@ -18,7 +18,7 @@ const HEAL_MICROS: u64 = 30_000_000;
 type ProcessId = (usize, u64);
 
 #[derive(Debug)]
-enum SimEvent {
+pub(super) enum SimEvent {
     Boot(usize),
     /// The cluster identity file is durable.
     IdentityPersisted(ProcessId, ClusterIdentity),
@@ -66,10 +66,8 @@ struct Node {
 }
 
 pub(super) struct World {
-    options: Options,
+    pub(super) clock: Clock<SimEvent>,
     rng: SmallRng,
-    pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), SimEvent>,
     last_id: u64,
     nodes: Vec<Node>,
     /// Open connections by endpoint pair, lower index first.
@@ -81,6 +79,18 @@ pub(super) struct World {
     /// Tracks the cluster of each node that has a Raft log, and which node generated its id.
     checker: one_cluster::ClusterTracker,
     summary: Summary,
+}
+
+impl Simulation for World {
+    fn simulate(&mut self) -> Result<(), Violation> {
+        self.run_fault_phase()?;
+        self.heal()
+    }
+
+    fn report(&self) -> Report {
+        let summary = Summary { clusters: self.checker.clusters() as u64, ..self.summary };
+        self.clock.report(summary.counters(), [])
+    }
 }
 
 impl World {
@@ -114,10 +124,8 @@ impl World {
         }
         let quorum = if rng.random_bool(0.4) { Quorum::Majority } else { Quorum::All };
         Self {
-            options,
+            clock: Clock::new(options),
             rng,
-            now: 1,
-            queue: BTreeMap::new(),
             last_id: 0,
             nodes,
             connected: BTreeMap::new(),
@@ -134,10 +142,6 @@ impl World {
         }
     }
 
-    pub(super) fn summary(&self) -> Summary {
-        Summary { micros: self.now, clusters: self.checker.clusters() as u64, ..self.summary }
-    }
-
     pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
         if self.quorum == Quorum::All && self.rng.random_bool(0.3) {
             self.add_existing_cluster()?;
@@ -149,11 +153,11 @@ impl World {
                 [1, 20_000, 500_000][self.rng.random_range(0..3)]
             };
             let delay = self.rng.random_range(0..=delay);
-            self.schedule_in(delay, SimEvent::Boot(index));
+            self.clock.schedule_in(delay, SimEvent::Boot(index));
         }
-        self.schedule_in(1000, SimEvent::Dial);
+        self.clock.schedule_in(1000, SimEvent::Dial);
         let first_fault = self.rng.random_range(1000..400_000);
-        self.schedule_in(first_fault, SimEvent::ChangeFaults);
+        self.clock.schedule_in(first_fault, SimEvent::ChangeFaults);
         let end = self.rng.random_range(300_000..12_000_000);
         self.run_until(end, |_| false)
     }
@@ -175,10 +179,10 @@ impl World {
                 self.boot(index);
             }
         }
-        let started_at = self.now;
+        let started_at = self.clock.now;
         self.run_until(started_at + HEAL_MICROS, World::has_converged)?;
         if !self.lists_differ {
-            self.summary.heal_micros = self.now - started_at;
+            self.summary.heal_micros_max = self.clock.now - started_at;
             let waiting = self.nodes.iter().filter(|node| !node.has_log).map(|node| node.name.as_str());
             let waiting: Vec<&str> = waiting.collect();
             ensure(waiting.is_empty(), "LIVENESS", || format!("{waiting:?} never joined a cluster"))?;
@@ -205,14 +209,10 @@ impl World {
 
     fn run_until(&mut self, end: u64, done: fn(&Self) -> bool) -> Result<(), Violation> {
         while !done(self)
-            && let Some((&(due, number), _)) = self.queue.first_key_value()
-            && due <= end
+            && let Some(event) = self.clock.next_until(end)?
         {
-            let event = self.queue.remove(&(due, number)).expect("the key was just peeked");
-            self.now = due;
             self.dispatch(event)?;
         }
-        self.now = if done(self) { self.now } else { end };
         Ok(())
     }
 
@@ -248,14 +248,9 @@ impl World {
         self.nodes[index].boot_id == boot_id && self.nodes[index].process.is_some()
     }
 
-    fn schedule_in(&mut self, delay: u64, event: SimEvent) {
-        self.last_id += 1;
-        self.queue.insert((self.now + delay, self.last_id), event);
-    }
-
     fn trace(&mut self, value: u64, line: impl FnOnce() -> String) {
-        self.summary.trace = outcome::mix_trace(self.summary.trace, value, self.now);
-        outcome::log(self.options.verbose, self.now, line);
+        self.clock.mix_trace(value);
+        self.clock.log(line);
     }
 
     fn boot(&mut self, index: usize) {
@@ -272,7 +267,7 @@ impl World {
             StartupPlan::Resume(stored) => Stage::Member(stored),
             StartupPlan::Discover => {
                 let bootstrap = Bootstrap::new(node.role, self.quorum, node.peer_names.clone(), stored);
-                Stage::Discovering(bootstrap.with_mutant(self.options.mutant))
+                Stage::Discovering(bootstrap)
             }
             StartupPlan::Create => Stage::Persisting(ClusterIdentity::founded(self.random_cluster_id())),
             StartupPlan::PeersRequired => unreachable!("peer networking is always enabled here"),
@@ -300,7 +295,7 @@ impl World {
     fn persist_identity(&mut self, index: usize, identity: ClusterIdentity) {
         let process_id = (index, self.nodes[index].boot_id);
         let delay = self.rng.random_range(100..60_000);
-        self.schedule_in(delay, SimEvent::IdentityPersisted(process_id, identity));
+        self.clock.schedule_in(delay, SimEvent::IdentityPersisted(process_id, identity));
     }
 
     fn on_identity_persisted(&mut self, index: usize, identity: ClusterIdentity) {
@@ -312,7 +307,7 @@ impl World {
         // The cluster id is advertised in the handshake, so reconnect immediately.
         self.disconnect_all(index);
         let (process_id, delay) = ((index, self.nodes[index].boot_id), self.rng.random_range(100..50_000));
-        self.schedule_in(delay, SimEvent::Reconnect(process_id));
+        self.clock.schedule_in(delay, SimEvent::Reconnect(process_id));
         self.maybe_create_log(index);
     }
 
@@ -337,7 +332,7 @@ impl World {
         if let Some(process) = &mut self.nodes[index].process {
             process.is_creating_log = true;
         }
-        self.schedule_in(delay, SimEvent::LogCreated(process_id));
+        self.clock.schedule_in(delay, SimEvent::LogCreated(process_id));
     }
 
     fn on_log_created(&mut self, index: usize) -> Result<(), Violation> {
@@ -354,7 +349,7 @@ impl World {
 
     /// Connects nodes to their reachable peers, exchanging cluster ids.
     fn dial(&mut self) {
-        self.schedule_in(500_000, SimEvent::Dial);
+        self.clock.schedule_in(500_000, SimEvent::Dial);
         for index in 0..self.nodes.len() {
             for other in 0..self.nodes.len() {
                 let is_listed = self.nodes[index].seeds.contains(&other);
@@ -396,7 +391,7 @@ impl World {
         for (index, other, cluster) in [(a, b, cluster_b), (b, a, cluster_a)] {
             let (process_id, delay) =
                 ((index, self.nodes[index].boot_id), self.rng.random_range(100..150_000));
-            self.schedule_in(delay, SimEvent::Up(process_id, other, number, cluster));
+            self.clock.schedule_in(delay, SimEvent::Up(process_id, other, number, cluster));
         }
     }
 
@@ -415,7 +410,7 @@ impl World {
         };
         if self.connected.get(&pair) != Some(&number) {
             let process_id = (index, self.nodes[index].boot_id);
-            self.schedule_in(1, SimEvent::Down(process_id, other, number));
+            self.clock.schedule_in(1, SimEvent::Down(process_id, other, number));
         }
         let identity = match outcome {
             None => return self.maybe_create_log(index),
@@ -448,7 +443,7 @@ impl World {
         for (index, other) in [(a, b), (b, a)] {
             let (process_id, delay) =
                 ((index, self.nodes[index].boot_id), self.rng.random_range(100..300_000));
-            self.schedule_in(delay, SimEvent::Down(process_id, other, number));
+            self.clock.schedule_in(delay, SimEvent::Down(process_id, other, number));
         }
     }
 
@@ -464,7 +459,7 @@ impl World {
         }
         let next = [30_000, 400_000, 2_000_000][self.rng.random_range(0..3)];
         let next = self.rng.random_range(1000..next);
-        self.schedule_in(next, SimEvent::ChangeFaults);
+        self.clock.schedule_in(next, SimEvent::ChangeFaults);
         let index = self.pick_victim();
         let other = (index + self.rng.random_range(1..self.nodes.len())) % self.nodes.len();
         let pair = (index.min(other), index.max(other));
@@ -511,7 +506,7 @@ impl World {
         self.disconnect_all(index);
         let delay = [50_000, 3_000_000][self.rng.random_range(0..2)];
         let delay = self.rng.random_range(0..delay);
-        self.schedule_in(delay, SimEvent::Boot(index));
+        self.clock.schedule_in(delay, SimEvent::Boot(index));
         if process.is_creating_log && !self.nodes[index].has_log && self.rng.random_bool(0.5) {
             return self.on_log_created(index);
         }

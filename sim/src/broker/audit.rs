@@ -3,17 +3,18 @@
 //! While the node runs, every change gets a reply, so descriptions must match the model exactly. After a
 //! crash, the audit discovers which unanswered requests took effect.
 
-use broker::{AdminRequest, Event, Permissions, RangeInfo, Reply, Request, RequestId, Session, TopicSummary};
+use broker::{Event, Permissions, Reply, Request, RequestId, Session};
 use bytes::Bytes;
 use types::TopicId;
 use types::cursor::Cursor;
-use wire::Reason;
+use wire::response::{RangeInfo, TopicInfo, TopicState, TopicSummary};
+use wire::{Payload, Reason};
 
 use super::model::Range;
 use super::network::{ConnId, request_id};
 use super::workload::{TOPICS, describe};
 use super::world::World;
-use crate::invariants::{Violation, ensure, inv_12};
+use crate::invariants::{Violation, ensure};
 
 /// Reserved for the audit; clients start at 1.
 const CONNECTION: ConnId = ConnId(0);
@@ -77,11 +78,11 @@ impl World {
         Ok(())
     }
 
-    fn admin_request(&mut self, admin: AdminRequest) -> Result<Option<Reply>, Violation> {
+    fn admin_request(&mut self, admin: wire::Request) -> Result<Option<Reply>, Violation> {
         let Some(session) = self.audit.session.clone() else { return Ok(None) };
         self.audit.request_count += 1;
         let id = request_id(CONNECTION, self.audit.request_count);
-        self.step(Event::Request { id, session, request: Request::Admin(admin) })?;
+        self.step(Event::Request { id, session, request: Request::Wire(admin) })?;
         let reply = self.audit.reply.take();
         ensure(reply.is_some(), "INV-5", || "admin request got no immediate reply".to_owned())?;
         Ok(reply)
@@ -93,10 +94,10 @@ impl World {
         loop {
             let from_range = ranges.last().map_or(0, |last| last.range + 1);
             let topic = Some(Bytes::from_static(TOPICS[name].as_bytes()));
-            match self.admin_request(AdminRequest::DescribeTopic { topic, from_range, max: 100 })? {
+            match self.admin_request(wire::Request::DescribeTopic { topic, from_range, max: 100 })? {
                 None => return Ok(None),
                 Some(Reply::Failed(Reason::NoSuchTopic)) => return Ok(Some(None)),
-                Some(Reply::Topic(summary, page, has_more)) => {
+                Some(Reply::Ok(Payload::Topic(TopicInfo { summary, ranges: page, more: has_more }))) => {
                     ranges.extend(page);
                     if !has_more {
                         return Ok(Some(Some((summary, ranges))));
@@ -114,8 +115,10 @@ impl World {
 
     fn fetch_topic_id(&mut self, name: usize) -> Result<Option<TopicId>, Violation> {
         let topic = Some(Bytes::from_static(TOPICS[name].as_bytes()));
-        match self.admin_request(AdminRequest::SeekTime { topic, at_ms: 0 })? {
-            Some(Reply::Cursor(cursor)) => Ok(Cursor::decode(&cursor).ok().map(|cursor| cursor.topic)),
+        match self.admin_request(wire::Request::SeekTime { topic, at_ms: 0 })? {
+            Some(Reply::Ok(Payload::Cursor(cursor))) => {
+                Ok(Cursor::decode(&cursor).ok().map(|cursor| cursor.topic))
+            }
             other => Err(Violation::new("REPLY", format!("unexpected reply to SeekTime: {other:?}"))),
         }
     }
@@ -129,7 +132,7 @@ impl World {
         let deleted = known.is_none_or(|topic| self.model.topics[topic].maybe_deleted);
         let requested_bits = std::mem::take(&mut self.model.names[name].unknown_creates);
         let allowed = id == known_id || (deleted && (id.is_none() || !requested_bits.is_empty()));
-        inv_12::topic(TOPICS[name], id, known_id, allowed)?;
+        ensure(allowed, "INV-12", || format!("topic {} has id {id:?}, expected {known_id:?}", TOPICS[name]))?;
         if id != known_id {
             if let Some(known) = known {
                 self.model.delete_topic(known);
@@ -153,7 +156,8 @@ impl World {
             known.maybe_deleted = false;
             let reported: Vec<Range> = ranges.iter().map(describe::range).collect();
             known.ranges.reconcile(&reported);
-            if std::mem::take(&mut known.maybe_sealed) && summary.sealed && !known.sealed {
+            if std::mem::take(&mut known.maybe_sealed) && summary.state == TopicState::Sealed && !known.sealed
+            {
                 known.sealed = true;
                 known.ranges.seal();
             }

@@ -4,14 +4,13 @@ use broker::{Fetched, Operation, Reply, RequestId};
 use wire::Reason;
 
 use super::model::CallId;
-use super::network::ConnId;
 use super::workload::seal_delete::TopicOp;
 use super::workload::{
     Op, ack, commit, create_topic, describe, fetch, groups, list_topics, produce, seal_delete, seek,
     split_merge, subscribe,
 };
 use super::world::World;
-use crate::invariants::{Violation, ensure, inv_05};
+use crate::invariants::{Violation, ensure};
 
 impl World {
     /// Records the model state when a call reaches the node, which determines its legal replies.
@@ -40,17 +39,20 @@ impl World {
 
     /// Checks a reply and forwards it to the client.
     pub(super) fn on_reply(&mut self, id: RequestId, reply: Reply) -> Result<(), Violation> {
+        if let Some(check) = self.permission_checks.remove(&id) {
+            return self.on_permission_checked(id, &check, reply);
+        }
         if self.dropped.remove(&id) {
             return Ok(());
         }
         let call = self.in_flight.remove(&id);
-        inv_05::replied_once(format_args!("{id:?}"), call.is_some())?;
+        ensure(call.is_some(), "INV-5", || format!("{id:?} got a reply but was not pending"))?;
         let Some(call) = call else { return Ok(()) };
-        self.log(|| format!("   {} -> {}", self.calls[call], summarize(&reply)));
+        self.clock.log(|| format!("   {} -> {}", self.calls[call], summarize(&reply)));
         self.summary.replies += 1;
-        self.mix_trace(digest(&reply));
+        self.clock.mix_trace(digest(&reply));
         self.check_reply(call, id, &reply)?;
-        self.send_reply(ConnId(id.connection.0), id.number, call, reply);
+        self.send_reply(id, call, reply);
         Ok(())
     }
 
@@ -84,7 +86,7 @@ impl World {
             Op::Produce(_) => produce::check_reply(self, id, reply),
             Op::Fetch(_) => fetch::check_reply(self, id, reply),
             Op::Commit(_) => commit::check_reply(self, id, reply),
-            Op::Leave(_) => self.expect_reply(id, reply, *reply == Reply::LeftGroup),
+            Op::Leave(_) => self.expect_reply(id, reply, *reply == Reply::DONE),
             Op::Subscribe(_) => subscribe::check_reply(self, id, request, reply),
             Op::Ack(_) => ack::check_reply(self, id, reply),
             Op::Seek(_) => seek::check_reply(self, id, reply),
@@ -172,6 +174,6 @@ pub(super) fn page_digest(page: &Fetched) -> u64 {
 fn digest(reply: &Reply) -> u64 {
     match reply {
         Reply::Fetched(page) => page_digest(page),
-        other => crate::outcome::digest_values(other),
+        other => crate::harness::digest_values(other),
     }
 }

@@ -13,7 +13,7 @@ use wire::{Page, Payload, Response};
 use super::network::ConnId;
 use super::workload::{Op, TOPICS};
 use super::world::{SimEvent, World};
-use crate::invariants::{Violation, ensure, inv_05};
+use crate::invariants::{Violation, ensure};
 
 /// The workload that a client mostly runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl World {
         // Occasionally stay silent long enough for the group session to time out.
         let silent = self.rng.random_bool(0.002);
         let pause = if silent { pause + self.rng.random_range(0..60_000_000) } else { pause };
-        self.schedule_in(pause, SimEvent::ClientTick(client));
+        self.clock.schedule_in(pause, SimEvent::ClientTick(client));
         Ok(())
     }
 
@@ -142,7 +142,7 @@ impl World {
                     conn.undelivered -= 1;
                     conn.subscribed = None;
                     self.calls[call].delivered = true;
-                    self.log(|| format!("{} ended: {response:?}", self.calls[call]));
+                    self.clock.log(|| format!("{} ended: {response:?}", self.calls[call]));
                     return self.close_client(id);
                 }
                 Ok(Some(Received::AckRefused(number, response))) => {
@@ -161,10 +161,12 @@ impl World {
     /// Checks that a response matches what the node sent and is not a duplicate, then stores its cursor.
     fn on_response(&mut self, id: usize, response: &Response) -> Result<(), Violation> {
         let call = &mut self.calls[id];
-        inv_05::replied_once(&*call, !call.delivered)?;
+        ensure(!call.delivered, "INV-5", || format!("{call} got a reply but was not pending"))?;
         call.delivered = true;
         let sent = call.response.take();
-        inv_05::reply_matches(&*call, sent.is_some_and(|sent| same_response(&sent, response)))?;
+        ensure(sent.is_some_and(|sent| same_response(&sent, response)), "INV-5", || {
+            format!("{call}: the client's result differs from the node's")
+        })?;
         let (client, op) = (call.client, call.op.clone());
         let (Response::Ok(Payload::Page(_) | Payload::Batches(_) | Payload::Cursor(_)), Some(name)) =
             (response, self.calls[id].name)
@@ -199,7 +201,12 @@ impl World {
         let Some(conn) = self.conns.get_mut(&id) else { return Ok(()) };
         let sent = conn.pushes.pop_front();
         let is_match = sent.is_some_and(|sent| same_page(&sent, page));
-        inv_05::reply_matches(format_args!("a push on connection {}", id.0), is_match)?;
+        ensure(is_match, "INV-5", || {
+            format!(
+                "{}: the client's result differs from the node's",
+                format_args!("a push on connection {}", id.0)
+            )
+        })?;
         let client = &mut self.clients[conn.client];
         client.pushed.push_back((page.next_cursor.clone(), page.count));
         Ok(())

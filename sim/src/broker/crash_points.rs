@@ -9,28 +9,6 @@ use types::{RangeId, TopicId};
 
 use super::world::World;
 
-/// Crash counts by interrupted operation. One crash may count in several fields.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CrashPoints {
-    /// A topic was being created, or was new and had no acknowledged records.
-    pub in_topic_creation: u64,
-    /// A segment was being sealed for reaching its size or age limit.
-    pub in_roll: u64,
-    /// A split or merge was committed, but one of its children had no segment yet.
-    pub in_split: u64,
-    /// The subset of `in_split` in which the parent's segment was still active.
-    pub in_handover: u64,
-}
-
-impl CrashPoints {
-    pub(super) fn add(&mut self, other: Self) {
-        self.in_topic_creation += other.in_topic_creation;
-        self.in_roll += other.in_roll;
-        self.in_split += other.in_split;
-        self.in_handover += other.in_handover;
-    }
-}
-
 /// Operations started during this boot.
 #[derive(Debug, Default)]
 pub(super) struct StartedOps {
@@ -62,11 +40,9 @@ impl World {
                 }
             }
         }
-        self.summary.crash_points.add(CrashPoints {
-            in_topic_creation: (is_creating || is_new_and_empty).into(),
-            in_roll: (gauges.rolling_segments > 0).into(),
-            in_split: split.into(),
-            in_handover: handover.into(),
-        });
+        self.summary.crashes_in_topic_creation += u64::from(is_creating || is_new_and_empty);
+        self.summary.crashes_in_roll += u64::from(gauges.rolling_segments > 0);
+        self.summary.crashes_in_split += u64::from(split);
+        self.summary.crashes_in_handover += u64::from(handover);
     }
 }

@@ -89,8 +89,8 @@ impl World {
         // A boot is either short and busy, or long enough for replicas to go idle and long polls to expire.
         let micros = [30_000, 300_000, 3_000_000, 40_000_000][self.fault_rng.random_range(0..4)];
         let micros = self.fault_rng.random_range(0..micros);
-        self.schedule_in(micros, SimEvent::Crash(self.model.boot_id));
-        self.log(|| format!("faults: {:?}, {micros} us", self.fault_schedule));
+        self.clock.schedule_in(micros, SimEvent::Crash(self.model.boot_id));
+        self.clock.log(|| format!("faults: {:?}, {micros} us", self.fault_schedule));
     }
 
     fn slow_disk(&mut self) {
@@ -130,7 +130,7 @@ impl World {
         let kind = [ErrorKind::Io, ErrorKind::Full, ErrorKind::Other][self.fault_rng.random_range(0..3)];
         let skip = self.fault_rng.random_range(0..60);
         let times = [1, 2, 10][self.fault_rng.random_range(0..3)];
-        self.log(|| {
+        self.clock.log(|| {
             format!("volume {volume}: {class:?} fails with {kind:?} {times} times after {skip} steps")
         });
         self.disks[volume].inject(Injection { class, path: None, skip, times, kind });
@@ -146,7 +146,7 @@ impl World {
         self.fault_schedule.block_next_seal = false;
         self.fault_schedule.blocked_range = Some(segment.range);
         let times = self.fault_rng.random_range(1..40);
-        self.log(|| format!("sealing {segment} will fail {times} times"));
+        self.clock.log(|| format!("sealing {segment} will fail {times} times"));
         let path = Some(Path { dir: Some(dir), name });
         self.disks[0].inject(Injection {
             class: StepClass::Namespace,

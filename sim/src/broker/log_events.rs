@@ -3,6 +3,7 @@
 
 use broker::LogEvent;
 use broker::api::maintenance_config;
+use broker::test_hooks::TestHooks;
 use storage::disk::ErrorKind;
 use storage::store;
 use types::{RangeId, SegmentId};
@@ -29,13 +30,13 @@ impl World {
         let after = (current == generation).then(|| shares.into_iter().collect());
         let known = &mut topic.group(group).members.shares;
         match (std::mem::replace(known, after), known) {
-            (Some(before), Some(after)) => crate::invariants::assignment::sticky(&before, after),
+            (Some(before), Some(after)) => crate::invariants::delivery::sticky(&before, after),
             _ => Ok(()),
         }
     }
 
     pub(super) fn on_log_event(&mut self, log_event: &LogEvent) -> Result<(), Violation> {
-        self.log(|| format!("   {log_event:?}"));
+        self.clock.log(|| format!("   {log_event:?}"));
         match log_event {
             LogEvent::TopicCreated { topic, range } => {
                 create_topic::on_log_event(self, topic, range.topic)?;

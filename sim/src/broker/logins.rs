@@ -183,12 +183,12 @@ impl World {
             self.logins.reply = Some(reply);
             return Ok(());
         };
-        self.log(|| format!("   guess-{guessed} -> {reply:?}"));
+        self.clock.log(|| format!("   guess-{guessed} -> {reply:?}"));
         let current = guessed == self.logins.guessed;
         let Attempts { sent, .. } = self.logins.attempts;
         match reply {
-            Reply::Done => {
-                self.mix_trace(u64::from(sent));
+            Reply::DONE => {
+                self.clock.mix_trace(u64::from(sent));
                 self.logins.attempts.counted += u32::from(current);
                 Ok(())
             }

@@ -4,27 +4,27 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use broker::{ConnectionId, Event, RequestId};
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use client::link::Link;
 use rand::Rng;
-use wire::Page;
+use wire::{Page, features};
 
 use super::model::CallId;
-use super::server_conn::ServerConn;
 use super::world::{SimEvent, World};
-use crate::invariants::{Violation, ensure, inv_05};
+use crate::client_port::{self, Connection};
+use crate::invariants::{Violation, ensure};
 
 /// Identifies a connection. The node uses the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ConnId(pub(super) u64);
 
 /// Both ends of a connection.
-#[derive(Debug)]
 pub(super) struct Conn {
     pub(super) client: usize,
     pub(super) link: Link<CallId>,
-    pub(super) server: ServerConn,
-    /// Calls whose frames the server has not decoded yet, in send order.
+    pub(super) server: Connection,
+    pub(super) is_writing_push: bool,
+    /// Valid calls that have not reached the node, in send order.
     pub(super) sent: VecDeque<CallId>,
     /// Number of calls awaiting a response. An open stream counts as one.
     pub(super) undelivered: usize,
@@ -35,7 +35,7 @@ pub(super) struct Conn {
     /// Stream acknowledgements by correlation id, for matching error responses.
     pub(super) acks: BTreeMap<u32, CallId>,
     client_open: bool,
-    server_open: bool,
+    pub(super) server_open: bool,
     /// Arrival time of the last bytes sent in each direction.
     to_server_at: u64,
     to_client_at: u64,
@@ -57,10 +57,12 @@ impl World {
         let id = ConnId(self.conn_next);
         self.conn_next += 1;
         let Some(session) = self.log_in(client, id)? else { return Ok(()) };
+        let features = features::LOSS_REPORTING | features::STORAGE_FULL;
         let conn = Conn {
             client,
             link: Link::new(types::limits::FRAME_BYTES_DEFAULT),
-            server: ServerConn::new(session),
+            server: client_port::open(ConnectionId(id.0), session, self.config.frame_bytes_max, features),
+            is_writing_push: false,
             sent: VecDeque::new(),
             undelivered: 0,
             subscribed: None,
@@ -68,12 +70,12 @@ impl World {
             acks: BTreeMap::new(),
             client_open: true,
             server_open: true,
-            to_server_at: self.now,
-            to_client_at: self.now,
+            to_server_at: self.clock.now,
+            to_client_at: self.clock.now,
         };
         self.conns.insert(id, conn);
         self.clients[client].conn = Some(id);
-        self.log(|| format!("client {client} connects as {}", id.0));
+        self.clock.log(|| format!("client {client} connects as {}", id.0));
         Ok(())
     }
 
@@ -104,29 +106,27 @@ impl World {
             return;
         }
         for piece in self.fragment(bytes) {
-            let at = self.now + self.latency();
+            let at = self.clock.now + self.latency();
             let Some(conn) = self.conns.get_mut(&id) else { return };
             conn.to_server_at = conn.to_server_at.max(at);
             let at = conn.to_server_at;
-            self.schedule_at(at, SimEvent::ToServer(id, piece));
+            self.clock.schedule_at(at, SimEvent::ToServer(id, piece));
         }
     }
 
     /// Schedules delivery of the server's outgoing bytes.
     pub(super) fn send_to_client(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
-        let out = conn.server.out();
-        let len = out.remaining();
-        if len == 0 {
+        let bytes = client_port::take_output(&mut conn.server);
+        if bytes.is_empty() {
             return;
         }
-        let bytes = out.copy_to_bytes(len);
         for piece in self.fragment(bytes) {
-            let at = self.now + self.latency();
+            let at = self.clock.now + self.latency();
             let Some(conn) = self.conns.get_mut(&id) else { return };
             conn.to_client_at = conn.to_client_at.max(at);
             let at = conn.to_client_at;
-            self.schedule_at(at, SimEvent::ToClient(id, piece));
+            self.clock.schedule_at(at, SimEvent::ToClient(id, piece));
         }
     }
 
@@ -138,7 +138,9 @@ impl World {
         let lost = conn.link.abandon();
         // The link must return every call exactly once, either answered or abandoned.
         let expected = conn.undelivered;
-        inv_05::reply_matches("a lost connection", lost.len() == expected)?;
+        ensure(lost.len() == expected, "INV-5", || {
+            "a lost connection: the client's result differs from the node's".to_owned()
+        })?;
         let at = conn.to_server_at + 1;
         for call in lost {
             ensure(!self.calls[call].delivered, "INV-5", || {
@@ -147,11 +149,11 @@ impl World {
             self.calls[call].delivered = true;
         }
         self.clients[client].on_disconnect();
-        self.log(|| format!("client {client} closes connection {}", id.0));
+        self.clock.log(|| format!("client {client} closes connection {}", id.0));
         // With a half-open connection, the client may reconnect before the node notices the close.
         let is_half_open = !self.healing && self.rng.random_bool(0.2);
         let detection_delay = if is_half_open { self.rng.random_range(0..3_000_000) } else { 0 };
-        self.schedule_at(at.max(self.now) + detection_delay, SimEvent::ClientClosed(id));
+        self.clock.schedule_at(at.max(self.clock.now) + detection_delay, SimEvent::ClientClosed(id));
         Ok(())
     }
 
@@ -166,8 +168,8 @@ impl World {
     pub(super) fn close_server(&mut self, id: ConnId) -> Result<(), Violation> {
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.server_open) else { return Ok(()) };
         conn.server_open = false;
-        let at = conn.to_client_at.max(self.now) + 1;
-        self.schedule_at(at, SimEvent::ServerClosed(id));
+        let at = conn.to_client_at.max(self.clock.now) + 1;
+        self.clock.schedule_at(at, SimEvent::ServerClosed(id));
         self.report_disconnect(id)
     }
 
@@ -215,13 +217,13 @@ impl World {
         for id in self.conns.keys().copied().collect::<Vec<_>>() {
             let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.server_open) else { continue };
             conn.server_open = false;
-            let at = if self.rng.random_bool(0.5) { conn.to_client_at.max(self.now) + 1 } else { self.now };
-            self.schedule_at(at, SimEvent::ServerClosed(id));
+            let at = if self.rng.random_bool(0.5) {
+                conn.to_client_at.max(self.clock.now) + 1
+            } else {
+                self.clock.now
+            };
+            self.clock.schedule_at(at, SimEvent::ServerClosed(id));
         }
-    }
-
-    pub(super) fn server_is_open(&self, id: ConnId) -> bool {
-        self.conns.get(&id).is_some_and(|conn| conn.server_open)
     }
 
     pub(super) fn client_is_open(&self, id: ConnId) -> bool {

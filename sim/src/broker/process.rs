@@ -1,15 +1,17 @@
 //! The process lifecycle: boots the node, feeds it events, performs its actions and crashes it.
 
-use broker::{Action, Actions, Event, Node, Volume};
+use broker::test_hooks::TestHooks;
+use broker::{Action, Actions, Event, LogEvent, Node, Reply, Volume};
 use rand::Rng;
 use storage::disk::{Completion, Disk};
 use types::{Instant, WallTime, limits};
+use wire::Reason;
 
 use super::audit::AuditTrigger;
 use super::model::BootId;
 use super::world::{SimEvent, World};
 use crate::disk::SimDisk;
-use crate::invariants::{Violation, ensure, inv_05, inv_51};
+use crate::invariants::{Violation, delivery, ensure, resources};
 
 /// Allowance for disk jobs not caused by a request: opens, zero fills, end checkpoints, and two jobs for each
 /// of up to 64 concurrent replica removals.
@@ -59,7 +61,7 @@ impl World {
         config.seed = self.fault_rng.random();
         config.store.seed = self.fault_rng.random();
         config.raft_log.seed = self.fault_rng.random();
-        self.log(|| format!("== boot {}", self.model.boot_id));
+        self.clock.log(|| format!("== boot {}", self.model.boot_id));
         self.process = Some(Process {
             node: Node::new(config),
             clock_offset: self.fault_rng.random_range(0..1 << 40),
@@ -97,7 +99,7 @@ impl World {
     /// Ends the process with a power loss or a kill, and schedules the next boot.
     pub(super) fn crash(&mut self) {
         let power_loss = self.fault_rng.random_bool(0.6);
-        self.log(|| {
+        self.clock.log(|| {
             format!("== {} in boot {}", if power_loss { "POWER LOSS" } else { "KILL" }, self.model.boot_id)
         });
         for disk in &mut self.disks {
@@ -119,7 +121,7 @@ impl World {
         self.summary.boots += 1;
         self.boots_left = self.boots_left.saturating_sub(1);
         let pause = self.fault_rng.random_range(0..2_000_000);
-        self.schedule_in(pause, SimEvent::Start);
+        self.clock.schedule_in(pause, SimEvent::Start);
     }
 
     /// Feeds one event to the node and performs the resulting actions.
@@ -127,12 +129,12 @@ impl World {
         let wall = self.wall_ms();
         self.model.wall_max = self.model.wall_max.max(wall);
         let Some(process) = &mut self.process else { return Ok(()) };
-        let now = Instant(process.clock_offset + self.now);
+        let now = Instant(process.clock_offset + self.clock.now);
         let mut actions = Actions::new();
         process.node.step(now, Event::WallClock(WallTime(wall)), &mut actions);
         process.node.step(now, event, &mut actions);
         let batching = std::mem::replace(&mut process.batching, true);
-        for action in actions {
+        for action in causes_first(actions) {
             self.perform(action)?;
         }
         self.audit_changes()?;
@@ -142,7 +144,7 @@ impl World {
         // Leave the batch open for more events.
         if !batching {
             let delay = self.rng.random_range(0..30);
-            self.schedule_in(delay, SimEvent::Flush(self.model.boot_id));
+            self.clock.schedule_in(delay, SimEvent::Flush(self.model.boot_id));
         }
         self.check_idle()
     }
@@ -157,7 +159,7 @@ impl World {
         process.batching = false;
         let mut actions = Actions::new();
         process.node.flush(&mut actions);
-        for action in actions {
+        for action in causes_first(actions) {
             self.perform(action)?;
         }
         self.audit_changes()?;
@@ -166,7 +168,7 @@ impl World {
 
     /// The node's wall-clock time in milliseconds.
     pub(super) fn wall_ms(&self) -> u64 {
-        (WALL_MS + self.now / 1000).saturating_add_signed(self.fault_schedule.skew_ms)
+        (WALL_MS + self.clock.now / 1000).saturating_add_signed(self.fault_schedule.skew_ms)
     }
 
     fn perform(&mut self, action: Action) -> Result<(), Violation> {
@@ -182,24 +184,24 @@ impl World {
                 let (ready, start_jobs) = (process.ready, process.start_jobs);
                 if !process.busy[volume] {
                     process.busy[volume] = true;
-                    self.schedule_in(0, SimEvent::DiskStep(volume, self.model.boot_id));
+                    self.clock.schedule_in(0, SimEvent::DiskStep(volume, self.model.boot_id));
                 }
                 if ready {
                     let requests = self.in_flight.len() + self.dropped.len() + self.model.streams.len();
                     let ranges: u64 = self.model.topics.iter().map(|topic| topic.ranges.len()).sum();
                     let jobs_max = start_jobs + BACKGROUND_JOBS_MAX + 4 * (requests + ranges as usize);
-                    inv_51::jobs(self.disks[volume].outstanding(), jobs_max)?;
+                    resources::jobs(self.disks[volume].outstanding(), jobs_max)?;
                 }
             }
             Action::WakeAt(at) => {
-                let at = at.0.saturating_sub(process.clock_offset).max(self.now);
+                let at = at.0.saturating_sub(process.clock_offset).max(self.clock.now);
                 process.wake_at = Some(at);
-                self.schedule_at(at, SimEvent::Wake(self.model.boot_id, at));
+                self.clock.schedule_at(at, SimEvent::Wake(self.model.boot_id, at));
             }
             Action::Ready => {
                 process.ready = true;
                 process.start_jobs = self.disks.iter().map(SimDisk::outstanding).sum();
-                self.log(|| "   ready".to_owned());
+                self.clock.log(|| "   ready".to_owned());
                 self.model.on_ready();
                 self.audit.trigger = Some(AuditTrigger::Start);
             }
@@ -217,11 +219,11 @@ impl World {
             }
             Action::Stop(stop) => {
                 process.stopped = true;
-                self.log(|| format!("   STOP {stop}"));
+                self.clock.log(|| format!("   STOP {stop}"));
                 ensure(self.fault_schedule.has_faults(), "START", || {
                     format!("the node stopped without an injected fault: {stop}")
                 })?;
-                self.schedule_in(1000, SimEvent::Crash(self.model.boot_id));
+                self.clock.schedule_in(1000, SimEvent::Crash(self.model.boot_id));
             }
             Action::Log(log_event) => self.on_log_event(&log_event)?,
             Action::UserSeeded { user } => self.on_user_seeded(user)?,
@@ -249,13 +251,13 @@ impl World {
         process.completions += completed.len();
         let elapsed = elapsed.unwrap_or(0);
         for completion in completed {
-            self.schedule_in(elapsed, SimEvent::DiskDone(volume, boot_id, completion));
+            self.clock.schedule_in(elapsed, SimEvent::DiskDone(volume, boot_id, completion));
         }
         if self.process.as_ref().is_some_and(|process| process.busy[volume]) {
-            self.schedule_in(elapsed, SimEvent::DiskStep(volume, boot_id));
+            self.clock.schedule_in(elapsed, SimEvent::DiskStep(volume, boot_id));
         }
         for line in self.disks[volume].take_trace() {
-            self.log(|| format!("      {volume}: {line}"));
+            self.clock.log(|| format!("      {volume}: {line}"));
         }
         if let Some(remaining) = &mut self.fault_schedule.steps_left {
             *remaining = remaining.saturating_sub(1);
@@ -304,23 +306,23 @@ impl World {
         if let (Some(at), Some(interval)) = (process.node.next_flush(), self.config.store.interval) {
             // The node never sets a timer less than 1 ms ahead.
             let has_timer = process.wake_at.is_some_and(|wake| process.clock_offset + wake <= at.0 + 1000);
-            let within_interval = at <= Instant(process.clock_offset + self.now).plus(interval.period);
+            let within_interval = at <= Instant(process.clock_offset + self.clock.now).plus(interval.period);
             return ensure(has_timer && within_interval, "INV-5", || {
                 "appends are waiting longer than the flush interval".to_owned()
             });
         }
         let stuck = self.in_flight.values().find(|call| {
             let call = &self.calls[**call];
-            !call.may_wait(self.now)
-                || call.has_records_available(&self.model, self.now)
+            !call.may_wait(self.clock.now)
+                || call.has_records_available(&self.model, self.clock.now)
                 || call.member_has_left(&self.model)
         });
         let stuck = stuck.copied().or_else(|| self.stuck_stream());
-        inv_05::all_answered(stuck.map(|call| &self.calls[call]))?;
+        delivery::all_answered(stuck.map(|call| &self.calls[call]))?;
         ensure(self.logins.is_idle(), "INV-5", || "a login got no reply".to_owned())?;
         let streams = self.model.streams.values().filter(|stream| stream.may_push()).count();
         let long_polls = self.in_flight.len() + streams;
-        inv_51::long_polls(long_polls, self.config.long_polls_max.min(limits::PENDING_FETCHES_MAX))
+        resources::long_polls(long_polls, self.config.long_polls_max.min(limits::PENDING_FETCHES_MAX))
     }
 }
 
@@ -329,4 +331,28 @@ fn index(volume: Volume) -> usize {
         Volume::Log => 0,
         Volume::Raft => 1,
     }
+}
+
+/// The model learns of a topic's creation or deletion from its log event, which the node emits just after it
+/// has woken the topic's consumers. Moves that event in front of what they were sent.
+fn causes_first(mut actions: Actions) -> Actions {
+    let is_effect = |action: &&Action| match action {
+        Action::Reply { reply, .. } => {
+            matches!(reply, Reply::Fetched(_) | Reply::Failed(Reason::InvalidCursor | Reason::NoSuchTopic))
+        }
+        Action::Log(event) => matches!(event, LogEvent::GroupRebalanced { .. }),
+        _ => matches!(action, Action::StreamEnded { .. } | Action::Push { .. } | Action::Disk(..)),
+    };
+    for at in 0..actions.len() {
+        if let Action::Log(LogEvent::TopicCreated { .. } | LogEvent::TopicDeleted { .. }) = actions[at] {
+            let effects = actions[..at].iter().rev().take_while(is_effect).count();
+            // The model learns a new topic's keyspace from the reply that follows.
+            let len = match actions[at..] {
+                [Action::Log(LogEvent::TopicCreated { .. }), Action::Reply { .. }, ..] => 2,
+                _ => 1,
+            };
+            actions[at - effects..at + len].rotate_right(len);
+        }
+    }
+    actions
 }

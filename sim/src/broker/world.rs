@@ -12,24 +12,19 @@ use rand::{Rng, SeedableRng};
 use storage::disk::Completion;
 use types::{NodeId, limits};
 
+use super::Summary;
 use super::audit::Audit;
 use super::client::Client;
 use super::crash_points::StartedOps;
-use super::failure::Failure;
 use super::fault_schedule::FaultSchedule;
 use super::logins::{self, Logins};
 use super::model::{BootId, CallId, Model};
 use super::network::{Conn, ConnId};
 use super::process::Process;
 use super::workload::{Call, TOPICS};
-use super::{Options, Summary};
 use crate::disk::{DirEntryLoss, Faults, SimDisk};
-use crate::invariants::{Violation, ensure};
-
-/// Event limit for detecting livelock, far above what any healthy run needs.
-const EVENTS_MAX: u64 = 2_000_000;
-/// Limit on events at a single virtual instant.
-const EVENTS_PER_INSTANT_MAX: u32 = 20_000;
+use crate::harness::{Clock, Options, Report, Simulation};
+use crate::invariants::Violation;
 
 /// A scheduled event.
 #[derive(Debug)]
@@ -52,14 +47,12 @@ pub(super) enum SimEvent {
     PollServer(ConnId),
     /// The server sees that the client closed the connection.
     ClientClosed(ConnId),
-    /// The server closes the connection.
-    Close(ConnId),
     /// Bytes reach the client.
     ToClient(ConnId, Bytes),
     /// The client sees that the server closed the connection.
     ServerClosed(ConnId),
     /// The last push of a stream is written.
-    PushWritten(BootId, broker::RequestId),
+    PushWritten(broker::RequestId),
     /// A client runs its next action.
     ClientTick(usize),
     /// Only advances the clock.
@@ -68,16 +61,11 @@ pub(super) enum SimEvent {
 
 /// The simulated world.
 pub(super) struct World {
-    pub(super) options: Options,
+    pub(super) clock: Clock<SimEvent>,
     /// Drives the clients and the network.
     pub(super) rng: SmallRng,
     /// Drives faults. It is separate so that workload changes do not change the faults of a seed.
     pub(super) fault_rng: SmallRng,
-    /// Virtual time in microseconds.
-    pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), SimEvent>,
-    event_count: u64,
-    events_this_instant: u32,
     pub(super) disks: [SimDisk; 2],
     pub(super) process: Option<Process>,
     pub(super) fault_schedule: FaultSchedule,
@@ -89,6 +77,8 @@ pub(super) struct World {
     pub(super) in_flight: BTreeMap<broker::RequestId, CallId>,
     /// Fetches whose client disconnected. The node may still reply to each once.
     pub(super) dropped: BTreeSet<broker::RequestId>,
+    /// Unanswered requests that a connection made on its own account.
+    pub(super) permission_checks: BTreeMap<broker::RequestId, broker::Request>,
     pub(super) model: Model,
     pub(super) logins: Logins,
     pub(super) audit: Audit,
@@ -100,6 +90,17 @@ pub(super) struct World {
     /// The heal phase has begun, so scheduled crashes are ignored.
     pub(super) healing: bool,
     pub(super) summary: Summary,
+}
+
+impl Simulation for World {
+    fn simulate(&mut self) -> Result<(), Violation> {
+        self.run_fault_phase()?;
+        self.heal()
+    }
+
+    fn report(&self) -> Report {
+        self.clock.report(self.summary.counters(), &self.disks)
+    }
 }
 
 impl World {
@@ -115,21 +116,17 @@ impl World {
         if options.verbose {
             disks.iter_mut().for_each(SimDisk::record_trace);
         }
-        let config = config(seed, options, &mut rng);
+        let config = config(seed, &mut rng);
         let clients = (0..rng.random_range(2..8)).map(|number| Client::new(number, &mut rng)).collect();
         let active_ranges_max = [1, 2, 4, 8, 16][rng.random_range(0..5)];
         Self {
-            options,
+            clock: Clock::new(options),
             active_ranges_max,
             audit: Audit::default(),
             started_ops: StartedOps::default(),
             boots_left: fault_rng.random_range(1..7),
             rng,
             fault_rng,
-            now: 1,
-            queue: BTreeMap::new(),
-            event_count: 0,
-            events_this_instant: 0,
             disks,
             process: None,
             fault_schedule: FaultSchedule::default(),
@@ -139,6 +136,7 @@ impl World {
             calls: Vec::new(),
             in_flight: BTreeMap::new(),
             dropped: BTreeSet::new(),
+            permission_checks: BTreeMap::new(),
             model: Model::new(&TOPICS),
             logins: Logins::default(),
             config,
@@ -147,45 +145,11 @@ impl World {
         }
     }
 
-    pub(super) fn summary(&self) -> Summary {
-        let disks = self.disks[0].trace_hash() ^ self.disks[1].trace_hash().rotate_left(1);
-        Summary { trace: self.summary.trace ^ disks, micros: self.now, ..self.summary }
-    }
-
-    pub(super) fn failure(&self, seed: u64, violation: Violation) -> Failure {
-        Failure { seed, boots: self.summary.boots, violation }
-    }
-
-    pub(super) fn log(&self, line: impl FnOnce() -> String) {
-        if self.options.verbose {
-            #[expect(clippy::print_stderr, reason = "verbose output for replaying a seed")]
-            {
-                eprintln!("{:>12} {}", self.now, line());
-            }
-        }
-    }
-
-    /// Mixes a value into the trace digest.
-    pub(super) fn mix_trace(&mut self, value: u64) {
-        self.summary.trace =
-            self.summary.trace.rotate_left(7).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ value ^ self.now;
-    }
-
-    /// Schedules an event `micros` microseconds from now.
-    pub(super) fn schedule_in(&mut self, micros: u64, event: SimEvent) {
-        self.schedule_at(self.now + micros, event);
-    }
-
-    pub(super) fn schedule_at(&mut self, time: u64, event: SimEvent) {
-        self.event_count += 1;
-        self.queue.insert((time, self.event_count), event);
-    }
-
     /// Runs the workload under faults until the planned number of boots is reached.
     pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
-        self.schedule_in(0, SimEvent::Start);
+        self.clock.schedule_in(0, SimEvent::Start);
         for client in 0..self.clients.len() {
-            self.schedule_in(0, SimEvent::ClientTick(client));
+            self.clock.schedule_in(0, SimEvent::ClientTick(client));
         }
         while self.boots_left > 0 {
             self.run_next_event()?;
@@ -195,14 +159,7 @@ impl World {
 
     /// Runs the next event. Returns false if the queue is empty.
     pub(super) fn run_next_event(&mut self) -> Result<bool, Violation> {
-        let Some(((time, _), event)) = self.queue.pop_first() else { return Ok(false) };
-        self.events_this_instant = if time == self.now { self.events_this_instant + 1 } else { 0 };
-        ensure(
-            self.events_this_instant < EVENTS_PER_INSTANT_MAX && self.event_count < EVENTS_MAX,
-            "LIVELOCK",
-            || format!("{} events, {} of them at one instant", self.event_count, self.events_this_instant),
-        )?;
-        self.now = time;
+        let Some(event) = self.clock.next_event()? else { return Ok(false) };
         match event {
             SimEvent::Start => self.start_process()?,
             SimEvent::Crash(boot_id) => self.crash_if_current(boot_id),
@@ -215,10 +172,9 @@ impl World {
             SimEvent::ToServer(conn, bytes) => self.on_server_bytes(conn, &bytes),
             SimEvent::PollServer(conn) => self.poll_server(conn)?,
             SimEvent::ClientClosed(conn) => self.on_client_closed(conn)?,
-            SimEvent::Close(conn) => self.close_server(conn)?,
             SimEvent::ToClient(conn, bytes) => self.on_client_bytes(conn, &bytes)?,
             SimEvent::ServerClosed(conn) => self.on_server_closed(conn)?,
-            SimEvent::PushWritten(boot_id, stream) => self.on_push_written(boot_id, stream)?,
+            SimEvent::PushWritten(stream) => self.on_push_written(stream)?,
             SimEvent::ClientTick(client) => self.client_tick(client)?,
             SimEvent::Noop => {}
         }
@@ -227,7 +183,7 @@ impl World {
 }
 
 /// Picks limits so small that segments roll, queues overflow and files close constantly.
-fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
+fn config(seed: u64, rng: &mut SmallRng) -> broker::Config {
     let mut config = broker::Config::new(NodeId(u128::from(seed) + 1), 0);
     config.build = crate::build_for_seed(seed);
     config.segment_bytes = [200, 600, 2000, 10_000][rng.random_range(0..4)];
@@ -261,6 +217,5 @@ fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     config.orphan_sweep.interval = Duration::from_secs(1);
     config.orphan_sweep.min_age = Duration::from_secs(1);
     config.scrub.interval = rng.random_bool(0.5).then(|| Duration::from_secs(rng.random_range(1..10)));
-    config.mutant = options.mutant;
     config
 }

@@ -3,15 +3,18 @@
 use std::collections::BTreeMap;
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use broker::{
-    AdminRequest, ClusterRequest, Commit, ConnectionId, Event, Fetch, FetchFormat, Login, Permissions,
-    Produce, RangeState, Reply, Request, RequestId, UserRequest,
+    ConnectionId, Event, Fetch, FetchFormat, Login, NewPassword, Permissions, Produce, Reply, Request,
+    RequestId,
 };
 use bytes::{Bytes, BytesMut};
 use rand::Rng;
 use types::record::Record;
 use types::{NodeId, RaftIndex, TopicName, VnodeId};
-use wire::Reason;
+use wire::request::Commit;
+use wire::response::{RangeState, TopicInfo, TopicSummaries};
+use wire::{Payload, Reason};
 
 use super::model::{ADDRESS, Outcome};
 use super::node::ADMIN;
@@ -90,7 +93,7 @@ impl World {
         }
         let pause = if self.rng.random_bool(0.04) { 2_500_000 } else { 90_000 };
         let pause = self.rng.random_range(1000..pause);
-        self.schedule_in(pause, SimEvent::ClientTick);
+        self.clock.schedule_in(pause, SimEvent::ClientTick);
         self.check_request_timeouts()?;
         let ids: Vec<NodeId> =
             self.nodes.iter().filter(|(_, node)| node.process.is_some()).map(|(id, _)| *id).collect();
@@ -99,7 +102,7 @@ impl World {
         }
         let id = ids[self.rng.random_range(0..ids.len())];
         let is_ready = self.process(id).ready;
-        if (!is_ready && self.rng.random_bool(0.9)) || self.now < self.nodes[&id].paused_until {
+        if (!is_ready && self.rng.random_bool(0.9)) || self.clock.now < self.nodes[&id].paused_until {
             return Ok(());
         }
         let op = self.random_op();
@@ -158,9 +161,9 @@ impl World {
                     return Ok(());
                 }
                 known.create_requests += 1;
-                Request::CreateTopic { topic: Some(bytes(topic)), keyspace_bits: 16 }
+                Request::Wire(wire::Request::CreateTopic { topic: Some(bytes(topic)), keyspace_bits: 16 })
             }
-            Op::Seal(topic) => Request::Admin(AdminRequest::SealTopic { topic: Some(bytes(topic)) }),
+            Op::Seal(topic) => Request::Wire(wire::Request::SealTopic { topic: Some(bytes(topic)) }),
             Op::Delete(topic) => {
                 // Never delete a topic that a second create request could recreate.
                 let known = self.model.topic(topic);
@@ -168,51 +171,50 @@ impl World {
                     return Ok(());
                 }
                 known.delete_requested = true;
-                Request::Admin(AdminRequest::DeleteTopic { topic: Some(bytes(topic)) })
+                Request::Wire(wire::Request::DeleteTopic { topic: Some(bytes(topic)) })
             }
             Op::Split(topic) => {
                 let Some(range) = self.random_range(topic) else {
                     return self.request(id, Op::Describe(topic.clone()));
                 };
-                Request::Admin(AdminRequest::SplitRange { topic: Some(bytes(topic)), range })
+                Request::Wire(wire::Request::SplitRange { topic: Some(bytes(topic)), range })
             }
             Op::Merge(topic) => {
                 let (Some(a), Some(b)) = (self.random_range(topic), self.random_range(topic)) else {
                     return self.request(id, Op::Describe(topic.clone()));
                 };
-                Request::Admin(AdminRequest::MergeRanges { topic: Some(bytes(topic)), a, b })
+                Request::Wire(wire::Request::MergeRanges { topic: Some(bytes(topic)), a, b })
             }
             Op::Seek(topic, _) => {
-                Request::Admin(AdminRequest::SeekTime { topic: Some(bytes(topic)), at_ms: 0 })
+                Request::Wire(wire::Request::SeekTime { topic: Some(bytes(topic)), at_ms: 0 })
             }
             Op::Commit(..) => return Ok(()),
             Op::CreateUser(name) => {
                 let permissions = Permissions { admin: false, produce: true, consume: false };
-                Request::Users(UserRequest::Create {
-                    username: bytes(name),
+                Request::SetPassword {
+                    change: NewPassword::Create { username: bytes(name), permissions },
                     hash: "$test$".into(),
-                    permissions,
-                })
+                }
             }
-            Op::DeleteUser(name) => Request::Users(UserRequest::Delete { username: bytes(name) }),
+            Op::DeleteUser(name) => Request::Wire(wire::Request::DeleteUser { username: Some(bytes(name)) }),
             Op::FailLogin(name) => {
                 let login = Login::Failed { username: bytes(name), address: ADDRESS.into() };
                 let request = self.register_request(id, op);
                 return self.step(id, Event::Login { id: request, login });
             }
-            Op::List => Request::Admin(AdminRequest::ListTopics { prefix: None, after: None, max: 1000 }),
-            Op::Describe(topic) => Request::Admin(AdminRequest::DescribeTopic {
+            Op::List => Request::Wire(wire::Request::ListTopics { prefix: None, after: None, max: 1000 }),
+            Op::Describe(topic) => Request::Wire(wire::Request::DescribeTopic {
                 topic: Some(bytes(topic)),
                 from_range: 0,
                 max: 1000,
             }),
             Op::Reshard(0) => return self.request_reshard(),
-            Op::Reshard(to) => Request::Cluster(ClusterRequest::Reshard { to: *to, dry_run: false }),
+            Op::Reshard(to) => Request::Wire(wire::Request::Reshard { to: *to, dry_run: false }),
             Op::RaftStatus { for_ring: true } => {
-                Request::Cluster(ClusterRequest::Ring { from_token: 0, max: 1000 })
+                Request::Wire(wire::Request::DescribeRing { from_token: 0, max: 1000 })
             }
             Op::RaftStatus { for_ring: false } => {
-                Request::Cluster(ClusterRequest::Status { after: None, max: 1 })
+                Request::Wire(wire::Request::ClusterStatus { after: None, max: 1 })
             }
             Op::Administer(change) => change.request(),
             Op::Produce(topic) => Request::Produce(one_record(topic)),
@@ -238,8 +240,8 @@ impl World {
     fn register_request(&mut self, id: NodeId, op: Op) -> RequestId {
         let number = self.next_number();
         let request = RequestId { connection: ConnectionId(number % 5), number };
-        self.log(|| format!("client sends to node {id}: {op:?}"));
-        self.clients.pending.insert((id, request), PendingRequest { op, sent_at: self.now });
+        self.clock.log(|| format!("client sends to node {id}: {op:?}"));
+        self.clients.pending.insert((id, request), PendingRequest { op, sent_at: self.clock.now });
         request
     }
 
@@ -260,8 +262,8 @@ impl World {
                 format!("node {id} sent a second reply to {request:?}: {reply:?}"),
             ));
         };
-        self.mix_trace(request.number);
-        self.log(|| format!("node {id} replies to {op:?}: {reply:?}"));
+        self.clock.mix_trace(request.number);
+        self.clock.log(|| format!("node {id} replies to {op:?}: {reply:?}"));
         if let Some(completed) = &mut self.clients.completed {
             let error = if let Reply::Failed(reason) = &reply { Some(*reason) } else { None };
             completed.push((id, op.clone(), error));
@@ -367,7 +369,7 @@ impl World {
     /// Checks a successful reply.
     fn on_success(&mut self, id: NodeId, op: &Op, reply: Reply) -> Result<(), Violation> {
         match (op, reply) {
-            (Op::Create(topic), Reply::Created) => {
+            (Op::Create(topic), Reply::DONE) => {
                 let owner = self.owning_vnode(id, topic);
                 // In the same step, the topic may have migrated to a vnode that this node does not know yet.
                 let exists = owner.is_some()
@@ -376,54 +378,57 @@ impl World {
                 ensure(exists, "READS", || format!("node {id} created {topic}, but its metadata lacks it"))?;
                 self.acknowledge(owner);
             }
-            (Op::Seal(topic) | Op::Delete(topic), Reply::Done) | (Op::Commit(topic, _), Reply::Committed) => {
+            (Op::Seal(topic) | Op::Delete(topic) | Op::Commit(topic, _), Reply::DONE) => {
                 let owner = self.owning_vnode(id, topic);
                 self.acknowledge(owner);
             }
-            (Op::Split(topic), Reply::Split { left, right }) => {
+            (Op::Split(topic), Reply::Ok(Payload::Split { left, right })) => {
                 self.model.add_child_range(topic, left)?;
                 self.model.add_child_range(topic, right)?;
                 let owner = self.owning_vnode(id, topic);
                 self.acknowledge(owner);
             }
-            (Op::Merge(topic), Reply::Merged { child }) => {
+            (Op::Merge(topic), Reply::Ok(Payload::Merged(child))) => {
                 self.model.add_child_range(topic, child)?;
                 let owner = self.owning_vnode(id, topic);
                 self.acknowledge(owner);
             }
-            (Op::CreateUser(_) | Op::DeleteUser(_) | Op::FailLogin(_), Reply::Done) => {
+            (Op::CreateUser(_) | Op::DeleteUser(_) | Op::FailLogin(_), Reply::DONE) => {
                 let applied = self.applied(id, CLUSTER_GROUP).unwrap_or_default();
                 self.consistency.acknowledge(CLUSTER_GROUP, applied);
             }
-            (Op::Seek(topic, group), Reply::Cursor(cursor)) => {
+            (Op::Seek(topic, group), Reply::Ok(Payload::Cursor(cursor))) => {
                 let commit =
                     Commit { topic: Some(bytes(topic)), group: Some(bytes(group)), cursor: Some(cursor) };
                 return self.send_request(
                     id,
                     Op::Commit(topic.clone(), group.clone()),
-                    Request::Commit(commit),
+                    Request::Wire(wire::Request::Commit(commit)),
                 );
             }
-            (Op::List, Reply::Topics(topics, _)) => {
+            (Op::List, Reply::Ok(Payload::Topics(TopicSummaries { topics, .. }))) => {
                 let sorted = topics.windows(2).all(|pair| pair[0].name < pair[1].name);
                 ensure(sorted, "C-3", || format!("node {id} lists a topic twice: {topics:?}"))?;
             }
-            (Op::Describe(topic), Reply::Topic(_, ranges, _)) => {
+            (Op::Describe(topic), Reply::Ok(Payload::Topic(TopicInfo { ranges, .. }))) => {
                 let active = ranges.iter().filter(|range| range.state == RangeState::Active);
                 self.clients.ranges.insert(topic.clone(), active.map(|range| range.range).collect());
             }
-            (Op::Administer(Change::CanaryCommand), Reply::FlagEnabled(_)) => {
+            (Op::Administer(Change::CanaryCommand), Reply::Ok(Payload::FlagEnabled(_))) => {
                 let cluster = self.process(id).node.cluster_metadata().version();
-                crate::invariants::inv_48::not_ahead(
+                crate::invariants::control::not_ahead(
                     "an accepted command",
                     broker::Build::CANARY.version(),
                     cluster,
                 )?;
             }
             (Op::RaftStatus { .. }, reply) => self.check_status_report(id, &reply)?,
-            (Op::Reshard(_), Reply::Resharding(_))
-            | (Op::Administer(_), Reply::Done | Reply::Rebalancing(_) | Reply::FlagEnabled(_))
-            | (Op::Produce(_), Reply::Stored(1))
+            (Op::Reshard(_), Reply::Ok(Payload::Resharding(_)))
+            | (
+                Op::Administer(_),
+                Reply::DONE | Reply::Ok(Payload::Rebalancing(_) | Payload::FlagEnabled(_)),
+            )
+            | (Op::Produce(_), Reply::Ok(Payload::Stored(1)))
             | (Op::Fetch(_), Reply::Fetched(_)) => {}
             (op, reply) => {
                 return Err(Violation::new(
@@ -468,7 +473,7 @@ impl World {
     fn check_request_timeouts(&self) -> Result<(), Violation> {
         for ((id, request), pending) in &self.clients.pending {
             let since = pending.sent_at.max(self.nodes.get(id).map_or(0, |node| node.paused_until));
-            ensure(since + TIMEOUT > self.now, "INV-5", || {
+            ensure(since + TIMEOUT > self.clock.now, "INV-5", || {
                 format!("node {id} did not reply to {request:?}: {pending:?}")
             })?;
         }

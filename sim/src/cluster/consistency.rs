@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use broker::test_hooks::TestHooks;
 use broker::test_hooks::{CLUSTER_GROUP, LeaderDecision};
 use metadata::cluster::Cluster;
 use raft::{ReplicaId, Role};
@@ -20,7 +21,7 @@ use types::{FenceToken, Incarnation, NodeId, RaftIndex, Term, VnodeId};
 
 use super::node::Node;
 use super::world::World;
-use crate::invariants::{Violation, c_13, ensure, inv_45, inv_49};
+use crate::invariants::{Violation, control, ensure};
 
 /// The parts of the cluster metadata that must never regress along the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -112,7 +113,7 @@ impl World {
             let held_lease = |(other, node): (&NodeId, &Node)| {
                 Some((*other, node.process.as_ref()?.node.held_fence(self.clock(*other))?))
             };
-            inv_49::sole_holder((id, fence), self.nodes.iter().filter_map(held_lease))?;
+            control::sole_holder((id, fence), self.nodes.iter().filter_map(held_lease))?;
         }
         Ok(())
     }
@@ -129,7 +130,7 @@ impl World {
         })?;
         self.check_migrations(id, group)?;
         if let Some(state) = self.process(id).node.vnode_metadata(group) {
-            c_13::stale_term_rejected(state.topics().map(|(_, topic)| topic.name.as_str()))?;
+            control::stale_term_rejected(state.topics().map(|(_, topic)| topic.name.as_str()))?;
         }
         let process = self.process(id);
         let hash = if group == CLUSTER_GROUP {
@@ -142,11 +143,11 @@ impl World {
             let process = self.nodes[&id].process.as_ref();
             process.map_or(Ok(()), |process| self.probes.check(process.node.cluster_metadata()))?;
         }
-        self.mix_trace(hash);
+        self.clock.mix_trace(hash);
         self.summary.compared += 1;
         let history = self.consistency.groups.entry(group).or_default();
         if let Some(other) = history.state_hashes.insert(applied, hash) {
-            return inv_45::equal(id, applied, hash, other);
+            return control::equal(id, applied, hash, other);
         }
         let Some(monotonic) = monotonic else { return self.check_segments(id, group) };
         if let Some((_, earlier)) = history.monotonic.range(..applied).next_back() {
@@ -167,7 +168,7 @@ impl World {
         for LeaderDecision { group, index, term, node } in process.node.take_leader_decisions() {
             let history = self.consistency.groups.get(&group);
             let leader = history.and_then(|history| history.leaders.get(&term)).map(|(leader, _)| *leader);
-            c_13::proposed_by_leader((group, index, term), node, leader)?;
+            control::proposed_by_leader((group, index, term), node, leader)?;
             self.summary.leader_only_commands += 1;
         }
         Ok(())
@@ -188,7 +189,7 @@ impl World {
             process.led_groups.remove(&group);
             false
         };
-        let now = self.now;
+        let now = self.clock.now;
         let history = self.consistency.groups.entry(group).or_default();
         let host = *history.replicas.entry(number).or_insert(id);
         ensure(host == id, "HOST", || format!("{host} and {id} are both {number:?} of {group}"))?;
@@ -205,14 +206,14 @@ impl World {
                 format!("{id} leads {group} in {term:?}, and so did {other:?}")
             })?;
             self.summary.elections += 1;
-            self.log(|| format!("node {id} leads {group} in {term:?}"));
+            self.clock.log(|| format!("node {id} leads {group} in {term:?}"));
         }
         Ok(())
     }
 
     /// Checks that a node is up to date when it becomes ready.
     pub(super) fn on_ready(&mut self, id: NodeId) -> Result<(), Violation> {
-        self.log(|| format!("node {id} is ready"));
+        self.clock.log(|| format!("node {id} is ready"));
         self.process(id).ready = true;
         // Observe the entries applied in this step first.
         self.check_node(id)?;

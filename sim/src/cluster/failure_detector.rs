@@ -44,9 +44,9 @@ impl World {
     /// Lets every running node probe its peers, and schedules the next round.
     pub(super) fn failure_detector_tick(&mut self) -> Result<(), Violation> {
         let next = self.fault_rng.random_range(300_000..700_000);
-        self.schedule_in(next, SimEvent::FailureDetectorTick);
+        self.clock.schedule_in(next, SimEvent::FailureDetectorTick);
         for id in self.ids() {
-            let is_running = |node: &Node| node.process.is_some() && node.paused_until <= self.now;
+            let is_running = |node: &Node| node.process.is_some() && node.paused_until <= self.clock.now;
             if self.nodes.get(&id).is_some_and(is_running) {
                 self.ping_peers(id)?;
             }
@@ -73,7 +73,7 @@ impl World {
         // A degraded network loses some probes.
         let is_lost = self.network.links.straggler_delay > 0 && self.fault_rng.random_bool(0.3);
         let responds = !is_lost && self.responds(id, other);
-        let now = self.now;
+        let now = self.clock.now;
         let before = self.process(id).peer_views.get(&other).copied();
         let after = if responds {
             let incarnation = self.current_incarnation(other, before);
@@ -96,14 +96,16 @@ impl World {
             return Ok(());
         }
         let PeerView { incarnation, status, .. } = after;
-        self.log(|| format!("node {id} sees {other} as {status:?} at {incarnation:?}"));
+        self.clock.log(|| format!("node {id} sees {other} as {status:?} at {incarnation:?}"));
         self.step(id, Event::Peer(other, PeerEvent::StatusChanged { incarnation, status }))
     }
 
     /// Whether `other` responds to a probe from `id`, directly or through a third node.
     fn responds(&self, id: NodeId, other: NodeId) -> bool {
         let is_running = |id: &NodeId| {
-            self.nodes.get(id).is_some_and(|node| node.process.is_some() && node.paused_until <= self.now)
+            self.nodes
+                .get(id)
+                .is_some_and(|node| node.process.is_some() && node.paused_until <= self.clock.now)
         };
         let cut = &self.network.links.cut;
         let connected = |a: NodeId, b: NodeId| !cut.contains(&(a, b)) && !cut.contains(&(b, a));

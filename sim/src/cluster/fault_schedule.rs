@@ -5,9 +5,9 @@ use rand::Rng;
 use storage::disk::ErrorKind;
 use types::NodeId;
 
-use super::shrink::FaultKind;
 use super::world::{SimEvent, World};
 use crate::disk::{Chance, EntryKind, INODE_BYTES, Injection, Layer, StepClass};
+use crate::harness::shrink::FaultKind;
 use crate::invariants::Violation;
 
 /// Maximum wall-clock skew in either direction.
@@ -20,7 +20,7 @@ impl World {
             return;
         }
         let next = self.fault_rng.random_range(300_000..6_000_000);
-        self.schedule_in(next, SimEvent::ChangeFaults);
+        self.clock.schedule_in(next, SimEvent::ChangeFaults);
         if self.targeted_fault_is_active() {
             return;
         }
@@ -36,15 +36,15 @@ impl World {
             0..18 => {}
             18..30 => {
                 self.network.links.isolate(&mut self.fault_rng, &ids, id);
-                self.on_partition();
+                self.summary.partitions += 1;
             }
             30..37 => {
                 self.network.links.partition(&mut self.fault_rng, &ids);
-                self.on_partition();
+                self.summary.partitions += 1;
             }
             37..46 => {
                 self.network.links.partition_partially(&mut self.fault_rng, &ids);
-                self.on_partition();
+                self.summary.partitions += 1;
             }
             46..50 => {
                 let times = self.fault_rng.random_range(4..20);
@@ -56,13 +56,13 @@ impl World {
             58..66 => self.crash(id),
             66..70 => {
                 let boot_id = self.nodes[&id].boot_id;
-                self.schedule_in(1, SimEvent::StartShutdown((id, boot_id)));
+                self.clock.schedule_in(1, SimEvent::StartShutdown((id, boot_id)));
             }
             70..75 => ids.into_iter().for_each(|id| self.crash(id)),
             75..83 => self.pause(id),
             83..90 => {
                 let skew: i64 = self.fault_rng.random_range(-CLOCK_STEP_MS..CLOCK_STEP_MS);
-                self.log(|| format!("the clock of node {id} is skewed by {skew} ms"));
+                self.clock.log(|| format!("the clock of node {id} is skewed by {skew} ms"));
                 self.node(id).skew_ms = skew;
             }
             _ => self.break_disk(id),
@@ -81,10 +81,10 @@ impl World {
         if remaining.is_multiple_of(2) {
             let ids = self.ids();
             self.network.links.partition_partially(&mut self.fault_rng, &ids);
-            self.on_partition();
+            self.summary.partitions += 1;
         }
         let next = self.fault_rng.random_range(100_000..1_200_000);
-        self.schedule_in(next, SimEvent::Flap(remaining - 1));
+        self.clock.schedule_in(next, SimEvent::Flap(remaining - 1));
     }
 
     /// Picks a node, choosing among Raft leaders half of the time because faults matter most there.
@@ -105,7 +105,7 @@ impl World {
         self.clear_disk_faults(id);
         let delay = [600_000, 600_000, 8_000_000, 25_000_000][self.fault_rng.random_range(0..4)];
         let delay = self.fault_rng.random_range(0..delay);
-        self.schedule_in(delay, SimEvent::Boot(id));
+        self.clock.schedule_in(delay, SimEvent::Boot(id));
     }
 
     /// Starts a graceful shutdown, in which the node hands over leadership.
@@ -114,9 +114,9 @@ impl World {
         if self.healing || std::mem::replace(&mut self.process(id).is_leaving, true) {
             return Ok(());
         }
-        self.log(|| format!("node {id} begins a graceful shutdown"));
+        self.clock.log(|| format!("node {id} begins a graceful shutdown"));
         self.summary.graceful_shutdowns += 1;
-        self.schedule_in(5_000_000, SimEvent::FinishShutdown((id, boot_id)));
+        self.clock.schedule_in(5_000_000, SimEvent::FinishShutdown((id, boot_id)));
         self.step(id, Event::Shutdown)
     }
 
@@ -125,12 +125,12 @@ impl World {
         self.stop_process(id, false);
         self.clear_disk_faults(id);
         let delay = self.fault_rng.random_range(0..2_000_000);
-        self.schedule_in(delay, SimEvent::Boot(id));
+        self.clock.schedule_in(delay, SimEvent::Boot(id));
     }
 
     fn pause(&mut self, id: NodeId) {
-        let until = self.now + self.fault_rng.random_range(200_000..6_000_000);
-        self.log(|| format!("node {id} is paused until {until}"));
+        let until = self.clock.now + self.fault_rng.random_range(200_000..6_000_000);
+        self.clock.log(|| format!("node {id} is paused until {until}"));
         // Never shorten a pause, or newer events would overtake the deferred ones.
         let node = self.node(id);
         node.paused_until = node.paused_until.max(until);
@@ -148,7 +148,7 @@ impl World {
         if self.nodes[&id].process.is_none() {
             return;
         }
-        self.log(|| format!("the disk of node {id} fails: {kind} {class:?}"));
+        self.clock.log(|| format!("the disk of node {id} fails: {kind} {class:?}"));
         self.operator.faulty.insert(id, boot_id);
         let disk = &mut self.node(id).disks[1];
         match kind {
@@ -165,7 +165,7 @@ impl World {
             _ => disk.inject(Injection { skip, ..Injection::next(class, ErrorKind::Io) }),
         }
         let delay = self.fault_rng.random_range(500_000..8_000_000);
-        self.schedule_in(delay, SimEvent::Restart((id, boot_id)));
+        self.clock.schedule_in(delay, SimEvent::Restart((id, boot_id)));
     }
 }
 

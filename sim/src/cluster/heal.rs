@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use metadata::cluster::NodeState;
 use raft::MemberRole;
 use types::{NodeId, VnodeId};
@@ -20,7 +21,7 @@ const RETRY_INTERVAL: u64 = 1_500_000;
 impl World {
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.healing = true;
-        self.log(|| "heal phase begins".to_owned());
+        self.clock.log(|| "heal phase begins".to_owned());
         self.heal_network();
         self.finish_upgrade();
         for id in self.ids() {
@@ -34,7 +35,7 @@ impl World {
             self.clear_disk_faults(id);
             self.boot(id)?;
         }
-        let started_at = self.now;
+        let started_at = self.clock.now;
         self.wait(|world| world.convergence_blocker())?;
         self.check_nodes_accept_changes()?;
         self.enable_feature_flag()?;
@@ -43,7 +44,7 @@ impl World {
         self.heal_records()?;
         self.wait(|world| world.convergence_blocker())?;
         self.wait(|world| (!world.clients.is_idle()).then(|| world.clients.describe_pending()))?;
-        self.summary.heal_micros = self.now - started_at;
+        self.summary.heal_micros_max = self.clock.now - started_at;
         // A silent member is reported until its session expires, even to a new coordinator.
         self.wait(|world| world.remaining_coordinator())?;
         self.check_no_pending_requests()?;
@@ -52,10 +53,10 @@ impl World {
 
     /// Advances time until `blocker` returns `None`, for at most `TIMEOUT`.
     pub(super) fn wait(&mut self, blocker: impl Fn(&Self) -> Option<String>) -> Result<(), Violation> {
-        let deadline = self.now + TIMEOUT;
+        let deadline = self.clock.now + TIMEOUT;
         while let Some(reason) = blocker(self) {
-            ensure(self.now < deadline, "LIVENESS", || format!("{reason}: {}", self.describe()))?;
-            let until = self.now + STEP;
+            ensure(self.clock.now < deadline, "LIVENESS", || format!("{reason}: {}", self.describe()))?;
+            let until = self.clock.now + STEP;
             self.run_until(until)?;
         }
         Ok(())
@@ -64,10 +65,10 @@ impl World {
     /// Sends a request and waits until none is pending or `RETRY_INTERVAL` has passed.
     pub(super) fn request_and_wait(&mut self, id: NodeId, op: Op) -> Result<(), Violation> {
         self.request(id, op)?;
-        let retry_at = self.now + RETRY_INTERVAL;
+        let retry_at = self.clock.now + RETRY_INTERVAL;
         loop {
-            self.run_until(self.now + STEP / 5)?;
-            if self.clients.is_idle() || self.now >= retry_at {
+            self.run_until(self.clock.now + STEP / 5)?;
+            if self.clients.is_idle() || self.clock.now >= retry_at {
                 return Ok(());
             }
         }
@@ -160,9 +161,9 @@ impl World {
     fn check_nodes_accept_changes(&mut self) -> Result<(), Violation> {
         for id in self.ids() {
             for creates_topic in [true, false] {
-                let (started_at, before) = (self.now, self.summary.acknowledged);
+                let (started_at, before) = (self.clock.now, self.summary.acknowledged);
                 while self.summary.acknowledged == before && self.nodes.contains_key(&id) {
-                    ensure(self.now < started_at + 40_000_000, "LIVENESS", || {
+                    ensure(self.clock.now < started_at + 40_000_000, "LIVENESS", || {
                         format!("node {id} accepts no changes: {}", self.describe())
                     })?;
                     let number = self.next_number();

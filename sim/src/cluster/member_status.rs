@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use broker::Reply;
 use broker::test_hooks::CLUSTER_GROUP;
 use types::{NodeId, VnodeId};
+use wire::Payload;
 use wire::response::{RaftGroupStatus, RaftMemberState};
 
 use super::client::Op;
@@ -29,10 +30,10 @@ impl World {
     /// Checks and stores a node's status report.
     pub(super) fn check_status_report(&mut self, id: NodeId, reply: &Reply) -> Result<(), Violation> {
         let (for_ring, groups): (bool, Vec<(VnodeId, RaftGroupStatus)>) = match reply {
-            Reply::Ring(page) => {
+            Reply::Ok(Payload::Ring(page)) => {
                 (true, page.vnodes.iter().map(|vnode| (vnode.vnode, vnode.group.clone())).collect())
             }
-            Reply::ClusterStatus(status) => (false, vec![(CLUSTER_GROUP, status.group.clone())]),
+            Reply::Ok(Payload::ClusterStatus(status)) => (false, vec![(CLUSTER_GROUP, status.group.clone())]),
             _ => {
                 return Err(Violation::new(
                     "REPLY",
@@ -72,13 +73,13 @@ impl World {
     pub(super) fn wait_for_healthy_status(&mut self) -> Result<(), Violation> {
         for id in self.ids() {
             for for_ring in [true, false] {
-                let deadline = self.now + TIMEOUT;
+                let deadline = self.clock.now + TIMEOUT;
                 self.status_reports.degraded.remove(&(id, for_ring));
                 // An earlier removal request may remove the node during the wait.
                 while self.nodes.contains_key(&id)
                     && self.status_reports.degraded.get(&(id, for_ring)) != Some(&None)
                 {
-                    ensure(self.now < deadline, "LIVENESS", || {
+                    ensure(self.clock.now < deadline, "LIVENESS", || {
                         format!("node {id} still reports degraded groups: {:?}", self.status_reports.degraded)
                     })?;
                     self.request_and_wait(id, Op::RaftStatus { for_ring })?;

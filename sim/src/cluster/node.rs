@@ -4,19 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use broker::api::maintenance_config::LogEvent as MaintenanceLogEvent;
 use broker::{
-    Action, Actions, BootstrapMode, CallId, Config, Event, LockoutRules, LogEvent, NodeIdentity, Permissions,
-    RpcId, SeedUser, StopReason, Volume,
+    Action, Actions, BootstrapMode, Config, Event, LockoutRules, LogEvent, NodeIdentity, Permissions,
+    SeedUser, StopReason, Volume,
 };
+use connection::ClientEvent;
 use rand::Rng;
 use storage::disk::{Completion, Disk};
 use types::{Incarnation, Instant, NodeId, RaftIndex, VnodeId, WallTime};
 
 use super::failure_detector::{PeerView, first_incarnation};
-use super::network::round_trip;
+use super::peer_link::{PeerLinks, round_trip};
 use super::records::durable_image::ReplicaCache;
 use super::world::{SimEvent, World};
 use crate::disk::{Faults, SimDisk};
-use crate::invariants::{Violation, busy_loop, ensure, inv_39, inv_50};
+use crate::invariants::{Violation, control, deletion, ensure, resources};
 
 /// Wall-clock time at the start of a run, in Unix milliseconds.
 pub(super) const WALL_MS: u64 = 1_700_000_000_000;
@@ -42,10 +43,7 @@ pub(super) struct Process {
     pub(super) peers: BTreeSet<NodeId>,
     /// Number of the current connection to each peer, as this process sees it.
     pub(super) connections: BTreeMap<NodeId, u64>,
-    pub(super) outgoing_rpcs: BTreeMap<RpcId, (NodeId, u64)>,
-    pub(super) incoming_rpcs: BTreeMap<CallId, (NodeId, u64, RpcId)>,
-    pub(super) answered: BTreeSet<CallId>,
-    pub(super) incoming_rpc_count: u64,
+    pub(super) links: PeerLinks,
     /// The failure detector's last report on each peer.
     pub(super) peer_views: BTreeMap<NodeId, PeerView>,
     /// The last observed applied index of each Raft group.
@@ -109,7 +107,7 @@ impl World {
             bootstraps: ids.is_empty(),
             seeds,
         };
-        self.log(|| format!("node {id} added"));
+        self.clock.log(|| format!("node {id} added"));
         self.nodes.insert(id, node);
         self.summary.nodes += 1;
         id
@@ -130,7 +128,7 @@ impl World {
             name: node.name.as_str().into(),
             peer: format!("{}:4043", node.name).into(),
             client: Some(format!("{}:4040", node.name).into()),
-            attributes: inv_50::attributes(id, node.boot_id),
+            attributes: control::attributes(id, node.boot_id),
             flags: self.upgrade.on_boot(id),
             incarnation: first_incarnation(node.boot_id),
         };
@@ -156,8 +154,6 @@ impl World {
         config.raft_log.seed = (seed >> 64) as u64;
         config.raft_log.file_bytes = setup.log_file_bytes;
         self.records.configure(&mut config);
-        config.mutant = self.options.mutant;
-        config.store.mutant = self.options.store_mutant;
         config
     }
 
@@ -173,7 +169,7 @@ impl World {
         let process = Process {
             node: broker::Node::new(config),
             clock_offset: self.fault_rng.random_range(0..1 << 40),
-            started_at: self.now,
+            started_at: self.clock.now,
             ready: false,
             needs_restart: false,
             is_leaving: false,
@@ -182,10 +178,7 @@ impl World {
             busy: [false; 2],
             peers: BTreeSet::new(),
             connections: BTreeMap::new(),
-            outgoing_rpcs: BTreeMap::new(),
-            incoming_rpcs: BTreeMap::new(),
-            answered: BTreeSet::new(),
-            incoming_rpc_count: 0,
+            links: PeerLinks::default(),
             peer_views: BTreeMap::new(),
             last_applied: BTreeMap::new(),
             led_groups: BTreeSet::new(),
@@ -195,7 +188,7 @@ impl World {
         };
         self.node(id).process = Some(process);
         self.summary.boots += 1;
-        self.log(|| format!("node {id} starts"));
+        self.clock.log(|| format!("node {id} starts"));
         self.step(id, Event::Start)?;
         // Peer messages may arrive before recovery has read the disks.
         if self.fault_rng.random_bool(0.4) {
@@ -225,7 +218,7 @@ impl World {
         if node.process.take().is_none() {
             return;
         }
-        self.log(|| format!("node {id} crashes (power loss: {power_loss})"));
+        self.clock.log(|| format!("node {id} crashes (power loss: {power_loss})"));
         self.extend_verify_window(id);
         self.summary.power_losses += u64::from(power_loss);
         self.disconnect_all(id, if power_loss { 3_000_000 } else { 50_000 });
@@ -252,12 +245,12 @@ impl World {
     }
 
     fn wall(&self, id: NodeId) -> WallTime {
-        WallTime((WALL_MS + self.now / 1000).saturating_add_signed(self.nodes[&id].skew_ms))
+        WallTime((WALL_MS + self.clock.now / 1000).saturating_add_signed(self.nodes[&id].skew_ms))
     }
 
     /// Reads a node's monotonic clock.
     pub(super) fn clock(&self, id: NodeId) -> Instant {
-        Instant(self.nodes[&id].process.as_ref().map_or(0, |process| process.clock_offset) + self.now)
+        Instant(self.nodes[&id].process.as_ref().map_or(0, |process| process.clock_offset) + self.clock.now)
     }
 
     /// Feeds one event to a node and performs the resulting actions.
@@ -294,7 +287,7 @@ impl World {
             process.batching = true;
             let process_id = (id, self.nodes[&id].boot_id);
             let delay = self.batch_rng.random_range(1..=self.setup.batch_micros);
-            self.schedule_in(delay, SimEvent::Flush(process_id));
+            self.clock.schedule_in(delay, SimEvent::Flush(process_id));
         }
         self.perform_all(id, actions)
     }
@@ -321,23 +314,36 @@ impl World {
     fn perform(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
         let process_id = (id, self.nodes[&id].boot_id);
         match action {
+            Action::Reply { id: request, reply } if Self::is_on_socket(request) => {
+                return self.on_socket_reply(id, request, reply);
+            }
+            Action::Push { stream, fetched } if Self::is_on_socket(stream) => {
+                self.pass_to_socket(stream, ClientEvent::Push { stream: stream.number, fetched })
+            }
+            Action::StreamEnded { stream, reason } if Self::is_on_socket(stream) => {
+                self.pass_to_socket(stream, ClientEvent::StreamEnded { stream: stream.number, reason })
+            }
             Action::Reply { id: request, reply } => return self.on_reply(id, request, reply),
             Action::Disk(volume, job) => {
                 let volume = usize::from(volume == Volume::Raft);
                 self.node(id).disks[volume].submit(job);
                 if !std::mem::replace(&mut self.process(id).busy[volume], true) {
-                    self.schedule_in(1, SimEvent::DiskStep(process_id, volume));
+                    self.clock.schedule_in(1, SimEvent::DiskStep(process_id, volume));
                 }
             }
             Action::WakeAt(at) => {
-                let at = at.0.saturating_sub(self.process(id).clock_offset).max(self.now);
+                let at = at.0.saturating_sub(self.process(id).clock_offset).max(self.clock.now);
                 // A real process of the old build would have exited when it stopped.
                 if !(self.upgrade.runs_old_build(id) && self.process(id).needs_restart) {
-                    busy_loop::check(id, at - self.now, &mut self.process(id).immediate_wakeups)?;
+                    resources::no_busy_loop(
+                        id,
+                        at - self.clock.now,
+                        &mut self.process(id).immediate_wakeups,
+                    )?;
                 }
                 self.process(id).wake_at = Some(at);
-                self.log(|| format!("node {id} wakes at {at}"));
-                self.schedule_at(at, SimEvent::Wake(process_id, at));
+                self.clock.log(|| format!("node {id} wakes at {at}"));
+                self.clock.schedule_at(at, SimEvent::Wake(process_id, at));
             }
             Action::Ready => return self.on_ready(id),
             Action::Send { to, message } => {
@@ -345,13 +351,14 @@ impl World {
                 self.send_message(id, to, message);
             }
             Action::SendRequest { to, rpc, message, timeout } => {
-                let timeout = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
                 let message = round_trip(&message)?;
                 if let peer::Message::Replica(request) = &message
                     && request.request == peer::message::replica::Request::Verify
                 {
                     // The sender also verifies its own replica, which needs no message.
-                    self.records.verified_at.extend([to, id].map(|node| ((node, request.segment), self.now)));
+                    self.records
+                        .verified_at
+                        .extend([to, id].map(|node| ((node, request.segment), self.clock.now)));
                 }
                 self.send_rpc(id, to, rpc, message, timeout);
             }
@@ -360,11 +367,11 @@ impl World {
                 return self.send_rpc_reply(id, to, call, message);
             }
             Action::SetPeers(peers) => {
-                self.log(|| format!("node {id} requests connections to {peers:?}"));
+                self.clock.log(|| format!("node {id} requests connections to {peers:?}"));
                 self.process(id).peers = peers.into_iter().map(|(peer, _)| peer).collect();
             }
             Action::Stop(stop) => {
-                self.log(|| format!("node {id} STOPS: {stop}"));
+                self.clock.log(|| format!("node {id} STOPS: {stop}"));
                 // Stopping on an unknown flag is expected here. `check_feature_flag` already reports
                 // registered nodes that run the old build.
                 let is_outdated =
@@ -376,7 +383,7 @@ impl World {
                 self.process(id).needs_restart = true;
             }
             Action::Log(LogEvent::MetadataStopped { detail }) => {
-                self.log(|| format!("the metadata log of node {id} stopped: {detail}"));
+                self.clock.log(|| format!("the metadata log of node {id} stopped: {detail}"));
                 let is_faulty = self.is_faulty(id);
                 ensure(is_faulty, "START", || {
                     format!("the metadata log of node {id} stopped without an injected fault: {detail}")
@@ -384,7 +391,7 @@ impl World {
                 self.process(id).needs_restart = true;
             }
             Action::Log(LogEvent::RaftReplicaLost { group }) => {
-                self.log(|| format!("node {id} has lost its replica of {group}"));
+                self.clock.log(|| format!("node {id} has lost its replica of {group}"));
                 let is_faulty = self.is_faulty(id);
                 ensure(is_faulty, "START", || {
                     format!("node {id} lost its Raft replica of {group} without an injected fault")
@@ -392,8 +399,8 @@ impl World {
                 self.process(id).needs_restart = true;
             }
             Action::Log(LogEvent::Maintenance(MaintenanceLogEvent::OrphanRemoved { segment })) => {
-                self.log(|| format!("node {id} removed its orphan replica of {segment}"));
-                return inv_39::unlisted(segment, self.is_listed_replica(segment, id));
+                self.clock.log(|| format!("node {id} removed its orphan replica of {segment}"));
+                return deletion::unlisted(segment, self.is_listed_replica(segment, id));
             }
             Action::Log(log_event) => {
                 if let LogEvent::Store(storage::store::LogEvent::Stopped { segment, .. }) = log_event {
@@ -401,10 +408,10 @@ impl World {
                 }
                 self.records.loss.on_log_event(&log_event);
                 self.summary.auto_range_changes += u64::from(is_auto_range_change(&log_event));
-                self.log(|| format!("node {id} {log_event:?}"));
+                self.clock.log(|| format!("node {id} {log_event:?}"));
                 if let LogEvent::SegmentOpened { segment, replicas, .. } = log_event {
                     if let Some(clocks) = &mut self.records.loss.clocks {
-                        clocks.opened_at.insert(segment, self.now);
+                        clocks.opened_at.insert(segment, self.clock.now);
                     }
                     return self.on_segment_opened(segment, replicas);
                 }
@@ -412,8 +419,8 @@ impl World {
             Action::HandoffComplete => {
                 let leaving = std::mem::take(&mut self.process(id).is_leaving);
                 ensure(leaving, "REPLY", || format!("node {id} left without a shutdown request"))?;
-                self.log(|| format!("node {id} finished its graceful shutdown"));
-                self.schedule_in(1, SimEvent::FinishShutdown(process_id));
+                self.clock.log(|| format!("node {id} finished its graceful shutdown"));
+                self.clock.schedule_in(1, SimEvent::FinishShutdown(process_id));
             }
             // It joined late. `check_machine_versions` reports registered nodes that are left behind.
             Action::Suspended if self.upgrade.runs_old_build(id) => self.process(id).needs_restart = true,
@@ -435,8 +442,8 @@ impl World {
     pub(super) fn disk_step(&mut self, id: NodeId, volume: usize) -> Result<(), Violation> {
         let process_id = (id, self.nodes[&id].boot_id);
         let hung_until = self.nodes[&id].hung_until[volume];
-        if self.now < hung_until {
-            self.schedule_at(hung_until, SimEvent::DiskStep(process_id, volume));
+        if self.clock.now < hung_until {
+            self.clock.schedule_at(hung_until, SimEvent::DiskStep(process_id, volume));
             return Ok(());
         }
         let disk = &mut self.node(id).disks[volume];
@@ -448,11 +455,11 @@ impl World {
         let micros =
             elapsed.map_or(0, |elapsed| u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)).max(1);
         for completion in completed {
-            self.schedule_in(micros, SimEvent::DiskDone(process_id, volume, completion));
+            self.clock.schedule_in(micros, SimEvent::DiskDone(process_id, volume, completion));
         }
         self.process(id).busy[volume] = elapsed.is_some();
         if elapsed.is_some() {
-            self.schedule_in(micros, SimEvent::DiskStep(process_id, volume));
+            self.clock.schedule_in(micros, SimEvent::DiskStep(process_id, volume));
         }
         Ok(())
     }

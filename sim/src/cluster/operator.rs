@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use metadata::cluster::{ChangeNode, Command, NodeState};
 use raft::Group;
 use rand::Rng;
 use types::{NodeId, VnodeId};
 
-use super::shrink::FaultKind;
 use super::world::{SimEvent, World};
+use crate::harness::shrink::FaultKind;
 use crate::invariants::Violation;
 
 #[derive(Debug, Default)]
@@ -24,7 +25,7 @@ impl World {
     /// Takes the operator's next action and schedules another.
     pub(super) fn operator_tick(&mut self) -> Result<(), Violation> {
         let next = self.rng.random_range(500_000..4_000_000);
-        self.schedule_in(next, SimEvent::OperatorTick);
+        self.clock.schedule_in(next, SimEvent::OperatorTick);
         self.upgrade_next_node();
         // A segment with no intact replica cannot be moved, so a drain would never finish in runs that
         // destroy segments.
@@ -41,7 +42,7 @@ impl World {
         let expected = state.nodes_revision();
         let wiped = self.operator.wiped.iter().copied().find(|id| registered.contains_key(id));
         if let Some(node) = wiped {
-            self.log(|| format!("force-removing wiped node {node}"));
+            self.clock.log(|| format!("force-removing wiped node {node}"));
             let change = ChangeNode { node, expected };
             return self.propose(via, Command::RemoveNode { change, force: true });
         }
@@ -62,7 +63,7 @@ impl World {
             0..20 if self.nodes.len() < self.setup.nodes_max => {
                 let id = self.add_node();
                 let delay = self.rng.random_range(0..1_000_000);
-                self.schedule_in(delay, SimEvent::Boot(id));
+                self.clock.schedule_in(delay, SimEvent::Boot(id));
             }
             20..35 if active > 1 => {
                 let active: Vec<NodeId> = registered
@@ -71,7 +72,7 @@ impl World {
                     .map(|(id, _)| *id)
                     .collect();
                 let node = active[self.rng.random_range(0..active.len())];
-                self.log(|| format!("draining node {node}"));
+                self.clock.log(|| format!("draining node {node}"));
                 return self.propose(via, Command::DrainNode(ChangeNode { node, expected }));
             }
             35..50
@@ -85,7 +86,7 @@ impl World {
     }
 
     pub(super) fn random_ready_node(&mut self) -> Option<NodeId> {
-        let now = self.now;
+        let now = self.clock.now;
         let is_ready = |node: &super::node::Node| {
             node.paused_until <= now && node.process.as_ref().is_some_and(|process| process.ready)
         };
@@ -132,7 +133,7 @@ impl World {
                 process.is_some_and(|process| process.node.has_group(group))
             });
             if is_removed && id != via && self.is_drained(id) && !hosts_groups {
-                self.log(|| format!("decommissioning removed node {id}"));
+                self.clock.log(|| format!("decommissioning removed node {id}"));
                 self.destroy_node(id, None);
                 self.summary.removed += 1;
             }
@@ -162,14 +163,14 @@ impl World {
         if !self.survives_node_loss(id)? {
             return Ok(());
         }
-        self.log(|| format!("node {id} is wiped"));
+        self.clock.log(|| format!("node {id} is wiped"));
         let replacement = self.add_node();
         self.node(replacement).seeds = ids.iter().copied().filter(|other| *other != id).collect();
         self.destroy_node(id, Some(replacement));
         self.operator.wiped.insert(id);
         self.summary.wiped += 1;
         let delay = self.fault_rng.random_range(0..1_000_000);
-        self.schedule_in(delay, SimEvent::Boot(replacement));
+        self.clock.schedule_in(delay, SimEvent::Boot(replacement));
         Ok(())
     }
 }

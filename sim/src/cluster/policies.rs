@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use broker::Request;
 use broker::test_hooks::CLUSTER_GROUP;
-use broker::{ClusterRequest, PolicyRequest, Request};
+use broker::test_hooks::TestHooks;
 use bytes::Bytes;
 use metadata::cluster::{Cluster, Policy, Setting};
 use metadata::vnode::Vnode;
@@ -19,7 +20,7 @@ use super::client::Op;
 use super::model::{Outcome, OutcomeCount};
 use super::records::is_record_topic;
 use super::world::World;
-use crate::invariants::inv_50::{RACK, rack};
+use crate::invariants::control::{RACK, rack};
 use crate::invariants::{Violation, ensure};
 
 /// A feature flag that all nodes support, except those awaiting a rolling upgrade.
@@ -44,24 +45,22 @@ impl Change {
     pub(super) fn request(&self) -> Request {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         match self {
-            Self::Define(name, policy) => {
-                Request::Policies(PolicyRequest::Define { name: bytes(name), policy: policy.clone() })
-            }
+            Self::Define(name, policy) => Request::DefinePolicy { name: bytes(name), policy: policy.clone() },
             Self::Delete(name, force) => {
-                Request::Policies(PolicyRequest::Delete { name: bytes(name), force: *force })
+                Request::Wire(wire::Request::DeletePolicy { name: Some(bytes(name)), force: *force })
             }
-            Self::Bind(topic, _, name) => Request::Policies(PolicyRequest::Bind {
+            Self::Bind(topic, _, name) => Request::Wire(wire::Request::BindTopicPolicy {
                 topic: Some(bytes(topic)),
                 name: name.as_deref().map(bytes),
             }),
-            Self::Rebalance => Request::Cluster(ClusterRequest::Rebalance { dry_run: false }),
-            Self::Finalize => Request::Cluster(ClusterRequest::FinalizeUpgrade),
-            Self::CanaryCommand => Request::Cluster(ClusterRequest::EnableFlag {
+            Self::Rebalance => Request::Wire(wire::Request::Rebalance { dry_run: false }),
+            Self::Finalize => Request::Wire(wire::Request::FinalizeUpgrade),
+            Self::CanaryCommand => Request::Wire(wire::Request::EnableFlag {
                 flag: Some(bytes("canary-command")),
                 dry_run: false,
             }),
             Self::EnableFlag => {
-                Request::Cluster(ClusterRequest::EnableFlag { flag: Some(bytes(FLAG)), dry_run: false })
+                Request::Wire(wire::Request::EnableFlag { flag: Some(bytes(FLAG)), dry_run: false })
             }
         }
     }
@@ -217,7 +216,7 @@ impl World {
         // Only the leader of the cluster Raft group accepts a rebalance.
         let leader = self.leader(CLUSTER_GROUP).map(|(leader, _)| leader);
         let target = leader.filter(|leader| {
-            matches!(change, Change::Rebalance) && self.nodes[leader].paused_until <= self.now
+            matches!(change, Change::Rebalance) && self.nodes[leader].paused_until <= self.clock.now
         });
         self.request(target.unwrap_or(id), Op::Administer(change))
     }

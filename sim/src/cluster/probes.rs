@@ -2,6 +2,7 @@
 //! commands from a future version. Every node is checked to have rejected them.
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use bytes::Bytes;
 use metadata::cluster::{ChangeRing, Cluster, Command, CreateUser, PasswordHash, RingAction};
 use metadata::vnode::CreateTopic;
@@ -10,7 +11,7 @@ use types::{FenceToken, NodeId, Term, TopicId, VnodeId, WallTime};
 
 use super::failure_detector::boot_id_of;
 use super::world::{SimEvent, World};
-use crate::invariants::{Violation, c_13, inv_48, inv_49, inv_50};
+use crate::invariants::{Violation, control};
 
 /// A placement proposed with a stale fence token. It is recognisable by a member order that no real placement
 /// uses.
@@ -32,16 +33,16 @@ pub(super) struct Probes {
 impl Probes {
     /// Checks one node's cluster metadata.
     pub(super) fn check(&self, state: &Cluster) -> Result<(), Violation> {
-        inv_48::unchanged(state.users().map(|(name, _)| name.as_str()))?;
+        control::unchanged(state.users().map(|(name, _)| name.as_str()))?;
         for (id, node) in state.nodes().filter(|(_, node)| node.incarnation.0 > 0) {
-            inv_50::check(id, boot_id_of(node.incarnation), &node.attributes)?;
+            control::attributes_are_current(id, boot_id_of(node.incarnation), &node.attributes)?;
         }
         let Some(topology) = state.topology() else { return Ok(()) };
         for StaleRingChange { fence, version, vnode, nodes } in &self.stale {
             if *version == topology.version
                 && let Some(placed) = topology.placements.get(vnode)
             {
-                inv_49::stale_fence_rejected(placed, nodes, *fence)?;
+                control::stale_fence_rejected(placed, nodes, *fence)?;
             }
         }
         Ok(())
@@ -55,7 +56,7 @@ impl World {
             return Ok(());
         }
         let next = self.rng.random_range(500_000..4_000_000);
-        self.schedule_in(next, SimEvent::Probe);
+        self.clock.schedule_in(next, SimEvent::Probe);
         let Some(via) = self.random_ready_node() else { return Ok(()) };
         match self.rng.random_range(0..10) {
             0..3 => self.propose_future_version(via),
@@ -78,8 +79,8 @@ impl World {
             return Ok(());
         }
         let stale_term = Term(self.rng.random_range(1..oldest));
-        let name = format!("{}{}", c_13::NAME_PREFIX, self.next_number());
-        self.log(|| format!("proposing {name} as the leader of {vnode} in stale {stale_term:?}"));
+        let name = format!("{}{}", control::STALE_TERM_PREFIX, self.next_number());
+        self.clock.log(|| format!("proposing {name} as the leader of {vnode} in stale {stale_term:?}"));
         self.summary.probes += 1;
         let create = metadata::vnode::Command::CreateTopic(CreateTopic {
             name: Bytes::from(name),
@@ -105,7 +106,7 @@ impl World {
         let fence = FenceToken(self.rng.random_range(1..current_fence.0));
         let (vnode, mut nodes) = replicated[self.rng.random_range(0..replicated.len())].clone();
         nodes.rotate_left(1);
-        self.log(|| format!("proposing {vnode} on {nodes:?} with stale {fence:?}"));
+        self.clock.log(|| format!("proposing {vnode} on {nodes:?} with stale {fence:?}"));
         self.summary.probes += 1;
         self.probes.stale.push(StaleRingChange { fence, version: expected + 1, vnode, nodes: nodes.clone() });
         let action = RingAction::SetPlacement { vnode, nodes };
@@ -113,7 +114,7 @@ impl World {
     }
 
     fn propose_future_version(&mut self, via: NodeId) -> Result<(), Violation> {
-        let name = format!("{}{}", inv_48::NAME_PREFIX, self.next_number());
+        let name = format!("{}{}", control::FUTURE_VERSION_PREFIX, self.next_number());
         self.summary.probes += 1;
         let create = Command::CreateUser(CreateUser {
             user: Bytes::from(name),

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use metadata::vnode::{Ownership, Vnode};
 use rand::Rng;
 use types::keyspace::KeyHash;
@@ -16,7 +17,7 @@ use types::{NodeId, RaftIndex, TokenRange, TopicId, VnodeId};
 
 use super::client::Op;
 use super::world::World;
-use crate::invariants::{Violation, ensure, inv_46, inv_47};
+use crate::invariants::{Violation, control, ensure};
 
 /// The largest vnode count requested. About one seed in eight adds three.
 const VNODES_MAX: u32 = 5;
@@ -76,7 +77,7 @@ impl World {
         }
         let random_node = ids[self.rng.random_range(0..ids.len())];
         let id = leader.filter(|_| self.rng.random_bool(0.8)).unwrap_or(random_node);
-        if self.now < self.nodes[&id].paused_until {
+        if self.clock.now < self.nodes[&id].paused_until {
             return Ok(());
         }
         let to = self.rng.random_range(1..=VNODES_MAX) + if self.seed % 23 > 19 { 3 } else { 0 };
@@ -111,7 +112,7 @@ impl World {
             let is_created = state.topic(*topic).is_some_and(|row| row.last_migration.is_none());
             if is_created && same_ownership {
                 let token = KeyHash::Xxh32.of(name.as_bytes());
-                inv_47::created_on_owner(name, token, vnode, current.ownership, self.ring.vnodes_peak)?;
+                control::created_on_owner(name, token, vnode, current.ownership, self.ring.vnodes_peak)?;
             }
         }
         let removed: Vec<(TopicId, String)> =
@@ -120,12 +121,14 @@ impl World {
         for (topic, name) in removed {
             let delete_requested = self.model.topics.get(&name).is_some_and(|topic| topic.delete_requested);
             let is_elsewhere = delete_requested || self.ring.is_elsewhere(topic, vnode);
-            inv_46::check(&name, vnode, is_elsewhere)?;
+            ensure(is_elsewhere, "INV-46", || {
+                format!("vnode {vnode} dropped {name}, but no other vnode has it")
+            })?;
         }
         if let Some(token_range) = self.ring.token_range(vnode) {
             for other in self.ring.vnodes.keys().filter(|other| **other != vnode) {
                 if let Some(other_range) = self.ring.token_range(*other) {
-                    inv_47::disjoint((vnode, token_range), (*other, other_range))?;
+                    control::disjoint((vnode, token_range), (*other, other_range))?;
                 }
             }
         }
@@ -173,7 +176,7 @@ impl World {
     }
 
     /// Whether any node has seen the vnode leave the ring, which makes other nodes' state for it obsolete.
-    fn has_left(&self, vnode: VnodeId) -> bool {
+    pub(super) fn has_left(&self, vnode: VnodeId) -> bool {
         let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
         processes.filter_map(|process| process.node.cluster_metadata().topology()).any(|topology| {
             let is_joining = topology.joining_vnode().is_some_and(|(joining, _)| joining == vnode);

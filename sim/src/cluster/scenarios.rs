@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use broker::{CallId, Event, PeerEvent};
 use peer::Message;
 use peer::message::ReadIndexReply;
@@ -13,8 +14,8 @@ use types::{NodeId, Term};
 
 use super::client::Op;
 use super::world::{Setup, World};
-use super::{Failure, Options, Summary, run_scenario};
 use crate::disk::{EntryKind, Layer};
+use crate::harness::{Failure, Options, Outcome, Report, Simulation};
 use crate::invariants::{Violation, ensure};
 
 /// Measurements taken during a partial partition.
@@ -61,7 +62,7 @@ impl World {
     fn cut_links(&mut self, a: NodeId, b: NodeId) {
         self.network.links.cut.insert((a, b));
         self.network.links.cut.insert((b, a));
-        self.on_partition();
+        self.summary.partitions += 1;
     }
 
     /// Whether the cluster Raft group has a leader that can reach a quorum.
@@ -80,11 +81,10 @@ pub fn partial_partition(
     seed: u64,
     third_leads: bool,
     options: Options,
-) -> Result<(PartitionStats, Summary), Failure> {
+) -> Result<(PartitionStats, Report), Failure> {
     let mut world = three_node_world(seed, options);
     let mut stats = PartitionStats::default();
-    let name = if third_leads { "partial-partition-followers" } else { "partial-partition-leader" };
-    run_scenario(name, &mut world, |world| {
+    world.run_script(|world| {
         let ids = world.boot_and_converge()?;
         let (leader, _) =
             world.leader(CLUSTER_GROUP).ok_or_else(|| Violation::new("SCENARIO", "no leader"))?;
@@ -92,11 +92,11 @@ pub fn partial_partition(
         let (a, b) = if third_leads { (others[0], others[1]) } else { (leader, others[0]) };
         let before = world.consistency.last_term(CLUSTER_GROUP);
         let acknowledged = world.summary.acknowledged;
-        let started_at = world.now;
+        let started_at = world.clock.now;
         world.cut_links(a, b);
         let mut tick = 0;
-        while world.now < started_at + 120_000_000 {
-            let until = world.now + STEP;
+        while world.clock.now < started_at + 120_000_000 {
+            let until = world.clock.now + STEP;
             world.run_until(until)?;
             stats.available += if world.has_leader_with_quorum() { STEP } else { 0 };
             tick += 1;
@@ -106,12 +106,12 @@ pub fn partial_partition(
                 world.request(id, Op::CreateUser(format!("u{number}")))?;
             }
         }
-        stats.duration = world.now - started_at;
+        stats.duration = world.clock.now - started_at;
         stats.terms = terms(before, world.consistency.last_term(CLUSTER_GROUP));
         stats.acknowledged = world.summary.acknowledged - acknowledged;
         world.heal()
     })?;
-    Ok((stats, world.summary()))
+    Ok((stats, world.report()))
 }
 
 fn terms(before: Term, after: Term) -> u64 {
@@ -120,18 +120,18 @@ fn terms(before: Term, after: Term) -> u64 {
 
 /// Isolates the leader for a minute. It must acknowledge no writes and confirm no read barriers, and the
 /// other two nodes must continue without it.
-pub fn isolated_leader(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn isolated_leader(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
-    run_scenario("isolated-leader", &mut world, |world| {
+    world.run_script(|world| {
         let ids = world.boot_and_converge()?;
         let (leader, _) =
             world.leader(CLUSTER_GROUP).ok_or_else(|| Violation::new("SCENARIO", "no leader"))?;
         let others: Vec<NodeId> = ids.into_iter().filter(|id| *id != leader).collect();
         others.iter().for_each(|other| world.cut_links(leader, *other));
-        let started_at = world.now;
+        let started_at = world.clock.now;
         let mut number = 0;
-        while world.now < started_at + 60_000_000 {
-            let until = world.now + 500_000;
+        while world.clock.now < started_at + 60_000_000 {
+            let until = world.clock.now + 500_000;
             world.run_until(until)?;
             number += 1;
             let acknowledged = world.summary.acknowledged;
@@ -139,9 +139,9 @@ pub fn isolated_leader(seed: u64, options: Options) -> Result<Summary, Failure> 
             world.request(leader, Op::CreateUser(name.clone()))?;
             // Inject a ReadIndex request from a peer that the leader may still consider connected.
             let message = Message::ReadIndex { vnode: CLUSTER_GROUP };
-            let call = CallId(1 << 40 | number);
+            let call = CallId(u64::MAX - number);
             world.step(leader, Event::Peer(others[0], PeerEvent::Request { call, message }))?;
-            let until = world.now + 100_000;
+            let until = world.clock.now + 100_000;
             world.run_until(until)?;
             ensure(world.summary.acknowledged == acknowledged, "ISOLATION", || {
                 format!("isolated leader {leader} acknowledged a write")
@@ -156,7 +156,7 @@ pub fn isolated_leader(seed: u64, options: Options) -> Result<Summary, Failure> 
         })?;
         let acknowledged = world.summary.acknowledged;
         world.request(others[0], Op::CreateUser("after".to_owned()))?;
-        let until = world.now + 10_000_000;
+        let until = world.clock.now + 10_000_000;
         world.run_until(until)?;
         ensure(world.summary.acknowledged > acknowledged, "LIVENESS", || {
             format!("the majority accepts no changes: {}", world.describe())
@@ -166,32 +166,32 @@ pub fn isolated_leader(seed: u64, options: Options) -> Result<Summary, Failure> 
 }
 
 /// All nodes lose power and restart one at a time. One node alone must not become ready, but two must.
-pub fn full_power_loss(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn full_power_loss(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
-    run_scenario("full-power-loss", &mut world, |world| {
+    world.run_script(|world| {
         let mut ids = world.boot_and_converge()?;
         for number in 0..20 {
             world.request(ids[0], Op::Create(format!("t{number}")))?;
         }
-        let until = world.now + 300_000;
+        let until = world.clock.now + 300_000;
         world.run_until(until)?;
         ids.iter().for_each(|id| world.stop_process(*id, true));
         ids.rotate_left(usize::try_from(seed % 3).unwrap_or(0));
-        let until = world.now + 5_000_000;
+        let until = world.clock.now + 5_000_000;
         world.run_until(until)?;
         world.boot(ids[0])?;
-        let until = world.now + 30_000_000;
+        let until = world.clock.now + 30_000_000;
         world.run_until(until)?;
         ensure(!world.process(ids[0]).ready, "READY", || {
             format!("node {} is ready without a quorum", ids[0])
         })?;
         world.boot(ids[1])?;
-        let deadline = world.now + 20_000_000;
+        let deadline = world.clock.now + 20_000_000;
         while !(world.process(ids[0]).ready && world.process(ids[1]).ready) {
-            ensure(world.now < deadline, "LIVENESS", || {
+            ensure(world.clock.now < deadline, "LIVENESS", || {
                 format!("a majority is running but not ready: {}", world.describe())
             })?;
-            let until = world.now + STEP;
+            let until = world.clock.now + STEP;
             world.run_until(until)?;
         }
         world.boot(ids[2])?;
@@ -200,16 +200,16 @@ pub fn full_power_loss(seed: u64, options: Options) -> Result<Summary, Failure> 
 }
 
 /// A node is down for an hour of metadata changes and must then catch up.
-pub fn hour_long_outage(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn hour_long_outage(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
     world.setup.snapshot_entries = 10;
-    run_scenario("hour-long-outage", &mut world, |world| {
+    world.run_script(|world| {
         let ids = world.boot_and_converge()?;
         let offline = ids[usize::try_from(seed % 3).unwrap_or(0)];
         let online = ids.into_iter().find(|id| *id != offline).unwrap_or(offline);
         world.stop_process(offline, true);
         for number in 0..60 {
-            let until = world.now + 60_000_000;
+            let until = world.clock.now + 60_000_000;
             world.run_until(until)?;
             world.request(online, Op::Create(format!("t{number}")))?;
             world.request(online, Op::CreateUser(format!("u{number}")))?;
@@ -221,11 +221,10 @@ pub fn hour_long_outage(seed: u64, options: Options) -> Result<Summary, Failure>
 
 /// A follower's snapshots are corrupted or deleted while it is down. Having lost its history, it must not
 /// vote, and it must not remove segment replicas. It must rejoin once the third node returns.
-pub fn snapshots_lost(seed: u64, delete: bool, options: Options) -> Result<Summary, Failure> {
+pub fn snapshots_lost(seed: u64, delete: bool, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
     world.setup.snapshot_entries = 10;
-    let name = if delete { "snapshots-deleted" } else { "snapshots-corrupt" };
-    run_scenario(name, &mut world, |world| {
+    world.run_script(|world| {
         let ids = world.boot_and_converge()?;
         let (leader, _) =
             world.leader(CLUSTER_GROUP).ok_or_else(|| Violation::new("SCENARIO", "no leader"))?;
@@ -235,11 +234,11 @@ pub fn snapshots_lost(seed: u64, delete: bool, options: Options) -> Result<Summa
             let topic = format!("t{number}");
             world.request(victim, Op::Create(topic.clone()))?;
             world.request(victim, Op::CreateUser(format!("u{number}")))?;
-            let until = world.now + 300_000;
+            let until = world.clock.now + 300_000;
             world.run_until(until)?;
             world.request(victim, Op::Produce(topic))?;
         }
-        let until = world.now + 3_000_000;
+        let until = world.clock.now + 3_000_000;
         world.run_until(until)?;
         let replicas = |world: &World| -> BTreeSet<String> {
             let entries = world.nodes[&victim].disks[0].list(Layer::Cached).into_iter();
@@ -253,12 +252,13 @@ pub fn snapshots_lost(seed: u64, delete: bool, options: Options) -> Result<Summa
         world.stop_process(third, true);
         world.operator.faulty.insert(victim, world.nodes[&victim].boot_id + 1);
         world.boot(victim)?;
-        let started_at = world.now;
-        while world.now < started_at + 30_000_000 {
-            let until = world.now + STEP;
+        let started_at = world.clock.now;
+        while world.clock.now < started_at + 30_000_000 {
+            let until = world.clock.now + STEP;
             world.run_until(until)?;
             // Give the old leader time to notice that it has lost its quorum.
-            let has_leader = world.now > started_at + 8_000_000 && world.leader(CLUSTER_GROUP).is_some();
+            let has_leader =
+                world.clock.now > started_at + 8_000_000 && world.leader(CLUSTER_GROUP).is_some();
             ensure(!has_leader, "DISCLOSURE", || {
                 format!("{victim} votes without its history: {}", world.describe())
             })?;
@@ -296,9 +296,9 @@ impl World {
 
 /// Grows and shrinks the ring while the leader of the cluster Raft group repeatedly loses power, each time at
 /// a different point of the change (P-34).
-pub fn interrupted_reshard(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn interrupted_reshard(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
-    run_scenario("interrupted-reshard", &mut world, |world| {
+    world.run_script(|world| {
         let ids = world.boot_and_converge()?;
         for number in 0..12 {
             world.request(ids[number % 3], Op::Create(format!("t{number}")))?;
@@ -306,19 +306,19 @@ pub fn interrupted_reshard(seed: u64, options: Options) -> Result<Summary, Failu
         for (phase, to) in (0..).zip([3_u32, 1, 2]) {
             for round in 0..6 {
                 let Some((leader, _)) = world.leader(CLUSTER_GROUP) else {
-                    let until = world.now + STEP;
+                    let until = world.clock.now + STEP;
                     world.run_until(until)?;
                     continue;
                 };
                 world.request(leader, Op::Reshard(to))?;
                 let delay = (seed * 7_919 + phase * 30_011 + round * 15_013) % 90_000;
-                let until = world.now + 1_000 + delay;
+                let until = world.clock.now + 1_000 + delay;
                 world.run_until(until)?;
                 world.stop_process(leader, true);
-                let until = world.now + 3_000_000;
+                let until = world.clock.now + 3_000_000;
                 world.run_until(until)?;
                 world.boot(leader)?;
-                let until = world.now + 2_000_000;
+                let until = world.clock.now + 2_000_000;
                 world.run_until(until)?;
             }
             world.reshard_until_done(to)?;
@@ -329,9 +329,9 @@ pub fn interrupted_reshard(seed: u64, options: Options) -> Result<Summary, Failu
 
 /// Commits positions continuously through all nodes while the ring gains and loses a vnode. Every commit that
 /// a topic's old vnode accepts must reach its new one.
-pub fn commits_during_reshard(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn commits_during_reshard(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
-    run_scenario("commits-during-reshard", &mut world, |world| {
+    world.run_script(|world| {
         let ids = world.boot_and_converge()?;
         for number in 0..6 {
             world.request(ids[number % 3], Op::Create(format!("t{number}")))?;
@@ -340,14 +340,14 @@ pub fn commits_during_reshard(seed: u64, options: Options) -> Result<Summary, Fa
         let cluster_leader = |world: &World| world.leader(CLUSTER_GROUP).map(|(id, _)| id);
         let first = cluster_leader(world).unwrap_or(ids[0]);
         world.stop_process(first, true);
-        let until = world.now + 3_000_000;
+        let until = world.clock.now + 3_000_000;
         world.run_until(until)?;
         world.boot(first)?;
         world.wait(World::convergence_blocker)?;
-        let until = world.now + 3_000_000;
+        let until = world.clock.now + 3_000_000;
         world.run_until(until)?;
         for to in [2, 1] {
-            let until = world.now + 1_000_000;
+            let until = world.clock.now + 1_000_000;
             world.run_until(until)?;
             let Some((leader, _)) = world.leader(CLUSTER_GROUP) else { continue };
             world.request(leader, Op::Reshard(to))?;
@@ -355,7 +355,7 @@ pub fn commits_during_reshard(seed: u64, options: Options) -> Result<Summary, Fa
                 let number = world.next_number();
                 let topic = format!("t{}", turn % 6);
                 world.request(ids[turn % 3], Op::Seek(topic, format!("g{number}")))?;
-                let until = world.now + 300 + (seed * 131) % 200;
+                let until = world.clock.now + 300 + (seed * 131) % 200;
                 world.run_until(until)?;
             }
             world.reshard_until_done(to)?;
@@ -367,9 +367,9 @@ pub fn commits_during_reshard(seed: u64, options: Options) -> Result<Summary, Fa
 impl World {
     /// Repeats the reshard request until the ring has `vnodes` vnodes.
     fn reshard_until_done(&mut self, vnodes: u32) -> Result<(), Violation> {
-        let deadline = self.now + 120_000_000;
+        let deadline = self.clock.now + 120_000_000;
         loop {
-            ensure(self.now < deadline, "LIVENESS", || {
+            ensure(self.clock.now < deadline, "LIVENESS", || {
                 format!("the ring did not reach {vnodes} vnodes: {}", self.describe())
             })?;
             if let Some((leader, _)) = self.leader(CLUSTER_GROUP) {
@@ -382,7 +382,7 @@ impl World {
                 }
                 self.request(leader, Op::Reshard(vnodes))?;
             }
-            let until = self.now + 5 * STEP;
+            let until = self.clock.now + 5 * STEP;
             self.run_until(until)?;
         }
     }

@@ -13,13 +13,14 @@ use std::sync::Arc;
 
 use broker::Build;
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use metadata::cluster::NodeState;
 use types::NodeId;
 
 use super::client::Op;
 use super::policies::{Change, FLAG};
 use super::world::{SimEvent, World};
-use crate::invariants::{Violation, ensure, inv_48};
+use crate::invariants::{Violation, control, ensure};
 
 /// Tracks which build each node has.
 #[derive(Debug, Default)]
@@ -90,11 +91,11 @@ impl World {
         if let Some(id) = upgraded.filter(|_| may_roll_back && is_guarded) {
             upgrade.has_rolled_back = true;
             upgrade.old_installed.insert(id);
-            self.log(|| format!("node {id} is rolled back"));
-            self.schedule_in(1, SimEvent::StartShutdown((id, self.nodes[&id].boot_id)));
+            self.clock.log(|| format!("node {id} is rolled back"));
+            self.clock.schedule_in(1, SimEvent::StartShutdown((id, self.nodes[&id].boot_id)));
         } else if let Some(id) = next.or_else(|| upgrade.old_installed.pop_first()) {
-            self.log(|| format!("node {id} is upgraded"));
-            self.schedule_in(1, SimEvent::StartShutdown((id, self.nodes[&id].boot_id)));
+            self.clock.log(|| format!("node {id} is upgraded"));
+            self.clock.schedule_in(1, SimEvent::StartShutdown((id, self.nodes[&id].boot_id)));
         }
     }
 
@@ -119,13 +120,15 @@ impl World {
         if state.version() > old {
             self.upgrade.is_finalized = true;
             let members = state.nodes().filter(|(_, node)| node.state != NodeState::Joining);
-            return inv_48::supported_by_all(
+            return control::supported_by_all(
                 state.version(),
                 members.map(|(id, _)| (id, self.build_of(id).version())),
             );
         }
         let vnodes = self.groups_of(id).into_iter().filter_map(|group| node.vnode_metadata(group));
-        vnodes.map(|vnode| vnode.version()).try_for_each(|version| inv_48::not_ahead("a vnode", version, old))
+        vnodes
+            .map(|vnode| vnode.version())
+            .try_for_each(|version| control::not_ahead("a vnode", version, old))
     }
 
     /// Whether every node has every Raft group at the new machine version.
@@ -166,7 +169,7 @@ impl World {
 
     /// Checks that the healed cluster can finalize and enable the feature flag.
     pub(super) fn enable_feature_flag(&mut self) -> Result<(), Violation> {
-        let deadline = self.now + 40_000_000;
+        let deadline = self.clock.now + 40_000_000;
         while self.upgrade.is_enabled {
             let leader = self.leader(CLUSTER_GROUP).map(|(id, _)| id);
             if (!self.mixes_versions() || self.runs_new_version())
@@ -175,7 +178,7 @@ impl World {
                 self.summary.upgrades += 1;
                 break;
             }
-            ensure(self.now < deadline, "LIVENESS", || {
+            ensure(self.clock.now < deadline, "LIVENESS", || {
                 "all nodes are upgraded, but the flag or the machine version does not follow".to_owned()
             })?;
             self.try_new_version(leader.unwrap_or(self.ids()[0]))?;

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use metadata::cluster::NodeState;
 use raft::{MemberRole, Role};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::heal::cluster_group_size;
 use super::world::World;
-use crate::invariants::{Violation, c_07};
+use crate::invariants::{Violation, control};
 
 /// How long a leader may consider a failed voter reachable, in microseconds.
 const DETECTION_DELAY: u64 = 5_000_000;
@@ -69,7 +70,7 @@ impl World {
     pub(super) fn check_voters(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
         let Some(replica) = process.node.raft_replica(group) else { return Ok(()) };
-        let (now, applied, term) = (self.now, replica.applied(), replica.term());
+        let (now, applied, term) = (self.clock.now, replica.applied(), replica.term());
         let cluster_applied = process.node.cluster_metadata().applied();
         if self.voters.groups.get(&group).is_some_and(|observed| {
             (observed.applied, observed.cluster_applied) == (applied, cluster_applied)
@@ -93,7 +94,7 @@ impl World {
         observed.recent_targets.retain(|_, until| *until + DETECTION_DELAY >= now);
         let changed = observed.voters != voters || observed.learners != learners;
         if changed {
-            self.log(|| {
+            self.clock.log(|| {
                 format!(
                     "node {id} sees {group} with voters {voters:?}, learners {learners:?}, target {target}"
                 )
@@ -124,7 +125,7 @@ impl World {
             let before = self.voters.recently_reachable(group, before, now);
             // The target may have been lower when the change was proposed, if a node has joined since.
             let target_min = observed.recent_targets.keys().next().copied().unwrap_or(target);
-            c_07::enough_reachable_voters((group, *removed), &before, &after, target_min)?;
+            control::enough_reachable_voters((group, *removed), &before, &after, target_min)?;
         }
         if learners.is_empty() && voters.len() == target {
             reachable_at_start = None;
@@ -153,9 +154,9 @@ impl World {
         // Include learners, whose recent reachability carries over when they are promoted.
         for node in replica.members().iter().map(|(member, _)| member.node).collect::<Vec<_>>() {
             if self.reaches(id, node, group) {
-                self.voters.reachable_at.insert((group, node), self.now);
+                self.voters.reachable_at.insert((group, node), self.clock.now);
             } else {
-                self.voters.unreachable_at.insert((group, node), self.now);
+                self.voters.unreachable_at.insert((group, node), self.clock.now);
                 if let Some(last_message_at) = self
                     .voters
                     .last_message_at

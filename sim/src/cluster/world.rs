@@ -3,33 +3,30 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker::RpcId;
 use peer::Message;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::disk::Completion;
 use types::NodeId;
 
+use super::Summary;
 use super::client::Clients;
 use super::consistency::ConsistencyChecker;
 use super::member_status::StatusReports;
 use super::model::Model;
-use super::network::{Network, Packet};
+use super::network::Network;
 use super::node::Node;
 use super::operator::Operator;
+use super::peer_link::LinkId;
 use super::policies::Administrators;
 use super::probes::Probes;
 use super::records::Records;
 use super::ring::RingChecker;
-use super::shrink::FaultKind;
 use super::upgrade::Upgrade;
 use super::voters::VoterChecker;
-use super::{Options, Summary};
-use crate::invariants::{Violation, ensure};
-use crate::outcome;
-
-/// Event limit for detecting livelock, far above what any healthy run needs.
-const EVENTS_MAX: u64 = 3_000_000;
+use crate::harness::shrink::FaultKind;
+use crate::harness::{Clock, Options, Report, Simulation};
+use crate::invariants::Violation;
 
 /// One process of a node, as (node id, boot id).
 pub(super) type ProcessId = (NodeId, u64);
@@ -48,18 +45,19 @@ pub(super) enum SimEvent {
     DiskStep(ProcessId, usize),
     DiskDone(ProcessId, usize, Completion),
     Dial,
-    Connected(ProcessId, NodeId, u64),
-    Disconnected(ProcessId, NodeId, u64),
-    Deliver(ProcessId, NodeId, u64, Packet),
-    RpcTimeout(ProcessId, RpcId),
-    /// A connection breaks if its link is still cut.
-    IdleTimeout(NodeId, NodeId, u64),
+    Disconnected(LinkId),
+    /// A frame arrives.
+    Deliver(LinkId, bytes::Bytes),
+    LinkTimer(LinkId),
+    /// A core takes the events of its links.
+    PeerEvents(NodeId),
     /// The metadata workload sends a request.
     ClientTick,
     /// Clients write and read records.
     RecordsTick,
     /// A consumer group member takes its next action.
     ConsumerTick,
+    Socket(super::records::sockets::SocketEvent),
     /// The next step of a targeted fault sequence.
     TargetedFault,
     /// The operator may add, drain or remove a node.
@@ -81,6 +79,7 @@ pub(super) enum SimEvent {
 /// The simulated world.
 pub(super) struct World {
     pub(super) options: Options,
+    pub(super) clock: Clock<SimEvent>,
     pub(super) seed: u64,
     /// Drives the clients and the operator.
     pub(super) rng: SmallRng,
@@ -88,10 +87,6 @@ pub(super) struct World {
     pub(super) fault_rng: SmallRng,
     /// Drives the grouping of events into batches.
     pub(super) batch_rng: SmallRng,
-    /// Virtual time in microseconds.
-    pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), Box<SimEvent>>,
-    event_count: u64,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) network: Network,
     pub(super) consistency: ConsistencyChecker,
@@ -131,6 +126,18 @@ pub(super) struct Setup {
     pub(super) batch_micros: u64,
 }
 
+impl Simulation for World {
+    fn simulate(&mut self) -> Result<(), Violation> {
+        self.run_fault_phase()?;
+        self.heal()
+    }
+
+    fn report(&self) -> Report {
+        let summary = Summary { ring_changes: self.ring.changes, ..self.summary };
+        self.clock.report(summary.counters(), self.nodes.values().flat_map(|node| &node.disks))
+    }
+}
+
 impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x636c_7573_7465_7200);
@@ -159,13 +166,11 @@ impl World {
     ) -> Self {
         let mut world = Self {
             options,
+            clock: Clock::new(options),
             seed,
             rng,
             fault_rng,
             batch_rng: batch_rng(!seed),
-            now: 1,
-            queue: BTreeMap::new(),
-            event_count: 0,
             nodes: BTreeMap::new(),
             network: Network::new(),
             consistency: ConsistencyChecker::default(),
@@ -196,41 +201,10 @@ impl World {
         world
     }
 
-    pub(super) fn summary(&self) -> Summary {
-        let disks = self.nodes.values().flat_map(|node| &node.disks);
-        let disks = disks.fold(0, |sum: u64, disk| sum.rotate_left(1) ^ disk.trace_hash());
-        let heal_micros = self.summary.heal_micros;
-        Summary {
-            ring_changes: self.ring.changes,
-            micros: self.now,
-            trace: self.summary.trace ^ disks,
-            heal_micros,
-            ..self.summary
-        }
-    }
-
-    pub(super) fn log(&self, line: impl FnOnce() -> String) {
-        outcome::log(self.options.verbose, self.now, line);
-    }
-
-    /// Mixes a value into the trace digest.
-    pub(super) fn mix_trace(&mut self, value: u64) {
-        self.summary.trace = outcome::mix_trace(self.summary.trace, value, self.now);
-    }
-
     /// Returns a number that is unique within the run.
     pub(super) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
-    }
-
-    pub(super) fn schedule_in(&mut self, delay: u64, event: SimEvent) {
-        self.schedule_at(self.now + delay, event);
-    }
-
-    pub(super) fn schedule_at(&mut self, at: u64, event: SimEvent) {
-        let number = self.next_number();
-        self.queue.insert((at, number), Box::new(event));
     }
 
     pub(super) fn ids(&self) -> Vec<NodeId> {
@@ -242,12 +216,12 @@ impl World {
         self.upgrade = Upgrade::new(self.seed, self.ids());
         self.boot_all();
         let first = self.rng.random_range(2_000_000..8_000_000);
-        self.schedule_in(1_000_000, SimEvent::ClientTick);
+        self.clock.schedule_in(1_000_000, SimEvent::ClientTick);
         self.start_record_workload();
         self.start_targeted_faults();
-        self.schedule_in(first, SimEvent::OperatorTick);
-        self.schedule_in(first, SimEvent::ChangeFaults);
-        self.schedule_in(first, SimEvent::Probe);
+        self.clock.schedule_in(first, SimEvent::OperatorTick);
+        self.clock.schedule_in(first, SimEvent::ChangeFaults);
+        self.clock.schedule_in(first, SimEvent::Probe);
         let end = self.rng.random_range(20_000_000..60_000_000);
         self.run_until(end.min(self.options.scope.until.unwrap_or(u64::MAX)))
     }
@@ -255,23 +229,16 @@ impl World {
     pub(super) fn boot_all(&mut self) {
         for id in self.ids() {
             let delay = self.fault_rng.random_range(0..500_000);
-            self.schedule_in(delay, SimEvent::Boot(id));
+            self.clock.schedule_in(delay, SimEvent::Boot(id));
         }
-        self.schedule_in(1000, SimEvent::Dial);
-        self.schedule_in(400_000, SimEvent::FailureDetectorTick);
+        self.clock.schedule_in(1000, SimEvent::Dial);
+        self.clock.schedule_in(400_000, SimEvent::FailureDetectorTick);
     }
 
     pub(super) fn run_until(&mut self, end: u64) -> Result<(), Violation> {
-        while let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= end) {
-            let ((at, _), event) = next.remove_entry();
-            self.now = at;
-            self.event_count += 1;
-            ensure(self.event_count < EVENTS_MAX, "LIVENESS", || {
-                "event limit exceeded; the nodes never go idle".to_owned()
-            })?;
-            self.dispatch(*event)?;
+        while let Some(event) = self.clock.next_until(end)? {
+            self.dispatch(event)?;
         }
-        self.now = end;
         Ok(())
     }
 
@@ -281,9 +248,9 @@ impl World {
         if let Some(process_id) = target_process(&event) {
             match self.nodes.get(&process_id.0) {
                 Some(node) if node.boot_id == process_id.1 && node.process.is_some() => {
-                    if self.now < node.paused_until {
+                    if self.clock.now < node.paused_until {
                         let at = node.paused_until;
-                        self.schedule_at(at, event);
+                        self.clock.schedule_at(at, event);
                         return Ok(());
                     }
                 }
@@ -305,16 +272,16 @@ impl World {
                 self.on_disk_completion(id, volume, completion)
             }
             SimEvent::Dial => self.dial(),
-            SimEvent::Connected((id, _), other, number) => self.on_connected(id, other, number),
-            SimEvent::Disconnected((id, _), other, number) => self.on_disconnected(id, other, number),
-            SimEvent::Deliver((id, _), from, number, packet) => self.deliver(id, from, number, packet),
-            SimEvent::RpcTimeout((id, _), rpc_id) => self.on_rpc_timeout(id, rpc_id),
-            SimEvent::IdleTimeout(a, b, number) => {
-                self.on_idle_timeout(a, b, number);
+            SimEvent::Disconnected(link) => {
+                self.close_link(link);
                 Ok(())
             }
+            SimEvent::Deliver(link, frame) => self.on_frame(link, &frame),
+            SimEvent::LinkTimer(link) => self.on_link_timer(link),
+            SimEvent::PeerEvents(id) => self.deliver_peer_events(id),
             SimEvent::ClientTick => self.client_tick(),
             SimEvent::RecordsTick => self.records_tick(),
+            SimEvent::Socket(event) => self.on_socket_event(event),
             SimEvent::ConsumerTick => self.consumer_tick(),
             SimEvent::TargetedFault => self.advance_targeted_fault(),
             SimEvent::OperatorTick => self.operator_tick(),
@@ -349,23 +316,8 @@ fn target_process(event: &SimEvent) -> Option<ProcessId> {
         | SimEvent::Flush(process_id)
         | SimEvent::DiskStep(process_id, _)
         | SimEvent::DiskDone(process_id, ..)
-        | SimEvent::Connected(process_id, ..)
-        | SimEvent::Disconnected(process_id, ..)
-        | SimEvent::Deliver(process_id, ..)
-        | SimEvent::RpcTimeout(process_id, _)
         | SimEvent::StartShutdown(process_id)
         | SimEvent::FinishShutdown(process_id) => Some(*process_id),
-        SimEvent::Boot(_)
-        | SimEvent::Dial
-        | SimEvent::IdleTimeout(..)
-        | SimEvent::ClientTick
-        | SimEvent::RecordsTick
-        | SimEvent::ConsumerTick
-        | SimEvent::TargetedFault
-        | SimEvent::OperatorTick
-        | SimEvent::FailureDetectorTick
-        | SimEvent::Probe
-        | SimEvent::ChangeFaults
-        | SimEvent::Flap(_) => None,
+        _ => None,
     }
 }

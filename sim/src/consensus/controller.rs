@@ -12,10 +12,10 @@ use crate::invariants::Violation;
 impl World {
     pub(super) fn run_controller(&mut self) -> Result<(), Violation> {
         let next = self.rng.random_range(300_000..1_500_000);
-        self.schedule_in(next, SimEvent::RunController);
+        self.clock.schedule_in(next, SimEvent::RunController);
         let ids = self.ids();
         for id in ids.iter().copied() {
-            if self.now < self.nodes[&id].paused_until {
+            if self.clock.now < self.nodes[&id].paused_until {
                 continue;
             }
             for group in self.groups.keys().copied().collect::<Vec<_>>() {
@@ -76,7 +76,7 @@ impl World {
         let number = ProposalId(self.last_id);
         let Some(replica_state) = self.process(id).replica_states.get_mut(&group) else { return Ok(()) };
         replica_state.proposals.insert(number, Proposed::Change(change));
-        self.log(|| format!("node {id} proposes {change:?} in {group}"));
+        self.clock.log(|| format!("node {id} proposes {change:?} in {group}"));
         self.model(group).changes_in_flight.insert(number.0, term);
         self.process(id).host.reconfigure(group, number, change);
         self.drain_actions(id)
@@ -90,7 +90,7 @@ impl World {
             Some(process) => process.host.create_group(group, &founders),
             None => {
                 if self.nodes.contains_key(&id) {
-                    self.schedule_in(500_000, SimEvent::BootstrapGroup(group, id));
+                    self.clock.schedule_in(500_000, SimEvent::BootstrapGroup(group, id));
                 }
                 return Ok(());
             }
@@ -103,7 +103,7 @@ impl World {
         let groups = self.groups.iter().filter(|(_, model)| model.founders.contains(&id));
         for group in groups.map(|(group, _)| *group).collect::<Vec<_>>() {
             let delay = self.rng.random_range(0..1_500_000);
-            self.schedule_in(delay, SimEvent::BootstrapGroup(group, id));
+            self.clock.schedule_in(delay, SimEvent::BootstrapGroup(group, id));
         }
     }
 }

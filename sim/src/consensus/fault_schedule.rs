@@ -19,7 +19,7 @@ impl World {
             return Ok(());
         }
         let next = self.fault_rng.random_range(100_000..3_000_000);
-        self.schedule_in(next, SimEvent::ChangeFaults);
+        self.clock.schedule_in(next, SimEvent::ChangeFaults);
         if self.fault_rng.random_bool(0.7) {
             self.heal_network();
         }
@@ -50,7 +50,7 @@ impl World {
     }
 
     pub(super) fn heal_network(&mut self) {
-        let arrivals = self.links.heal(&mut self.fault_rng, self.now);
+        let arrivals = self.links.heal(&mut self.fault_rng, self.clock.now);
         self.schedule_arrivals(arrivals);
     }
 
@@ -60,12 +60,12 @@ impl World {
         self.heal_disk(id);
         let long = self.fault_rng.random_bool(0.2);
         let delay = self.fault_rng.random_range(0..if long { 8_000_000 } else { 600_000 });
-        self.schedule_in(delay, SimEvent::Boot(id));
+        self.clock.schedule_in(delay, SimEvent::Boot(id));
     }
 
     fn pause(&mut self, id: NodeId) {
-        let until = self.now + self.fault_rng.random_range(200_000..4_000_000);
-        self.log(|| format!("node {id} is paused until {until}"));
+        let until = self.clock.now + self.fault_rng.random_range(200_000..4_000_000);
+        self.clock.log(|| format!("node {id} is paused until {until}"));
         self.node(id).paused_until = until;
     }
 
@@ -85,7 +85,7 @@ impl World {
         let skip = self.fault_rng.random_range(0..20);
         let dir_entry_loss =
             if self.fault_rng.random_bool(0.5) { DirEntryLoss::Independent } else { DirEntryLoss::Prefix };
-        self.log(|| format!("the disk of node {id} fails: {kind} {class:?}"));
+        self.clock.log(|| format!("the disk of node {id} fails: {kind} {class:?}"));
         let node = self.node(id);
         node.is_faulty = true;
         node.disk.faults_mut().dir_entry_loss = dir_entry_loss;
@@ -104,7 +104,7 @@ impl World {
             _ => node.disk.inject(Injection { skip, ..Injection::next(class, ErrorKind::Io) }),
         }
         let delay = self.fault_rng.random_range(500_000..5_000_000);
-        self.schedule_in(delay, SimEvent::Restart(id, boot_id));
+        self.clock.schedule_in(delay, SimEvent::Restart(id, boot_id));
     }
 
     pub(super) fn heal_disk(&mut self, id: NodeId) {
@@ -180,7 +180,7 @@ impl World {
         for _ in 0..self.fault_rng.random_range(1..4) {
             if let Some(flip) = self.node(id).disk.flip_random_durable(|_| true) {
                 self.summary.flips += 1;
-                self.log(|| format!("node {id} is corrupted: {flip:?}"));
+                self.clock.log(|| format!("node {id} is corrupted: {flip:?}"));
                 self.node(id).is_corrupt = true;
             }
         }
@@ -234,8 +234,8 @@ impl World {
         self.lost.retain(|(node, _)| *node != id);
         self.summary.wiped += 1;
         let other = self.add_node();
-        self.log(|| format!("node {id} lost its files and is {other} now"));
+        self.clock.log(|| format!("node {id} lost its files and is {other} now"));
         let delay = self.fault_rng.random_range(0..600_000);
-        self.schedule_in(delay, SimEvent::Boot(other));
+        self.clock.schedule_in(delay, SimEvent::Boot(other));
     }
 }

@@ -14,7 +14,7 @@ const STEP: u64 = 250_000;
 impl World {
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.healing = true;
-        self.log(|| "healing all faults".to_owned());
+        self.clock.log(|| "healing all faults".to_owned());
         self.heal_network();
         for id in self.ids() {
             self.node(id).paused_until = 0;
@@ -29,7 +29,7 @@ impl World {
             self.heal_disk(id);
             self.boot(id)?;
         }
-        let deadline = self.now + HEAL_TIMEOUT;
+        let deadline = self.clock.now + HEAL_TIMEOUT;
         let wait = |world: &mut Self, failure: &str, done: &dyn Fn(&Self, VnodeId) -> bool| {
             world.wait_until(deadline, failure, done)
         };
@@ -67,8 +67,10 @@ impl World {
             let Some(pending) = self.viable_groups().into_iter().find(|group| !done(self, *group)) else {
                 return Ok(());
             };
-            ensure(self.now < deadline, "LIVENESS", || format!("{failure}: {}", self.describe(pending)))?;
-            let until = self.now + STEP;
+            ensure(self.clock.now < deadline, "LIVENESS", || {
+                format!("{failure}: {}", self.describe(pending))
+            })?;
+            let until = self.clock.now + STEP;
             self.run_until(until)?;
         }
     }
@@ -92,14 +94,14 @@ impl World {
         let acknowledged = self.model(group).checker.acknowledged_count();
         let reads = self.summary.reads;
         while self.model(group).checker.acknowledged_count() == acknowledged || self.summary.reads == reads {
-            ensure(self.now < deadline, "LIVENESS", || {
+            ensure(self.clock.now < deadline, "LIVENESS", || {
                 format!("no write and read completed: {}", self.describe(group))
             })?;
             if let Some(leader) = self.leader(group) {
                 self.propose(leader, group)?;
                 self.read(leader, group)?;
             }
-            let until = self.now + STEP;
+            let until = self.clock.now + STEP;
             self.run_until(until)?;
         }
         Ok(())

@@ -25,87 +25,40 @@ mod replicas;
 mod workload;
 mod world;
 
-use consensus::mutants::Mutant;
-
 use self::world::World;
-use crate::outcome;
+use crate::harness::{Options, Outcome, Simulation, summary};
 
-pub use crate::outcome::Failure;
-
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    /// The mutant to enable.
-    pub mutant: Option<Mutant>,
-    /// Print everything that happens to standard error.
-    pub verbose: bool,
-}
-
-/// Statistics of one run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+summary! {
     /// Process starts.
-    pub boots: u64,
+    boots,
     /// Raft groups created.
-    pub groups: u64,
+    groups,
     /// Groups exempt from liveness checks, because too many voters may have lost their files.
-    pub quorum_at_risk: u64,
+    quorum_at_risk,
     /// Leaders elected.
-    pub elections: u64,
+    elections,
     /// Proposals acknowledged.
-    pub acknowledged: u64,
+    acknowledged,
     /// Proposals with an unknown outcome.
-    pub unknown: u64,
+    unknown,
     /// Reads completed.
-    pub reads: u64,
+    reads,
     /// Membership changes.
-    pub changes: u64,
+    changes,
     /// Snapshots installed from a leader.
-    pub installed: u64,
+    installed,
     /// Replicas that left their group and were deleted.
-    pub left: u64,
+    left,
     /// Replicas found damaged.
-    pub lost: u64,
+    lost,
     /// Nodes replaced by a new node with an empty disk.
-    pub wiped: u64,
+    wiped,
     /// Bits flipped.
-    pub flips: u64,
+    flips,
     /// Raft envelopes delivered.
-    pub envelopes: u64,
-    /// Virtual time, microseconds.
-    pub micros: u64,
-    /// Running digest of everything that happened.
-    pub trace: u64,
+    envelopes,
 }
 
-impl Summary {
-    /// Adds the statistics of another run.
-    pub fn add(&mut self, other: Self) {
-        self.boots += other.boots;
-        self.groups += other.groups;
-        self.quorum_at_risk += other.quorum_at_risk;
-        self.elections += other.elections;
-        self.acknowledged += other.acknowledged;
-        self.unknown += other.unknown;
-        self.reads += other.reads;
-        self.changes += other.changes;
-        self.installed += other.installed;
-        self.left += other.left;
-        self.lost += other.lost;
-        self.wiped += other.wiped;
-        self.flips += other.flips;
-        self.envelopes += other.envelopes;
-        self.micros += other.micros;
-        self.trace = self.trace.rotate_left(1) ^ other.trace;
-    }
-}
-
-/// Runs one seed.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
-    let mut world = World::new(seed, options);
-    match outcome::catch_panic(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal())) {
-        Ok(()) => Ok(world.summary()),
-        Err(violation) => {
-            Err(Failure { world: "consensus", scenario: None, seed, micros: world.now, violation })
-        }
-    }
+pub(crate) fn run(seed: u64, options: Options) -> Outcome {
+    World::new(seed, options).run()
 }

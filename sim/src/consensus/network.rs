@@ -22,16 +22,16 @@ impl World {
             for (group, envelope) in &batch {
                 match RaftEnvelope::decode(envelope.clone()) {
                     Ok(RaftEnvelope::Message(message)) => {
-                        self.log(|| format!("node {id} to {to} of {group}: {message:?}"));
+                        self.clock.log(|| format!("node {id} to {to} of {group}: {message:?}"));
                         self.replicas.on_message_sent(*group, &message);
                     }
                     Ok(RaftEnvelope::Heartbeats(heartbeats)) => {
                         for heartbeat in heartbeats {
-                            self.log(|| format!("node {id} to {to}: {heartbeat:?}"));
+                            self.clock.log(|| format!("node {id} to {to}: {heartbeat:?}"));
                             self.replicas.on_message_sent(heartbeat.group, &heartbeat.to_message(id));
                         }
                     }
-                    Ok(envelope) => self.log(|| format!("node {id} to {to} of {group}: {envelope:?}")),
+                    Ok(envelope) => self.clock.log(|| format!("node {id} to {to} of {group}: {envelope:?}")),
                     Err(error) => {
                         return Err(Violation::new(
                             "CODEC",
@@ -40,7 +40,7 @@ impl World {
                     }
                 }
             }
-            let arrivals = self.links.send(&mut self.fault_rng, self.now, (id, to), batch);
+            let arrivals = self.links.send(&mut self.fault_rng, self.clock.now, (id, to), batch);
             self.schedule_arrivals(arrivals);
         }
         Ok(())
@@ -48,7 +48,7 @@ impl World {
 
     pub(super) fn schedule_arrivals(&mut self, arrivals: Vec<Arrival<EnvelopeBatch>>) {
         for Arrival { at, from, to, payload } in arrivals {
-            self.schedule_at(at, SimEvent::Deliver(from, to, payload));
+            self.clock.schedule_at(at, SimEvent::Deliver(from, to, payload));
         }
     }
 
@@ -59,9 +59,9 @@ impl World {
         batch: EnvelopeBatch,
     ) -> Result<(), Violation> {
         let Some(node) = self.nodes.get_mut(&to) else { return Ok(()) };
-        if self.now < node.paused_until {
+        if self.clock.now < node.paused_until {
             let at = node.paused_until;
-            self.schedule_at(at, SimEvent::Deliver(from, to, batch));
+            self.clock.schedule_at(at, SimEvent::Deliver(from, to, batch));
             return Ok(());
         }
         let Some(process) = node.process.as_mut().filter(|process| process.is_recovered) else {

@@ -97,18 +97,12 @@ impl World {
     pub(super) fn host_config(&self, id: NodeId) -> Config {
         let boot_id = self.nodes[&id].boot_id;
         let seed = self.seed.rotate_left(17) ^ (id.0 as u64) ^ (boot_id << 32);
-        let log = raft_log::Config {
-            file_bytes: self.log_file_bytes,
-            files_max: 3,
-            compact_bytes_max: 4096,
-            seed,
-            ..raft_log::Config::default()
-        };
+        let log =
+            raft_log::Config { file_bytes: self.log_file_bytes, files_max: 3, compact_bytes_max: 4096, seed };
         Config {
             snapshot_entries: self.snapshot_entries,
             snapshot_bytes: self.snapshot_bytes,
             log,
-            mutant: self.options.mutant,
             ..Config::new(id, seed)
         }
     }
@@ -136,8 +130,8 @@ impl World {
         };
         self.node(id).process = Some(process);
         self.summary.boots += 1;
-        self.log(|| format!("node {id} starts"));
-        self.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
+        self.clock.log(|| format!("node {id} starts"));
+        self.clock.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
         self.drain_actions(id)
     }
 
@@ -156,7 +150,7 @@ impl World {
             node.disk.kill()
         }
         let Some(process) = ended else { return };
-        self.log(|| format!("node {id} stops, power loss: {power_loss}"));
+        self.clock.log(|| format!("node {id} stops, power loss: {power_loss}"));
         // Its pending proposals never get an outcome.
         self.summary.unknown += process
             .replica_states
@@ -178,7 +172,7 @@ impl World {
 
     pub(super) fn on_tick(&mut self, id: NodeId, boot_id: u64) -> Result<(), Violation> {
         let tick_micros = self.nodes[&id].tick_micros;
-        self.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
+        self.clock.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
         self.process(id).ticks += 1;
         let unreachable = if self.detects_disconnects { self.unreachable_peers(id) } else { BTreeSet::new() };
         let process = self.process(id);
@@ -205,7 +199,7 @@ impl World {
                     process.host.complete(completion);
                 }
                 let micros = elapsed.map_or(1, |elapsed| elapsed.as_micros() as u64).max(1);
-                self.schedule_in(micros, SimEvent::Disk(id, boot_id));
+                self.clock.schedule_in(micros, SimEvent::Disk(id, boot_id));
             }
         }
         self.drain_actions(id)
@@ -238,7 +232,7 @@ impl World {
 
     fn perform_action(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
         if !matches!(action, Action::Disk(_)) {
-            self.log(|| format!("node {id} {action:?}"));
+            self.clock.log(|| format!("node {id} {action:?}"));
         }
         match action {
             Action::Disk(job) => {
@@ -246,7 +240,7 @@ impl World {
                 node.disk.submit(job);
                 let boot_id = node.boot_id;
                 if !std::mem::replace(&mut self.process(id).disk_scheduled, true) {
-                    self.schedule_in(1, SimEvent::Disk(id, boot_id));
+                    self.clock.schedule_in(1, SimEvent::Disk(id, boot_id));
                 }
                 Ok(())
             }
@@ -297,16 +291,16 @@ impl World {
                 if self.model(group).checker.on_members_changed(id, current_term, entry_id, &members)? {
                     self.summary.changes += 1;
                 }
-                self.mix_trace(index.0);
+                self.clock.mix_trace(index.0);
                 proposal.map_or(Ok(()), |proposal| self.take_proposal(id, group, proposal).map(|_| ()))
             }
             Action::RoleChanged { group, role, term } => self.on_role_changed(id, group, role, term),
             Action::Refused { group, id: proposal, reason } => {
-                self.mix_trace(proposal.0);
+                self.clock.mix_trace(proposal.0);
                 match self.take_proposal(id, group, proposal)? {
                     Proposed::Command(command) => self.model(group).checker.on_refused(command),
                     Proposed::Change(change) => {
-                        self.log(|| format!("{change:?} is refused: {reason}"));
+                        self.clock.log(|| format!("{change:?} is refused: {reason}"));
                         Ok(())
                     }
                 }
@@ -321,7 +315,7 @@ impl World {
                 let (floor, seen) = (replica_state.reads.remove(&read), replica_state.machine.count);
                 let floor = floor.ok_or_else(|| duplicate_outcome(&read))?;
                 self.summary.reads += 1;
-                self.mix_trace(seen);
+                self.clock.mix_trace(seen);
                 self.model(group).checker.finish_read(id, floor, seen)
             }
             Action::ReadRefused { group, id: read, .. } => {
@@ -348,7 +342,7 @@ impl World {
     fn restart_later(&mut self, id: NodeId) {
         let boot_id = self.nodes[&id].boot_id;
         let delay = self.fault_rng.random_range(100_000..3_000_000);
-        self.schedule_in(delay, SimEvent::Restart(id, boot_id));
+        self.clock.schedule_in(delay, SimEvent::Restart(id, boot_id));
     }
 
     fn on_startup_failed(&mut self, id: NodeId, stop: &Stop) -> Result<(), Violation> {
@@ -386,7 +380,7 @@ impl World {
         self.process(id).replica_states.insert(group, ReplicaState { machine, ..ReplicaState::default() });
         let delay = if self.fault_rng.random_bool(0.3) { self.fault_rng.random_range(1..60_000) } else { 0 };
         let boot_id = self.nodes[&id].boot_id;
-        self.schedule_in(delay, SimEvent::StartReplica(id, boot_id, group));
+        self.clock.schedule_in(delay, SimEvent::StartReplica(id, boot_id, group));
         Ok(())
     }
 
@@ -408,7 +402,7 @@ impl World {
         if self.lost.insert((id, group)) {
             self.summary.lost += 1;
         }
-        self.mix_trace(group.0);
+        self.clock.mix_trace(group.0);
         Ok(())
     }
 
@@ -439,7 +433,7 @@ impl World {
         self.model(group).checker.on_applied(id, current_term, entry_id, command)?;
         self.replica_state(id, group)?.machine.apply(command);
         self.process(id).touched.insert(group);
-        self.mix_trace(entry.index.0 ^ command.0.rotate_left(32));
+        self.clock.mix_trace(entry.index.0 ^ command.0.rotate_left(32));
         let Some(proposal) = proposal else { return Ok(()) };
         match self.take_proposal(id, group, proposal)? {
             Proposed::Command(proposed) => {
@@ -477,7 +471,7 @@ impl World {
         role: Role,
         term: Term,
     ) -> Result<(), Violation> {
-        self.mix_trace(term.0 << 8 | role as u64);
+        self.clock.mix_trace(term.0 << 8 | role as u64);
         if role != Role::Leader {
             return Ok(());
         }

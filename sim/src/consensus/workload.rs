@@ -18,11 +18,11 @@ impl World {
         }
         let pause = if self.rng.random_bool(0.05) { 1_500_000 } else { 60_000 };
         let pause = self.rng.random_range(1000..pause);
-        self.schedule_in(pause, SimEvent::ClientRequest);
+        self.clock.schedule_in(pause, SimEvent::ClientRequest);
         let at = self.rng.random_range(0..self.groups.len());
         let group = *self.groups.keys().nth(at).expect("the index is in range");
         let Some(id) = self.pick_target(group) else { return Ok(()) };
-        if self.now < self.nodes[&id].paused_until {
+        if self.clock.now < self.nodes[&id].paused_until {
             return Ok(());
         }
         if self.change_every > 0 && self.rng.random_range(0..self.change_every) == 0 {
@@ -36,7 +36,7 @@ impl World {
             60..97 => self.read(id, group),
             _ => {
                 let to = self.random_node();
-                self.log(|| format!("node {id} is asked to transfer leadership of {group} to {to}"));
+                self.clock.log(|| format!("node {id} is asked to transfer leadership of {group} to {to}"));
                 self.process(id).host.transfer(group, to);
                 self.drain_actions(id)
             }

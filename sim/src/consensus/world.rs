@@ -6,17 +6,14 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::{NodeId, Term, VnodeId};
 
+use super::Summary;
 use super::network::EnvelopeBatch;
 use super::node::Node;
 use super::replicas::ReplicaChecker;
-use super::{Options, Summary};
-use crate::invariants::{Violation, ensure};
-use crate::outcome;
+use crate::harness::{Clock, Options, Report, Simulation};
+use crate::invariants::Violation;
 use crate::raft::checker::Checker;
 use crate::raft::links::Links;
-
-/// Livelock limit on events per run; far above what any seed needs.
-const EVENTS_MAX: u64 = 6_000_000;
 
 /// A scheduled event. Events for a process that has since stopped are dropped.
 #[derive(Debug)]
@@ -50,15 +47,11 @@ pub(super) struct GroupModel {
 }
 
 pub(super) struct World {
-    pub(super) options: Options,
+    pub(super) clock: Clock<SimEvent>,
     pub(super) seed: u64,
     /// Drives the workload.
     pub(super) rng: SmallRng,
     pub(super) fault_rng: SmallRng,
-    /// Virtual time in microseconds.
-    pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), SimEvent>,
-    event_count: u64,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) groups: BTreeMap<VnodeId, GroupModel>,
     pub(super) replicas: ReplicaChecker,
@@ -81,6 +74,21 @@ pub(super) struct World {
     pub(super) summary: Summary,
 }
 
+impl Simulation for World {
+    fn simulate(&mut self) -> Result<(), Violation> {
+        self.run_fault_phase()?;
+        self.heal()
+    }
+
+    fn report(&self) -> Report {
+        let summary = Summary {
+            quorum_at_risk: self.groups.values().filter(|model| model.quorum_at_risk).count() as u64,
+            ..self.summary
+        };
+        self.clock.report(summary.counters(), self.nodes.values().map(|node| &node.disk))
+    }
+}
+
 impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x636f_6e73_656e_7300);
@@ -88,7 +96,7 @@ impl World {
         let count: u64 = rng.random_range(3..=5);
         let links = Links::new(3000, fault_rng.random_bool(0.5));
         let mut world = Self {
-            options,
+            clock: Clock::new(options),
             seed,
             snapshot_entries: [4, 12, 60, 1_000_000][rng.random_range(0..4)],
             snapshot_bytes: [200, 2000, 100_000][rng.random_range(0..3)],
@@ -99,9 +107,6 @@ impl World {
             detects_disconnects: fault_rng.random_bool(0.7),
             rng,
             fault_rng,
-            now: 1,
-            queue: BTreeMap::new(),
-            event_count: 0,
             nodes: BTreeMap::new(),
             groups: BTreeMap::new(),
             replicas: ReplicaChecker::default(),
@@ -140,35 +145,11 @@ impl World {
             for founder in &founders {
                 let max_delay = if self.rng.random_bool(0.2) { 8_000_000 } else { 900_000 };
                 let at = self.rng.random_range(0..max_delay);
-                self.schedule_in(at, SimEvent::BootstrapGroup(group, *founder));
+                self.clock.schedule_in(at, SimEvent::BootstrapGroup(group, *founder));
             }
             self.groups.insert(group, GroupModel { founders, target_members, ..GroupModel::default() });
         }
         self.summary.groups = count;
-    }
-
-    pub(super) fn summary(&self) -> Summary {
-        let quorum_at_risk = self.groups.values().filter(|model| model.quorum_at_risk).count() as u64;
-        let disks = self.nodes.values().fold(0, |sum: u64, node| sum.rotate_left(1) ^ node.disk.trace_hash());
-        Summary { micros: self.now, quorum_at_risk, trace: self.summary.trace ^ disks, ..self.summary }
-    }
-
-    pub(super) fn log(&self, line: impl FnOnce() -> String) {
-        outcome::log(self.options.verbose, self.now, line);
-    }
-
-    /// Mixes `value` into the run's trace hash.
-    pub(super) fn mix_trace(&mut self, value: u64) {
-        self.summary.trace = outcome::mix_trace(self.summary.trace, value, self.now);
-    }
-
-    pub(super) fn schedule_in(&mut self, delay: u64, event: SimEvent) {
-        self.schedule_at(self.now + delay, event);
-    }
-
-    pub(super) fn schedule_at(&mut self, at: u64, event: SimEvent) {
-        self.last_id += 1;
-        self.queue.insert((at, self.last_id), event);
     }
 
     pub(super) fn model(&mut self, group: VnodeId) -> &mut GroupModel {
@@ -182,27 +163,19 @@ impl World {
     pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
         for id in self.ids() {
             let delay = self.fault_rng.random_range(0..500_000);
-            self.schedule_in(delay, SimEvent::Boot(id));
+            self.clock.schedule_in(delay, SimEvent::Boot(id));
         }
-        self.schedule_in(1_000_000, SimEvent::ClientRequest);
-        self.schedule_in(2_500_000, SimEvent::ChangeFaults);
-        self.schedule_in(1_500_000, SimEvent::RunController);
+        self.clock.schedule_in(1_000_000, SimEvent::ClientRequest);
+        self.clock.schedule_in(2_500_000, SimEvent::ChangeFaults);
+        self.clock.schedule_in(1_500_000, SimEvent::RunController);
         let end = self.rng.random_range(10_000_000..40_000_000);
         self.run_until(end)
     }
 
     pub(super) fn run_until(&mut self, end: u64) -> Result<(), Violation> {
-        while let Some((&(at, number), _)) = self.queue.first_key_value() {
-            if at > end {
-                break;
-            }
-            let event = self.queue.remove(&(at, number)).expect("the key was just peeked");
-            self.now = at;
-            self.event_count += 1;
-            ensure(self.event_count < EVENTS_MAX, "LIVENESS", || "the groups never become idle".to_owned())?;
+        while let Some(event) = self.clock.next_until(end)? {
             self.dispatch(event)?;
         }
-        self.now = end;
         Ok(())
     }
 
@@ -219,7 +192,7 @@ impl World {
                 ProcessState::Dead => Ok(()),
                 // A paused process ticks once when it resumes. Missed ticks are not replayed.
                 ProcessState::PausedUntil(at) => {
-                    self.schedule_at(at, SimEvent::Tick(id, boot_id));
+                    self.clock.schedule_at(at, SimEvent::Tick(id, boot_id));
                     Ok(())
                 }
                 ProcessState::Running => self.on_tick(id, boot_id),
@@ -227,7 +200,7 @@ impl World {
             SimEvent::Disk(id, boot_id) => match self.process_state(id, boot_id) {
                 ProcessState::Dead => Ok(()),
                 ProcessState::PausedUntil(at) => {
-                    self.schedule_at(at, SimEvent::Disk(id, boot_id));
+                    self.clock.schedule_at(at, SimEvent::Disk(id, boot_id));
                     Ok(())
                 }
                 ProcessState::Running => self.step_disk(id, boot_id),
@@ -235,7 +208,7 @@ impl World {
             SimEvent::StartReplica(id, boot_id, group) => match self.process_state(id, boot_id) {
                 ProcessState::Dead => Ok(()),
                 ProcessState::PausedUntil(at) => {
-                    self.schedule_at(at, SimEvent::StartReplica(id, boot_id, group));
+                    self.clock.schedule_at(at, SimEvent::StartReplica(id, boot_id, group));
                     Ok(())
                 }
                 ProcessState::Running => self.start_replica(id, group),
@@ -246,7 +219,7 @@ impl World {
     fn process_state(&self, id: NodeId, boot_id: u64) -> ProcessState {
         match self.nodes.get(&id) {
             Some(node) if node.boot_id == boot_id && node.process.is_some() => {
-                if self.now < node.paused_until {
+                if self.clock.now < node.paused_until {
                     ProcessState::PausedUntil(node.paused_until)
                 } else {
                     ProcessState::Running

@@ -1,12 +1,13 @@
-//! An in-memory disk that behaves as badly as the [`storage::disk::Disk`] contract allows.
+//! The production [`storage::disk::scheduler`] on an in-memory file system that behaves as badly as the
+//! [`storage::disk::Disk`] contract allows.
 //!
-//! One seed feeds two random streams. The schedule stream decides which job runs next, which jobs share an
-//! fsync and how long a step takes. The fault stream decides what fails and what survives a power loss. They
+//! One seed feeds two random streams. The schedule stream decides which thread runs next, which jobs it sees
+//! and how long a step takes. The fault stream decides what fails and what survives a power loss. They
 //! are separate so that a different workload meets the same faults. Every choice a real disk could make is
 //! randomized, so checks must run over many seeds.
 //!
 //! ```text
-//! submit ─▶ queue ─ one step at a time ─▶ page cache ─ fsync ─▶ durable image
+//! submit ─▶ scheduler ─ call by call ───▶ page cache ─ fsync ─▶ durable image
 //!                                            │ crash: each unsynced change is kept, torn or lost
 //!                                            ▼
 //!                                 page cache := durable image
@@ -24,7 +25,7 @@ mod faults;
 mod file;
 mod inspect;
 mod namespace;
-mod queue;
+mod threads;
 mod trace;
 mod volume;
 
@@ -41,7 +42,7 @@ pub use inspect::EntryKind;
 pub use namespace::Layer;
 pub use volume::{Counts, INODE_BYTES};
 
-use queue::Queue;
+use threads::Threads;
 use volume::Volume;
 
 /// The block size that the store pads flushes to for `seed`: no padding, less than a sector, or more than a
@@ -93,7 +94,7 @@ fn metadata_job_percent(seed: u64) -> u32 {
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     volume: Volume,
-    queue: Queue,
+    threads: Threads,
     schedule: SmallRng,
 }
 
@@ -104,8 +105,8 @@ impl SimDisk {
         // The constant is arbitrary; it only makes the two streams differ.
         let fault_rng = SmallRng::seed_from_u64(seed ^ 0x6661_756c_7473_0000);
         Self {
-            volume: Volume::new(fault_rng, faults),
-            queue: Queue::new(Some(metadata_job_percent(seed))),
+            volume: Volume::new(fault_rng, faults, seed % 7 != 3),
+            threads: Threads::new(Some(metadata_job_percent(seed))),
             schedule: SmallRng::seed_from_u64(seed),
         }
     }
@@ -113,7 +114,7 @@ impl SimDisk {
     /// Stops appends from bypassing file-system metadata jobs. Call this only on a new disk.
     #[must_use]
     pub fn in_order(self) -> Self {
-        Self { queue: Queue::new(None), ..self }
+        Self { threads: Threads::new(None), ..self }
     }
 
     /// Applies [`in_order`](Self::in_order) for a quarter of all seeds.
@@ -126,7 +127,7 @@ impl SimDisk {
     /// Collect completions with [`Self::pop_completion`].
     pub fn step(&mut self) -> Option<Duration> {
         let before = self.volume.counts;
-        if !self.queue.step(&mut self.schedule, &mut self.volume) {
+        if !self.threads.step(&mut self.schedule, &mut self.volume) {
             return None;
         }
         let now = self.volume.counts;
@@ -143,13 +144,13 @@ impl SimDisk {
 
     /// Takes the next completion without running any step.
     pub fn pop_completion(&mut self) -> Option<Completion> {
-        self.queue.pop_completion()
+        self.threads.pop_completion().inspect(|completion| self.volume.trace.add_completion(completion))
     }
 
     /// The number of submitted jobs whose completion has not been taken.
     #[must_use]
     pub fn outstanding(&self) -> usize {
-        self.queue.outstanding()
+        self.threads.outstanding
     }
 
     /// Simulates a power loss at a random point in the outstanding jobs, and closes all files.
@@ -174,7 +175,7 @@ impl SimDisk {
     fn interrupt_jobs(&mut self) {
         // A submitted job may finish even though its completion is never delivered.
         while self.volume.rng.random_bool(0.75) && self.step().is_some() {}
-        self.queue.clear();
+        self.threads = Threads::new(self.threads.metadata_percent);
     }
 
     fn note(&mut self, event: &str) {
@@ -209,12 +210,12 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn submit(&mut self, job: Job) {
-        self.queue.submit(job);
+        self.threads.submit(job);
     }
 
     fn wait(&mut self) -> Option<Completion> {
         loop {
-            if let Some(completion) = self.queue.pop_completion() {
+            if let Some(completion) = self.pop_completion() {
                 return Some(completion);
             }
             self.step()?;

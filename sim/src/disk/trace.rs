@@ -2,9 +2,8 @@
 //!
 //! Identical runs have the same hash. It is not a checksum of the stored data.
 
-use storage::disk::{JobId, Output, Path, Step};
-
-use super::volume::Failure;
+use storage::disk::scheduler::Failure;
+use storage::disk::{Completion, Output, Path, Step};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trace {
@@ -27,11 +26,7 @@ impl Trace {
 
     /// Mixes in a number.
     pub(crate) fn add(&mut self, word: u64) {
-        // The splitmix64 finalizer over the rotated state: cheap, and sensitive to every input bit.
-        let mut mixed = (self.digest.rotate_left(23) ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        self.digest = mixed ^ (mixed >> 31);
+        self.digest = types::Rng::new(self.digest.rotate_left(23) ^ word).u64();
     }
 
     /// Mixes in a byte slice and its length.
@@ -56,8 +51,7 @@ impl Trace {
     }
 
     /// Mixes in one step and its result.
-    pub(crate) fn add_step(&mut self, job: JobId, step: &Step, result: &Result<Output, Failure>) {
-        self.add(job.0);
+    pub(crate) fn add_step(&mut self, step: &Step, result: &Result<Output, Failure>) {
         self.add_operation(step);
         match result {
             Ok(Output::Done) => self.add(0),
@@ -74,7 +68,12 @@ impl Trace {
                 self.add_bytes(failure.kind.to_string().as_bytes());
             }
         }
-        self.line(|| format!("{job:?} {} -> {}", describe(step), describe_result(result)));
+        self.line(|| format!("{step:?} -> {}", describe_result(result)));
+    }
+
+    pub(crate) fn add_completion(&mut self, Completion { job, result }: &Completion) {
+        self.add(job.0);
+        self.line(|| format!("{job:?} completed: {:?}", result.as_ref().map(drop)));
     }
 
     fn add_operation(&mut self, step: &Step) {
@@ -85,16 +84,7 @@ impl Trace {
             Step::Open { file, path } => self.add_path(4 ^ file.0 << 8, &[path]),
             Step::Create { file, path } => self.add_path(5 ^ file.0 << 8, &[path]),
             Step::Close(file) => self.add(6 ^ file.0 << 8),
-            Step::Write { file, at, data } => {
-                self.add(7 ^ file.0 << 8);
-                self.add(*at);
-                data.iter().for_each(|slice| self.add_bytes(slice));
-            }
-            Step::Zero { file, at, len } => {
-                self.add(8 ^ file.0 << 8);
-                self.add(*at);
-                self.add(*len);
-            }
+            Step::Write { .. } | Step::Zero { .. } => unreachable!("writes are traced per call"),
             Step::Sync(file) => self.add(9 ^ file.0 << 8),
             Step::Truncate { file, len } => {
                 self.add(10 ^ file.0 << 8);
@@ -123,15 +113,6 @@ impl Trace {
             self.add_bytes(path.name.as_str().as_bytes());
         }
     }
-}
-
-/// Formats a step without its payload.
-fn describe(step: &Step) -> String {
-    if let Step::Write { file, at, data } = step {
-        let len: usize = data.iter().map(|slice| slice.len()).sum();
-        return format!("Write {{ file: {file:?}, at: {at}, len: {len} }}");
-    }
-    format!("{step:?}")
 }
 
 /// Formats a result without its payload.

@@ -1,14 +1,12 @@
-//! Executes individual steps against the directories and files, applying faults.
-//!
-//! This module holds the volume state and the open file handles. The queue decides when a step runs and which
-//! jobs share an fsync.
+//! The simulated [`FileSystem`]: runs single system calls against the directories and files, applying faults.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rand::Rng;
 use rand::rngs::SmallRng;
-use storage::disk::{ErrorKind, FileId, JobId, Output, Path, Step};
+use storage::disk::scheduler::{Failure, FileSystem, LastBlock, WriteCall};
+use storage::disk::{ErrorKind, FileId, Output, Path, Step};
 
 use super::faults::{ContractViolations, Faults, Injection, StepClass};
 use super::file::{FILE_BYTES_MAX, File};
@@ -21,7 +19,7 @@ pub const INODE_BYTES: u64 = 512;
 /// Disk operation counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Writes and zeroings.
+    /// Write calls.
     pub writes: u64,
     /// Bytes written or zeroed.
     pub write_bytes: u64,
@@ -38,19 +36,6 @@ pub struct Counts {
     pub kills: u64,
 }
 
-/// Why a step failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub(crate) kind: ErrorKind,
-    pub(crate) detail: String,
-}
-
-impl Failure {
-    fn new(kind: ErrorKind, detail: impl Into<String>) -> Self {
-        Self { kind, detail: detail.into() }
-    }
-}
-
 #[derive(Clone, Debug)]
 struct OpenFile {
     inode: FileInode,
@@ -58,6 +43,9 @@ struct OpenFile {
     path: String,
     poisoned: bool,
     failed_syncs_seen: u64,
+    /// The error that cut the last write short.
+    next_write_error: Option<ErrorKind>,
+    last_block: Option<LastBlock>,
 }
 
 /// The volume state and the process's open files.
@@ -74,11 +62,65 @@ pub(crate) struct Volume {
     pub(crate) trace: Trace,
     /// A separate random stream, so that a different workload or schedule meets the same faults.
     pub(crate) rng: SmallRng,
+    direct_io: bool,
+    /// Whether a read-only job is outstanding.
+    pub(super) has_readers: bool,
     gc_threshold: usize,
 }
 
+impl FileSystem for Volume {
+    /// Divides every size that the store pads to, so that all padded flushes are direct writes.
+    const BLOCK_BYTES: u64 = 64;
+
+    fn run(&mut self, step: &Step) -> Result<Output, Failure> {
+        let result = self.run_step(step);
+        self.trace.add_step(step, &result);
+        self.counts.failures += u64::from(result.is_err());
+        result
+    }
+
+    fn admit(&mut self, file: FileId, at: u64, len: u64, _: Option<&[Bytes]>) -> Result<(), Failure> {
+        if at.saturating_add(len) > FILE_BYTES_MAX {
+            return Err(Failure::new(ErrorKind::Other, format!("{file:?} at {at}: file too large")));
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, call: WriteCall<'_>) -> Result<u64, Failure> {
+        let WriteCall { file, at, end, is_direct, .. } = call;
+        let (applied, error) = self.draw_write(call)?;
+        self.apply_write(call, at + applied);
+        self.counts.writes += 1;
+        self.counts.write_bytes += applied;
+        [file.0, at, applied].into_iter().for_each(|word| self.trace.add(word));
+        self.trace.line(|| format!("Write {file:?} {at}..{end}, direct {is_direct} -> {applied}, {error:?}"));
+        let Some(kind) = error else { return Ok(applied) };
+        self.counts.failures += 1;
+        Err(Failure::new(kind, format!("{} at {at}: {kind}", self.handle(file)?.path)))
+    }
+
+    fn open_direct(&mut self, _: FileId) -> bool {
+        self.direct_io
+    }
+
+    fn replace_last_block(&mut self, file: FileId, block: Option<LastBlock>) -> Option<LastBlock> {
+        std::mem::replace(&mut self.open.get_mut(&file)?.last_block, block)
+    }
+
+    fn poison(&mut self, file: FileId) {
+        if let Some(open) = self.open.get_mut(&file) {
+            open.poisoned = true;
+        }
+    }
+
+    fn check_writable(&self, file: FileId) -> Result<(), Failure> {
+        let OpenFile { path, poisoned: true, .. } = self.handle(file)? else { return Ok(()) };
+        Err(Failure::new(ErrorKind::Poisoned, format!("{path}: poisoned by an earlier failure")))
+    }
+}
+
 impl Volume {
-    pub(crate) fn new(rng: SmallRng, faults: Faults) -> Self {
+    pub(crate) fn new(rng: SmallRng, faults: Faults, direct_io: bool) -> Self {
         Self {
             namespace: Namespace::new(),
             files: BTreeMap::new(),
@@ -90,88 +132,10 @@ impl Volume {
             counts: Counts::default(),
             trace: Trace::default(),
             rng,
+            direct_io,
+            has_readers: false,
             gc_threshold: 64,
         }
-    }
-
-    /// Runs one step. `continued` marks the remainder of a split write, whose faults were already drawn, or a
-    /// shared fsync whose handle was already checked.
-    pub(crate) fn run(&mut self, job: JobId, step: &Step, continued: bool) -> Result<Output, Failure> {
-        let result = self.run_checked(step, continued);
-        self.trace.add_step(job, step, &result);
-        if let Err(failure) = &result {
-            self.counts.failures += 1;
-            self.poison(step, failure.kind);
-        }
-        result
-    }
-
-    fn run_checked(&mut self, step: &Step, continued: bool) -> Result<Output, Failure> {
-        match step {
-            Step::Write { file, at, data } => self.write(*file, *at, data, continued),
-            Step::Zero { file, at, len } => self.zero(*file, *at, *len, continued),
-            Step::Truncate { file, len } => self.truncate(*file, *len),
-            Step::Sync(file) => {
-                if !continued {
-                    self.check_writable(*file)?;
-                }
-                self.sync(*file)
-            }
-            Step::Read { file, at, len } => self.read(*file, *at, *len),
-            Step::Close(file) => {
-                self.open.remove(file);
-                Ok(Output::Done)
-            }
-            Step::Open { file, path } => self.open(*file, path),
-            Step::Create { file, path } => self.create(*file, path),
-            Step::CreateDir(_)
-            | Step::RemoveDir(_)
-            | Step::SyncDir(_)
-            | Step::Rename { .. }
-            | Step::Remove(_)
-            | Step::List(_) => self.run_namespace_step(step),
-        }
-    }
-
-    /// Poisons the handle or directory of a failed step, so that it rejects further writes and fsyncs.
-    fn poison(&mut self, step: &Step, kind: ErrorKind) {
-        let file = match step {
-            Step::Write { file, .. }
-            | Step::Zero { file, .. }
-            | Step::Truncate { file, .. }
-            | Step::Sync(file) => file,
-            Step::SyncDir(dir) => {
-                // Like the real disk, never retry a directory fsync after an I/O error.
-                if kind == ErrorKind::Io {
-                    self.namespace.fail_sync(dir);
-                }
-                return;
-            }
-            Step::CreateDir(_)
-            | Step::RemoveDir(_)
-            | Step::Open { .. }
-            | Step::Create { .. }
-            | Step::Close(_)
-            | Step::Rename { .. }
-            | Step::Remove(_)
-            | Step::Read { .. }
-            | Step::List(_) => return,
-        };
-        if let Some(open) = self.open.get_mut(file) {
-            open.poisoned = true;
-        }
-    }
-
-    /// Fails if the handle is closed or poisoned.
-    pub(crate) fn check_writable(&self, file: FileId) -> Result<(), Failure> {
-        let open = self.handle(file)?;
-        if open.poisoned {
-            return Err(Failure::new(
-                ErrorKind::Poisoned,
-                format!("{}: poisoned by an earlier failure", open.path),
-            ));
-        }
-        Ok(())
     }
 
     pub(super) fn open_files(&self) -> usize {
@@ -227,70 +191,56 @@ impl Volume {
         capacity.saturating_sub(bytes + inodes * INODE_BYTES)
     }
 
-    /// Checks whether a write of `[at, at + len)` succeeds. An error includes the number of bytes that are
-    /// written anyway.
-    fn admit(&mut self, file: FileId, at: u64, len: u64, continued: bool) -> Result<(), (Failure, u64)> {
-        self.check_writable(file).map_err(|failure| (failure, 0))?;
-        let fault = if continued {
-            None
-        } else {
-            self.draw_file_fault(StepClass::Write, file).map_err(|f| (f, 0))?
+    /// Decides how many bytes of a write call reach the page cache, and the error if it fails.
+    fn draw_write(&mut self, call: WriteCall<'_>) -> Result<(u64, Option<ErrorKind>), Failure> {
+        let (file, len) = (call.file, call.end - call.at);
+        if let Some(kind) = self.open.get_mut(&file).and_then(|open| open.next_write_error.take()) {
+            return Ok((0, Some(kind)));
+        }
+        let fault = self.draw_file_fault(StepClass::Write, file)?;
+        if self.read_only {
+            return Ok((0, Some(ErrorKind::ReadOnly)));
+        }
+        let file_len = self.borrow_file(file)?.0.cached().len() as u64;
+        let end_max = if call.end > file_len { file_len.saturating_add(self.free_bytes()) } else { file_len };
+        let (applied, kind) = match fault {
+            Some(kind) => (self.rng.random_range(0..=len), kind),
+            None if call.end > end_max => (end_max.saturating_sub(call.at), ErrorKind::Full),
+            // A short write lets a reader or a crash find the data half written.
+            None if self.rng.random_ratio(1, if self.has_readers { 4 } else { 32 }) => {
+                return Ok((self.rng.random_range(1..=len), None));
+            }
+            None => return Ok((len, None)),
         };
-        let read_only = self.read_only;
-        let (bytes, path, rng) = self.borrow_file(file).map_err(|failure| (failure, 0))?;
-        let fail = |kind, message| Failure::new(kind, format!("{path} at {at}: {message}"));
-        let end = u64::try_from(bytes.cached().len()).expect("a length fits");
-        if read_only {
-            return Err((fail(ErrorKind::ReadOnly, "read-only volume"), 0));
+        // Linux usually reports the bytes that it wrote, and fails the next call.
+        if (1..len).contains(&applied) && self.rng.random_bool(0.75) {
+            self.open.get_mut(&file).expect("checked above").next_write_error = Some(kind);
+            return Ok((applied, None));
         }
-        if at.checked_add(len).is_none_or(|to| to > FILE_BYTES_MAX) {
-            return Err((fail(ErrorKind::Other, "file too large"), 0));
-        }
-        if let Some(kind) = fault {
-            let applied = rng.random_range(0..=len);
-            return Err((fail(kind, "injected write failure"), applied));
-        }
-        let grow = (at + len).saturating_sub(end);
-        if grow > 0 {
-            let free_bytes = self.free_bytes();
-            if grow > free_bytes {
-                let (_, path, _) = self.borrow_file(file).map_err(|failure| (failure, 0))?;
-                let full = Failure::new(ErrorKind::Full, format!("{path} at {at}: no space left"));
-                return Err((full, (end + free_bytes).saturating_sub(at).min(len)));
+        Ok((applied, Some(kind)))
+    }
+
+    /// Puts the call's bytes up to `end` in the page cache. They become a random number of changes, so that a
+    /// power loss treats coalesced writes independently.
+    fn apply_write(&mut self, call: WriteCall<'_>, end: u64) {
+        let file = self.files.get_mut(&self.open[&call.file].inode).expect("an open file is never freed");
+        let len = (end.min(call.zeros_at()) - call.at) as usize;
+        let mut data = Vec::with_capacity(len);
+        call.data().for_each(|slice| data.extend_from_slice(&slice[..slice.len().min(len - data.len())]));
+        self.trace.add_bytes(&data);
+        let (data, mut from, mut to) = (Bytes::from(data), 0, 0);
+        for slice in call.data() {
+            to = len.min(to + slice.len());
+            if to == len || self.rng.random_ratio(1, 3) {
+                file.write(call.at + from as u64, data.slice(from..to));
+                from = to;
             }
         }
-        Ok(())
-    }
-
-    fn write(&mut self, file: FileId, at: u64, data: &[Bytes], continued: bool) -> Result<Output, Failure> {
-        let data = join(data);
-        let len = u64::try_from(data.len()).expect("a length fits");
-        let admitted = self.admit(file, at, len, continued);
-        let applied = admitted.as_ref().map_or_else(|(_, applied)| *applied, |()| len);
-        self.counts.writes += 1;
-        self.counts.write_bytes += applied;
-        if applied > 0 {
-            let part = data
-                .slice(..usize::try_from(applied).expect("the written length is at most the buffer length"));
-            self.borrow_file(file)?.0.write(at, part);
-        }
-        admitted.map(|()| Output::Done).map_err(|(failure, _)| failure)
-    }
-
-    fn zero(&mut self, file: FileId, at: u64, len: u64, continued: bool) -> Result<Output, Failure> {
-        let admitted = self.admit(file, at, len, continued);
-        let applied = admitted.as_ref().map_or_else(|(_, applied)| *applied, |()| len);
-        self.counts.writes += 1;
-        self.counts.write_bytes += applied;
-        if applied > 0 {
-            self.borrow_file(file)?.0.zero(at, applied);
-        }
-        admitted.map(|()| Output::Done).map_err(|(failure, _)| failure)
+        file.zero(call.zeros_at(), end.saturating_sub(call.zeros_at()));
     }
 
     fn truncate(&mut self, file: FileId, len: u64) -> Result<Output, Failure> {
         // Extending a file allocates no blocks, so there is no capacity check.
-        self.check_writable(file)?;
         let fault = self.draw_file_fault(StepClass::Write, file)?;
         let read_only = self.read_only;
         let (bytes, path, rng) = self.borrow_file(file)?;
@@ -356,8 +306,7 @@ impl Volume {
             bytes.reopen();
         }
         let length = u64::try_from(bytes.cached().len()).expect("a length fits");
-        let failed_syncs_seen = bytes.failed_syncs;
-        self.insert_handle(file, OpenFile { inode, path: display_path, poisoned: false, failed_syncs_seen });
+        self.insert_handle(file, inode, display_path);
         Ok(Output::Length(length))
     }
 
@@ -366,17 +315,23 @@ impl Volume {
         self.admit_namespace_change(StepClass::Namespace, &[&display_path], INODE_BYTES)?;
         let inode = self.namespace.create(path).map_err(|kind| Failure::new(kind, display_path.clone()))?;
         self.files.insert(inode, File::default());
-        self.insert_handle(
-            file,
-            OpenFile { inode, path: display_path, poisoned: false, failed_syncs_seen: 0 },
-        );
+        self.insert_handle(file, inode, display_path);
         if self.files.len() > self.gc_threshold {
             self.collect_garbage();
         }
         Ok(Output::Done)
     }
 
-    fn insert_handle(&mut self, file: FileId, open: OpenFile) {
+    fn insert_handle(&mut self, file: FileId, inode: FileInode, path: String) {
+        let failed_syncs_seen = self.files[&inode].failed_syncs;
+        let open = OpenFile {
+            inode,
+            path,
+            poisoned: false,
+            failed_syncs_seen,
+            next_write_error: None,
+            last_block: None,
+        };
         let before = self.open.insert(file, open);
         assert!(before.is_none(), "{file:?} was already used by this process");
     }
@@ -401,7 +356,7 @@ impl Volume {
         Ok(())
     }
 
-    fn run_namespace_step(&mut self, step: &Step) -> Result<Output, Failure> {
+    fn run_step(&mut self, step: &Step) -> Result<Output, Failure> {
         let dir_name = |dir: &Option<_>| dir.as_ref().map_or(".", storage::disk::Name::as_str).to_owned();
         let to_output = |display_path: &str, result: Result<(), ErrorKind>| {
             result.map(|()| Output::Done).map_err(|kind| Failure::new(kind, display_path))
@@ -430,6 +385,10 @@ impl Volume {
                 let display_path = dir_name(dir);
                 to_output(&display_path, self.namespace.check_sync(dir))?;
                 if let Some(kind) = self.draw_fault(StepClass::SyncDir, &[&display_path]) {
+                    // Like the real disk, never retry a directory fsync after an I/O error.
+                    if kind == ErrorKind::Io {
+                        self.namespace.fail_sync(dir);
+                    }
                     return Err(Failure::new(kind, format!("{display_path}: directory fsync failed")));
                 }
                 if self.contract_violations.ignore_sync_dir {
@@ -445,7 +404,16 @@ impl Volume {
                 }
                 self.namespace.list(dir).map(Output::Entries).map_err(|kind| Failure::new(kind, display_path))
             }
-            _ => unreachable!("file steps are handled by run_checked"),
+            Step::Truncate { file, len } => self.truncate(*file, *len),
+            Step::Sync(file) => self.sync(*file),
+            Step::Read { file, at, len } => self.read(*file, *at, *len),
+            Step::Open { file, path } => self.open(*file, path),
+            Step::Create { file, path } => self.create(*file, path),
+            Step::Close(file) => {
+                self.open.remove(file);
+                Ok(Output::Done)
+            }
+            Step::Write { .. } | Step::Zero { .. } => unreachable!("the scheduler calls write"),
         }
     }
 
@@ -471,13 +439,5 @@ impl Volume {
             file.lose_power(&mut self.rng);
         }
         self.collect_garbage();
-    }
-}
-
-/// Concatenates the slices of a write. A single slice is not copied.
-fn join(data: &[Bytes]) -> Bytes {
-    match data {
-        [one] => one.clone(),
-        several => several.concat().into(),
     }
 }

@@ -14,14 +14,14 @@ use super::{Violation, ensure};
 
 /// The cluster of each node that has a Raft log.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterTracker {
+pub(crate) struct ClusterTracker {
     cluster_of: BTreeMap<usize, ControlPlaneId>,
     founders: BTreeMap<ControlPlaneId, usize>,
 }
 
 impl ClusterTracker {
     /// Records that a node has a Raft log for `cluster`. `is_founder` is whether it generated the id.
-    pub fn record(
+    pub(crate) fn record(
         &mut self,
         node: usize,
         cluster: ControlPlaneId,
@@ -39,12 +39,12 @@ impl ClusterTracker {
 
     /// Returns the number of distinct clusters.
     #[must_use]
-    pub fn clusters(&self) -> usize {
+    pub(crate) fn clusters(&self) -> usize {
         self.cluster_of.values().collect::<std::collections::BTreeSet<_>>().len()
     }
 
     /// Checks that at most one cluster exists. Applies when all nodes have the same node list.
-    pub fn check_single_cluster(&self) -> Result<(), Violation> {
+    pub(crate) fn check_single_cluster(&self) -> Result<(), Violation> {
         ensure(self.clusters() <= 1, "ONE CLUSTER", || {
             format!("one node list produced several clusters: {:?}", self.cluster_of)
         })

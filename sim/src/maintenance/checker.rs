@@ -8,7 +8,7 @@ use storage::segment::layout;
 use types::{Offset, RangeId, SegmentId, TopicId};
 
 use super::retention::{RetentionLimits, effective_limits, read_by_all};
-use crate::invariants::{Violation, inv_36, inv_37, inv_38, inv_39, inv_40};
+use crate::invariants::{Violation, deletion, ensure};
 
 /// Maximum time from a retention decision to its commit, in microseconds. Any limits in force during this
 /// window may justify an expiry.
@@ -55,7 +55,9 @@ impl Checker {
                         let topic_deleted = !self.topics.contains(&segment.range.topic);
                         let is_listed =
                             self.listed.contains_key(&segment) || self.prepared.contains(&segment);
-                        inv_40::registered(segment, topic_deleted || is_listed)?;
+                        ensure(topic_deleted || is_listed, "INV-40", || {
+                            format!("a directory is being created for the unregistered {segment}")
+                        })?;
                     }
                 }
                 Step::Remove(path) | Step::Rename { from: path, .. } => {
@@ -63,8 +65,12 @@ impl Checker {
                     let is_log = path.name.as_str().ends_with(".log");
                     if let Some(segment) = segment.filter(|_| is_log) {
                         let listed = self.listed.contains_key(&segment) && self.created.contains(&segment);
-                        inv_37::check(segment, listed && expiring(segment))?;
-                        inv_36::check(segment, listed)?;
+                        ensure(!(listed && expiring(segment)), "INV-37", || {
+                            format!("the log of {segment} is being removed before its removal has committed")
+                        })?;
+                        ensure(!listed, "INV-36", || {
+                            format!("the log of {segment} is being removed while the metadata lists it")
+                        })?;
                     }
                 }
                 Step::RemoveDir(_)
@@ -135,14 +141,14 @@ impl Checker {
         }
         let range = self.segments_of(segment.range);
         let is_oldest = range.first().is_some_and(|(first, _)| *first == segment);
-        inv_38::oldest(segment, row.is_active(), is_oldest)?;
+        deletion::oldest(segment, row.is_active(), is_oldest)?;
         let segments: Vec<Segment> = range.into_iter().map(|(_, segment)| segment.clone()).collect();
         let topic = segment.range.topic;
         let recent = self.recent.get(&topic).into_iter().flat_map(BTreeMap::keys);
         let mut candidates = recent.chain(self.current.get(&topic));
         let consumed = self.consumed.get(&topic).copied().unwrap_or_default();
         let allowed = candidates.any(|limits| limits.allows_expiry(&segments, consumed, self.wall_max));
-        inv_38::exceeds_limits(segment, allowed)
+        ensure(allowed, "INV-38", || format!("{segment} expired without exceeding a retention limit"))
     }
 
     fn segments_of(&self, range: RangeId) -> Vec<(SegmentId, &Segment)> {
@@ -178,7 +184,7 @@ impl Checker {
         let known_for = self.orphaned_since.get(&segment).map_or(0, |since| now.saturating_sub(*since));
         let passes = rules.interval * (rules.passes_min.max(1) - 1);
         let grace_period = u64::try_from(rules.min_age.max(passes).as_micros()).unwrap_or(u64::MAX);
-        inv_39::grace_period_elapsed(segment, self.listed.contains_key(&segment), known_for, grace_period)
+        deletion::grace_period_elapsed(segment, self.listed.contains_key(&segment), known_for, grace_period)
     }
 }
 

@@ -14,66 +14,25 @@ mod retention;
 mod workload;
 mod world;
 
-use broker::mutants::Mutant;
-
 use self::world::World;
-use crate::outcome;
+use crate::harness::{Options, Outcome, Simulation, summary};
 
-pub use crate::outcome::Failure;
-
-/// Options for a run.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    /// The mutant to enable, if any.
-    pub mutant: Option<Mutant>,
-    /// Print every log event and fault to stderr.
-    pub verbose: bool,
-}
-
-/// Statistics of a run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
-    pub boots: u64,
+summary! {
+    boots,
     /// Segments that expired.
-    pub expired: u64,
+    expired,
     /// Orphan replicas removed.
-    pub orphans: u64,
+    orphans,
     /// Offsets that readers skipped.
-    pub skipped: u64,
+    skipped,
     /// Replicas scrubbed.
-    pub verified: u64,
+    verified,
     /// Corrupt replicas that the node detected.
-    pub corruptions_detected: u64,
+    corruptions_detected,
     /// Records read.
-    pub read: u64,
-    /// Virtual time in microseconds.
-    pub micros: u64,
-    /// Running digest of every disk step.
-    pub trace: u64,
+    read,
 }
 
-impl Summary {
-    /// Adds the statistics of another run.
-    pub fn add(&mut self, other: Self) {
-        self.boots += other.boots;
-        self.expired += other.expired;
-        self.orphans += other.orphans;
-        self.skipped += other.skipped;
-        self.verified += other.verified;
-        self.corruptions_detected += other.corruptions_detected;
-        self.read += other.read;
-        self.micros += other.micros;
-        self.trace = self.trace.rotate_left(1) ^ other.trace;
-    }
-}
-
-/// Runs one seed.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
-    let mut world = World::new(seed, options);
-    match outcome::catch_panic(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal())) {
-        Ok(()) => Ok(world.summary()),
-        Err(violation) => {
-            Err(Failure { world: "maintenance", scenario: None, seed, micros: world.now, violation })
-        }
-    }
+pub(crate) fn run(seed: u64, options: Options) -> Outcome {
+    World::new(seed, options).run()
 }

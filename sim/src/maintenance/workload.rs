@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use broker::{AdminRequest, Commit, Fetch, FetchFormat, Fetched, Produce, Reply, Request, RequestId};
+use broker::test_hooks::TestHooks;
+use broker::{Fetch, FetchFormat, Fetched, Produce, Reply, Request, RequestId};
 use bytes::{Bytes, BytesMut};
 use metadata::cluster::{Command, Policy, Setting};
 use rand::Rng;
 use types::cursor::Cursor;
 use types::record::{Record, RecordScanner};
 use types::{Offset, RangeId, RangeSeq, TopicId};
+use wire::request::Commit;
 
 use super::world::World;
-use crate::invariants::{Violation, ensure, inv_43};
+use crate::invariants::{Violation, delivery, ensure};
 
 const TOPICS: [&str; 3] = ["a", "b", "c"];
 const POLICIES: [&str; 3] = ["one", "two", "three"];
@@ -51,10 +53,13 @@ impl World {
         let topic = self.rng.random_range(0..TOPICS.len());
         match self.rng.random_range(0..20) {
             0 | 1 => {
-                self.send(Request::CreateTopic { topic: name(topic), keyspace_bits: 4 })?;
+                self.send(Request::Wire(wire::Request::CreateTopic {
+                    topic: name(topic),
+                    keyspace_bits: 4,
+                }))?;
             }
             2 if self.rng.random_bool(0.5) => {
-                self.send(Request::Admin(AdminRequest::DeleteTopic { topic: name(topic) }))?;
+                self.send(Request::Wire(wire::Request::DeleteTopic { topic: name(topic) }))?;
             }
             3 => self.change_policy()?,
             4 => self.bind_policy()?,
@@ -142,7 +147,7 @@ impl World {
         let group = GROUPS[self.rng.random_range(0..GROUPS.len())];
         let group = Some(Bytes::from_static(group.as_bytes()));
         let commit = Commit { topic: name(topic), group, cursor: Some(cursor) };
-        self.send(Request::Commit(commit))?;
+        self.send(Request::Wire(wire::Request::Commit(commit)))?;
         Ok(())
     }
 
@@ -229,7 +234,7 @@ impl World {
         let unavailable = unavailable + self.checker.corrupt_offsets_between(range, start, end);
         let is_first_skip =
             self.readers.visited.insert((after.topic, start)) && !self.readers.uncertain.contains(&topic);
-        inv_43::check_skip(TOPICS[topic], skipped, unavailable, self.reported_skips, is_first_skip)?;
+        delivery::check_skip(TOPICS[topic], skipped, unavailable, self.reported_skips, is_first_skip)?;
         self.summary.skipped += skipped;
         self.summary.read += u64::from(page.count);
         self.readers.cursors.insert(topic, page.cursor.clone());

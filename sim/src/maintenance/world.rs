@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker::api::maintenance_config::LogEvent as MaintenanceEvent;
+use broker::test_hooks::TestHooks;
 use broker::{
     Action, Actions, ConnectionId, Event, LogEvent, Node, Permissions, Reply, Request, RequestId, SeedUser,
     Volume,
@@ -15,13 +16,13 @@ use storage::disk::Disk;
 use storage::segment::layout;
 use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
 
+use super::Summary;
 use super::checker::{Checker, limits_of};
 use super::retention::read_by_all;
 use super::workload::Readers;
-use super::{Options, Summary};
 use crate::disk::{Chance, DirEntryLoss, EntryKind, Faults, Injection, Layer, SimDisk, StepClass};
+use crate::harness::{Clock, Options, Report, Simulation};
 use crate::invariants::{Violation, ensure};
-use crate::outcome;
 
 /// The user that sends all requests.
 const USER: &str = "admin";
@@ -33,10 +34,8 @@ const STEPS_MAX: u64 = 400_000;
 const WALL_MS: u64 = 1_700_000_000_000;
 
 pub(super) struct World {
-    pub(super) options: Options,
+    pub(super) clock: Clock,
     pub(super) rng: SmallRng,
-    /// Virtual time in microseconds.
-    pub(super) now: u64,
     /// Wall-clock skew in milliseconds.
     pub(super) skew_ms: i64,
     pub(super) disks: [SimDisk; 2],
@@ -60,6 +59,17 @@ pub(super) struct World {
     pub(super) summary: Summary,
 }
 
+impl Simulation for World {
+    fn simulate(&mut self) -> Result<(), Violation> {
+        self.run_fault_phase()?;
+        self.heal()
+    }
+
+    fn report(&self) -> Report {
+        self.clock.report(self.summary.counters(), &self.disks)
+    }
+}
+
 impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x7570_6b65_6570);
@@ -70,10 +80,9 @@ impl World {
         let disks = [SimDisk::new(seed, faults.clone()), SimDisk::new(!seed, faults)]
             .map(|disk| disk.with_ordering_for_seed(seed));
         Self {
-            options,
-            config: config(seed, options, &mut rng),
+            clock: Clock::new(options),
+            config: config(seed, &mut rng),
             rng,
-            now: 1,
             skew_ms: 0,
             disks,
             node: None,
@@ -91,15 +100,6 @@ impl World {
             steps: 0,
             summary: Summary::default(),
         }
-    }
-
-    pub(super) fn summary(&self) -> Summary {
-        let disks = self.disks[0].trace_hash() ^ self.disks[1].trace_hash().rotate_left(1);
-        Summary { trace: disks, micros: self.now, ..self.summary }
-    }
-
-    pub(super) fn log(&self, line: impl FnOnce() -> String) {
-        outcome::log(self.options.verbose, self.now, line);
     }
 
     /// Runs the workload under faults for a few boots.
@@ -132,7 +132,7 @@ impl World {
     /// Stops all faults, then checks that expired data is deleted, corruption is detected and nothing else is
     /// missing.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        self.log(|| "== HEAL".to_owned());
+        self.clock.log(|| "== HEAL".to_owned());
         self.clear_faults();
         self.start()?;
         ensure(self.ready, "START", || "the node is not ready although its disks are healthy".to_owned())?;
@@ -143,7 +143,7 @@ impl World {
         let Some(node) = &self.node else { return Ok(()) };
         let damaged: BTreeSet<SegmentId> = node.damaged().collect();
         let orphans = node.count_orphan_replicas();
-        crate::invariants::p_37::no_orphans(orphans)?;
+        crate::invariants::deletion::no_orphans(orphans)?;
         let on_disk = self.directories();
         for (segment, listed) in &self.checker.listed {
             ensure(listed.is_active() || on_disk.contains(segment), "INV-36", || {
@@ -191,14 +191,14 @@ impl World {
         self.clock_offset = self.rng.random_range(0..1 << 40);
         self.node = Some(Node::new(config));
         (self.ready, self.stopped, self.wake_at) = (false, false, None);
-        self.log(|| format!("== boot {}", self.summary.boots));
+        self.clock.log(|| format!("== boot {}", self.summary.boots));
         self.step(Event::Start)?;
         self.run_until_idle()
     }
 
     fn crash(&mut self) {
         let power_loss = self.rng.random_bool(0.6);
-        self.log(|| (if power_loss { "== POWER LOSS" } else { "== KILL" }).to_owned());
+        self.clock.log(|| (if power_loss { "== POWER LOSS" } else { "== KILL" }).to_owned());
         for disk in &mut self.disks {
             if power_loss {
                 disk.crash();
@@ -212,7 +212,7 @@ impl World {
         self.readers.on_crash();
         self.clear_faults();
         self.summary.boots += 1;
-        self.now += self.rng.random_range(0..2_000_000);
+        self.clock.now += self.rng.random_range(0..2_000_000);
         if self.rng.random_bool(0.4) {
             self.corrupt_replica();
         }
@@ -247,7 +247,7 @@ impl World {
         if self.disks[0].corrupt(&name, at, &[1 << self.rng.random_range(0..8)])
             && let Some(segment) = layout::parse_dir(dir)
         {
-            self.log(|| format!("   corrupting {name} at {at}"));
+            self.clock.log(|| format!("   corrupting {name} at {at}"));
             self.checker.corrupt.insert(segment);
         }
     }
@@ -289,7 +289,7 @@ impl World {
 
     /// The node's wall-clock time in milliseconds.
     pub(super) fn wall_ms(&self) -> u64 {
-        (WALL_MS + self.now / 1000).saturating_add_signed(self.skew_ms)
+        (WALL_MS + self.clock.now / 1000).saturating_add_signed(self.skew_ms)
     }
 
     /// Sends a request. The reply may arrive later or never.
@@ -326,7 +326,7 @@ impl World {
         let wall = self.wall_ms();
         self.checker.wall_max = self.checker.wall_max.max(wall);
         let Some(node) = self.node.as_mut().filter(|_| !self.stopped) else { return Ok(()) };
-        let (now, mut actions) = (Instant(self.clock_offset + self.now), Actions::new());
+        let (now, mut actions) = (Instant(self.clock_offset + self.clock.now), Actions::new());
         node.step(now, Event::WallClock(WallTime(wall)), &mut actions);
         self.check_and_perform(&mut actions)?;
         let Some(node) = self.node.as_mut() else { return Ok(()) };
@@ -347,13 +347,14 @@ impl World {
             let (config, cluster) = (&self.config, node.cluster_metadata());
             let applied = (vnode.applied().0, cluster.applied().0);
             if became_ready || std::mem::replace(&mut self.applied, applied) != applied {
-                self.checker
-                    .on_metadata_change(vnode, self.now, |topic| limits_of(config, cluster, vnode, topic))?;
+                self.checker.on_metadata_change(vnode, self.clock.now, |topic| {
+                    limits_of(config, cluster, vnode, topic)
+                })?;
             }
         }
         if became_ready {
             let on_disk = self.directories();
-            self.checker.on_startup_scan(&on_disk, self.now);
+            self.checker.on_startup_scan(&on_disk, self.clock.now);
         }
         self.perform(std::mem::take(actions))
     }
@@ -371,12 +372,12 @@ impl World {
                 Action::Disk(Volume::Raft, job) => self.disks[1].submit(job),
                 Action::Reply { id, reply } => drop(self.replies.insert(id, reply)),
                 Action::WakeAt(at) => {
-                    self.wake_at = Some(at.0.saturating_sub(self.clock_offset).max(self.now))
+                    self.wake_at = Some(at.0.saturating_sub(self.clock_offset).max(self.clock.now))
                 }
                 Action::Log(log_event) => self.on_log_event(&log_event)?,
                 Action::Stop(stop) => {
                     self.stopped = true;
-                    self.log(|| format!("   STOP {stop}"));
+                    self.clock.log(|| format!("   STOP {stop}"));
                     ensure(self.faulty, "START", || {
                         format!("the node stopped without an injected fault: {stop}")
                     })?;
@@ -389,11 +390,11 @@ impl World {
     }
 
     fn on_log_event(&mut self, log_event: &LogEvent) -> Result<(), Violation> {
-        self.log(|| format!("   {log_event:?}"));
+        self.clock.log(|| format!("   {log_event:?}"));
         match log_event {
             LogEvent::Maintenance(MaintenanceEvent::OrphanRemoved { segment }) => {
                 self.summary.orphans += 1;
-                self.checker.check_orphan_removal(*segment, self.now, &self.config.orphan_sweep)?;
+                self.checker.check_orphan_removal(*segment, self.clock.now, &self.config.orphan_sweep)?;
             }
             LogEvent::SegmentOpened { segment, .. } => {
                 self.checker.created.insert(*segment);
@@ -430,7 +431,7 @@ impl World {
             let first = usize::from(self.rng.random_bool(0.5));
             let elapsed = self.disks[first].step().or_else(|| self.disks[1 - first].step());
             let Some(elapsed) = elapsed else { return Ok(()) };
-            self.now += u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+            self.clock.now += u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
             self.complete()?;
         }
         Ok(())
@@ -447,9 +448,9 @@ impl World {
 
     /// Fires the node's timer if it is due.
     fn tick(&mut self) -> Result<(), Violation> {
-        while let Some(at) = self.wake_at.filter(|at| *at <= self.now) {
+        while let Some(at) = self.wake_at.filter(|at| *at <= self.clock.now) {
             self.wake_at = None;
-            self.now = self.now.max(at);
+            self.clock.now = self.clock.now.max(at);
             self.step(Event::Timer)?;
         }
         Ok(())
@@ -465,18 +466,18 @@ impl World {
 
     /// Advances virtual time, running disk jobs and timers.
     pub(super) fn advance(&mut self, time: Duration) -> Result<(), Violation> {
-        let until = self.now + u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let until = self.clock.now + u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         loop {
             self.run_until_idle()?;
             match self.wake_at {
                 Some(at) if at <= until && !self.stopped => {
-                    self.now = self.now.max(at);
+                    self.clock.now = self.clock.now.max(at);
                     self.tick()?;
                 }
                 Some(_) | None => break,
             }
         }
-        self.now = self.now.max(until);
+        self.clock.now = self.clock.now.max(until);
         Ok(())
     }
 }
@@ -486,7 +487,7 @@ fn millis(time: Duration) -> u64 {
 }
 
 /// Picks settings under which rolls, retention, orphan collection and scrubbing run constantly.
-fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
+fn config(seed: u64, rng: &mut SmallRng) -> broker::Config {
     let mut config = broker::Config::new(NodeId(u128::from(seed) + 1), 0);
     config.build = crate::build_for_seed(seed);
     config.segment_bytes = [100, 300, 1000][rng.random_range(0..3)];
@@ -523,6 +524,5 @@ fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
         hash: "$sim$".into(),
         permissions: Permissions { admin: true, produce: true, consume: true },
     }];
-    config.mutant = options.mutant;
     config
 }

@@ -37,7 +37,7 @@ impl World {
             return Ok(());
         }
         let next = self.fault_rng.random_range(5_000..400_000);
-        self.schedule_in(next, SimEvent::Attack);
+        self.clock.schedule_in(next, SimEvent::Attack);
         if self.captured.is_empty() {
             return Ok(());
         }
@@ -88,7 +88,7 @@ impl World {
 
     fn is_running(&self, id: NodeId) -> bool {
         let node = &self.nodes[&id];
-        node.process.is_some() && self.now >= node.paused_until
+        node.process.is_some() && self.clock.now >= node.paused_until
     }
 
     /// Checks that a replayed packet is ignored.
@@ -112,7 +112,7 @@ impl World {
         if !self.is_running(to) {
             return Ok(());
         }
-        let now = Instant(self.now);
+        let now = Instant(self.clock.now);
         let node = self.nodes.get_mut(&to).expect("nodes are never removed");
         let process = node.process.as_mut().expect("the node is running");
         let before: Vec<_> = process.members().collect();
@@ -129,7 +129,7 @@ impl World {
             if let Action::WakeAt(at) = action {
                 node.wake_at = Some(at);
                 let boot_id = node.boot_id;
-                self.schedule_at(at.0.max(now.0), SimEvent::Wake(to, boot_id, at));
+                self.clock.schedule_at(at.0.max(now.0), SimEvent::Wake(to, boot_id, at));
                 break;
             }
         }

@@ -15,7 +15,7 @@ impl World {
             return Ok(());
         }
         let next = self.fault_rng.random_range(100_000..5_000_000);
-        self.schedule_in(next, SimEvent::ChangeFaults);
+        self.clock.schedule_in(next, SimEvent::ChangeFaults);
         if self.fault_rng.random_bool(0.6) {
             self.heal_network();
         }
@@ -67,7 +67,7 @@ impl World {
             1 => (true, false),
             _ => (false, true),
         };
-        self.log(|| format!("node {id} is isolated, inbound {inbound}, outbound {outbound}"));
+        self.clock.log(|| format!("node {id} is isolated, inbound {inbound}, outbound {outbound}"));
         for other in self.others(id) {
             if inbound {
                 self.network.cut.insert((other, id));
@@ -87,7 +87,7 @@ impl World {
             .into_iter()
             .filter(|_| self.fault_rng.random())
             .collect();
-        self.log(|| format!("{left:?} are cut off"));
+        self.clock.log(|| format!("{left:?} are cut off"));
         for a in self.nodes.keys() {
             for b in self.nodes.keys() {
                 if left.contains(a) != left.contains(b) {
@@ -135,12 +135,12 @@ impl World {
         } else {
             self.fault_rng.random_range(1_000_000..30_000_000)
         };
-        self.schedule_in(delay, SimEvent::Boot(id));
+        self.clock.schedule_in(delay, SimEvent::Boot(id));
     }
 
     fn pause(&mut self, id: NodeId) {
-        let until = self.now + self.fault_rng.random_range(100_000..15_000_000);
-        self.log(|| format!("node {id} is paused until {until}"));
+        let until = self.clock.now + self.fault_rng.random_range(100_000..15_000_000);
+        self.clock.log(|| format!("node {id} is paused until {until}"));
         self.nodes.get_mut(&id).expect("nodes are never removed").paused_until = until;
     }
 }

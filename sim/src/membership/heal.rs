@@ -14,7 +14,7 @@ const STEP: u64 = 250_000;
 impl World {
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.healing = true;
-        self.log(|| "healing all faults".to_owned());
+        self.clock.log(|| "healing all faults".to_owned());
         self.heal_network();
         let seeds = self.seed_addresses();
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -25,13 +25,13 @@ impl World {
                 self.step(id, membership::Event::SetSeeds(seeds.clone()))?;
             }
         }
-        let started_at = self.now;
+        let started_at = self.clock.now;
         while let Some(mismatch) = self.first_disagreement() {
-            ensure(self.now < started_at + HEAL_TIMEOUT, "CONVERGENCE", || mismatch)?;
-            let until = self.now + STEP;
+            ensure(self.clock.now < started_at + HEAL_TIMEOUT, "CONVERGENCE", || mismatch)?;
+            let until = self.clock.now + STEP;
             self.run_until(until)?;
         }
-        self.summary.heal_micros = self.now - started_at;
+        self.summary.heal_micros_max = self.clock.now - started_at;
         Ok(())
     }
 

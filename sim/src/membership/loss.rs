@@ -108,7 +108,6 @@ impl Run {
             control_plane: CONTROL_PLANE,
             key: key(),
             tuning: setup.tuning,
-            mutant: None,
         };
         let nodes: Vec<Membership> =
             numbers.clone().map(|number| Membership::new(config(number), rng.random())).collect();

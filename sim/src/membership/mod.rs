@@ -22,66 +22,26 @@ mod network;
 mod node;
 mod world;
 
-use membership::mutants::Mutant;
-
 use self::world::World;
-use crate::outcome;
+use crate::harness::{Options, Outcome, Simulation, summary};
 
-pub use crate::outcome::Failure;
-
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    /// The mutant to enable.
-    pub mutant: Option<Mutant>,
-    /// Print everything that happens to standard error.
-    pub verbose: bool,
-}
-
-/// Statistics of one run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+summary! {
     /// Process starts.
-    pub boots: u64,
+    boots,
     /// Packets delivered.
-    pub packets: u64,
+    packets,
     /// Member status changes observed.
-    pub changes: u64,
+    changes,
     /// Members declared dead while their process was running.
-    pub false_deaths: u64,
+    false_deaths,
     /// Times a running process raised its incarnation.
-    pub renewals: u64,
+    renewals,
     /// Packets forged or replayed.
-    pub attacks: u64,
+    attacks,
     /// The longest time from healing to convergence.
-    pub heal_micros: u64,
-    /// Virtual time, microseconds.
-    pub micros: u64,
-    /// Running digest of everything that happened.
-    pub trace: u64,
+    heal_micros_max,
 }
 
-impl Summary {
-    /// Adds the statistics of another run.
-    pub fn add(&mut self, other: Self) {
-        self.boots += other.boots;
-        self.packets += other.packets;
-        self.changes += other.changes;
-        self.false_deaths += other.false_deaths;
-        self.renewals += other.renewals;
-        self.attacks += other.attacks;
-        self.heal_micros = self.heal_micros.max(other.heal_micros);
-        self.micros += other.micros;
-        self.trace = self.trace.rotate_left(1) ^ other.trace;
-    }
-}
-
-/// Runs one seed.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
-    let mut world = World::new(seed, options);
-    match outcome::catch_panic(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal())) {
-        Ok(()) => Ok(world.summary()),
-        Err(violation) => {
-            Err(Failure { world: "membership", scenario: None, seed, micros: world.now, violation })
-        }
-    }
+pub(crate) fn run(seed: u64, options: Options) -> Outcome {
+    World::new(seed, options).run()
 }

@@ -41,7 +41,7 @@ impl World {
             if self.network.straggler_delay > 0 && self.fault_rng.random_bool(0.01) {
                 delay += self.fault_rng.random_range(0..self.network.straggler_delay);
             }
-            self.schedule_in(delay, SimEvent::Deliver(to.clone(), bytes.clone()));
+            self.clock.schedule_in(delay, SimEvent::Deliver(to.clone(), bytes.clone()));
         }
     }
 
@@ -51,18 +51,18 @@ impl World {
         if node.process.is_none() {
             return Ok(());
         }
-        if self.now < node.paused_until {
+        if self.clock.now < node.paused_until {
             if node.buffered_packets < SOCKET_BUFFER_PACKETS {
                 node.buffered_packets += 1;
                 let at = node.paused_until;
-                self.schedule_at(at, SimEvent::Deliver(to, bytes));
+                self.clock.schedule_at(at, SimEvent::Deliver(to, bytes));
             }
             return Ok(());
         }
         node.buffered_packets = 0;
         let (id, boot_id) = (node.id, node.boot_id);
         self.summary.packets += 1;
-        self.mix_trace(bytes.len() as u64 ^ id.0 as u64);
+        self.clock.mix_trace(bytes.len() as u64 ^ id.0 as u64);
         self.capture(Captured { to: id, boot_id, bytes: bytes.clone() });
         self.step(id, Event::Packet(bytes))
     }

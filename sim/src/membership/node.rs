@@ -82,8 +82,7 @@ impl World {
         }
         let seeds = self.seed_addresses();
         let process_seed = self.fault_rng.random();
-        let now = self.now;
-        let mutant = self.options.mutant;
+        let now = self.clock.now;
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         let seconds = START_UNIX_SECONDS + now / 1_000_000;
         let reserved = incarnation::start(node.ceiling(), seconds.saturating_add_signed(node.clock_skew))
@@ -103,14 +102,13 @@ impl World {
                 control_plane: CONTROL_PLANE,
                 key: key(),
                 tuning: Tuning::default(),
-                mutant,
             },
             process_seed,
         ));
         let digest = node.digest;
         self.summary.boots += 1;
         self.checker.on_boot(id, reserved.first)?;
-        self.log(|| format!("node {id} starts as incarnation {}", reserved.first));
+        self.clock.log(|| format!("node {id} starts as incarnation {}", reserved.first));
         self.step(id, Event::SetSeeds(seeds))?;
         self.step(id, Event::SetDigest(digest))?;
         self.step(id, Event::Start)
@@ -119,13 +117,13 @@ impl World {
     pub(super) fn stop_process(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         if node.process.take().is_some() {
-            self.log(|| format!("node {id} stops"));
+            self.clock.log(|| format!("node {id} stops"));
         }
     }
 
     /// Feeds an event to a node's process and performs the resulting actions.
     pub(super) fn step(&mut self, id: NodeId, event: Event) -> Result<(), Violation> {
-        let now = Instant(self.now);
+        let now = Instant(self.clock.now);
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         let Some(process) = &mut node.process else { return Ok(()) };
         let mut out = Vec::new();
@@ -154,16 +152,16 @@ impl World {
                 let boot_id = node.boot_id;
                 // Operating system timers fire slightly late.
                 let jitter = self.fault_rng.random_range(0..2000);
-                self.schedule_at(at.0.max(self.now) + jitter, SimEvent::Wake(id, boot_id, at));
+                self.clock.schedule_at(at.0.max(self.clock.now) + jitter, SimEvent::Wake(id, boot_id, at));
             }
             Action::Changed(view) => {
                 self.summary.changes += 1;
-                self.mix_trace(view.incarnation.0 ^ (view.status as u64) << 60 ^ view.node.0 as u64);
+                self.clock.mix_trace(view.incarnation.0 ^ (view.status as u64) << 60 ^ view.node.0 as u64);
                 let is_running = self.nodes.get(&view.node).is_some_and(|node| node.process.is_some());
                 if view.status == membership::Status::Down && is_running {
                     self.summary.false_deaths += 1;
                 }
-                self.log(|| {
+                self.clock.log(|| {
                     format!(
                         "node {id}: {} is {:?} as incarnation {}",
                         view.node, view.status, view.incarnation
@@ -178,11 +176,11 @@ impl World {
             Action::Reserve(ceiling) => {
                 let boot_id = self.nodes[&id].boot_id;
                 let delay = self.fault_rng.random_range(500..50_000);
-                self.schedule_in(delay, SimEvent::CeilingPersisted(id, boot_id, ceiling));
+                self.clock.schedule_in(delay, SimEvent::CeilingPersisted(id, boot_id, ceiling));
             }
             Action::Renewed(incarnation) => {
                 self.summary.renewals += 1;
-                self.log(|| format!("node {id} raises its incarnation to {incarnation}"));
+                self.clock.log(|| format!("node {id} raises its incarnation to {incarnation}"));
             }
             Action::Duplicate { node, kept, refused } => {
                 // A replayed packet can make a node that moved appear at both addresses.

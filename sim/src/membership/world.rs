@@ -8,16 +8,13 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::{Incarnation, Instant, NodeId};
 
+use super::Summary;
 use super::attacker::Captured;
 use super::checker::Checker;
 use super::network::Network;
 use super::node::Node;
-use super::{Options, Summary};
-use crate::invariants::{Violation, ensure};
-use crate::outcome;
-
-/// Livelock limit on events per run; far above what any seed needs.
-const EVENTS_MAX: u64 = 3_000_000;
+use crate::harness::{Clock, Options, Report, Simulation};
+use crate::invariants::Violation;
 
 /// A scheduled event. Events for a process that has since stopped are dropped.
 #[derive(Debug)]
@@ -33,15 +30,10 @@ pub(super) enum SimEvent {
 }
 
 pub(super) struct World {
-    pub(super) options: Options,
+    pub(super) clock: Clock<SimEvent>,
     /// Drives the workload.
     pub(super) rng: SmallRng,
     pub(super) fault_rng: SmallRng,
-    /// Virtual time in microseconds.
-    pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), SimEvent>,
-    last_id: u64,
-    event_count: u64,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     /// The seed nodes used for discovery.
     pub(super) seeds: Vec<NodeId>,
@@ -50,6 +42,17 @@ pub(super) struct World {
     pub(super) checker: Checker,
     pub(super) healing: bool,
     pub(super) summary: Summary,
+}
+
+impl Simulation for World {
+    fn simulate(&mut self) -> Result<(), Violation> {
+        self.run_fault_phase()?;
+        self.heal()
+    }
+
+    fn report(&self) -> Report {
+        self.clock.report(self.summary.counters(), [])
+    }
 }
 
 impl World {
@@ -67,43 +70,17 @@ impl World {
         let seed_count = rng.random_range(1..4);
         let seeds = nodes.keys().copied().skip(rng.random_range(0..2)).take(seed_count).collect();
         Self {
-            options,
+            clock: Clock::new(options),
             nodes,
             seeds,
             network: Network { delay: 3000, ..Network::default() },
             rng,
             fault_rng,
-            now: 1,
-            queue: BTreeMap::new(),
-            last_id: 0,
-            event_count: 0,
             captured: Vec::new(),
             checker: Checker::default(),
             healing: false,
             summary: Summary::default(),
         }
-    }
-
-    pub(super) fn summary(&self) -> Summary {
-        Summary { micros: self.now, ..self.summary }
-    }
-
-    pub(super) fn log(&self, line: impl FnOnce() -> String) {
-        outcome::log(self.options.verbose, self.now, line);
-    }
-
-    /// Mixes `value` into the run's trace hash.
-    pub(super) fn mix_trace(&mut self, value: u64) {
-        self.summary.trace = outcome::mix_trace(self.summary.trace, value, self.now);
-    }
-
-    pub(super) fn schedule_in(&mut self, delay: u64, event: SimEvent) {
-        self.schedule_at(self.now + delay, event);
-    }
-
-    pub(super) fn schedule_at(&mut self, at: u64, event: SimEvent) {
-        self.last_id += 1;
-        self.queue.insert((at, self.last_id), event);
     }
 
     pub(super) fn random_node(&mut self) -> NodeId {
@@ -114,29 +91,19 @@ impl World {
     pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             let delay = self.fault_rng.random_range(0..3_000_000);
-            self.schedule_in(delay, SimEvent::Boot(id));
+            self.clock.schedule_in(delay, SimEvent::Boot(id));
         }
-        self.schedule_in(500_000, SimEvent::ChangeDigest);
-        self.schedule_in(100_000, SimEvent::ChangeFaults);
-        self.schedule_in(1_000_000, SimEvent::Attack);
+        self.clock.schedule_in(500_000, SimEvent::ChangeDigest);
+        self.clock.schedule_in(100_000, SimEvent::ChangeFaults);
+        self.clock.schedule_in(1_000_000, SimEvent::Attack);
         let end = self.rng.random_range(10_000_000..60_000_000);
         self.run_until(end)
     }
 
     pub(super) fn run_until(&mut self, end: u64) -> Result<(), Violation> {
-        while let Some((&(at, number), _)) = self.queue.first_key_value() {
-            if at > end {
-                break;
-            }
-            let event = self.queue.remove(&(at, number)).expect("the key was just peeked");
-            self.now = at;
-            self.event_count += 1;
-            ensure(self.event_count < EVENTS_MAX, "LIVENESS", || {
-                "the cluster never becomes idle".to_owned()
-            })?;
+        while let Some(event) = self.clock.next_until(end)? {
             self.dispatch(event)?;
         }
-        self.now = end;
         Ok(())
     }
 
@@ -164,9 +131,9 @@ impl World {
         if node.boot_id != boot_id || node.process.is_none() || node.wake_at != Some(at) {
             return Ok(());
         }
-        if self.now < node.paused_until {
+        if self.clock.now < node.paused_until {
             let until = node.paused_until;
-            self.schedule_at(until, SimEvent::Wake(id, boot_id, at));
+            self.clock.schedule_at(until, SimEvent::Wake(id, boot_id, at));
             return Ok(());
         }
         node.wake_at = None;
@@ -178,7 +145,7 @@ impl World {
             return Ok(());
         }
         let next = self.rng.random_range(100_000..4_000_000);
-        self.schedule_in(next, SimEvent::ChangeDigest);
+        self.clock.schedule_in(next, SimEvent::ChangeDigest);
         let at = self.rng.random_range(0..self.nodes.len());
         let id = *self.nodes.keys().nth(at).expect("the index is in range");
         let digest = Digest {

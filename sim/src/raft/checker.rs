@@ -9,7 +9,7 @@ use raft::{EntryId, Members};
 use types::{NodeId, RaftIndex, Term};
 
 use super::state_machine::StateMachine;
-use crate::invariants::{Violation, ensure, inv_45};
+use crate::invariants::{Violation, control, ensure};
 
 /// Uniquely identifies a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,7 +120,7 @@ impl Checker {
         applied: RaftIndex,
         machine: StateMachine,
     ) -> Result<(), Violation> {
-        inv_45::equal(node, applied, machine, self.state_at(applied))
+        control::equal(node, applied, machine, self.state_at(applied))
     }
 
     /// Checks election safety and leader completeness for a new leader. `term_at` describes its log after

@@ -14,7 +14,7 @@ impl World {
             return Ok(());
         }
         let next = self.fault_rng.random_range(100_000..3_000_000);
-        self.schedule_in(next, SimEvent::ChangeFaults);
+        self.clock.schedule_in(next, SimEvent::ChangeFaults);
         if self.fault_rng.random_bool(0.7) {
             self.heal_network();
         }
@@ -39,7 +39,7 @@ impl World {
             94..97 => self.break_disk(id),
             _ => return self.lose_disk(id),
         }
-        self.log(|| format!("network now: {:?}", self.network));
+        self.clock.log(|| format!("network now: {:?}", self.network));
         Ok(())
     }
 
@@ -55,7 +55,7 @@ impl World {
     }
 
     pub(super) fn heal_network(&mut self) {
-        let arrivals = self.network.heal(&mut self.fault_rng, self.now);
+        let arrivals = self.network.heal(&mut self.fault_rng, self.clock.now);
         self.schedule_arrivals(arrivals);
     }
 
@@ -81,12 +81,12 @@ impl World {
         self.is_down.insert(id);
         let long = self.fault_rng.random_bool(0.2);
         let delay = self.fault_rng.random_range(0..if long { 8_000_000 } else { 600_000 });
-        self.schedule_in(delay, SimEvent::Boot(id));
+        self.clock.schedule_in(delay, SimEvent::Boot(id));
     }
 
     fn pause(&mut self, id: NodeId) {
-        let until = self.now + self.fault_rng.random_range(200_000..4_000_000);
-        self.log(|| format!("node {id} is paused until {until}"));
+        let until = self.clock.now + self.fault_rng.random_range(200_000..4_000_000);
+        self.clock.log(|| format!("node {id} is paused until {until}"));
         if let Some(node) = self.nodes.get_mut(&id) {
             node.paused_until = until;
         }
@@ -94,12 +94,12 @@ impl World {
 
     /// Fails all writes until a scheduled restart.
     fn break_disk(&mut self, id: NodeId) {
-        self.log(|| format!("the disk of node {id} fails"));
+        self.clock.log(|| format!("the disk of node {id} fails"));
         if let Some(node) = self.nodes.get_mut(&id) {
             node.store.is_broken = true;
         }
         let delay = self.fault_rng.random_range(500_000..3_000_000);
-        self.schedule_in(delay, SimEvent::Restart(id));
+        self.clock.schedule_in(delay, SimEvent::Restart(id));
     }
 
     pub(super) fn restart(&mut self, id: NodeId) -> Result<(), Violation> {
@@ -121,7 +121,7 @@ impl World {
             return Ok(());
         }
         self.has_lost_disk = true;
-        self.log(|| format!("node {id} loses its files"));
+        self.clock.log(|| format!("node {id} loses its files"));
         self.stop_process(id, true)?;
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         node.store = Store::default();

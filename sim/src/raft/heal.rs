@@ -13,7 +13,7 @@ const STEP: u64 = 250_000;
 impl World {
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.healing = true;
-        self.log(|| "healing all faults".to_owned());
+        self.clock.log(|| "healing all faults".to_owned());
         self.heal_network();
         self.slow.clear();
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -25,7 +25,7 @@ impl World {
             self.is_down.remove(&id);
             self.boot(id)?;
         }
-        let deadline = self.now + HEAL_TIMEOUT;
+        let deadline = self.clock.now + HEAL_TIMEOUT;
         let leader = self.wait_for_leader(deadline)?;
         self.replace_lost(leader, deadline)?;
         let leader = self.wait_for_leader(deadline)?;
@@ -45,9 +45,9 @@ impl World {
         done: impl Fn(&Self) -> bool,
     ) -> Result<(), Violation> {
         while !done(self) {
-            ensure(self.now < deadline, "LIVENESS", || format!("{failure}: {}", self.describe()))?;
+            ensure(self.clock.now < deadline, "LIVENESS", || format!("{failure}: {}", self.describe()))?;
             self.delete_removed_replicas()?;
-            let until = self.now + STEP;
+            let until = self.clock.now + STEP;
             self.run_until(until)?;
         }
         Ok(())
@@ -69,10 +69,10 @@ impl World {
                 return Ok(());
             }
             self.change(leader, Change::Remove(lost))?;
-            let until = self.now + STEP;
+            let until = self.clock.now + STEP;
             self.run_until(until)?;
             leader = self.wait_for_leader(deadline)?;
-            ensure(self.now < deadline, "LIVENESS", || "a lost member cannot be removed".to_owned())?;
+            ensure(self.clock.now < deadline, "LIVENESS", || "a lost member cannot be removed".to_owned())?;
         }
     }
 
@@ -82,12 +82,12 @@ impl World {
         let reads = self.summary.reads;
         let mut leader = leader;
         while self.checker.acknowledged_count() == acknowledged || self.summary.reads == reads {
-            ensure(self.now < deadline, "LIVENESS", || {
+            ensure(self.clock.now < deadline, "LIVENESS", || {
                 format!("no write and read completed: {}", self.describe())
             })?;
             self.propose(leader)?;
             self.read(leader)?;
-            let until = self.now + STEP;
+            let until = self.clock.now + STEP;
             self.run_until(until)?;
             leader = self.wait_for_leader(deadline)?;
         }

@@ -97,16 +97,15 @@ impl World {
         node.process = Some(Process { group, machine, proposals: BTreeMap::new(), reads: BTreeMap::new() });
         let (boot_id, tick_micros) = (node.boot_id, node.tick_micros);
         self.summary.boots += 1;
-        self.log(|| format!("node {id} starts"));
-        self.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
+        self.clock.log(|| format!("node {id} starts"));
+        self.clock.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
         self.step(id, Event::Start)
     }
 
     fn group_config(&mut self, id: NodeId) -> Config {
         let node = &self.nodes[&id];
         let voters = if node.is_founder { self.founders.clone() } else { Vec::new() };
-        let config =
-            Config { voters, replica: node.replica, mutant: self.options.mutant, ..self.config.clone() };
+        let config = Config { voters, replica: node.replica, ..self.config.clone() };
         Config { node: id, seed: self.seed.rotate_left(17) ^ (id.0 as u64) ^ (node.boot_id << 32), ..config }
     }
 
@@ -115,7 +114,7 @@ impl World {
         let ended = node.process.take();
         node.store.crash(power_loss, &mut self.fault_rng)?;
         if let Some(process) = ended {
-            self.log(|| format!("node {id} stops, power loss: {power_loss}"));
+            self.clock.log(|| format!("node {id} stops, power loss: {power_loss}"));
             // Its pending proposals never get an outcome.
             self.summary.unknown += process.proposals.len() as u64;
         }
@@ -140,7 +139,7 @@ impl World {
     }
 
     fn perform_action(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
-        self.log(|| format!("node {id} {}", describe_action(&action)));
+        self.clock.log(|| format!("node {id} {}", describe_action(&action)));
         match action {
             Action::Persist(persist) => self.persist(id, persist),
             Action::Send { to, message } => self.send(id, to, &message),
@@ -151,10 +150,10 @@ impl World {
                     term.ok_or_else(|| Violation::new("AGREEMENT", "applied an entry that is not stored"))?;
                 let (current_term, entry_id) = (self.process(id).group.term(), EntryId { index, term });
                 if self.checker.on_members_changed(id, current_term, entry_id, &members)? {
-                    self.log(|| format!("members now: {members:?}"));
+                    self.clock.log(|| format!("members now: {members:?}"));
                     self.summary.changes += 1;
                 }
-                self.mix_trace(index.0);
+                self.clock.mix_trace(index.0);
                 match proposal {
                     Some(proposal) => self.take_proposal(id, proposal).map(|_| ()),
                     None => Ok(()),
@@ -167,11 +166,11 @@ impl World {
                 self.checker.check_state(id, mark.index, machine)
             }
             Action::Refused { id: proposal, reason } => {
-                self.mix_trace(proposal.0);
+                self.clock.mix_trace(proposal.0);
                 match self.take_proposal(id, proposal)? {
                     Proposed::Command(command) => self.checker.on_refused(command),
                     Proposed::Change(change) => {
-                        self.log(|| format!("{change:?} is refused: {reason}"));
+                        self.clock.log(|| format!("{change:?} is refused: {reason}"));
                         Ok(())
                     }
                 }
@@ -222,7 +221,7 @@ impl World {
             (self.process(id).group.term(), EntryId { index: entry.index, term: entry.term });
         self.checker.on_applied(id, current_term, entry_id, command)?;
         self.process(id).machine.apply(command);
-        self.mix_trace(entry.index.0 ^ command.0.rotate_left(32));
+        self.clock.mix_trace(entry.index.0 ^ command.0.rotate_left(32));
         let Some(proposal) = proposal else { return Ok(()) };
         match self.take_proposal(id, proposal)? {
             Proposed::Command(proposed) => {
@@ -253,12 +252,12 @@ impl World {
         let (floor, seen) = (process.reads.remove(&read), process.machine.count);
         let floor = floor.ok_or_else(|| Violation::new("OUTCOME", format!("{read:?} completed twice")))?;
         self.summary.reads += 1;
-        self.mix_trace(seen);
+        self.clock.mix_trace(seen);
         self.checker.finish_read(id, floor, seen)
     }
 
     fn on_role_changed(&mut self, id: NodeId, role: Role, term: Term) -> Result<(), Violation> {
-        self.mix_trace(term.0 << 8 | role as u64);
+        self.clock.mix_trace(term.0 << 8 | role as u64);
         if role != Role::Leader {
             return Ok(());
         }
@@ -270,9 +269,7 @@ impl World {
 
     fn send(&mut self, id: NodeId, to: NodeId, message: &Message) -> Result<(), Violation> {
         let node = &self.nodes[&id];
-        if self.options.mutant.is_none() || self.checks_messages {
-            persist_before_send::check(message, &node.store.durable)?;
-        }
+        persist_before_send::check(message, &node.store.durable)?;
         self.transmit(id, to, message.encode());
         Ok(())
     }
@@ -281,7 +278,7 @@ impl World {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         node.store.persist(persist)?;
         let (boot_id, delay) = (node.boot_id, self.disk_delay(id));
-        self.schedule_in(delay, SimEvent::Written(id, boot_id, false));
+        self.clock.schedule_in(delay, SimEvent::Written(id, boot_id, false));
         Ok(())
     }
 
@@ -289,12 +286,12 @@ impl World {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         node.store.save(snapshot);
         let (boot_id, delay) = (node.boot_id, 3 * self.disk_delay(id));
-        self.schedule_in(delay, SimEvent::Written(id, boot_id, true));
+        self.clock.schedule_in(delay, SimEvent::Written(id, boot_id, true));
     }
 
     fn load(&mut self, id: NodeId, mark: SnapshotMark) {
         let (boot_id, delay) = (self.nodes[&id].boot_id, self.disk_delay(id));
-        self.schedule_in(delay, SimEvent::Loaded(id, boot_id, mark));
+        self.clock.schedule_in(delay, SimEvent::Loaded(id, boot_id, mark));
     }
 
     /// Completes or fails the oldest log write, or snapshot save if `is_save`.

@@ -25,67 +25,28 @@ mod store;
 mod workload;
 mod world;
 
-use raft::mutants::Mutant;
-
 use self::world::World;
-use crate::outcome;
+use crate::harness::{Options, Outcome, Simulation, summary};
 
-pub use crate::outcome::Failure;
-
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    /// The mutant to enable.
-    pub mutant: Option<Mutant>,
-    /// Print everything that happens to standard error.
-    pub verbose: bool,
-}
-
-/// Statistics of one run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+summary! {
     /// Process starts.
-    pub boots: u64,
+    boots,
     /// Leaders elected.
-    pub elections: u64,
+    elections,
     /// Proposals acknowledged.
-    pub acknowledged: u64,
+    acknowledged,
     /// Proposals with an unknown outcome.
-    pub unknown: u64,
+    unknown,
     /// Reads completed.
-    pub reads: u64,
+    reads,
     /// Membership changes.
-    pub changes: u64,
+    changes,
     /// Snapshots installed from a leader.
-    pub installed: u64,
+    installed,
     /// Messages delivered.
-    pub messages: u64,
-    /// Virtual time, microseconds.
-    pub micros: u64,
-    /// Running digest of everything that happened.
-    pub trace: u64,
+    messages,
 }
 
-impl Summary {
-    /// Adds the statistics of another run.
-    pub fn add(&mut self, other: Self) {
-        self.boots += other.boots;
-        self.elections += other.elections;
-        self.acknowledged += other.acknowledged;
-        self.unknown += other.unknown;
-        self.reads += other.reads;
-        self.changes += other.changes;
-        self.installed += other.installed;
-        self.messages += other.messages;
-        self.micros += other.micros;
-        self.trace = self.trace.rotate_left(1) ^ other.trace;
-    }
-}
-
-/// Runs one seed.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
-    let mut world = World::new(seed, options);
-    match outcome::catch_panic(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal())) {
-        Ok(()) => Ok(world.summary()),
-        Err(violation) => Err(Failure { world: "raft", scenario: None, seed, micros: world.now, violation }),
-    }
+pub(crate) fn run(seed: u64, options: Options) -> Outcome {
+    World::new(seed, options).run()
 }

@@ -10,21 +10,21 @@ use crate::invariants::Violation;
 
 impl World {
     pub(super) fn transmit(&mut self, from: NodeId, to: NodeId, bytes: Bytes) {
-        let arrivals = self.network.send(&mut self.fault_rng, self.now, (from, to), bytes);
+        let arrivals = self.network.send(&mut self.fault_rng, self.clock.now, (from, to), bytes);
         self.schedule_arrivals(arrivals);
     }
 
     pub(super) fn schedule_arrivals(&mut self, arrivals: Vec<Arrival<Bytes>>) {
         for Arrival { at, from, to, payload } in arrivals {
-            self.schedule_at(at, SimEvent::Deliver(from, to, payload));
+            self.clock.schedule_at(at, SimEvent::Deliver(from, to, payload));
         }
     }
 
     pub(super) fn deliver(&mut self, from: NodeId, to: NodeId, bytes: Bytes) -> Result<(), Violation> {
         let node = &self.nodes[&to];
-        if self.now < node.paused_until {
+        if self.clock.now < node.paused_until {
             let at = node.paused_until;
-            self.schedule_at(at, SimEvent::Deliver(from, to, bytes));
+            self.clock.schedule_at(at, SimEvent::Deliver(from, to, bytes));
             return Ok(());
         }
         let message = Message::decode(bytes).map_err(|error| {
@@ -47,7 +47,7 @@ impl World {
         if node.replica.is_none() && node.is_founder {
             return Ok(());
         }
-        self.log(|| format!("node {id} is replica {} now", replica.0));
+        self.clock.log(|| format!("node {id} is replica {} now", replica.0));
         self.delete_replica(id)?;
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         node.replica = Some(replica);

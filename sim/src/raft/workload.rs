@@ -18,9 +18,9 @@ impl World {
         }
         let pause = if self.rng.random_bool(0.05) { 1_500_000 } else { 60_000 };
         let pause = self.rng.random_range(1000..pause);
-        self.schedule_in(pause, SimEvent::ClientRequest);
+        self.clock.schedule_in(pause, SimEvent::ClientRequest);
         let Some(id) = self.pick_target() else { return Ok(()) };
-        if self.now < self.nodes[&id].paused_until {
+        if self.clock.now < self.nodes[&id].paused_until {
             return Ok(());
         }
         if self.change_every > 0 && self.rng.random_range(0..self.change_every) == 0 {
@@ -34,7 +34,7 @@ impl World {
             55..97 => self.read(id),
             _ => {
                 let to = self.random_node();
-                self.log(|| format!("node {id} is asked to transfer leadership to {to}"));
+                self.clock.log(|| format!("node {id} is asked to transfer leadership to {to}"));
                 self.step(id, Event::Transfer { to })
             }
         }
@@ -102,7 +102,7 @@ impl World {
     pub(super) fn change(&mut self, id: NodeId, change: Change) -> Result<(), Violation> {
         self.last_id += 1;
         let number = ProposalId(self.last_id);
-        self.log(|| format!("node {id} proposes {change:?}"));
+        self.clock.log(|| format!("node {id} proposes {change:?}"));
         self.changes_in_flight += 1;
         self.process(id).proposals.insert(number, Proposed::Change(change));
         self.step(id, Event::Reconfigure { id: number, change })

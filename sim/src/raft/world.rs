@@ -8,15 +8,12 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::NodeId;
 
+use super::Summary;
 use super::checker::Checker;
 use super::links::Links;
 use super::member::Node;
-use super::{Options, Summary};
-use crate::invariants::{Violation, ensure};
-use crate::outcome;
-
-/// Livelock limit on events per run; far above what any seed needs.
-const EVENTS_MAX: u64 = 3_000_000;
+use crate::harness::{Clock, Options, Report, Simulation};
+use crate::invariants::Violation;
 
 /// A scheduled event. Events for a process that has since stopped are dropped.
 #[derive(Debug)]
@@ -34,15 +31,11 @@ pub(super) enum SimEvent {
 }
 
 pub(super) struct World {
-    pub(super) options: Options,
+    pub(super) clock: Clock<SimEvent>,
     pub(super) seed: u64,
     /// Drives the workload.
     pub(super) rng: SmallRng,
     pub(super) fault_rng: SmallRng,
-    /// Virtual time in microseconds.
-    pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), SimEvent>,
-    event_count: u64,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) founders: Vec<NodeId>,
     pub(super) config: Config,
@@ -60,11 +53,19 @@ pub(super) struct World {
     pub(super) has_lost_disk: bool,
     /// On average one request in this many is a membership change; 0 disables them.
     pub(super) change_every: u32,
-    /// Whether outgoing messages are also checked when a mutant is enabled. Half the runs must detect the
-    /// mutant by its consequences alone.
-    pub(super) checks_messages: bool,
     pub(super) healing: bool,
     pub(super) summary: Summary,
+}
+
+impl Simulation for World {
+    fn simulate(&mut self) -> Result<(), Violation> {
+        self.run_fault_phase()?;
+        self.heal()
+    }
+
+    fn report(&self) -> Report {
+        self.clock.report(self.summary.counters(), [])
+    }
 }
 
 impl World {
@@ -86,19 +87,15 @@ impl World {
         };
         let network = Links::new(3000, fault_rng.random_bool(0.5));
         Self {
-            options,
+            clock: Clock::new(options),
             seed,
             nodes,
             founders,
             config,
             network,
             change_every: if rng.random_bool(0.6) { rng.random_range(5..80) } else { 0 },
-            checks_messages: rng.random_bool(0.5),
             rng,
             fault_rng,
-            now: 1,
-            queue: BTreeMap::new(),
-            event_count: 0,
             is_down: BTreeSet::new(),
             slow: BTreeMap::new(),
             checker: Checker::default(),
@@ -110,28 +107,6 @@ impl World {
         }
     }
 
-    pub(super) fn summary(&self) -> Summary {
-        Summary { micros: self.now, ..self.summary }
-    }
-
-    pub(super) fn log(&self, line: impl FnOnce() -> String) {
-        outcome::log(self.options.verbose, self.now, line);
-    }
-
-    /// Mixes `value` into the run's trace hash.
-    pub(super) fn mix_trace(&mut self, value: u64) {
-        self.summary.trace = outcome::mix_trace(self.summary.trace, value, self.now);
-    }
-
-    pub(super) fn schedule_in(&mut self, delay: u64, event: SimEvent) {
-        self.schedule_at(self.now + delay, event);
-    }
-
-    pub(super) fn schedule_at(&mut self, at: u64, event: SimEvent) {
-        self.last_id += 1;
-        self.queue.insert((at, self.last_id), event);
-    }
-
     pub(super) fn draw_fault(&mut self, chance: f64) -> bool {
         !self.healing && self.fault_rng.random_bool(chance)
     }
@@ -139,26 +114,18 @@ impl World {
     pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             let delay = self.fault_rng.random_range(0..500_000);
-            self.schedule_in(delay, SimEvent::Boot(id));
+            self.clock.schedule_in(delay, SimEvent::Boot(id));
         }
-        self.schedule_in(1_000_000, SimEvent::ClientRequest);
-        self.schedule_in(2_500_000, SimEvent::ChangeFaults);
+        self.clock.schedule_in(1_000_000, SimEvent::ClientRequest);
+        self.clock.schedule_in(2_500_000, SimEvent::ChangeFaults);
         let end = self.rng.random_range(10_000_000..45_000_000);
         self.run_until(end)
     }
 
     pub(super) fn run_until(&mut self, end: u64) -> Result<(), Violation> {
-        while let Some((&(at, number), _)) = self.queue.first_key_value() {
-            if at > end {
-                break;
-            }
-            let event = self.queue.remove(&(at, number)).expect("the key was just peeked");
-            self.now = at;
-            self.event_count += 1;
-            ensure(self.event_count < EVENTS_MAX, "LIVENESS", || "the group never becomes idle".to_owned())?;
+        while let Some(event) = self.clock.next_until(end)? {
             self.dispatch(event)?;
         }
-        self.now = end;
         Ok(())
     }
 
@@ -176,7 +143,7 @@ impl World {
             SimEvent::Written(id, boot_id, is_save) => match self.process_state(id, boot_id) {
                 ProcessState::Dead => Ok(()),
                 ProcessState::PausedUntil(at) => {
-                    self.schedule_at(at, SimEvent::Written(id, boot_id, is_save));
+                    self.clock.schedule_at(at, SimEvent::Written(id, boot_id, is_save));
                     Ok(())
                 }
                 ProcessState::Running => self.on_written(id, is_save),
@@ -194,11 +161,11 @@ impl World {
             ProcessState::Dead => Ok(()),
             // A paused process ticks once when it resumes. Missed ticks are not replayed.
             ProcessState::PausedUntil(at) => {
-                self.schedule_at(at, SimEvent::Tick(id, boot_id));
+                self.clock.schedule_at(at, SimEvent::Tick(id, boot_id));
                 Ok(())
             }
             ProcessState::Running => {
-                self.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
+                self.clock.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
                 self.step(id, Event::Tick)
             }
         }
@@ -208,7 +175,7 @@ impl World {
         let node = &self.nodes[&id];
         if node.boot_id != boot_id || node.process.is_none() {
             ProcessState::Dead
-        } else if self.now < node.paused_until {
+        } else if self.clock.now < node.paused_until {
             ProcessState::PausedUntil(node.paused_until)
         } else {
             ProcessState::Running

@@ -13,73 +13,20 @@ mod model;
 mod workload;
 mod world;
 
-use rand::Rng;
-use storage::raft_log::Mutants;
+use self::world::World;
+use crate::harness::{Options, Outcome, Simulation, summary};
 
-use world::World;
-
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// The mutants to enable.
-    pub mutants: Mutants,
-    /// Whether to flip bits on disk.
-    pub bit_flips: bool,
-    /// Print every reply and log event to standard error, and include the disk trace in a failure.
-    pub verbose: bool,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self { mutants: Mutants::default(), bit_flips: true, verbose: false }
-    }
-}
-
-/// Statistics of one run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+summary! {
     /// Log startups, including interrupted ones.
-    pub cycles: u64,
+    cycles,
     /// Replies received.
-    pub replies: u64,
+    replies,
     /// Bits flipped.
-    pub flips: u64,
+    flips,
     /// Groups found damaged.
-    pub damaged: u64,
-    /// Running digest of everything the disk did.
-    pub digest: u64,
-    pub(crate) violation: Option<String>,
+    damaged,
 }
 
-/// A run that violated an invariant.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// Replays the run exactly.
-    pub seed: u64,
-    pub violation: String,
-    /// The disk trace, in verbose mode.
-    pub trace: Vec<String>,
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for line in &self.trace {
-            writeln!(f, "{line}")?;
-        }
-        write!(f, "raft log: seed {} violates an invariant: {}", self.seed, self.violation)
-    }
-}
-
-/// Runs one seed.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
-    let mut world = World::new(seed, options);
-    let mut rng = world::workload_rng(seed);
-    let boots = rng.random_range(2..12);
-    let outcome = (0..boots).try_for_each(|_| world.run_boot(&mut rng));
-    match outcome.and_then(|()| world.heal(&mut rng)) {
-        Ok(()) => {
-            let digest = world.digest();
-            Ok(Summary { digest, ..world.summary })
-        }
-        Err(violation) => Err(Failure { seed, violation, trace: world.trace() }),
-    }
+pub(crate) fn run(seed: u64, options: Options) -> Outcome {
+    World::new(seed, options).run()
 }

@@ -10,16 +10,21 @@ use storage::store::RequestId;
 use types::VnodeId;
 
 use super::model::{Change, Groups, State, snapshot_data};
-use super::{Options, Summary, workload};
+use super::{Summary, workload};
 use crate::disk::{
     Chance, DirEntryLoss, EntryKind, Faults, INODE_BYTES, Injection, Layer, SimDisk, StepClass,
 };
+use crate::harness::shrink::FaultKind;
+use crate::harness::{Clock, Options, Report, Simulation};
+use crate::invariants::Violation;
 
 /// Disk steps after which unfinished work counts as a livelock.
 const STEPS_MAX: usize = 200_000;
 
 pub(super) struct World {
     options: Options,
+    violation: Option<String>,
+    pub(super) clock: Clock,
     disk: SimDisk,
     log: RaftLog,
     pub(super) groups: Groups,
@@ -48,6 +53,20 @@ enum Startup {
 
 type CheckResult = Result<(), String>;
 
+impl Simulation for World {
+    fn simulate(&mut self) -> Result<(), Violation> {
+        let mut rng = workload_rng(self.seed);
+        let result = (0..rng.random_range(2..12)).try_for_each(|_| self.run_boot(&mut rng));
+        let result = result.and_then(|()| self.heal(&mut rng));
+        self.disk.take_trace().into_iter().for_each(|line| self.clock.log(|| line));
+        result.map_err(|detail| Violation::new("RAFT-LOG", detail))
+    }
+
+    fn report(&self) -> Report {
+        self.clock.report(self.summary.counters(), [&self.disk])
+    }
+}
+
 impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
         let mut disk = SimDisk::new(seed, Faults::none());
@@ -56,6 +75,8 @@ impl World {
         }
         Self {
             options,
+            violation: None,
+            clock: Clock::new(options),
             disk,
             log: RaftLog::new(Config::default()),
             groups: Groups::new(),
@@ -139,7 +160,6 @@ impl World {
             files_max: 3,
             compact_bytes_max: 1500,
             seed: self.seed ^ self.summary.cycles,
-            mutants: self.options.mutants,
         }
     }
 
@@ -283,7 +303,7 @@ impl World {
     /// Handles actions for infallible callers. A violation is reported when the disk next runs.
     fn handle_deferring_error(&mut self, out: Vec<Action>) {
         if let Err(reason) = self.handle(out) {
-            self.summary.violation.get_or_insert(reason);
+            self.violation.get_or_insert(reason);
         }
     }
 
@@ -403,7 +423,7 @@ impl World {
             self.log.complete(completion, &mut out);
             self.handle(out)?;
         }
-        match self.summary.violation.take() {
+        match self.violation.take() {
             None => Ok(()),
             Some(reason) => Err(reason),
         }
@@ -475,7 +495,7 @@ impl World {
     /// Ends the process, usually with a power loss, and sometimes flips a bit.
     fn crash(&mut self, rng: &mut SmallRng) {
         self.crash_without_flips(rng);
-        if self.options.bit_flips
+        if !self.options.scope.excludes(FaultKind::Damage)
             && rng.random_bool(0.25)
             && let Some(flip) = self.disk.flip_random_durable(|_| true)
         {
@@ -492,15 +512,6 @@ impl World {
             self.disk.kill()
         }
         self.clear_faults();
-    }
-
-    /// A hash of the whole run.
-    pub(super) fn digest(&self) -> u64 {
-        self.disk.trace_hash() ^ self.summary.replies.rotate_left(32)
-    }
-
-    pub(super) fn trace(&mut self) -> Vec<String> {
-        self.disk.take_trace()
     }
 }
 

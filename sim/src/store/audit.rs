@@ -10,9 +10,7 @@ use types::{Offset, SegmentId};
 use super::model::{Corruption, Exists, Replica};
 use super::world::{PendingRequest, Stop, World};
 use crate::disk::Layer;
-use crate::invariants::{
-    Violation, ensure, inv_02, inv_09, inv_14, inv_20, inv_21, inv_22, inv_23, inv_24, inv_25, inv_26, inv_27,
-};
+use crate::invariants::{Violation, ensure, recovery};
 
 impl World {
     /// Checks a reply against the model, then updates the model.
@@ -25,7 +23,7 @@ impl World {
             ensure(!log_exists, "INV-36", || format!("{segment}: deleted, but its log file still exists"))?;
         }
         if replica.exists == Exists::Yes && !replica.delete_pending && !replica.unreadable {
-            inv_26::check(
+            recovery::ignores_index(
                 segment,
                 replica.corruption.is_none()
                     && !replica.meta_corrupt
@@ -33,7 +31,7 @@ impl World {
                     && !replica.journal_corrupt,
                 reply,
             )?;
-            inv_27::check(segment, replica.is_healthy(), reply)?;
+            recovery::failure_is_contained(segment, replica.is_healthy(), reply)?;
         }
         match &pending.request {
             Request::Create { base, epoch, rebuilding, .. } => match reply {
@@ -60,7 +58,7 @@ impl World {
                 }
             },
             Request::Append { epoch, batches, .. } => {
-                inv_14::check(segment, *epoch, replica.fenced, reply)?;
+                recovery::fence_holds(segment, *epoch, replica.fenced, reply)?;
                 self.check_append_reply(segment, batches, reply)?;
             }
             Request::Read { from, .. } => self.check_read_reply(pending, *from, reply)?,
@@ -171,7 +169,7 @@ impl World {
         })?;
         let position = replica.frames_with_positions().nth(at).map_or(0, |(position, _)| position);
         if !in_journal {
-            inv_20::check(segment, &durable_log, position, batch)?;
+            recovery::frame_is_durable(segment, &durable_log, position, batch)?;
         }
         Ok(())
     }
@@ -192,7 +190,7 @@ impl World {
             // Without evidence that the frame was synced, corruption may be mistaken for a torn tail.
             let required_end =
                 if replica.corruption_is_detectable() { replica.acked_end() } else { replica.readable_end() };
-            inv_25::check(segment, from, pending.acked_end.min(required_end), reply)?;
+            recovery::no_false_end(segment, from, pending.acked_end.min(required_end), reply)?;
         }
         match reply {
             Reply::Read(batches) => {
@@ -204,9 +202,9 @@ impl World {
                 let skipped =
                     replica.frames.iter().filter(|frame| frame.batch.header.end_offset() <= from).count();
                 let expected: Vec<Batch> = replica.batches().split_off(skipped);
-                inv_09::check(segment, first.header.base_offset, batches, &expected)?;
+                recovery::holds_appended(segment, first.header.base_offset, batches, &expected)?;
                 for (read, frame) in batches.iter().zip(&replica.frames[skipped..]) {
-                    inv_24::check(segment, read, &frame.batch)?;
+                    recovery::reads_what_was_appended(segment, read, &frame.batch)?;
                     // A quarantined replica is read-only, so recovery does not fsync the tail that a crash
                     // left.
                     let is_exempt = frame.acked || replica.quarantined;
@@ -215,7 +213,8 @@ impl World {
                         let durable = self.log_bytes(segment, Layer::Durable);
                         replica.corruption.is_some()
                             && replica.frames_with_positions().any(|(at, frame)| {
-                                frame.batch == *read && inv_20::check(segment, &durable, at, read).is_ok()
+                                frame.batch == *read
+                                    && recovery::frame_is_durable(segment, &durable, at, read).is_ok()
                             })
                     };
                     ensure(is_exempt || is_adopted(), "INV-41", || {
@@ -281,7 +280,11 @@ impl World {
         let on_disk = self.frames_on_disk(segment);
         let reply = self.call(Request::Inspect { segment })?;
         let replica = &self.model[&segment];
-        inv_02::check(segment, replica.exists == Exists::Yes && !replica.delete_pending, &reply)?;
+        recovery::creation_survives(
+            segment,
+            replica.exists == Exists::Yes && !replica.delete_pending,
+            &reply,
+        )?;
         match reply {
             Reply::Inspected(extent) => {
                 ensure(replica.exists != Exists::No || replica.half_created, "INV-12", || {
@@ -416,9 +419,9 @@ impl World {
         let lost = replica.journal_corrupt && is_quarantined;
         let allowed = lost || (corrupt_offset == Some(extent.end) && !replica.corruption_is_detectable());
         if !allowed {
-            inv_23::check(segment, extent.end, replica.acked_end())?;
+            recovery::keeps_acknowledged(segment, extent.end, replica.acked_end())?;
         }
-        inv_21::check(segment, extent.end, on_disk)?;
+        recovery::keeps_intact_frames(segment, extent.end, on_disk)?;
         if lost {
             // The batches in the corrupt journal are lost. Quarantining the replica reports that.
             replica.truncate(extent.end);
@@ -470,7 +473,12 @@ impl World {
             return Ok(());
         }
         let log = self.log_bytes(segment, Layer::Cached);
-        inv_22::check(segment, corruption.position, preserved, &log[..log.len().min(preserved.len())])
+        recovery::keeps_corrupt_bytes(
+            segment,
+            corruption.position,
+            preserved,
+            &log[..log.len().min(preserved.len())],
+        )
     }
 
     /// Updates the model if startup repaired the corrupt frame, which happens when the journal still held it

@@ -54,7 +54,7 @@ impl World {
         let class = [StepClass::Write, StepClass::Sync, StepClass::Read][rng.random_range(0..3)];
         let kind = [ErrorKind::Io, ErrorKind::Full][rng.random_range(0..2)];
         let path = Some(self.log_path(segment));
-        self.log(|| format!("!! {class:?} of {path:?} will fail: {kind:?}"));
+        self.clock.log(|| format!("!! {class:?} of {path:?} will fail: {kind:?}"));
         self.disk.inject(Injection { class, path, skip: rng.random_range(0..3), times: 1, kind });
         self.allow_failures(segment);
     }
@@ -68,7 +68,7 @@ impl World {
     /// Removes, corrupts or forges a replica's index. This must not change any reply.
     pub(super) fn damage_index(&mut self, rng: &mut SmallRng, segment: SegmentId) {
         let path = layout::index(segment, self.model[&segment].base).to_string();
-        self.log(|| format!("!! damaged the index {path}"));
+        self.clock.log(|| format!("!! damaged the index {path}"));
         let dir_exists = self.disk.bytes(&layout::meta(segment).to_string(), Layer::Cached).is_some();
         match rng.random_range(0..3) {
             0 => self.disk.remove_all(&path),
@@ -146,7 +146,7 @@ impl World {
             self.disk.corrupt(path, at, &[bit]);
             return;
         }
-        self.log(|| format!("!! flipped a bit of {path} at {at}"));
+        self.clock.log(|| format!("!! flipped a bit of {path} at {at}"));
         self.summary.flips += 1;
         for replica in self.model.values_mut() {
             replica.journal_corrupt = true;
@@ -170,7 +170,7 @@ impl World {
                 rng.random_range(0..META_BYTES as u64),
                 rng.random_range(0..8),
             );
-            self.log(|| format!("!! flipped a bit of copy.meta of {segment}: {flipped}"));
+            self.clock.log(|| format!("!! flipped a bit of copy.meta of {segment}: {flipped}"));
             self.model.get_mut(&segment).expect("looked up above").meta_corrupt = flipped;
             self.summary.flips += u64::from(flipped);
             return;
@@ -208,7 +208,7 @@ impl World {
                 Some(Corruption { position, preserved: Some(log[..log.len().min(kept)].to_vec()) });
         }
         let detectable = replica.corruption_is_detectable();
-        self.log(|| {
+        self.clock.log(|| {
             format!(
                 "!! flipped a bit of {path:?} at {at}, in the frame at {position}, detectable: {detectable}"
             )

@@ -1,16 +1,18 @@
 //! A synchronous harness around one store and one disk, for scripted tests.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use storage::disk::Disk;
 use storage::format::batch::{Batch, Flags, Header, Producer, Seed};
 use storage::store::{
-    Action, Config, Error, Extent, Gauges, LogEvent, Reply, Request, RequestId, Status, Store,
+    Action, Config, Error, Extent, Gauges, LogEvent, MemoryStore, Reply, Request, RequestId, SegmentStore,
+    Status, Store,
 };
 use types::{Epoch, Instant, Offset, SegmentId, WallTime};
 
-use crate::disk::SimDisk;
+use crate::disk::{Faults, SimDisk};
 
 /// Livelock limit on the disk jobs per call; far more than 10,000 replicas need.
 const COMPLETIONS_MAX: u64 = 1_000_000;
@@ -25,7 +27,7 @@ pub struct StoreHarness {
     pub foreign: Vec<String>,
     /// The most files open at once since the last start.
     pub peak_open_files: usize,
-    store: Store,
+    pub store: Box<dyn SegmentStore>,
     config: Config,
     now: Instant,
     next_request: u64,
@@ -36,7 +38,16 @@ impl StoreHarness {
     /// Starts a store and waits until it accepts requests. Panics if startup fails.
     #[must_use]
     pub fn start(disk: SimDisk, config: &Config) -> Self {
-        let store = Store::new(config.clone());
+        Self::with_store(Box::new(Store::new(config.clone())), disk, config)
+    }
+
+    /// Like [`start`](Self::start), with a [`MemoryStore`].
+    #[must_use]
+    pub fn in_memory(store: MemoryStore) -> Self {
+        Self::with_store(Box::new(store), SimDisk::new(0, Faults::none()), &Config::default())
+    }
+
+    fn with_store(store: Box<dyn SegmentStore>, disk: SimDisk, config: &Config) -> Self {
         let mut harness = Self {
             disk,
             log_events: Vec::new(),
@@ -70,6 +81,9 @@ impl StoreHarness {
     }
 
     fn restart(self) -> Self {
+        if let Some(store) = (&*self.store as &dyn Any).downcast_ref::<MemoryStore>() {
+            return Self::in_memory(store.clone());
+        }
         let config = Config { seed: self.config.seed.wrapping_add(77), ..self.config };
         Self::start(self.disk, &config)
     }
@@ -149,22 +163,9 @@ impl StoreHarness {
     pub fn append_request(&self, segment: SegmentId, payload: &[u8]) -> Request {
         let end = match self.status(segment) {
             Some(Status::Present(extent)) => extent.end,
-            Some(Status::Creating | Status::MetaPending | Status::Unreadable | Status::Deleting) | None => {
-                Offset::ZERO
-            }
+            _ => Offset::ZERO,
         };
-        let header = Header {
-            flags: Flags::default(),
-            payload_len: u32::try_from(payload.len()).expect("small payloads"),
-            record_count: 1,
-            base_offset: end,
-            append_time: WallTime(1000 + end.0),
-            epoch: Epoch(1),
-            producer: Producer::default(),
-            payload_crc: Seed::of(segment).crc(payload),
-        };
-        let batch = Batch { header, payload: Bytes::copy_from_slice(payload) };
-        Request::Append { segment, epoch: Epoch(1), batches: vec![batch] }
+        Request::Append { segment, epoch: Epoch(1), batches: vec![batch(segment, end, 1, payload)] }
     }
 
     /// The replica's status in the store's listing.
@@ -252,4 +253,20 @@ impl StoreHarness {
         }
         panic!("the store never becomes idle");
     }
+}
+
+/// A batch whose append time is 1,000 plus its base offset.
+#[must_use]
+pub fn batch(segment: SegmentId, base_offset: Offset, record_count: u32, payload: &[u8]) -> Batch {
+    let header = Header {
+        flags: Flags::default(),
+        payload_len: u32::try_from(payload.len()).expect("small payloads"),
+        record_count,
+        base_offset,
+        append_time: WallTime(1000 + base_offset.0),
+        epoch: Epoch(1),
+        producer: Producer::default(),
+        payload_crc: Seed::of(segment).crc(payload),
+    };
+    Batch { header, payload: Bytes::copy_from_slice(payload) }
 }

@@ -13,52 +13,26 @@
 //!   from the replies alone.
 
 mod audit;
-mod failure;
 mod faults;
 pub mod harness;
 mod model;
 mod workload;
 mod world;
 
-use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
-use storage::mutants::Mutant;
-
-pub use failure::Failure;
-
 use self::world::World;
+use crate::harness::{Options, Outcome, Simulation, summary};
 
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    /// The mutant to enable.
-    pub mutant: Option<Mutant>,
-    /// Print every operation, reply and fault to standard error.
-    pub verbose: bool,
-}
-
-/// Statistics of one run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+summary! {
     /// Crash-recover cycles.
-    pub cycles: u64,
+    cycles,
     /// Replies received.
-    pub replies: u64,
+    replies,
     /// Batches read back and compared.
-    pub batches_checked: u64,
+    batches_checked,
     /// Bits flipped.
-    pub flips: u64,
-    /// Running digest of every disk step and every reply.
-    pub trace: u64,
+    flips,
 }
 
-/// Runs one seed.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
-    let mut world = World::new(seed, options);
-    let mut rng = SmallRng::seed_from_u64(seed.rotate_left(17) ^ 0x776f_726b);
-    let boots = rng.random_range(3..16);
-    let outcome = (0..boots).try_for_each(|_| world.run_boot(&mut rng));
-    match outcome.and_then(|()| world.heal(&mut rng)) {
-        Ok(()) => Ok(world.summary()),
-        Err(violation) => Err(world.failure(seed, violation)),
-    }
+pub(crate) fn run(seed: u64, options: Options) -> Outcome {
+    World::new(seed, options).run()
 }

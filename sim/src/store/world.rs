@@ -6,13 +6,13 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use storage::disk::Disk;
-use storage::store::{Action, Config, LogEvent, Reply, Request, RequestId, Store};
+use storage::store::{Action, Config, LogEvent, Reply, Request, RequestId, SegmentStore, Store};
 use types::{Instant, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
-use super::failure::Failure;
+use super::Summary;
 use super::model::{Exists, Model, Replica};
-use super::{Options, Summary};
 use crate::disk::{Faults, SimDisk};
+use crate::harness::{Clock, Options, Report, Simulation};
 use crate::invariants::{Violation, ensure};
 
 /// Livelock limit on disk steps per run; hundreds of times what a normal run needs.
@@ -43,7 +43,8 @@ impl From<Violation> for Stop {
 }
 
 pub(super) struct World {
-    pub(super) options: Options,
+    seed: u64,
+    pub(super) clock: Clock,
     pub(super) disk: SimDisk,
     pub(super) store: Store,
     pub(super) model: Model,
@@ -63,6 +64,18 @@ pub(super) struct World {
     steps: u64,
     pub(super) summary: Summary,
     pub(super) config: Config,
+}
+
+impl Simulation for World {
+    fn simulate(&mut self) -> Result<(), Violation> {
+        let mut rng: SmallRng = rand::SeedableRng::seed_from_u64(self.seed.rotate_left(17) ^ 0x776f_726b);
+        (0..rng.random_range(3..16)).try_for_each(|_| self.run_boot(&mut rng))?;
+        self.heal(&mut rng)
+    }
+
+    fn report(&self) -> Report {
+        self.clock.report(self.summary.counters(), [&self.disk])
+    }
 }
 
 impl World {
@@ -94,7 +107,6 @@ impl World {
             join_bytes: crate::disk::join_bytes(seed),
             removal_chunk_bytes: crate::disk::removal_chunk_bytes(seed),
             recycled_ttl: Duration::from_secs(if (seed / 86).is_multiple_of(2) { 1 } else { 3600 }),
-            mutant: options.mutant,
             ..Config::default()
         };
         let fresh = Replica { journaled: config.journal_bytes > 0, ..Replica::new() };
@@ -112,7 +124,8 @@ impl World {
             disk.record_trace();
         }
         Self {
-            options,
+            seed,
+            clock: Clock::new(options),
             disk,
             store: Store::new(config.clone()),
             model,
@@ -128,23 +141,6 @@ impl World {
             steps: 0,
             summary: Summary::default(),
             config,
-        }
-    }
-
-    pub(super) fn summary(&self) -> Summary {
-        Summary { trace: self.summary.trace ^ self.disk.trace_hash().rotate_left(1), ..self.summary }
-    }
-
-    pub(super) fn failure(&self, seed: u64, violation: Violation) -> Failure {
-        Failure { seed, cycles: self.summary.cycles, violation }
-    }
-
-    pub(super) fn log(&self, line: impl FnOnce() -> String) {
-        if self.options.verbose {
-            #[expect(clippy::print_stderr, reason = "verbose output for replaying a seed")]
-            {
-                eprintln!("{}", line());
-            }
         }
     }
 
@@ -166,7 +162,7 @@ impl World {
 
     /// Ends the process with a power loss or a kill.
     pub(super) fn crash(&mut self, power_loss: bool) {
-        self.log(|| format!("== {}", if power_loss { "POWER LOSS" } else { "KILL" }));
+        self.clock.log(|| format!("== {}", if power_loss { "POWER LOSS" } else { "KILL" }));
         if power_loss {
             self.disk.crash();
         } else {
@@ -216,7 +212,7 @@ impl World {
         self.next_request += 1;
         let segment = request.segment();
         let acked_end = self.model.get(&segment).map_or(Offset::ZERO, Replica::acked_end);
-        self.log(|| format!("{id:?} {}", describe_request(&request)));
+        self.clock.log(|| format!("{id:?} {}", describe_request(&request)));
         self.pending.insert(id, PendingRequest { segment, request: request.clone(), acked_end });
         let mut out = Vec::new();
         self.store.request(self.now, id, request, &mut out);
@@ -260,7 +256,7 @@ impl World {
         }
         let mut progressed = elapsed.is_some();
         for line in self.disk.take_trace() {
-            self.log(|| format!("      {line}"));
+            self.clock.log(|| format!("      {line}"));
         }
         while let Some(completion) = self.disk.pop_completion() {
             progressed = true;
@@ -300,23 +296,19 @@ impl World {
     }
 
     fn on_log_event(&mut self, log_event: &LogEvent) {
-        self.log(|| format!("   {log_event:?}"));
+        self.clock.log(|| format!("   {log_event:?}"));
     }
 
     fn on_reply(&mut self, id: RequestId, reply: Reply) -> Result<(), Stop> {
-        self.log(|| format!("   {id:?} -> {}", describe_reply(&reply)));
+        self.clock.log(|| format!("   {id:?} -> {}", describe_reply(&reply)));
         self.summary.replies += 1;
-        self.summary.trace = self.summary.trace.rotate_left(5) ^ digest(&reply) ^ id.0;
+        self.clock.mix_trace(crate::harness::digest_values(&reply) ^ id.0);
         let pending = self.pending.remove(&id);
         let pending = pending.ok_or_else(|| Violation::new("INV-5", format!("duplicate reply to {id:?}")))?;
         self.check_reply(&pending, &reply)?;
         self.replies.insert(id, reply);
         Ok(())
     }
-}
-
-fn digest(reply: &Reply) -> u64 {
-    crate::outcome::digest_values(reply)
 }
 
 fn describe_request(request: &Request) -> String {

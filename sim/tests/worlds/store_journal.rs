@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 use malachi_sim::disk::{Faults, Injection, Layer, SimDisk, StepClass};
 use malachi_sim::store::harness::StoreHarness;
 use storage::disk::{Disk, ErrorKind, Path, Step};
-use storage::mutants::Mutant;
 use storage::segment::layout;
-use storage::store::{Action, Config, Error, LogEvent, Reply, Request, State, Status, Store};
+use storage::store::{Action, Config, Error, LogEvent, Reply, Request, SegmentStore, State, Status, Store};
 use types::{Epoch, Instant, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 fn segment(seq: u64) -> SegmentId {
@@ -67,18 +66,7 @@ fn is_quarantined(store: &mut StoreHarness, seq: u64) -> bool {
 /// after unrelated ones.
 #[test]
 fn corruption_before_journaled_frames_is_reported() {
-    let (end, error) = corrupt_before_journaled_frames(None);
-    assert_eq!(end, None);
-    assert!(matches!(error, Error::Damaged(damage) if damage.position == 0), "{error}");
-    // With the mutant, two acknowledged records are lost and one of them later reappears.
-    let (end, error) = corrupt_before_journaled_frames(Some(Mutant::IgnoreJournalWatermark));
-    assert_eq!((end, error), (Some(Offset(1)), Error::EndOfData { end: Offset(2) }));
-}
-
-/// Returns the end offset of an append after the corruption, and the error that ends a full read after
-/// another restart.
-fn corrupt_before_journaled_frames(mutant: Option<Mutant>) -> (Option<Offset>, Error) {
-    let config = Config { mutant, preallocate_bytes: (1000, 1000), ..config() };
+    let config = Config { preallocate_bytes: (1000, 1000), ..config() };
     let mut store = fresh(1, &config);
     create(&mut store, 0);
     create(&mut store, 1);
@@ -98,7 +86,8 @@ fn corrupt_before_journaled_frames(mutant: Option<Mutant>) -> (Option<Offset>, E
     let end = append(&mut store, 0, &[8; 500]).ok();
     let mut store = store.after_kill();
     let (_, error) = store.read_all(segment(0));
-    (end, error)
+    assert_eq!(end, None);
+    assert!(matches!(error, Error::Damaged(damage) if damage.position == 0), "{error}");
 }
 
 #[test]

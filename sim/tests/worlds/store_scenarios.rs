@@ -1,11 +1,10 @@
 //! Single-store scenarios: minimal reproductions of bugs found by seeds, and the classification of every
 //! truncation and bit flip (P-30).
 
-use malachi_sim::disk::{DirEntryLoss, Faults, Layer, SimDisk};
+use malachi_sim::disk::{DirEntryLoss, Faults, Injection, Layer, SimDisk, StepClass};
 use malachi_sim::store::harness::StoreHarness;
-use storage::disk::{Name, Path};
+use storage::disk::{ErrorKind, Name, Path};
 use storage::format::meta::META_BYTES;
-use storage::mutants::Mutant;
 use storage::segment::layout;
 use storage::store::{Config, DamageClass, Error, FailReason, LogEvent, Reply, Request, State};
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
@@ -258,22 +257,15 @@ fn recreated_log_is_unusable_until_its_dir_entry_is_durable() {
 /// end of the data.
 #[test]
 fn a_fence_on_a_damaged_replica_keeps_the_evidence() {
-    assert!(matches!(fenced_on_damage(None), Error::Damaged(_)));
-    // The mutant changes the outcome, which shows that this test can fail.
-    assert!(!matches!(fenced_on_damage(Some(Mutant::StopAtDamage)), Error::Damaged(_)));
-}
-
-/// The error that a reader gets at the damage, after a fence and a power loss.
-fn fenced_on_damage(mutant: Option<Mutant>) -> Error {
     // Corrupt the last frame, which only `copy.meta` proves durable.
     let mut disk = disk_with_replica(&PAYLOADS, false);
     disk.flip_bit(&layout::log(segment(0), Offset::ZERO), ENDS[2] as u64 + 3, 0);
-    let mut store = StoreHarness::start(disk, &Config { mutant, ..config() });
+    let mut store = StoreHarness::start(disk, &config());
     store.call(Request::Fence { segment: segment(0), epoch: Epoch(2) });
     store.idle();
     let (payloads, error) = store.after_power_loss().read_all(segment(0));
     assert_eq!(payloads, PAYLOADS[..2]);
-    error
+    assert!(matches!(error, Error::Damaged(_)), "{error}");
 }
 
 /// Regression (seed 206321): a quarantined replica is read-only, so recovery does not fsync its cached tail.
@@ -440,5 +432,21 @@ fn verify_rewrites_corrupt_or_missing_meta() {
             store.log_events.iter().filter(|log_event| matches!(log_event, LogEvent::MetaRewritten { .. }));
         assert_eq!(logged.count(), 1);
         assert_eq!(store.after_power_loss().read_all(segment(0)).0, PAYLOADS);
+    }
+}
+
+/// The fsync of the creation marker fails, so a retry cannot remove the marker durably. If the retry removed
+/// the log, a power loss could leave a marker without a log, which looks like lost records.
+#[test]
+fn retried_creation_keeps_the_log_while_its_marker_may_survive() {
+    for seed in 0..100 {
+        let mut store = fresh(seed);
+        let failure = Injection::next(StepClass::SyncDir, ErrorKind::Io);
+        store.disk.inject(Injection { skip: 3, times: u32::MAX, ..failure });
+        assert!(matches!(store.create(segment(0)), Reply::Failed(_)));
+        assert!(store.disk.has_dir(layout::marker(segment(0)).as_str()));
+        assert!(matches!(store.create(segment(0)), Reply::Failed(_)));
+        store.disk.clear_injections();
+        assert_eq!(store.after_power_loss().inspect(segment(0)).unwrap().state, State::Active, "seed {seed}");
     }
 }

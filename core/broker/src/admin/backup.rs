@@ -5,87 +5,59 @@
 //! the replicas like any others that are newer than the metadata.
 
 use bytes::Bytes;
-use metadata::vnode::Export;
+use metadata::machine::Version;
+use metadata::vnode::{Command, Export};
 use storage::format::batch::Seed;
 use storage::format::portable;
 use storage::store;
-use types::{NodeId, Offset, RangeId, SegmentId, TopicId, TopicName, limits};
-use wire::Reason;
+use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, limits};
 use wire::backup::{Request, Response, Write};
+use wire::{Payload, Reason};
 
-use crate::MachineVersion;
-use crate::api::action::Reply;
+use super::{Outcome, PENDING, ready, text, topics};
 use crate::api::config::OrphanPolicy;
 use crate::api::event::RequestId;
-use crate::auth::{Role, Session};
-use crate::metadata::stale_wait::DeferredRequest;
-use crate::node::{Context, Node, StoreWaiter};
-use crate::replica::ReplicaResponse;
-use crate::write::range_writer::EPOCH_FIRST;
+use crate::context::Context;
+use crate::replica::EPOCH_FIRST;
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::admin::{AdminIo, BackupRead, TopicChange};
 
 /// The version that introduced `RestoreTopic`.
-const RESTORE_VERSION: MachineVersion = MachineVersion(2);
-
-/// A response, or `None` if a replica or a proposal will provide it.
-type Outcome = Result<Option<Response>, Reason>;
-
-/// A read that tries a segment's replicas in turn.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Read {
-    segment: SegmentId,
-    from: Offset,
-    failures: u8,
-    /// Whether one of the failures may be temporary.
-    may_recover: bool,
-}
-
-pub(crate) fn on_request(node: &mut Node, id: RequestId, session: &Session, request: Request) {
-    if !node.has_role(session, Role::Admin) {
-        return node.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
-    }
-    let needs_barrier = match &request {
-        Request::Topics | Request::PasswordHashes | Request::Export { .. } => true,
-        Request::Read { segment, .. } => !node.ctx.meta.contains_segment(*segment),
-        Request::Place { .. } | Request::Stage { .. } | Request::Publish { .. } => false,
-    };
-    if needs_barrier && node.metadata_may_be_stale() {
-        return node.defer_until_fresh(id, DeferredRequest::Backup(request));
-    }
-    serve(&mut node.ctx, id, request);
-}
+const RESTORE_VERSION: Version = Version(2);
 
 /// Serves an authorized request from the local metadata.
-pub(crate) fn serve(ctx: &mut Context, id: RequestId, request: Request) {
-    let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-    let outcome = match request {
+pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outcome {
+    match request {
         Request::Topics if !ctx.meta.covers_ring() => Err(Reason::Migrating),
         Request::Topics => {
             let names = ctx.meta.all_topics().map(|(_, _, topic)| text(topic.name.as_str()));
-            Ok(Some(Response::Topics(names.collect())))
+            reply(Response::Topics(names.collect()))
         }
         Request::PasswordHashes => {
             let users = ctx.meta.cluster().users();
             let hashes = users.map(|(name, user)| (text(name.as_str()), text(&user.hash.shared())));
             let others = ctx.meta.cluster().grantees_without_account().map(|name| (text(name), Bytes::new()));
-            Ok(Some(Response::PasswordHashes(hashes.chain(others).collect())))
+            reply(Response::PasswordHashes(hashes.chain(others).collect()))
         }
-        Request::Export { topic } => export(ctx, &topic).map(Some).ok_or(Reason::NoSuchTopic),
+        Request::Export { topic } => reply(export(ctx, &topic).ok_or(Reason::NoSuchTopic)?),
         Request::Read { segment, from } => {
-            start_read(ctx, id, Read { segment, from, failures: 0, may_recover: false })
+            start_read(ctx, id, BackupRead { segment, from, failures: 0, may_recover: false })
         }
-        Request::Place { segment, policy } => check_restorable(ctx, segment.range.topic)
-            .and_then(|()| ctx.place_restored(segment, policy.as_deref()))
-            .map(|nodes| Some(Response::Replicas(nodes))),
+        Request::Place { segment, policy } => {
+            check_restorable(ctx, segment.range.topic)?;
+            reply(Response::Replicas(ctx.meta.place_restored(
+                &ctx.rt.liveness,
+                segment,
+                policy.as_deref(),
+            )?))
+        }
         Request::Stage { segment, node, write } => stage(ctx, id, segment, node, write),
         Request::Publish { topic, export } => publish(ctx, id, &topic, export),
-    };
-    finish(ctx, id, outcome);
+    }
 }
 
-fn finish(ctx: &mut Context, id: RequestId, outcome: Outcome) {
-    if let Some(result) = outcome.transpose() {
-        ctx.reply(id, result.map_or_else(Reply::Failed, Reply::Backup));
-    }
+fn reply(response: Response) -> Outcome {
+    ready(Payload::Backup(response))
 }
 
 fn export(ctx: &Context, name: &[u8]) -> Option<Response> {
@@ -93,37 +65,36 @@ fn export(ctx: &Context, name: &[u8]) -> Option<Response> {
     Some(Response::Export(ctx.meta.state_for(topic).export(topic)?.encode()))
 }
 
-fn start_read(ctx: &mut Context, id: RequestId, read: Read) -> Outcome {
-    let Read { segment, from, .. } = read;
+fn start_read(ctx: &mut Context, id: RequestId, read: BackupRead) -> Outcome {
+    let BackupRead { segment, from, .. } = read;
     let row = ctx.meta.state_for(segment.range.topic).segment(segment).ok_or(Reason::NoSuchRange)?;
     let mut replicas = row.replicas.clone();
-    replicas.sort_by_key(|node| *node != ctx.config.node);
+    replicas.sort_by_key(|node| *node != ctx.rt.config.node);
     let failure = if read.may_recover || row.is_active() { Reason::Unavailable } else { Reason::DataLoss };
     let node = *replicas.get(usize::from(read.failures)).ok_or(failure)?;
     let request = store::Request::Read { segment, from, bytes_max: limits::CATCH_UP_READ_BYTES_MAX };
-    ctx.request_replica(node, StoreWaiter::Backup { id, read }, request);
-    Ok(None)
+    ctx.request_replica(node, AdminIo::Backup(id, read), request);
+    PENDING
 }
 
-pub(crate) fn on_read(
+pub(super) fn on_read(
     ctx: &mut Context,
     id: RequestId,
     node: NodeId,
-    mut read: Read,
+    mut read: BackupRead,
     response: ReplicaResponse,
-) {
+) -> Outcome {
     use store::Error as E;
     read.may_recover |= match response.into_store_reply() {
         store::Reply::Read(batches) => {
             let frames = portable::encode(&batches, Seed::of(read.segment));
-            return ctx.reply(id, Reply::Backup(Response::Frames(frames)));
+            return reply(Response::Frames(frames));
         }
         store::Reply::Failed(E::Damaged(_) | E::EndOfData { .. } | E::NoSuchSegment) => false,
         _ => !ctx.meta.cluster().is_node_removed(node),
     };
     read.failures += 1;
-    let outcome = start_read(ctx, id, read);
-    finish(ctx, id, outcome);
+    start_read(ctx, id, read)
 }
 
 /// Keeps a restore away from the replicas of other topics, and from a cluster that could not complete it.
@@ -136,7 +107,7 @@ fn check_restorable(ctx: &Context, topic: TopicId) -> Result<(), Reason> {
         Err(Reason::AlreadyExists)
     } else if meta.cluster().version() < RESTORE_VERSION {
         Err(Reason::UpgradePending)
-    } else if ctx.config.orphans == OrphanPolicy::Delete {
+    } else if ctx.rt.config.orphans == OrphanPolicy::Delete {
         Err(Reason::Unsupported)
     } else {
         Ok(())
@@ -163,32 +134,30 @@ fn stage(ctx: &mut Context, id: RequestId, segment: SegmentId, node: NodeId, wri
         }
         Write::Seal { end, at } => store::Request::Seal { segment, end, at },
     };
-    ctx.request_replica(node, StoreWaiter::Restore { id, segment }, request);
-    Ok(None)
+    ctx.request_replica(node, AdminIo::Restore(id, segment), request);
+    PENDING
 }
 
-pub(crate) fn on_staged(
+pub(super) fn on_staged(
     ctx: &mut Context,
     id: RequestId,
     node: NodeId,
     segment: SegmentId,
     response: ReplicaResponse,
-) {
+) -> Outcome {
     use store::{Error as E, Reply as R};
-    let ReplicaResponse::Store(reply) = response else {
-        return ctx.reply(id, Reply::Failed(Reason::Unavailable));
-    };
-    let end = match reply {
+    let ReplicaResponse::Store(response) = response else { return Err(Reason::Unavailable) };
+    let end = match response {
         R::Created | R::Failed(E::Exists) => {
-            let inspect = store::Request::Inspect { segment };
-            return ctx.request_replica(node, StoreWaiter::Restore { id, segment }, inspect);
+            ctx.request_replica(node, AdminIo::Restore(id, segment), store::Request::Inspect { segment });
+            return PENDING;
         }
         R::Inspected(extent) | R::Sealed(extent) => Ok(extent.end),
         R::Appended { end } | R::Failed(E::OutOfSync { end } | E::Sealed { end }) => Ok(end),
         R::Failed(E::Overloaded) => Err(Reason::Overloaded),
         _ => Err(Reason::Storage),
     };
-    finish(ctx, id, end.map(|end| Some(Response::End(end))));
+    reply(Response::End(end?))
 }
 
 fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outcome {
@@ -199,13 +168,13 @@ fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outc
         return Err(Reason::MalformedRequest);
     }
     check_restorable(ctx, topic)?;
-    if ctx.meta.topic_count() >= ctx.config.budget.topics {
+    if ctx.meta.topic_count() >= ctx.rt.config.budget.topics {
         return Err(Reason::TooManyTopics);
     }
     // A vnode follows the cluster's version after a short delay.
     if ctx.meta.vnode_state(ctx.meta.vnode_for_name(&row.name)).version() < RESTORE_VERSION {
         return Err(Reason::Unavailable);
     }
-    ctx.restore_topic(id, export);
-    Ok(None)
+    let change = TopicChange::Create(row.name.clone());
+    topics::propose(ctx, id, &Command::RestoreTopic(Box::new(export)), change)
 }

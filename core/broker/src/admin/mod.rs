@@ -1,9 +1,381 @@
-//! Handlers for administrative requests: topics, ranges, storage policies, routes and diagnostics.
+//! Administrative requests: topics, users, policies, the cluster, backups and diagnostics.
+//!
+//! `requirements` says what a request needs before it runs, and [`Admin::dispatch`] names its handler. A
+//! handler that changes something only proposes and replies: the effects follow from the applied command, on
+//! every node.
 
-pub(crate) mod backup;
-pub(crate) mod explain;
-pub(crate) mod inspect;
-pub(crate) mod policies;
-pub(crate) mod routes;
-pub(crate) mod split_merge;
-pub(crate) mod topics;
+mod backup;
+pub(crate) mod cluster;
+mod explain;
+mod flags;
+mod inspect;
+mod leader;
+mod page;
+mod policies;
+mod raft_status;
+mod requirements;
+mod ring;
+mod routes;
+mod segments;
+mod topics;
+mod upgrade;
+mod user_lists;
+mod users;
+
+use bytes::Bytes;
+use metadata::cluster::{Command, Refusal, Reply as Applied};
+use peer::Message;
+use peer::message::{Forward, ForwardReply};
+use types::{GroupName, NodeId, TopicId, TopicName};
+use wire::response::{FlagEnabled, RaftGroupReport};
+use wire::{Payload, Reason, Str};
+
+use crate::api::event::{CallId, RequestId};
+use crate::api::reply::Reply;
+use crate::api::request::Request;
+use crate::api::session::Session;
+use crate::budget::Reserve;
+use crate::context::Context;
+use crate::control::Control;
+use crate::groups::{self, GroupKey, Groups};
+use crate::health::Health;
+use crate::maintenance::Maintenance;
+use crate::metadata::cluster_error_reason;
+use crate::metadata::deferred::Deferred;
+use crate::read::{self, Reader};
+use crate::runtime::tags::admin::{AdminClusterProposal, AdminIo, AdminRpc, ClusterChange};
+use crate::runtime::tags::{Barrier, Scope};
+use crate::runtime::{ClusterResult, InternalEvent, ProposalError, ReplicaResponse};
+use crate::write::Writer;
+use raft_status::PartialReply;
+
+pub(crate) use explain::raft_group_names;
+pub use inspect::RangeOutline;
+pub(crate) use inspect::topic_outline;
+pub(crate) use requirements::needs_unavailable_vnode;
+pub(crate) use routes::other_brokers;
+pub(crate) use topics::on_proposal;
+
+/// What a handler returns: [`ready`], [`PENDING`] or a refusal.
+type Outcome = Result<Option<Reply>, Reason>;
+/// The reply follows when a proposal, a peer, a replica or another owner has finished.
+const PENDING: Outcome = Ok(None);
+
+#[derive(Debug)]
+pub(crate) struct Admin {
+    deferred: Deferred<(Session, Request)>,
+    topic_reserve: Reserve<TopicName>,
+    explainer: explain::Explainer,
+    inspections: segments::Inspections,
+    leader_calls: leader::LeaderCalls,
+    raft_queries: raft_status::Queries,
+}
+
+/// The owners below `Admin`.
+pub(crate) struct Deps<'a> {
+    pub(crate) ctx: &'a mut Context,
+    pub(crate) writer: &'a Writer,
+    pub(crate) reader: &'a mut Reader,
+    pub(crate) health: &'a Health,
+    pub(crate) groups: &'a mut Groups,
+    pub(crate) control: &'a mut Control,
+    pub(crate) maintenance: &'a Maintenance,
+}
+
+impl Deps<'_> {
+    fn with_groups<T>(&mut self, call: impl FnOnce(&mut Groups, &mut groups::Deps<'_>) -> T) -> T {
+        call(self.groups, &mut groups::Deps { ctx: self.ctx, writer: self.writer, reader: self.reader })
+    }
+
+    /// Leaves the request, and its reply, to `Groups`.
+    fn delegate(&mut self, call: impl FnOnce(&mut Groups, &mut groups::Deps<'_>)) -> Outcome {
+        self.with_groups(call);
+        PENDING
+    }
+}
+
+impl Admin {
+    pub(crate) fn new() -> Self {
+        Self {
+            deferred: Deferred::new(Barrier::DeferredAdmin),
+            topic_reserve: Reserve::default(),
+            explainer: explain::Explainer::default(),
+            inspections: segments::Inspections::default(),
+            leader_calls: leader::LeaderCalls::default(),
+            raft_queries: raft_status::Queries::default(),
+        }
+    }
+
+    pub(crate) fn observations_mut(&mut self) -> &mut explain::Observations {
+        &mut self.explainer.observations
+    }
+
+    /// Handles every request that is not for a lower owner.
+    pub(crate) fn on_request(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: Request,
+    ) {
+        let outcome = requirements::authorize(deps.ctx, session, &request).and_then(|()| {
+            let Some(needs) = requirements::freshness(deps.ctx, &request) else {
+                return self.dispatch(deps, id, session, request);
+            };
+            let (ctx, entry) = (&mut *deps.ctx, (session.clone(), request.clone()));
+            let has_room = self.deferred.defer(&mut ctx.rt, &mut ctx.meta, id, needs, entry);
+            if has_room { PENDING } else { Err(Reason::Overloaded) }
+        });
+        finish(deps.ctx, id, outcome);
+    }
+
+    pub(crate) fn on_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
+        let waiting = self.deferred.on_barrier(&mut deps.ctx.rt, &mut deps.ctx.meta, scope, confirmed);
+        for (id, (session, request), is_fresh) in waiting {
+            let checked = if is_fresh {
+                requirements::authorize(deps.ctx, &session, &request)
+            } else {
+                Err(Reason::Unavailable)
+            };
+            let outcome = checked.and_then(|()| self.dispatch(deps, id, &session, request));
+            finish(deps.ctx, id, outcome);
+        }
+    }
+
+    fn dispatch(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: Request,
+    ) -> Outcome {
+        use wire::Request as R;
+        let ctx = &mut *deps.ctx;
+        let request = match request {
+            Request::Wire(request) => request,
+            Request::CheckAdmin => return ready(Payload::Empty),
+            Request::DefinePolicy { name, policy } => return policies::define(ctx, id, name, policy),
+            Request::SetPassword { change, hash } => {
+                return users::set_password(ctx, id, session, change, &hash);
+            }
+            _ => return Err(Reason::UnknownApiKey),
+        };
+        match request {
+            R::CreateTopic { topic, keyspace_bits } => {
+                topics::create(ctx, &mut self.topic_reserve, id, session, &topic, keyspace_bits)
+            }
+            R::SealTopic { topic } => topics::seal(ctx, id, &topic),
+            R::DeleteTopic { topic } => topics::delete(ctx, id, &topic),
+            R::SplitRange { topic, range } => topics::split_range(ctx, id, &topic, range),
+            R::MergeRanges { topic, a, b } => topics::merge_ranges(ctx, id, &topic, [a, b]),
+            R::ListTopics { prefix, after, max } => inspect::list_topics(ctx, session, &prefix, &after, max),
+            R::DescribeTopic { topic, from_range, max } => {
+                inspect::describe_topic(deps, session, &topic, from_range, max)
+            }
+            R::Routes { topic } => routes::describe(ctx, deps.writer, session, &topic),
+            R::DescribeLayout { topic } => {
+                read::describe_layout(ctx, id, session, topic.as_ref());
+                PENDING
+            }
+            R::SeekTime { topic, at_ms } => {
+                deps.reader.seek_time(ctx, deps.writer, id, session, topic.as_ref(), at_ms);
+                PENDING
+            }
+
+            R::ListGroups { topic, after, max } => inspect::list_groups(ctx, session, &topic, &after, max),
+            R::DescribeGroup { topic, group } => {
+                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                deps.delegate(|groups, deps| groups.describe_group(deps, id, key))
+            }
+            R::GroupLag { topic, group, from_range, max } => {
+                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                deps.delegate(|groups, deps| {
+                    groups.query_group_lag(deps, id, key, from_range, page::size(max))
+                })
+            }
+            R::CreateGroup(new) => deps.delegate(|groups, deps| groups.create_group(deps, id, session, &new)),
+            R::ResetGroup(to) => deps.delegate(|groups, deps| groups.reset_group(deps, id, session, &to)),
+            R::DeleteGroup { topic, group, .. } => deps.delegate(|groups, deps| {
+                groups.delete_group(deps, id, session, (topic.as_ref(), group.as_ref()))
+            }),
+
+            R::DeleteUser { username } => users::delete(ctx, id, username),
+            R::SetRole { username, role } => users::set_role(ctx, id, username, role),
+            R::SetPermissions { username, permissions } => {
+                users::set_permissions(ctx, id, username, &permissions)
+            }
+            R::UnlockUser { username, address } => users::unlock(ctx, id, username, address),
+            R::GrantAcl(acl) => users::change_acl(ctx, id, Command::Grant, acl),
+            R::RevokeAcl(acl) => users::change_acl(ctx, id, Command::Revoke, acl),
+            R::ListUsers => user_lists::without_roles(ctx),
+            R::ListUsersV2 => user_lists::with_roles(ctx),
+            R::ListUsersPage { after, max } => user_lists::page(ctx, &after, max),
+            R::DescribeUsers { from, max } => user_lists::details(ctx, &from, max),
+            R::ListAcls { username } => user_lists::grants(ctx, &username),
+
+            R::DeletePolicy { name, force } => policies::delete(ctx, id, name.unwrap_or_default(), force),
+            R::BindTopicPolicy { topic, name } => policies::bind(ctx, id, &topic, name),
+            R::GetPolicy { topic } => policies::get(ctx, &topic),
+            R::ListPolicies => policies::list(ctx),
+
+            R::ClusterStatus { after, max } => {
+                let status = Box::new(cluster::status_page(ctx, after, max)?);
+                self.raft_queries.start(ctx, deps.health, id, PartialReply::Status(status))
+            }
+            R::DescribeRing { from_token, max } => {
+                let page = ring::ring_page(ctx, from_token, max)?;
+                self.raft_queries.start(ctx, deps.health, id, PartialReply::Ring(page))
+            }
+            R::ChangeNode { node, change, dry_run: true } => cluster::preview_node_change(ctx, node, change),
+            R::ChangeNode { node, change, .. } => cluster::change_node(ctx, id, node, change, false),
+            R::Reshard { .. } | R::Rebalance { .. } => self.leader_calls.start(deps, id, session, &request),
+            R::ListFlags => flags::list(ctx),
+            R::EnableFlag { flag, dry_run } => flags::enable(ctx, id, flag.unwrap_or_default(), dry_run),
+            R::UpgradeStatus { stop } => upgrade::report(ctx, stop),
+            R::FinalizeUpgrade => upgrade::finalize(ctx, id),
+            R::Backup(step) => backup::serve(ctx, id, step),
+
+            R::ListSegments { topic, from_range, from_segment, max, depth } => {
+                self.inspections.list_segments(deps, id, &topic, (from_range, from_segment), max, depth)
+            }
+            R::Explain(subject) => self.explainer.start(deps, &mut self.inspections, id, subject),
+            _ => Err(Reason::UnknownApiKey),
+        }
+    }
+
+    pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
+        match event {
+            InternalEvent::ClientDisconnected(connection) => {
+                self.deferred.forget(*connection);
+                self.explainer.forget(*connection);
+                self.inspections.forget(*connection);
+                self.leader_calls.forget(*connection);
+                self.raft_queries.forget(*connection);
+            }
+            InternalEvent::LagMeasured { requester, key, lag } => {
+                self.explainer.on_lag_measured(deps, requester, key, lag)
+            }
+            _ => {}
+        }
+    }
+
+    /// Answers a request forwarded by a peer, which has already authorized the client.
+    pub(crate) fn on_forward(&self, deps: &mut Deps<'_>, node: NodeId, call: CallId, forward: Forward) {
+        let body = if forward.body.first() == Some(&leader::TAG) {
+            leader::answer_peer(deps, &forward.body)
+        } else if let Some(groups) = RaftGroupReport::decode_query(forward.body.clone()) {
+            RaftGroupReport::encode_list(&raft_status::local_reports(deps.ctx, deps.health, &groups))
+        } else {
+            return self.explainer.answer_peer(deps, node, call, forward.body);
+        };
+        respond(deps.ctx, node, call, Some(body));
+    }
+
+    pub(crate) fn on_rpc(
+        &mut self,
+        deps: &mut Deps<'_>,
+        node: NodeId,
+        tag: AdminRpc,
+        response: Option<Message>,
+    ) {
+        let body = match response {
+            Some(Message::ForwardReply(ForwardReply::Response(body))) => Ok(body),
+            // Only `leader` passes the reason on. For it, this means that the leader runs an older release.
+            Some(Message::ForwardReply(ForwardReply::NotServed { .. })) => Err(Reason::NotLeaseHolder),
+            Some(Message::ForwardReply(ForwardReply::Overloaded)) => Err(Reason::Overloaded),
+            _ => Err(Reason::Timeout),
+        };
+        match tag {
+            AdminRpc::Explain(id) => {
+                self.explainer.on_reply(deps, &mut self.inspections, id, node, body.ok())
+            }
+            AdminRpc::RaftStatus(id) => self.raft_queries.on_reply(deps.ctx, id, node, body.ok()),
+            AdminRpc::Leader(id) => self.leader_calls.on_reply(deps.ctx, id, body),
+            AdminRpc::Canary => {}
+        }
+    }
+
+    pub(crate) fn on_replica(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        tag: AdminIo,
+        response: ReplicaResponse,
+    ) {
+        let (id, outcome) = match tag {
+            AdminIo::Backup(id, read) => (id, backup::on_read(ctx, id, node, read, response)),
+            AdminIo::Restore(id, segment) => (id, backup::on_staged(ctx, id, node, segment, response)),
+            AdminIo::Inspect(id, slot) => return self.inspections.on_reply(ctx, id, slot, response),
+        };
+        finish(ctx, id, outcome);
+    }
+}
+
+pub(crate) fn on_cluster_proposal(ctx: &mut Context, tag: AdminClusterProposal, result: ClusterResult) {
+    use ClusterChange as C;
+    let AdminClusterProposal(id, change) = tag;
+    let outcome = match (change, result) {
+        (C::Node(pending), Err(ProposalError::Refused(Refusal::StaleRevision))) if !pending.retried => {
+            cluster::change_node(ctx, id, pending.node, pending.change, true)
+        }
+        (C::User | C::OwnPassword(_), Err(ProposalError::Lost(_))) => Err(Reason::PersistFailed),
+        (_, Err(error)) => Err(cluster_error_reason(error)),
+        (C::OwnPassword(user), Ok(Applied::PasswordChanged { revision, .. })) => {
+            users::renew_session(ctx, id, Session { user, revision: revision.0, uses_role: false })
+        }
+        (C::Unlock, Ok(Applied::LockoutsCleared { addresses })) => ready(Payload::Unlocked(count(addresses))),
+        (C::Node(pending), Ok(_)) => ready(Payload::NodeChanged(pending.usage)),
+        (C::Flag, Ok(_)) => {
+            ready(Payload::FlagEnabled(FlagEnabled { refusal: None, unsupported_by: Vec::new() }))
+        }
+        (C::UpgradeBarrier, Ok(_)) => upgrade::raise_version(ctx, id),
+        (_, Ok(_)) => ready(Payload::Empty),
+    };
+    finish(ctx, id, outcome);
+}
+
+fn propose_cluster(ctx: &mut Context, id: RequestId, command: &Command, change: ClusterChange) -> Outcome {
+    ctx.propose_cluster(command, AdminClusterProposal(id, change));
+    PENDING
+}
+
+fn ready(reply: impl Into<Reply>) -> Outcome {
+    Ok(Some(reply.into()))
+}
+
+fn finish(ctx: &mut Context, id: RequestId, outcome: Outcome) {
+    if let Some(result) = outcome.transpose() {
+        ctx.reply(id, result.unwrap_or_else(Reply::Failed));
+    }
+}
+
+fn forward(body: Bytes) -> Message {
+    Message::Forward(Forward { session: 0, user: Bytes::new(), revision: 0, body })
+}
+
+fn respond(ctx: &mut Context, node: NodeId, call: CallId, body: Option<Bytes>) {
+    let reply = body.map_or(ForwardReply::NotServed { hint: None }, ForwardReply::Response);
+    ctx.rt.respond(node, call, Message::ForwardReply(reply));
+}
+
+fn resolve_topic(ctx: &mut Context, name: &Str) -> Result<TopicId, Reason> {
+    name.as_ref().and_then(|name| ctx.meta.topic(name)).ok_or(Reason::NoSuchTopic)
+}
+
+fn group_key(topic: TopicId, group: &Str) -> Result<GroupKey, Reason> {
+    let group = group.as_ref().and_then(|group| GroupName::new(group).ok()).ok_or(Reason::InvalidGroup)?;
+    Ok(GroupKey { topic, group })
+}
+
+/// A dry run reports a refusal in its reply, and a real run fails with it.
+fn refusal(refused: Option<Reason>, dry_run: bool) -> Result<Str, Reason> {
+    refused.map(|reason| if dry_run { Ok(reason.as_str().into()) } else { Err(reason) }).transpose()
+}
+
+fn count(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+fn text(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}

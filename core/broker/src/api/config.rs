@@ -1,6 +1,7 @@
 //! Node configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,12 +10,20 @@ pub use placement::lease::Timing;
 pub use placement::place::{MinDomains, Policy};
 use types::{Incarnation, NodeId, limits};
 
+use crate::api::build::Build;
 use crate::api::maintenance_config::{
     AutoSplitConfig, LagConfig, OrphanSweepConfig, RetentionConfig, ScrubConfig,
 };
-use crate::auth::Permissions;
-use crate::mutants::Mutant;
-use crate::node::cluster_events::LOCKOUT_RULES;
+use crate::api::session::Permissions;
+
+/// Default lockout rules: five failures lock for five minutes, and repeated lockouts last progressively
+/// longer.
+pub(crate) const LOCKOUT_RULES: LockoutRules = LockoutRules {
+    attempts_max: NonZeroU32::new(5).expect("five is not zero"),
+    duration_ms: 300_000,
+    progressive: true,
+    retention_ms: 3_600_000,
+};
 
 const SNAPSHOT_BYTES_DEFAULT: u64 = 4 * 1024 * 1024;
 const SNAPSHOT_ENTRIES_DEFAULT: u64 = 50_000;
@@ -36,9 +45,9 @@ pub struct Config {
     pub seed: u128,
     pub identity: NodeIdentity,
     /// The machine versions and formats that this node supports.
-    pub build: crate::Build,
+    pub build: Build,
     /// The cluster is not created at, or finalized to, a higher machine version than this. At least 1.
-    pub machine_version_pin: Option<crate::MachineVersion>,
+    pub machine_version_pin: Option<metadata::machine::Version>,
     /// The format of the data directories.
     pub format: u16,
     /// What to do on a first start, when there is no metadata.
@@ -116,9 +125,6 @@ pub struct Config {
     pub lockout: LockoutRules,
     pub store: storage::store::Config,
     pub raft_log: storage::raft_log::Config,
-    /// A deliberately injected bug that the simulator must detect.
-    #[cfg(any(test, feature = "mutants"))]
-    pub mutant: Option<Mutant>,
 }
 
 /// Placement constraints for Raft members and segment replicas. Must be identical on all nodes.
@@ -137,8 +143,8 @@ pub struct Placement {
     pub vnode_require: Option<types::selector::Selector>,
     /// Nodes that match more of these terms are used first for vnode members.
     pub vnode_prefer: Option<types::selector::Selector>,
-    /// The number of nodes that the cluster was set up with. If set, vnodes move by themselves to those nodes,
-    /// and whenever their placement breaks a constraint or `max_skew`.
+    /// The number of nodes that the cluster was set up with. If set, vnodes move by themselves to those
+    /// nodes, and whenever their placement breaks a constraint or `max_skew`.
     pub initial_nodes: Option<usize>,
 }
 
@@ -219,9 +225,9 @@ impl Config {
                 flags: BTreeSet::new(),
                 incarnation: Incarnation(1),
             },
-            build: crate::Build::CURRENT,
+            build: Build::CURRENT,
             machine_version_pin: None,
-            format: crate::Build::CURRENT.format(),
+            format: Build::CURRENT.format(),
             bootstrap: BootstrapMode::Create { vnodes: 1 },
             vnode_replicas: 3,
             replace_after: REPLACE_AFTER_DEFAULT,
@@ -260,21 +266,6 @@ impl Config {
             lockout: LOCKOUT_RULES,
             store: storage::store::Config::default(),
             raft_log: storage::raft_log::Config::default(),
-            #[cfg(any(test, feature = "mutants"))]
-            mutant: None,
         }
-    }
-
-    /// Whether `mutant` is enabled.
-    #[cfg(any(test, feature = "mutants"))]
-    pub(crate) fn has_mutant(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
-    }
-
-    /// Always false: mutants are compiled out of this build.
-    #[cfg(not(any(test, feature = "mutants")))]
-    #[expect(clippy::unused_self, reason = "keeps the signature identical with and without mutants")]
-    pub(crate) fn has_mutant(&self, _: Mutant) -> bool {
-        false
     }
 }

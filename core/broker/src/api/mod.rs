@@ -3,8 +3,14 @@
 pub mod action;
 pub mod build;
 pub mod config;
+pub mod dispatch;
 pub mod event;
+pub(crate) mod health_log;
 pub mod maintenance_config;
-mod names;
-pub mod stats;
+pub mod policy;
+pub mod repair_log;
+pub mod reply;
+pub mod request;
+pub mod session;
+pub(crate) mod stats;
 pub mod trace;

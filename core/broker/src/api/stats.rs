@@ -2,14 +2,6 @@
 
 use metadata::vnode::TopicOverview;
 use storage::{raft_log, store};
-use types::TopicId;
-
-use crate::DomainViolations;
-use crate::api::action::SealCause;
-use crate::node::Node;
-use crate::replica::disk_health::StorageFailures;
-use crate::write::idempotence::DedupStats;
-use crate::write::range_writer::WriterState;
 
 /// A point-in-time snapshot of a node's statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,91 +98,43 @@ pub struct TopicStats {
     pub domain_violations: usize,
 }
 
-impl Node {
-    /// Describes at most `max` topics in id order, starting at `first`, and returns where the next page starts.
-    /// Segments are visited only if the topic has placement rules.
-    #[must_use]
-    pub fn topic_stats(&self, first: TopicId, max: usize) -> (Vec<TopicStats>, Option<TopicId>) {
-        let ids = self.ctx.meta.topic_ids_from(first, max + 1);
-        let stats = ids.iter().take(max).filter_map(|id| {
-            let overview = self.ctx.meta.state_for(*id).topic_overview(*id)?;
-            Some(TopicStats { overview, domain_violations: self.ctx.topic_domain_violations(*id) })
-        });
-        (stats.collect(), ids.get(max).copied())
-    }
+/// Counts of placements that break their rules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DomainViolations {
+    /// Segments in the vnodes that this node leads.
+    pub segments: usize,
+    /// Raft groups of the vnodes that this node leads.
+    pub vnodes: usize,
+}
 
-    /// The name, applied index and state hash of each Raft group that this node follows. Equal indexes must
-    /// have equal hashes on all nodes. Takes time linear in the size of the metadata.
-    #[must_use]
-    pub fn state_hashes(&self) -> Vec<(String, types::RaftIndex, u64)> {
-        let (meta, cluster) = (&self.ctx.meta, self.ctx.meta.cluster());
-        let vnodes = cluster.topology().into_iter().flat_map(|ring| ring.placements.keys());
-        let vnodes = vnodes.map(|id| (id, meta.vnode_state(*id)));
-        vnodes
-            .map(|(id, state)| (format!("vnode {id}"), state.applied(), state.state_hash()))
-            .chain([("cluster".to_owned(), cluster.applied(), cluster.state_hash())])
-            .collect()
-    }
+/// Idempotent produce counters since startup, per sub-batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DedupStats {
+    /// Duplicates that got the original's outcome and stored nothing.
+    pub duplicates: u64,
+    /// Retries that were partly stored in an ancestor range, so only the rest was appended.
+    pub partial_duplicates: u64,
+    /// Refused because they were too old to check for duplicates.
+    pub forgotten: u64,
+    /// Refused because the producer has a newer epoch.
+    pub fenced: u64,
+    /// Refused because their first-send time was ahead of the local clock.
+    pub clock_ahead: u64,
+    /// Refused because no replica could be read to recover the producer state.
+    pub unreadable: u64,
+    /// Reads of earlier segments to recover producer state.
+    pub reads: u64,
+}
 
-    /// What the segment store has flushed and found corrupt since startup. Takes constant time.
-    #[must_use]
-    pub fn store_totals(&self) -> store::Totals {
-        let mut totals = self.ctx.store().totals();
-        totals.damaged.truncated += self.scrub.mismatches;
-        totals
-    }
-
-    /// Append outcomes since startup. Takes constant time.
-    #[must_use]
-    pub fn quorum_totals(&self) -> QuorumStats {
-        self.quorum_stats
-    }
-
-    /// The number of (user, address) pairs that are locked out now.
-    #[must_use]
-    pub fn active_lockout_count(&self) -> usize {
-        self.ctx.meta.cluster().locked_count(self.ctx.wall)
-    }
-
-    /// Collects statistics in time linear in the number of ranges and replicas. Call it at most a few times a
-    /// minute.
-    #[must_use]
-    pub fn gauges(&self) -> Gauges {
-        let mut gauges = Gauges {
-            topics: self.ctx.meta.topic_count(),
-            ranges: self.ranges.len(),
-            unavailable_segments: self.repair.unavailable(),
-            repairing_segments: self.repair.repairing(),
-            under_replicated_segments: self.repair.under_replicated(),
-            blocked_ranges: self.blocked.len(),
-            produces_in_flight: self.admission.in_flight(),
-            pending_fetches: self.long_polls.len(),
-            streams: self.streams.len(),
-            groups: self.groups.count(),
-            orphan_replicas: self.orphans.count(),
-            reads: self.reads.gauges(),
-            store: self.ctx.store().gauges(),
-            raft_log: self.ctx.meta.log_gauges(),
-            cluster: self.ctx.meta.cluster_gauges(),
-            domain_violations: self.ctx.domain_violations(),
-            dedup: self.dedup_stats,
-            quorums: self.quorum_stats,
-            failures: self.ctx.disk_health.failures,
-            ..Gauges::default()
-        };
-        for range in self.ranges.values() {
-            let (producers, requests) = range.producers.len();
-            gauges.producers = (gauges.producers.0 + producers, gauges.producers.1 + requests);
-            match &range.state {
-                WriterState::Open(_) => gauges.open_segments += 1,
-                WriterState::Stopped => gauges.stopped_ranges += 1,
-                WriterState::Sealing(sealer) => {
-                    gauges.rolling_segments +=
-                        usize::from(matches!(sealer.cause, SealCause::Size | SealCause::Age));
-                }
-                _ => {}
-            }
-        }
-        gauges
-    }
+/// Storage errors and corrupt replicas since startup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StorageFailures {
+    /// The volume was full.
+    pub enospc: u64,
+    /// The device failed.
+    pub eio: u64,
+    /// The volume was read-only.
+    pub erofs: u64,
+    /// Corruption and all other errors.
+    pub other: u64,
 }

@@ -4,12 +4,10 @@
 use std::time::Duration;
 
 use replication::repair::Failure;
-use types::{RangeId, SegmentId};
+use types::{NodeId, RangeId, SegmentId};
 use wire::Reason;
 
-use crate::api::event::RpcId;
-use crate::node::{Context, Node};
-use crate::write::produce::Requester;
+use crate::api::event::{CallId, RequestId, RpcId};
 
 /// A step that the node's events and actions do not show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,23 +24,16 @@ pub enum TraceEvent {
     Repaired { segment: SegmentId, records: u64, bytes: u64, elapsed: Duration, failure: Option<Failure> },
 }
 
-impl Node {
-    /// Starts collecting trace events. The driver must then drain them before it performs any actions.
-    pub fn enable_trace_events(&mut self) {
-        self.ctx.trace_events = Some(Vec::new());
-    }
-
-    /// The trace events since the previous call, in order.
-    pub fn take_trace_events(&mut self) -> Vec<TraceEvent> {
-        self.ctx.trace_events.as_mut().map(std::mem::take).unwrap_or_default()
-    }
-}
-
-impl Context {
-    #[inline]
-    pub(crate) fn trace(&mut self, event: impl FnOnce() -> TraceEvent) {
-        if let Some(events) = &mut self.trace_events {
-            events.push(event());
-        }
-    }
+/// The party waiting for records to become durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Requester {
+    /// A client of this node.
+    Client(RequestId),
+    /// A peer that forwarded a sub-batch on behalf of its client.
+    Peer {
+        node: NodeId,
+        call: CallId,
+        /// Zero-based index of the sub-batch within the RPC.
+        index: u32,
+    },
 }

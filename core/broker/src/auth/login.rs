@@ -9,166 +9,128 @@
 //!   in parallel therefore reveals no more than guessing sequentially.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::cluster::{self as cluster_state, Address, UserName};
+use metadata::cluster::{self, Address, Attempt, Command, UserName};
 use wire::Reason;
 
-use crate::api::action::{Credentials, LogEvent, Reply};
-use crate::api::event::{Login, RequestId};
-use crate::auth::Session;
-use crate::auth::users;
-use crate::metadata::ProposalFailure;
-use crate::mutants::Mutant;
-use crate::node::Node;
-use crate::node::cluster_events::Error;
+use crate::api::action::LogEvent;
+use crate::api::event::RequestId;
+use crate::api::reply::{Credentials, Reply};
+use crate::api::request::Login;
+use crate::api::session::{LockedUser, Session};
+use crate::context::Context;
+use crate::metadata::cluster_error_reason;
+use crate::runtime::ClusterResult;
+use crate::runtime::tags::auth::AuthProposal;
 
-/// Interval between checks for expired lockouts.
-const LOCKOUT_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-
-impl Node {
-    /// Handles one step of a login.
-    pub(crate) fn login(&mut self, id: RequestId, login: Login) {
-        if !self.is_serving() {
-            return self.ctx.reply(id, Reply::Failed(Reason::Unavailable));
+/// Handles one step of a login.
+pub(crate) fn login(ctx: &mut Context, id: RequestId, login: Login) {
+    match login {
+        _ if !ctx.rt.is_serving() => ctx.reply(id, Reply::Failed(Reason::Unavailable)),
+        Login::Credentials { username, address } => {
+            let name = user_name(&username);
+            let user = name.as_ref().and_then(|name| ctx.meta.cluster().user(name));
+            let credentials = Credentials {
+                hash: user.map(|user| user.hash.shared()),
+                revision: user.map_or(0, |user| user.revision.0),
+                locked: name.is_some_and(|name| is_locked(ctx, &name, &address)),
+            };
+            ctx.reply(id, Reply::Credentials(credentials));
         }
-        match login {
-            Login::Credentials { username, address } => {
-                let credentials = match user_name(&username) {
-                    Some(user) => self.ctx.credentials(&user, self.is_locked(&user, &address)),
-                    // No user can have this name, so failures are not tracked.
-                    None => Credentials { hash: None, revision: 0, locked: false },
-                };
-                self.ctx.reply(id, Reply::Credentials(credentials));
-            }
-            Login::Proven { username } => {
-                let session = user_name(&username).and_then(|user| self.ctx.session_of(&user));
-                self.ctx.reply(
-                    id,
-                    session.map_or(Reply::Failed(Reason::InvalidCredentials), Reply::Authenticated),
-                );
-            }
-            Login::Failed { username, address } => self.login_failed(id, &username, address),
-            Login::Succeeded { username, address, revision } => {
-                if let Err(reason) = self.login_succeeded(id, &username, &address, revision) {
-                    self.ctx.reply(id, Reply::Failed(reason));
-                }
+        Login::Proven { username } => {
+            ctx.reply(id, session_of(ctx, &username).map_or_else(Reply::Failed, Reply::Authenticated));
+        }
+        Login::Failed { username, address } => record_failure(ctx, id, username, address),
+        Login::Succeeded { username, address, revision } => {
+            if let Err(reason) = record_success(ctx, id, username, &address, revision) {
+                ctx.reply(id, Reply::Failed(reason));
             }
         }
     }
+}
 
-    fn is_locked(&self, user: &str, address: &str) -> bool {
-        let Some(address) = Address::new(address.as_bytes()) else { return false };
-        self.ctx.meta.cluster().locked_until(user, &address).is_some_and(|until| until > self.ctx.wall)
+fn record_failure(ctx: &mut Context, id: RequestId, username: Bytes, address: Arc<str>) {
+    // No user can have an invalid name, so its failures are not tracked.
+    let Some(user) = user_name(&username) else { return ctx.reply(id, Reply::DONE) };
+    if is_locked(ctx, &user, &address) {
+        return ctx.reply(id, Reply::Failed(Reason::AccountLocked));
     }
+    let attempt = Attempt { user: username, address: address.to_string().into(), at: ctx.rt.wall };
+    let command = Command::RecordFailure { attempt, rules: ctx.rt.config.lockout };
+    ctx.propose_cluster(&command, AuthProposal::LoginFailed { id, user, address });
+}
 
-    fn login_failed(&mut self, id: RequestId, username: &Bytes, address: Arc<str>) {
-        match user_name(username) {
-            None => self.ctx.reply(id, Reply::Done),
-            Some(user) if self.is_locked(&user, &address) => {
-                self.ctx.reply(id, Reply::Failed(Reason::AccountLocked));
-            }
-            Some(user) => {
-                if self.ctx.config.has_mutant(Mutant::CountLate) {
-                    self.ctx.reply(id, Reply::Done);
-                }
-                self.ctx.record_failure(id, user, address);
-            }
+/// Replies to a failed login once it is recorded, or found to have raced with a new lockout.
+pub(super) fn on_failure_recorded(
+    ctx: &mut Context,
+    id: RequestId,
+    user: Arc<str>,
+    address: Arc<str>,
+    result: ClusterResult,
+) {
+    let reply = match result {
+        Ok(cluster::Reply::FailureRecorded { count, locked_until: Some(until), locked_now: true }) => {
+            let duration_ms = ctx.rt.config.lockout.lock_ms(count).unwrap_or_default();
+            ctx.log(LogEvent::AccountLocked { user, address, failures: count, duration_ms, until });
+            Reply::DONE
         }
-    }
+        Ok(cluster::Reply::FailureRecorded { locked_until: Some(_), .. }) => {
+            Reply::Failed(Reason::AccountLocked)
+        }
+        Ok(_) => Reply::DONE,
+        Err(error) => Reply::Failed(cluster_error_reason(error)),
+    };
+    ctx.reply(id, reply);
+}
 
-    /// Replies to a failed login once it is recorded, or found to have raced with a new lockout.
-    pub(crate) fn on_login_failure_recorded(
-        &mut self,
-        id: RequestId,
-        user: Arc<str>,
-        address: Arc<str>,
-        result: Result<cluster_state::Reply, Error>,
-    ) {
-        if let Ok(cluster_state::Reply::FailureRecorded {
-            count,
-            locked_until: Some(until),
-            locked_now: true,
-        }) = result
-        {
-            let duration_ms = self.ctx.config.lockout.lock_ms(count).unwrap_or_default();
-            self.ctx.log(LogEvent::AccountLocked { user, address, failures: count, duration_ms, until });
-        }
-        if self.ctx.config.has_mutant(Mutant::CountLate) {
-            return;
-        }
-        let reply = match result {
-            Ok(cluster_state::Reply::FailureRecorded {
-                locked_until: Some(_), locked_now: false, ..
-            }) => Reply::Failed(Reason::AccountLocked),
-            Ok(_) => Reply::Done,
-            Err(error) => Reply::Failed(login_reason(error)),
-        };
-        self.ctx.reply(id, reply);
+fn record_success(
+    ctx: &mut Context,
+    id: RequestId,
+    username: Bytes,
+    address: &str,
+    revision: u64,
+) -> Result<(), Reason> {
+    let session = session_of(ctx, &username)?;
+    if is_locked(ctx, &session.user, address) {
+        return Err(Reason::AccountLocked);
     }
+    // The password changed while the server was verifying it.
+    if session.revision != revision {
+        return Err(Reason::InvalidCredentials);
+    }
+    let has_failures = Address::new(address.as_bytes())
+        .is_some_and(|address| ctx.meta.cluster().lockout(&session.user, &address).is_some());
+    if has_failures {
+        let command = Command::RecordSuccess { user: username, address: address.to_owned().into() };
+        ctx.propose_cluster(&command, AuthProposal::LoggedIn { id, session });
+    } else {
+        ctx.reply(id, Reply::Authenticated(session));
+    }
+    Ok(())
+}
 
-    fn login_succeeded(
-        &mut self,
-        id: RequestId,
-        username: &Bytes,
-        address: &Arc<str>,
-        revision: u64,
-    ) -> Result<(), Reason> {
-        let user = user_name(username).ok_or(Reason::InvalidCredentials)?;
-        let session = self.ctx.session_of(&user).ok_or(Reason::InvalidCredentials)?;
-        if self.is_locked(&user, address) {
-            return Err(Reason::AccountLocked);
-        }
-        // The password changed while the server was verifying it.
-        if session.revision != revision {
-            return Err(Reason::InvalidCredentials);
-        }
-        let has_failures = Address::new(address.as_bytes())
-            .is_some_and(|address| self.ctx.meta.cluster().lockout(&user, &address).is_some());
-        if has_failures {
-            self.ctx.record_success(id, session, address);
-        } else {
-            self.ctx.reply(id, Reply::Authenticated(session));
-        }
-        Ok(())
-    }
+/// A session at the user's current revision.
+fn session_of(ctx: &Context, username: &[u8]) -> Result<Session, Reason> {
+    let user = user_name(username).ok_or(Reason::InvalidCredentials)?;
+    let revision = ctx.meta.cluster().user(&user).ok_or(Reason::InvalidCredentials)?.revision.0;
+    Ok(Session { user, revision, uses_role: false })
+}
 
-    /// Completes a login after its failure count has been reset.
-    pub(crate) fn on_login_success_recorded(
-        &mut self,
-        id: RequestId,
-        session: Session,
-        result: Result<cluster_state::Reply, Error>,
-    ) {
-        let reply = match result {
-            Ok(_) => Reply::Authenticated(session),
-            Err(error) => Reply::Failed(login_reason(error)),
-        };
-        self.ctx.reply(id, reply);
-    }
+/// The lockouts in force, sorted by user and address.
+pub(crate) fn locked_users(ctx: &Context) -> impl Iterator<Item = LockedUser<'_>> {
+    ctx.meta.cluster().all_lockouts().filter_map(|(user, address, lockout)| {
+        let until = lockout.locked_until.filter(|until| *until > ctx.rt.wall)?;
+        Some(LockedUser { user: user.as_str(), address: address.as_str(), failures: lockout.count, until })
+    })
+}
 
-    /// Periodically proposes the removal of expired lockouts.
-    pub(crate) fn tick_lockouts(&mut self) {
-        if self.lockout_sweep_at > self.ctx.now || !self.is_serving() {
-            return;
-        }
-        self.lockout_sweep_at = self.ctx.now.plus(LOCKOUT_SWEEP_INTERVAL);
-        if self.ctx.meta.cluster().has_expired_lockouts(self.ctx.wall) {
-            self.ctx.expire_lockouts();
-        }
-    }
+fn is_locked(ctx: &Context, user: &str, address: &str) -> bool {
+    let Some(address) = Address::new(address.as_bytes()) else { return false };
+    ctx.meta.cluster().locked_until(user, &address).is_some_and(|until| until > ctx.rt.wall)
 }
 
 /// Returns `None` if the bytes are not a valid user name.
 fn user_name(username: &[u8]) -> Option<Arc<str>> {
     UserName::new(username).ok().map(|name| name.shared())
-}
-
-fn login_reason(error: Error) -> Reason {
-    match error {
-        Error::Refused(refusal) => users::refusal_reason(refusal),
-        Error::Lost(ProposalFailure::NotCommitted) => Reason::Unavailable,
-        Error::Lost(ProposalFailure::Unknown) => Reason::Timeout,
-    }
 }

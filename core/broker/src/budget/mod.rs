@@ -3,14 +3,12 @@
 //! A [`Pool`] shares a fixed amount, [`Quotas`] limit byte rates, and `Reserve` rations the last entries of a
 //! replicated table. The server uses the first two for the resources that it owns.
 
-mod consumers;
 mod pool;
 mod quota;
 mod reserve;
 
 use types::limits;
 
-pub(crate) use consumers::ConsumerSlots;
 pub use pool::{Account, Charge, Pool, Usage, Waiting};
 pub use quota::{ByteRates, Quotas};
 pub(crate) use reserve::Reserve;

@@ -1,7 +1,7 @@
 //! How a node tells the cluster about its build.
 //!
-//! The facts travel among the node's supported feature flags, as `build.KEY.VALUE`. Every release stores those
-//! verbatim, so they replicate at any machine version, and a node that is rolled back replaces them.
+//! The facts travel among the node's supported feature flags, as `build.KEY.VALUE`. Every release stores
+//! those verbatim, so they replicate at any machine version, and a node that is rolled back replaces them.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,11 @@ use bytes::Bytes;
 use metadata::cluster::Node as NodeEntry;
 use wire::response::NodeBuild;
 
-use crate::{Build, Config};
+use crate::api::build::Build;
+use crate::api::config::Config;
 
 /// Starts the names that are not real flags, and so cannot be enabled.
-pub(super) const PREFIX: &str = "build.";
+pub(crate) const PREFIX: &str = "build.";
 
 /// The flags that the node registers.
 pub(super) fn flags(config: &Config) -> BTreeSet<String> {
@@ -29,7 +30,7 @@ pub(super) fn flags(config: &Config) -> BTreeSet<String> {
 }
 
 /// Reads back what [`flags`] registered.
-pub(super) fn build_of(node: &NodeEntry, alive: bool) -> NodeBuild {
+pub(crate) fn build_of(node: &NodeEntry, alive: bool) -> NodeBuild {
     let text =
         |key: &str| node.flags.iter().find_map(|flag| flag.as_str().strip_prefix(PREFIX)?.strip_prefix(key));
     let number = |key: &str| text(key)?.parse::<u16>().ok();

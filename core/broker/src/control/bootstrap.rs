@@ -103,26 +103,6 @@ pub enum Discovery {
     Create,
 }
 
-/// A deliberately injected bug that the simulator must detect.
-#[cfg(feature = "mutants")]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mutant {
-    /// Any node that reaches a quorum creates a cluster, not only the founder.
-    AnyNodeFounds,
-    /// The founder mistakes its own unfinished cluster for another node's.
-    JoinOwnCluster,
-    /// The founder generates a new id after an interrupted bootstrap.
-    RegenerateId,
-    /// The founder waits only for a majority of the seeds, without the operator's consent.
-    IgnoreAbsentSeeds,
-}
-
-#[cfg(feature = "mutants")]
-impl Mutant {
-    pub const ALL: [Self; 4] =
-        [Self::AnyNodeFounds, Self::JoinOwnCluster, Self::RegenerateId, Self::IgnoreAbsentSeeds];
-}
-
 /// The cluster discovery state machine.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
@@ -134,8 +114,6 @@ pub struct Bootstrap {
     pending: Option<ClusterIdentity>,
     /// Connected peers that have no cluster, with their names.
     connected: BTreeMap<NodeId, String>,
-    #[cfg(feature = "mutants")]
-    mutant: Option<Mutant>,
 }
 
 impl Bootstrap {
@@ -143,23 +121,7 @@ impl Bootstrap {
     #[must_use]
     pub fn new(role: Role, quorum: Quorum, seeds: Vec<String>, stored: Option<ClusterIdentity>) -> Self {
         let pending = stored.filter(|stored| stored.founded);
-        Self {
-            role,
-            quorum,
-            seeds,
-            pending,
-            connected: BTreeMap::new(),
-            #[cfg(feature = "mutants")]
-            mutant: None,
-        }
-    }
-
-    #[cfg(feature = "mutants")]
-    #[must_use]
-    pub fn with_mutant(self, mutant: Option<Mutant>) -> Self {
-        let pending = self.pending.filter(|_| mutant != Some(Mutant::RegenerateId));
-        let quorum = if mutant == Some(Mutant::IgnoreAbsentSeeds) { Quorum::Majority } else { self.quorum };
-        Self { mutant, pending, quorum, ..self }
+        Self { role, quorum, seeds, pending, connected: BTreeMap::new() }
     }
 
     /// Records a connected peer and its cluster id. Returns the outcome once discovery is complete.
@@ -172,8 +134,6 @@ impl Bootstrap {
     ) -> Option<Discovery> {
         if let Some(control_plane) = cluster {
             let own = self.pending.filter(|pending| pending.control_plane == control_plane);
-            #[cfg(feature = "mutants")]
-            let own = own.filter(|_| self.mutant != Some(Mutant::JoinOwnCluster));
             return Some(own.map_or(Discovery::Join(control_plane), Discovery::ResumeCreate));
         }
         self.connected.insert(node, name);
@@ -197,12 +157,7 @@ impl Bootstrap {
             Quorum::All => 0,
             Quorum::Majority => self.seeds.len() / 2,
         };
-        let has_quorum = self.absent_seeds().count() <= absent_max;
-        #[cfg(feature = "mutants")]
-        if self.mutant == Some(Mutant::AnyNodeFounds) {
-            return has_quorum;
-        }
-        self.role == Role::Founder && has_quorum
+        self.role == Role::Founder && self.absent_seeds().count() <= absent_max
     }
 }
 

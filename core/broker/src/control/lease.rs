@@ -1,22 +1,14 @@
-//! The cluster lease, and the vnode placement that its holder performs.
-//!
-//! A vnode keeps its members while they belong to the cluster, gains members while it is under-replicated,
-//! and loses those that are draining. Any other move requires a rebalance.
+//! The cluster lease. Its holder places vnodes and changes the ring, under the lease's fence token.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metadata::cluster::{
-    self as cluster_state, AcquireLease, ChangeRing, Command, Renewal, Reply, RingAction,
-};
+use metadata::cluster::{self as cluster_state, AcquireLease, Command, Renewal, Reply};
 use placement::lease::{Action, Attempt, LeaseHolder, LeaseReply, Timing};
-use placement::rank::Item;
-use types::{FenceToken, Instant, NodeId, VnodeId};
+use types::{FenceToken, Instant};
 
-use super::{ControlProposal, NodeView, members};
-use crate::mutants::Mutant;
-use crate::node::Node;
-use crate::node::cluster_events;
+use crate::context::Context;
+use crate::runtime::ClusterResult;
+use crate::runtime::tags::control::ControlClusterProposal;
 
 /// This node's view of the lease.
 #[derive(Debug)]
@@ -33,10 +25,6 @@ pub(super) struct Lease {
 impl Lease {
     pub(super) fn new(timing: Timing) -> Self {
         Self { timing, holder: None, was_leader: false, last_renewal: None }
-    }
-
-    fn holder(&mut self, now: Instant) -> &mut LeaseHolder {
-        self.holder.get_or_insert_with(|| LeaseHolder::new(self.timing, now))
     }
 
     /// Records the time if the lease has been renewed.
@@ -58,18 +46,16 @@ impl Lease {
     pub(super) fn fence(&self, now: Instant) -> Option<FenceToken> {
         self.holder.as_ref()?.fence(now)
     }
-}
 
-impl Node {
     /// Acquires, renews or releases the lease. Only the cluster Raft leader tries to hold it, because its
     /// proposals commit fastest.
-    pub(super) fn tick_lease(&mut self) {
-        let now = self.ctx.now;
+    pub(super) fn reconcile(&mut self, ctx: &mut Context) {
+        let now = ctx.rt.now;
         let mut actions = Vec::new();
-        self.control.lease.observe(self.ctx.meta.cluster().lease(), now);
-        let is_leader = self.ctx.meta.leads(crate::metadata::CLUSTER);
-        let was_leader = std::mem::replace(&mut self.control.lease.was_leader, is_leader);
-        let holder = self.control.lease.holder(now);
+        self.observe(ctx.meta.cluster().lease(), now);
+        let is_leader = ctx.meta.leads(crate::metadata::CLUSTER);
+        let was_leader = std::mem::replace(&mut self.was_leader, is_leader);
+        let holder = self.holder.get_or_insert_with(|| LeaseHolder::new(self.timing, now));
         match (was_leader, is_leader) {
             (false, false) => return,
             (true, false) => holder.release(now, &mut actions),
@@ -79,41 +65,41 @@ impl Node {
             }
             (true, true) => holder.tick(now, &mut actions),
         }
-        self.run_lease_actions(actions);
+        self.run(ctx, actions);
     }
 
-    pub(super) fn on_lease_result(&mut self, attempt: Attempt, result: Result<Reply, cluster_events::Error>) {
+    pub(super) fn on_result(&mut self, ctx: &mut Context, attempt: Attempt, result: ClusterResult) {
         let reply = match result {
             Ok(Reply::LeaseGranted(fence)) => LeaseReply::Granted(fence),
             Ok(Reply::LeaseHeld { .. }) => LeaseReply::HeldByOther,
-            Ok(_) | Err(_) => LeaseReply::Unreachable,
+            _ => LeaseReply::Unreachable,
         };
         let mut actions = Vec::new();
-        if let Some(holder) = &mut self.control.lease.holder {
-            holder.on_reply(self.ctx.now, attempt, reply, &mut actions);
+        if let Some(holder) = &mut self.holder {
+            holder.on_reply(ctx.rt.now, attempt, reply, &mut actions);
         }
-        self.run_lease_actions(actions);
+        self.run(ctx, actions);
     }
 
-    fn run_lease_actions(&mut self, actions: Vec<Action>) {
-        let candidate = self.ctx.config.node;
+    fn run(&mut self, ctx: &mut Context, actions: Vec<Action>) {
+        let candidate = ctx.rt.config.node;
         for action in actions {
             match action {
                 Action::Acquire(attempt) => {
                     let duration_ms =
-                        u64::try_from(self.ctx.config.lease.duration().as_millis()).unwrap_or(u64::MAX);
-                    let lease = self.ctx.meta.cluster().lease();
-                    let expired = match self.ctx.config.has_mutant(Mutant::TakeLease) {
-                        true => Some(lease.renewal()),
-                        false => self.control.lease.expired_renewal(lease, self.ctx.now),
-                    };
-                    let acquire = AcquireLease { candidate, duration_ms, at: self.ctx.wall, expired };
-                    let continuation = cluster_events::Continuation::Control(ControlProposal::Lease(attempt));
-                    self.ctx.propose_cluster(&Command::AcquireLease(acquire), continuation);
+                        u64::try_from(ctx.rt.config.lease.duration().as_millis()).unwrap_or(u64::MAX);
+                    let expired = self.expired_renewal(ctx.meta.cluster().lease(), ctx.rt.now);
+                    let acquire = AcquireLease { candidate, duration_ms, at: ctx.rt.wall, expired };
+                    ctx.propose_cluster(
+                        &Command::AcquireLease(acquire),
+                        ControlClusterProposal::Lease(attempt),
+                    );
                 }
                 Action::Release(fence) => {
-                    let continuation = cluster_events::Continuation::Control(ControlProposal::ReleaseLease);
-                    self.ctx.propose_cluster(&Command::ReleaseLease { candidate, fence }, continuation);
+                    ctx.propose_cluster(
+                        &Command::ReleaseLease { candidate, fence },
+                        ControlClusterProposal::ReleaseLease,
+                    );
                 }
                 // The control loop derives its work from the metadata.
                 Action::Acquired(_) | Action::Lost(_) => {}
@@ -122,81 +108,10 @@ impl Node {
     }
 
     /// Releases the lease. The next holder gets a new fence token, even if it is this node.
-    pub(super) fn release_lease(&mut self) {
-        let Some(holder) = &mut self.control.lease.holder else { return };
+    pub(super) fn release(&mut self, ctx: &mut Context) {
+        let Some(holder) = &mut self.holder else { return };
         let mut actions = Vec::new();
-        holder.release_and_reacquire(self.ctx.now, &mut actions);
-        self.run_lease_actions(actions);
-    }
-
-    /// If this node holds the lease, proposes the next change of a vnode's members.
-    pub(super) fn place_vnodes(&mut self) {
-        let held_fence = self.control.lease.fence(self.ctx.now);
-        self.reset_rebalance_if_deposed(held_fence);
-        let Some(fence) = held_fence.filter(|_| !self.control.placement_in_flight) else { return };
-        // Repair takes priority over rebalancing.
-        let Some((vnode, nodes)) = self.next_placement().or_else(|| self.next_rebalance_move()) else {
-            return;
-        };
-        let expected = self.ctx.meta.cluster().topology().map_or(0, |topology| topology.version);
-        let action = RingAction::SetPlacement { vnode, nodes };
-        self.control.placement_in_flight = true;
-        let change = Command::ChangeRing(ChangeRing { expected, fence, action });
-        self.ctx.propose_cluster(&change, cluster_events::Continuation::Control(ControlProposal::PlaceVnode));
-    }
-
-    fn next_placement(&self) -> Option<(VnodeId, Vec<NodeId>)> {
-        let view = self.node_view();
-        let topology = self.ctx.meta.cluster().topology()?;
-        topology.placements.iter().find_map(|(vnode, current)| {
-            let repaired = self.choose_vnode_members(*vnode, current, &view);
-            let desired = self.order_by_preferred_leader(*vnode, current, repaired);
-            (!desired.is_empty() && desired != *current).then_some((*vnode, desired))
-        })
-    }
-
-    /// Chooses a vnode's members given its `current` ones, which may be empty. With `max_skew` set, new
-    /// members come from nodes below the load cap, provided that there are enough of them.
-    pub(super) fn choose_vnode_members(
-        &self,
-        vnode: VnodeId,
-        current: &[NodeId],
-        view: &NodeView,
-    ) -> Vec<NodeId> {
-        let rf = self.ctx.config.vnode_replicas.max(1);
-        let (item, rules) = (Item::Vnode(vnode), self.ctx.vnode_rules());
-        let repair =
-            |view: &NodeView| members::repair_members(item, current, view, rf, rules.domains.as_ref());
-        let eligible = view.eligible.iter().copied().filter(|node| rules.allows(*node)).collect();
-        let allowed = NodeView { eligible, ..view.clone() };
-        // A quorum matters more than a constraint. Rebalancing corrects the placement later.
-        let view = if allowed.eligible.len() < rf { view } else { &allowed };
-        let unconstrained = repair(view);
-        let Some(max_skew) = self.ctx.config.placement.max_skew else { return unconstrained };
-        let Some(topology) = self.ctx.meta.cluster().topology() else { return unconstrained };
-        let mut loads: BTreeMap<NodeId, usize> = BTreeMap::new();
-        let others = topology.placements.iter().filter(|(other, _)| **other != vnode);
-        others.flat_map(|(_, nodes)| nodes).for_each(|node| *loads.entry(*node).or_default() += 1);
-        let vnodes = topology.placements.len().max(1);
-        let cap = placement::place::load_cap(vnodes, rf, view.eligible.len(), max_skew);
-        let has_capacity =
-            |node: &NodeId| current.contains(node) || loads.get(node).is_none_or(|load| *load < cap);
-        let eligible = view.eligible.iter().copied().filter(has_capacity).collect();
-        let within_cap = repair(&NodeView { eligible, ..view.clone() });
-        if within_cap.len() < unconstrained.len() { unconstrained } else { within_cap }
-    }
-
-    /// The first member is the preferred leader. When the set changes, sorts it by rendezvous rank to spread
-    /// leaders.
-    fn order_by_preferred_leader(
-        &self,
-        vnode: VnodeId,
-        current: &[NodeId],
-        repaired: Vec<NodeId>,
-    ) -> Vec<NodeId> {
-        if repaired == current {
-            return repaired;
-        }
-        placement::rank::rank(Item::Vnode(vnode), &repaired)
+        holder.release_and_reacquire(ctx.rt.now, &mut actions);
+        self.run(ctx, actions);
     }
 }

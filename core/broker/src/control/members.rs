@@ -5,163 +5,145 @@
 //! them. A leader that must leave transfers leadership first.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use placement::domains::Domains;
 use placement::rank::Item;
 use placement::rebalance::{self, Step as MembershipStep};
 use placement::repair;
 use raft::{Change, Group, MemberRole};
-use types::{NodeId, VnodeId};
+use types::{Instant, NodeId, VnodeId};
 
-use crate::metadata::CLUSTER;
-use crate::mutants::Mutant;
-use crate::node::Node;
+use crate::context::Context;
+use crate::metadata::nodes::NodeView;
+use crate::metadata::{CLUSTER, is_lagging};
 use crate::runtime::liveness::Health;
 
-/// A member more than this many entries behind the commit index is lagging.
-const LAG_ENTRIES_MAX: u64 = 1_000;
+/// A gap this long between passes means that the process was paused. Its liveness view is then treated as
+/// stale for the same duration.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
 
-impl Node {
+#[derive(Debug, Default)]
+pub(super) struct RaftMembers {
+    checked_at: Option<Instant>,
+    /// No membership change is proposed before this time.
+    frozen_until: Instant,
+}
+
+impl RaftMembers {
     /// Takes one membership step in every group that this node leads.
-    pub(super) fn reconcile_raft_members(&mut self) {
-        let now = self.ctx.now;
-        if self
-            .control
-            .members_checked_at
-            .replace(now)
-            .is_some_and(|at| now.since(at) > super::PAUSE_THRESHOLD)
-        {
-            self.control.members_frozen_until = now.plus(super::PAUSE_THRESHOLD);
+    pub(super) fn reconcile(&mut self, ctx: &mut Context) {
+        let now = ctx.rt.now;
+        if self.checked_at.replace(now).is_some_and(|at| now.since(at) > PAUSE_THRESHOLD) {
+            self.frozen_until = now.plus(PAUSE_THRESHOLD);
         }
-        if now < self.control.members_frozen_until {
+        if now < self.frozen_until {
             return;
         }
-        let led: Vec<VnodeId> = self.ctx.meta.led_groups().collect();
+        let led: Vec<VnodeId> = ctx.meta.led_groups().collect();
         for id in led {
-            let desired = self.desired_raft_members(id);
+            let desired = desired_raft_members(ctx, id);
             if !desired.is_empty() {
-                self.step_raft_membership(id, &desired);
+                step_raft_membership(ctx, id, &desired);
             }
         }
-    }
-
-    fn desired_raft_members(&self, id: VnodeId) -> Vec<NodeId> {
-        if id == CLUSTER {
-            return self.desired_cluster_group_members();
-        }
-        let topology = self.ctx.meta.cluster().topology();
-        topology.and_then(|topology| topology.placements.get(&id)).cloned().unwrap_or_default()
-    }
-
-    fn desired_cluster_group_members(&self) -> Vec<NodeId> {
-        let Some(group) = self.ctx.meta.group(CLUSTER) else { return Vec::new() };
-        let current: Vec<NodeId> = group.members().iter().map(|(member, _)| member.node).collect();
-        let view = self.node_view();
-        let rf = cluster_group_size(view.members.len());
-        repair_members(Item::Cluster, &current, &view, rf, self.ctx.group_domains().as_ref())
-    }
-
-    fn step_raft_membership(&mut self, id: VnodeId, desired: &[NodeId]) {
-        let local = self.ctx.config.node;
-        let Some(group) = self.ctx.meta.group(id) else { return };
-        let mut membership = self.raft_membership(group);
-        // A departing voter that has only just disconnected still counts, so it stays until its replacements
-        // are ready.
-        let is_departing_but_alive =
-            |node: &&NodeId| !desired.contains(node) && self.ctx.liveness.health(**node) == Health::Alive;
-        let still_alive: Vec<NodeId> =
-            membership.voters.iter().filter(is_departing_but_alive).copied().collect();
-        membership.caught_up.extend(still_alive);
-        // A remaining member counts only while it is connected, however recently it responded.
-        membership
-            .caught_up
-            .retain(|node| *node == local || !desired.contains(node) || self.ctx.liveness.is_up(*node));
-        let next = self
-            .mutate_shrink_first(&membership, desired)
-            .unwrap_or_else(|| rebalance::next_step(&membership, desired));
-        let change = match next {
-            MembershipStep::Add(node) => Change::AddLearner(node),
-            MembershipStep::Promote(node) => Change::Promote(node),
-            MembershipStep::Remove(node) if node == local => {
-                let can_take_leadership =
-                    |node: &NodeId| *node != local && self.can_take_leadership(group, *node);
-                let successor = desired.iter().copied().find(can_take_leadership);
-                return self.ctx.transfer_leadership(id, successor);
-            }
-            MembershipStep::Remove(node) => Change::Remove(node),
-            MembershipStep::Wait(_) | MembershipStep::Blocked => return,
-            MembershipStep::Done => {
-                // Move leadership to the first member, so that leaders are spread as evenly as members.
-                let first = desired.first().copied();
-                let first = first.filter(|first| *first != local && self.can_take_leadership(group, *first));
-                return self.ctx.transfer_leadership(id, first.filter(|_| id != CLUSTER));
-            }
-        };
-        self.ctx.change_members(id, change);
     }
 }
 
-impl Node {
-    /// Whether `node` is a healthy voter that has every committed entry.
-    pub(super) fn can_take_leadership(&self, group: &Group, node: NodeId) -> bool {
-        let is_voter = |peer: &raft::PeerView| peer.member.node == node && peer.role == MemberRole::Voter;
-        let is_up_to_date = |peer: &raft::PeerView| peer.is_active && peer.matched >= group.commit();
-        self.ctx.liveness.is_usable(node) && group.peers().any(|peer| is_voter(&peer) && is_up_to_date(&peer))
+fn desired_raft_members(ctx: &Context, id: VnodeId) -> Vec<NodeId> {
+    if id == CLUSTER {
+        return desired_cluster_group_members(ctx);
     }
+    let topology = ctx.meta.cluster().topology();
+    topology.and_then(|topology| topology.placements.get(&id)).cloned().unwrap_or_default()
+}
 
-    /// Mutant hook: removes a departing voter before its replacement is ready.
-    fn mutate_shrink_first(
-        &self,
-        membership: &rebalance::Membership,
-        desired: &[NodeId],
-    ) -> Option<MembershipStep> {
-        let local = self.ctx.config.node;
-        let departing = membership.voters.iter().find(|node| **node != local && !desired.contains(node));
-        departing
-            .filter(|_| self.ctx.config.has_mutant(Mutant::ShrinkFirst))
-            .map(|node| MembershipStep::Remove(*node))
-    }
+fn desired_cluster_group_members(ctx: &Context) -> Vec<NodeId> {
+    let Some(group) = ctx.meta.group(CLUSTER) else { return Vec::new() };
+    let current: Vec<NodeId> = group.members().iter().map(|(member, _)| member.node).collect();
+    let view = ctx.meta.node_view(&ctx.rt);
+    let rf = cluster_group_size(view.members.len());
+    repair_members(Item::Cluster, &current, &view, rf, ctx.meta.group_domains().as_ref())
+}
 
-    fn raft_membership(&self, group: &Group) -> rebalance::Membership {
-        let mut membership = rebalance::Membership::default();
-        for (member, kind) in group.members().iter() {
-            match kind {
-                MemberRole::Learner if !self.ctx.config.has_mutant(Mutant::CountLearner) => {
-                    membership.learners.insert(member.node)
-                }
-                MemberRole::Voter | MemberRole::Learner => membership.voters.insert(member.node),
-            };
+fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
+    let local = ctx.rt.config.node;
+    let Some(group) = ctx.meta.group(id) else { return };
+    let mut membership = raft_membership(ctx, group);
+    // A departing voter that has only just disconnected still counts, so it stays until its replacements
+    // are ready.
+    let is_departing_but_alive =
+        |node: &&NodeId| !desired.contains(node) && ctx.rt.liveness.health(**node) == Health::Alive;
+    let still_alive: Vec<NodeId> = membership.voters.iter().filter(is_departing_but_alive).copied().collect();
+    membership.caught_up.extend(still_alive);
+    // A remaining member counts only while it is connected, however recently it responded.
+    membership
+        .caught_up
+        .retain(|node| *node == local || !desired.contains(node) || ctx.rt.liveness.is_up(*node));
+    let change = match rebalance::next_step(&membership, desired) {
+        MembershipStep::Add(node) => Change::AddLearner(node),
+        MembershipStep::Promote(node) => Change::Promote(node),
+        MembershipStep::Remove(node) if node == local => {
+            let is_ready = |node: &NodeId| *node != local && can_take_leadership(ctx, group, *node);
+            let successor = desired.iter().copied().find(is_ready);
+            return ctx.meta.transfer_leadership(&mut ctx.rt, id, successor);
         }
-        membership.caught_up =
-            group.peers().filter(|peer| is_caught_up(group, peer)).map(|peer| peer.member.node).collect();
-        membership.caught_up.insert(self.ctx.config.node);
-        membership
+        MembershipStep::Remove(node) => Change::Remove(node),
+        MembershipStep::Wait(_) | MembershipStep::Blocked => return,
+        MembershipStep::Done => {
+            // Move leadership to the first member, so that leaders are spread as evenly as members.
+            let first = desired.first().copied();
+            let first = first.filter(|first| *first != local && can_take_leadership(ctx, group, *first));
+            return ctx.meta.transfer_leadership(&mut ctx.rt, id, first.filter(|_| id != CLUSTER));
+        }
+    };
+    ctx.meta.change_members(&mut ctx.rt, id, change);
+}
+
+/// Whether `node` is a healthy voter that has every committed entry.
+fn can_take_leadership(ctx: &Context, group: &Group, node: NodeId) -> bool {
+    let is_voter = |peer: &raft::PeerView| peer.member.node == node && peer.role == MemberRole::Voter;
+    let is_up_to_date = |peer: &raft::PeerView| peer.is_active && peer.matched >= group.commit();
+    ctx.rt.liveness.is_usable(node) && group.peers().any(|peer| is_voter(&peer) && is_up_to_date(&peer))
+}
+
+fn raft_membership(ctx: &Context, group: &Group) -> rebalance::Membership {
+    let mut membership = rebalance::Membership::default();
+    for (member, kind) in group.members().iter() {
+        match kind {
+            MemberRole::Learner => membership.learners.insert(member.node),
+            MemberRole::Voter => membership.voters.insert(member.node),
+        };
     }
+    membership.caught_up =
+        group.peers().filter(|peer| is_caught_up(group, peer)).map(|peer| peer.member.node).collect();
+    membership.caught_up.insert(ctx.rt.config.node);
+    membership
+}
+
+/// Transfers each group that this node leads to a member that can take over at once. Returns whether there
+/// was any. This only saves the others an election timeout, so the driver may stop waiting at any time.
+pub(super) fn transfer_leaderships(ctx: &mut Context) -> bool {
+    let with_successor = |id| {
+        let group = ctx.meta.group(id)?;
+        let mut peers = group.peers().map(|peer| peer.member.node);
+        Some((id, peers.find(|node| can_take_leadership(ctx, group, *node))?))
+    };
+    let transfers: Vec<(VnodeId, NodeId)> = ctx.meta.led_groups().filter_map(with_successor).collect();
+    for (id, successor) in &transfers {
+        ctx.meta.transfer_leadership(&mut ctx.rt, *id, Some(*successor));
+    }
+    !transfers.is_empty()
 }
 
 /// At most five members, so that commits stay fast, and three rather than four, since a fourth adds no fault
 /// tolerance.
-pub(crate) fn cluster_group_size(node_count: usize) -> usize {
+pub(super) fn cluster_group_size(node_count: usize) -> usize {
     match node_count {
         few @ 0..=2 => few,
         3 | 4 => 3,
         _ => 5,
     }
-}
-
-/// The cluster's nodes, classified for placement decisions.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct NodeView {
-    /// Joining or active nodes, reachable or not. They keep their replicas.
-    pub(crate) members: BTreeSet<NodeId>,
-    /// Active, healthy nodes, which may receive new replicas.
-    pub(crate) eligible: BTreeSet<NodeId>,
-    /// Nodes that have been dead long enough to be replaced.
-    pub(crate) lost: BTreeSet<NodeId>,
-    /// Draining nodes, which keep their replicas until replacements exist.
-    pub(crate) draining: BTreeSet<NodeId>,
-    /// Number of active nodes, reachable or not.
-    pub(crate) active_count: usize,
 }
 
 /// Keeps the current members and adds eligible nodes up to `rf`.
@@ -194,11 +176,6 @@ pub(super) fn repair_members(
 fn is_caught_up(group: &Group, peer: &raft::PeerView) -> bool {
     // A peer that is active but has matched no entry may be unable to receive from this leader.
     peer.is_active && peer.matched.0 > 0 && !is_lagging(group, peer)
-}
-
-/// Whether `peer` is too far behind to count as a usable replica. Only meaningful on the leader.
-pub(crate) fn is_lagging(group: &Group, peer: &raft::PeerView) -> bool {
-    peer.matched.0 + LAG_ENTRIES_MAX < group.commit().0
 }
 
 #[cfg(test)]

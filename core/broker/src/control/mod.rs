@@ -8,74 +8,51 @@
 //!  register ─▶ node list ─▶ lease holder: placements ─▶ each group's leader: add, promote, remove
 //! ```
 
-mod advertised;
+pub(crate) mod advertised;
 pub mod bootstrap;
-mod canary;
-mod flags;
+mod join_check;
 mod lease;
 mod members;
-mod operator;
-mod rebalance;
 mod register_node;
 mod ring;
-mod shutdown;
 pub(crate) mod upgrade;
+mod vnode_placer;
 
 use std::time::Duration;
 
-use metadata::cluster::{NodeState, Reply};
-use types::{Instant, NodeId};
+use types::NodeId;
+use wire::Reason;
 
-use crate::api::action::{Action, RegistrationConflict};
+use crate::api::action::Action;
 use crate::api::config::Config;
+use crate::context::Context;
 use crate::metadata::CLUSTER;
-use crate::node::Node;
-use crate::node::cluster_events;
-use lease::Lease;
-pub(crate) use members::{NodeView, cluster_group_size, is_lagging};
-pub(crate) use operator::{PendingNodeChange, take_page};
-use rebalance::Rebalance;
-use ring::RingChangeState;
-use shutdown::ShutdownState;
+use crate::runtime::tags::Timer;
+use crate::runtime::tags::control::{ControlClusterProposal, ControlProposal};
+use crate::runtime::{ClusterResult, InternalEvent, VnodeResult};
+
+pub use join_check::JoinCheck;
+pub use register_node::Registration;
+pub(crate) use register_node::registration;
+pub(crate) use vnode_placer::rebalance_plan;
 
 /// How often the control loop runs in a multi-node cluster.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
-/// A gap this long between passes means that the process was paused. Its liveness view is then treated as
-/// stale for the same duration.
-const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
+/// How often to check whether the leadership transfers of a shutdown have completed.
+const HANDOFF_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Identifies a proposal made by the control loop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ControlProposal {
-    /// Registers or updates this node, or creates the initial ring.
-    Register,
-    /// Acquires or renews the lease.
-    Lease(placement::lease::Attempt),
-    /// Releases the lease. The result is ignored.
-    ReleaseLease,
-    /// Sets the members of a vnode.
-    PlaceVnode,
-    /// Starts or finishes a ring change.
-    Ring(ring::RingProposal),
-}
-
-/// State of the control loop.
 #[derive(Debug)]
 pub(crate) struct Control {
-    /// When the next pass runs. If `None`, only a metadata change triggers one.
-    reconcile_at: Option<Instant>,
-    /// No Raft membership change is proposed before this time.
-    members_frozen_until: Instant,
-    members_checked_at: Option<Instant>,
-    register_in_flight: bool,
-    /// The conflict between this node and the node list found by the last pass.
-    registration_conflict: Option<RegistrationConflict>,
-    placement_in_flight: bool,
-    lease: Lease,
-    ring: RingChangeState,
-    rebalance: Rebalance,
+    registrar: register_node::Registrar,
+    lease: lease::Lease,
+    placer: vnode_placer::VnodePlacer,
+    members: members::RaftMembers,
+    ring: ring::RingChanger,
     upgrader: upgrade::Upgrader,
-    shutdown: ShutdownState,
+    /// The cluster metadata has changed since the last pass.
+    has_changes: bool,
+    /// The node is shutting down, and nothing is left to transfer.
+    has_handed_off: bool,
     /// The peer list last sent to the driver.
     peers: Vec<(NodeId, String)>,
 }
@@ -83,140 +60,139 @@ pub(crate) struct Control {
 impl Control {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
-            reconcile_at: None,
-            members_frozen_until: Instant(0),
-            members_checked_at: None,
-            register_in_flight: false,
-            registration_conflict: None,
-            placement_in_flight: false,
-            lease: Lease::new(config.lease),
-            ring: RingChangeState::default(),
-            rebalance: Rebalance::default(),
+            registrar: register_node::Registrar::default(),
+            lease: lease::Lease::new(config.lease),
+            placer: vnode_placer::VnodePlacer::default(),
+            members: members::RaftMembers::default(),
+            ring: ring::RingChanger::default(),
             upgrader: upgrade::Upgrader::default(),
-            shutdown: ShutdownState::Running,
+            has_changes: false,
+            has_handed_off: false,
             peers: Vec::new(),
         }
     }
 
+    /// Starts resharding. The first call after a rollback fails with the rollback's cause.
+    pub(crate) fn set_target_vnode_count(&mut self, ctx: &mut Context, vnodes: usize) -> Result<(), Reason> {
+        self.ring.set_target(ctx, vnodes)
+    }
+
+    /// Starts carrying out [`rebalance_plan`].
+    pub(crate) fn start_rebalance(&mut self, ctx: &mut Context) {
+        self.placer.start_rebalance();
+        schedule_pass(ctx, Duration::ZERO);
+    }
+
+    pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        match event {
+            InternalEvent::ClusterChanged => {
+                self.has_changes = true;
+                schedule_pass(ctx, Duration::ZERO);
+            }
+            InternalEvent::ShuttingDown => self.hand_off(ctx),
+            _ => {}
+        }
+    }
+
+    /// Runs a pass.
+    pub(crate) fn on_timer(&mut self, ctx: &mut Context) {
+        let has_changes = std::mem::take(&mut self.has_changes);
+        if ctx.rt.is_shutting_down() {
+            return self.hand_off(ctx);
+        }
+        let has_metadata = ctx.meta.leads(CLUSTER) || ctx.meta.cluster().nodes().next().is_some();
+        if !has_metadata || ctx.meta.left_behind().is_some() {
+            return;
+        }
+        if has_changes {
+            ctx.rt
+                .liveness
+                .set_registered(ctx.meta.cluster().nodes().map(|(id, node)| (id, node.incarnation)));
+            self.publish_peer_list(ctx);
+            if !upgrade::check_flags_supported(ctx) {
+                return;
+            }
+            upgrade::raise_format(ctx);
+        }
+        // Before registration, so that a new cluster has its version by the time it has a ring.
+        let is_upgrading = self.upgrader.reconcile(ctx);
+        self.registrar.reconcile(ctx);
+        register_node::create_new_vnode_groups(ctx);
+        ctx.meta.dissolve_removed_vnodes(&mut ctx.rt);
+        let has_peers = ctx.meta.cluster().nodes().count() > 1;
+        // A single node avoids the lease, because renewal costs a write every few seconds.
+        let needs_lease = has_peers || self.ring.has_work(ctx);
+        if needs_lease {
+            self.lease.reconcile(ctx)
+        } else {
+            self.lease.release(ctx)
+        }
+        if has_peers {
+            self.placer.reconcile(ctx, self.lease.fence(ctx.rt.now));
+            self.members.reconcile(ctx);
+        }
+        self.ring.reconcile(ctx, &mut self.lease);
+        if needs_lease || is_upgrading {
+            schedule_pass(ctx, RECONCILE_INTERVAL);
+        }
+    }
+
+    pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: ControlProposal, result: VnodeResult) {
+        self.ring.on_step_result(ctx, tag.0, result);
+    }
+
+    pub(crate) fn on_cluster_proposal(
+        &mut self,
+        ctx: &mut Context,
+        tag: ControlClusterProposal,
+        result: ClusterResult,
+    ) {
+        use ControlClusterProposal::{Lease, PlaceVnode, Register, ReleaseLease, Ring};
+        match tag {
+            Register => self.registrar.on_result(),
+            Lease(attempt) => self.lease.on_result(ctx, attempt, result),
+            ReleaseLease => {}
+            PlaceVnode => self.placer.on_result(),
+            Ring(fence, stage) => self.ring.on_stage_result(fence, stage, &result),
+        }
+        // The next pass derives the next step from the metadata.
+        let is_urgent = matches!(tag, Lease(_) | Ring(..)) && self.ring.has_work(ctx);
+        schedule_pass(ctx, if is_urgent { Duration::ZERO } else { RECONCILE_INTERVAL });
+    }
+
+    /// Replaces the pass during a shutdown.
+    fn hand_off(&mut self, ctx: &mut Context) {
+        if self.has_handed_off {
+            return;
+        }
+        if members::transfer_leaderships(ctx) {
+            schedule_pass(ctx, HANDOFF_INTERVAL);
+        } else {
+            self.has_handed_off = true;
+            ctx.emit(InternalEvent::LeadershipsTransferred);
+        }
+        self.lease.reconcile(ctx);
+    }
+
     /// The lease's fence token, while this node believes that it holds the lease.
-    #[cfg(feature = "mutants")]
-    pub(crate) fn fence(&self, now: Instant) -> Option<types::FenceToken> {
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub(crate) fn fence(&self, now: types::Instant) -> Option<types::FenceToken> {
         self.lease.fence(now)
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.reconcile_at
+    /// Sends the peer list to the driver if it has changed.
+    fn publish_peer_list(&mut self, ctx: &mut Context) {
+        let local = ctx.rt.config.node;
+        let others = ctx.meta.cluster().nodes().filter(|(id, _)| *id != local);
+        let peers: Vec<_> = others.map(|(id, node)| (id, node.peer.as_str().to_owned())).collect();
+        if peers != self.peers {
+            self.peers.clone_from(&peers);
+            ctx.rt.out.push(Action::SetPeers(peers));
+        }
     }
 }
 
-impl Node {
-    /// Runs a pass if one is due or the cluster metadata has changed.
-    pub(crate) fn tick_control(&mut self) {
-        let changed = self.ctx.meta.take_cluster_change();
-        let due = self.control.reconcile_at.is_some_and(|at| at <= self.ctx.now);
-        if !changed && !due {
-            return;
-        }
-        self.control.reconcile_at = None;
-        if self.control.shutdown != ShutdownState::Running {
-            return self.transfer_all_leaderships();
-        }
-        if !self.has_cluster_metadata() || self.ctx.meta.left_behind().is_some() {
-            return;
-        }
-        if changed {
-            let registered = self.ctx.meta.cluster().nodes().map(|(id, node)| (id, node.incarnation));
-            self.ctx.liveness.set_registered(registered);
-            self.publish_peer_list();
-            if !self.check_flags_supported() {
-                return;
-            }
-            upgrade::raise_format(&mut self.ctx);
-        }
-        // Before registration, so that a new cluster has its version by the time it has a ring.
-        let is_upgrading = self.control.upgrader.tick(&mut self.ctx);
-        self.register_local_node();
-        self.report_registration_conflict();
-        self.create_new_vnode_groups();
-        self.ctx.dissolve_removed_vnodes();
-        if self.ctx.meta.cluster().nodes().count() > 1 {
-            self.tick_lease();
-            self.place_vnodes();
-            self.reconcile_raft_members();
-            self.control.reconcile_at = Some(self.ctx.now.plus(RECONCILE_INTERVAL));
-        } else {
-            self.tick_single_node_lease();
-        }
-        self.drive_ring_change();
-        if is_upgrading {
-            let soon = self.ctx.now.plus(RECONCILE_INTERVAL);
-            self.control.reconcile_at = Instant::earliest([self.control.reconcile_at, Some(soon)]);
-        }
-    }
-
-    /// Whether this node leads the cluster Raft group or has received its node list.
-    fn has_cluster_metadata(&self) -> bool {
-        let meta = &self.ctx.meta;
-        meta.leads(CLUSTER) || meta.cluster().nodes().next().is_some()
-    }
-
-    /// Classifies the nodes for Raft membership decisions.
-    pub(crate) fn node_view(&self) -> NodeView {
-        let (liveness, now) = (&self.ctx.liveness, self.ctx.now);
-        let mut view = NodeView::default();
-        for (id, node) in self.ctx.meta.cluster().nodes() {
-            match node.state {
-                NodeState::Draining => drop(view.draining.insert(id)),
-                NodeState::Joining => drop(view.members.insert(id)),
-                NodeState::Active => {
-                    view.members.insert(id);
-                    view.active_count += 1;
-                }
-            }
-            if node.state == NodeState::Active && liveness.is_usable(id) {
-                view.eligible.insert(id);
-            }
-            let since = liveness.dead_since(id);
-            if since.is_some_and(|since| now.since(since) >= self.ctx.config.replace_after) {
-                view.lost.insert(id);
-            }
-        }
-        view
-    }
-
-    /// The other nodes that are registered in the local metadata.
-    pub fn registered_peers(&self) -> impl Iterator<Item = NodeId> {
-        self.ctx.meta.cluster().nodes().map(|(id, _)| id).filter(|id| *id != self.ctx.config.node)
-    }
-
-    /// Sends the peer list to the driver if it has changed.
-    fn publish_peer_list(&mut self) {
-        let local = self.ctx.config.node;
-        let others = self.ctx.meta.cluster().nodes().filter(|(id, _)| *id != local);
-        let peers: Vec<_> = others.map(|(id, node)| (id, node.peer.as_str().to_owned())).collect();
-        if peers != self.control.peers {
-            self.control.peers.clone_from(&peers);
-            self.ctx.out.push(Action::SetPeers(peers));
-        }
-    }
-
-    pub(crate) fn on_control_proposal_result(
-        &mut self,
-        proposal: ControlProposal,
-        result: Result<Reply, cluster_events::Error>,
-    ) {
-        match proposal {
-            ControlProposal::Register => self.control.register_in_flight = false,
-            ControlProposal::Lease(attempt) => self.on_lease_result(attempt, result),
-            ControlProposal::ReleaseLease => {}
-            ControlProposal::PlaceVnode => self.control.placement_in_flight = false,
-            ControlProposal::Ring(action) => self.on_ring_proposal_result(action, &result),
-        }
-        if matches!(proposal, ControlProposal::Lease(_) | ControlProposal::Ring(_)) && self.has_ring_work() {
-            self.control.reconcile_at = Some(self.ctx.now);
-        }
-        // The next pass derives the next step from the metadata.
-        let soon = self.ctx.now.plus(RECONCILE_INTERVAL);
-        self.control.reconcile_at = Some(self.control.reconcile_at.map_or(soon, |at| at.min(soon)));
-    }
+/// Makes the next pass run within `delay`.
+fn schedule_pass(ctx: &mut Context, delay: Duration) {
+    ctx.rt.timers.set_earliest(Timer::Control, ctx.rt.now.plus(delay));
 }

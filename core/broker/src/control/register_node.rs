@@ -8,106 +8,131 @@ use bytes::Bytes;
 use metadata::cluster::{AddNode, Command, Node as NodeEntry, NodeState, SetNode};
 use types::{NodeId, VnodeId};
 
-use super::ControlProposal;
-use crate::api::action::{Action, LogEvent, RegistrationConflict};
+use crate::api::action::{LogEvent, RegistrationConflict};
 use crate::api::config::{BootstrapMode, NodeIdentity};
+use crate::context::Context;
 use crate::metadata::CLUSTER;
-use crate::mutants::Mutant;
-use crate::node::Node;
-use crate::node::cluster_events;
+use crate::runtime::tags::control::ControlClusterProposal;
 
-impl Node {
-    /// Proposes the next registration step, unless one is in flight.
-    pub(super) fn register_local_node(&mut self) {
-        if self.control.register_in_flight {
-            return;
+/// Whether the cluster metadata lists this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Registration {
+    /// The node is an active or draining member.
+    Member,
+    /// The node has not loaded the cluster metadata, or has not finished joining.
+    Pending,
+    /// The node cannot join, because node `by` is registered under its name.
+    NameTaken { by: NodeId },
+    /// The node was permanently removed.
+    Removed,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Registrar {
+    in_flight: bool,
+    /// The conflict between this node and the node list found by the last pass.
+    conflict: Option<RegistrationConflict>,
+}
+
+impl Registrar {
+    /// Proposes the next step, and logs each new conflict. Only an operator can resolve one.
+    pub(super) fn reconcile(&mut self, ctx: &mut Context) {
+        if !self.in_flight
+            && let Some(command) = next_registration_command(ctx)
+        {
+            self.in_flight = true;
+            ctx.propose_cluster(&command, ControlClusterProposal::Register);
         }
-        if let Some(command) = self.next_registration_command() {
-            self.control.register_in_flight = true;
-            self.ctx
-                .propose_cluster(&command, cluster_events::Continuation::Control(ControlProposal::Register));
+        let before = std::mem::replace(&mut self.conflict, registration_conflict(ctx));
+        if let Some(conflict) = self.conflict.clone().filter(|_| self.conflict != before) {
+            ctx.log(LogEvent::RegistrationConflict(conflict));
         }
     }
 
-    /// Logs each new conflict between this node and the node list. Only an operator can resolve one.
-    pub(super) fn report_registration_conflict(&mut self) {
-        let conflict = self.registration_conflict();
-        if conflict.is_some() && conflict != self.control.registration_conflict {
-            self.ctx.out.extend(
-                conflict.clone().map(|conflict| Action::Log(LogEvent::RegistrationConflict(conflict))),
-            );
-        }
-        self.control.registration_conflict = conflict;
+    pub(super) fn on_result(&mut self) {
+        self.in_flight = false;
     }
+}
 
-    fn registration_conflict(&self) -> Option<RegistrationConflict> {
-        let (node, local, state) = (self.ctx.config.node, &self.ctx.config.identity, self.ctx.meta.cluster());
-        if state.is_node_removed(node) {
-            return Some(RegistrationConflict::Removed);
-        }
-        match state.node(node) {
-            Some(entry) if entry.name.as_str() == &*local.name => None,
-            Some(entry) => Some(RegistrationConflict::Renamed { registered: entry.name.as_str().to_owned() }),
-            None => state.node_by_name(&local.name).map(|(by, _)| RegistrationConflict::NameTaken { by }),
-        }
+/// This node's registration, according to its local metadata.
+pub(crate) fn registration(ctx: &Context) -> Registration {
+    let (config, state) = (&ctx.rt.config, ctx.meta.cluster());
+    if state.is_node_removed(config.node) {
+        return Registration::Removed;
     }
-
-    fn next_registration_command(&self) -> Option<Command> {
-        let (node, local) = (self.ctx.config.node, &self.ctx.config.identity);
-        let state = self.ctx.meta.cluster();
-        if state.is_node_removed(node) {
-            return None;
-        }
-        let Some(entry) = state.node(node) else {
-            return Some(Command::AddNode(AddNode {
-                node,
-                name: bytes(&local.name),
-                peer: bytes(&local.peer),
-                expected: state.nodes_revision(),
-            }));
-        };
-        let flags = super::advertised::flags(&self.ctx.config);
-        let has_flags = entry.flags.iter().map(|flag| flag.as_str()).eq(flags.iter().map(String::as_str));
-        if !(has_flags && entry_matches(entry, local)) && local.incarnation >= entry.incarnation {
-            let stale =
-                entry.attributes.iter().filter(|_| self.ctx.config.has_mutant(Mutant::KeepAttributes));
-            let attributes = stale.chain(&local.attributes);
-            let attributes = attributes.map(|(key, value)| (bytes(key), bytes(value)));
-            return Some(Command::SetNode(SetNode {
-                node,
-                incarnation: local.incarnation,
-                peer: bytes(&local.peer),
-                client: local.client.as_deref().map(bytes),
-                attributes: attributes.collect(),
-                flags: flags.iter().map(|flag| bytes(flag)).collect(),
-            }));
-        }
-        let needs_ring = self.ctx.meta.leads(CLUSTER) && state.topology().is_none();
-        let BootstrapMode::Create { vnodes } = self.ctx.config.bootstrap else { return None };
-        let active = entry.state == NodeState::Active;
-        (needs_ring && active).then(|| {
-            let count = usize::try_from(vnodes.max(1)).unwrap_or(usize::MAX);
-            Command::SeedRing { placements: vec![vec![node]; count] }
-        })
+    match state.node(config.node).map(|entry| entry.state) {
+        Some(NodeState::Active | NodeState::Draining) => Registration::Member,
+        None if ctx.meta.is_cluster_recovered() => state
+            .node_by_name(&config.identity.name)
+            .map_or(Registration::Pending, |(by, _)| Registration::NameTaken { by }),
+        Some(NodeState::Joining) | None => Registration::Pending,
     }
+}
 
-    /// Creates the Raft groups of the initial vnodes on the bootstrapping node, and of a joining vnode on
-    /// each of its members. A node never recreates a group that it has been a member of.
-    pub(super) fn create_new_vnode_groups(&mut self) {
-        let node = self.ctx.config.node;
-        let Some(topology) = self.ctx.meta.cluster().topology() else { return };
-        let bootstraps = matches!(self.ctx.config.bootstrap, BootstrapMode::Create { .. });
-        // Only at version 0. Later, a vnode placed on this node alone already has a history on other nodes.
-        let initial = topology.placements.iter().filter(|_| bootstraps && topology.version == 0);
-        let initial = initial.map(|(vnode, nodes)| (*vnode, &nodes[..]));
-        let placed = initial.chain(topology.joining_vnode()).filter(|(_, nodes)| nodes.contains(&node));
-        let missing: Vec<(VnodeId, Vec<NodeId>)> = placed
-            .filter(|(vnode, _)| !self.ctx.meta.hosts_group(*vnode))
-            .map(|(vnode, nodes)| (vnode, nodes.to_vec()))
-            .collect();
-        for (vnode, nodes) in missing {
-            self.ctx.create_raft_group(vnode, &nodes);
-        }
+fn registration_conflict(ctx: &Context) -> Option<RegistrationConflict> {
+    let (node, local, state) = (ctx.rt.config.node, &ctx.rt.config.identity, ctx.meta.cluster());
+    if state.is_node_removed(node) {
+        return Some(RegistrationConflict::Removed);
+    }
+    match state.node(node) {
+        Some(entry) if entry.name.as_str() == &*local.name => None,
+        Some(entry) => Some(RegistrationConflict::Renamed { registered: entry.name.as_str().to_owned() }),
+        None => state.node_by_name(&local.name).map(|(by, _)| RegistrationConflict::NameTaken { by }),
+    }
+}
+
+fn next_registration_command(ctx: &Context) -> Option<Command> {
+    let (node, local) = (ctx.rt.config.node, &ctx.rt.config.identity);
+    let state = ctx.meta.cluster();
+    if state.is_node_removed(node) {
+        return None;
+    }
+    let Some(entry) = state.node(node) else {
+        return Some(Command::AddNode(AddNode {
+            node,
+            name: bytes(&local.name),
+            peer: bytes(&local.peer),
+            expected: state.nodes_revision(),
+        }));
+    };
+    let flags = super::advertised::flags(&ctx.rt.config);
+    let has_flags = entry.flags.iter().map(|flag| flag.as_str()).eq(flags.iter().map(String::as_str));
+    if !(has_flags && entry_matches(entry, local)) && local.incarnation >= entry.incarnation {
+        let attributes = local.attributes.iter().map(|(key, value)| (bytes(key), bytes(value)));
+        return Some(Command::SetNode(SetNode {
+            node,
+            incarnation: local.incarnation,
+            peer: bytes(&local.peer),
+            client: local.client.as_deref().map(bytes),
+            attributes: attributes.collect(),
+            flags: flags.iter().map(|flag| bytes(flag)).collect(),
+        }));
+    }
+    let needs_ring = ctx.meta.leads(CLUSTER) && state.topology().is_none();
+    let BootstrapMode::Create { vnodes } = ctx.rt.config.bootstrap else { return None };
+    let active = entry.state == NodeState::Active;
+    (needs_ring && active).then(|| {
+        let count = usize::try_from(vnodes.max(1)).unwrap_or(usize::MAX);
+        Command::SeedRing { placements: vec![vec![node]; count] }
+    })
+}
+
+/// Creates the Raft groups of the initial vnodes on the bootstrapping node, and of a joining vnode on
+/// each of its members. A node never recreates a group that it has been a member of.
+pub(super) fn create_new_vnode_groups(ctx: &mut Context) {
+    let node = ctx.rt.config.node;
+    let Some(topology) = ctx.meta.cluster().topology() else { return };
+    let bootstraps = matches!(ctx.rt.config.bootstrap, BootstrapMode::Create { .. });
+    // Only at version 0. Later, a vnode placed on this node alone already has a history on other nodes.
+    let initial = topology.placements.iter().filter(|_| bootstraps && topology.version == 0);
+    let initial = initial.map(|(vnode, nodes)| (*vnode, &nodes[..]));
+    let placed = initial.chain(topology.joining_vnode()).filter(|(_, nodes)| nodes.contains(&node));
+    let missing: Vec<(VnodeId, Vec<NodeId>)> = placed
+        .filter(|(vnode, _)| !ctx.meta.hosts_group(*vnode))
+        .map(|(vnode, nodes)| (vnode, nodes.to_vec()))
+        .collect();
+    for (vnode, nodes) in missing {
+        ctx.meta.create_raft_group(&mut ctx.rt, vnode, &nodes);
     }
 }
 

@@ -17,41 +17,30 @@
 //! requests.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
-use metadata::cluster::{self as cluster_state, ChangeRing, Reply, RingAction, Topology};
+use metadata::cluster::{self as cluster_state, ChangeRing, RingAction, Topology};
 use metadata::ring_change::{self, Direction, NextStep};
-use metadata::vnode::{Command, Migration, Ownership, Refusal, SetOwnership};
+use metadata::vnode::{Command, Ownership, Refusal, SetOwnership};
 use placement::rank::{self, Item};
 use placement::reshard;
 use types::{FenceToken, NodeId, VnodeId};
 use wire::Reason;
 
-use super::{ControlProposal, RECONCILE_INTERVAL};
+use super::lease::Lease;
+use super::vnode_placer::choose_vnode_members;
+use super::{RECONCILE_INTERVAL, schedule_pass};
+use crate::context::Context;
 use crate::metadata::CLUSTER;
-use crate::mutants::Mutant;
-use crate::node::Node;
-use crate::node::cluster_events;
+use crate::runtime::tags::control::{ControlClusterProposal, ControlProposal, RingStage};
+use crate::runtime::{ClusterResult, ProposalError, VnodeResult};
 
 /// Maximum number of steps proposed at once. Steps of one batch are independent.
 const STEPS_IN_FLIGHT_MAX: usize = 64;
 
-/// A proposal to the cluster Raft group that starts or finishes a ring change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RingProposal {
-    fence: FenceToken,
-    kind: ProposalKind,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ProposalKind {
-    Begin,
-    Advance,
-    Clear,
-}
-
 /// The lease holder's state for ring changes.
 #[derive(Debug, Default)]
-pub(super) struct RingChangeState {
+pub(super) struct RingChanger {
     /// The vnode count that an operator requested from this node.
     target: Option<usize>,
     /// Fence tokens up to and including this one must not be used again. `None` until the cluster metadata
@@ -65,11 +54,11 @@ pub(super) struct RingChangeState {
     queue: VecDeque<(VnodeId, Command)>,
     queue_fence: FenceToken,
     steps_in_flight: usize,
-    /// Whether a `RingProposal` is in flight.
+    /// Whether a proposal to the cluster Raft group is in flight.
     proposal_in_flight: bool,
 }
 
-impl RingChangeState {
+impl RingChanger {
     fn is_busy(&self) -> bool {
         self.proposal_in_flight || self.steps_in_flight > 0
     }
@@ -78,103 +67,85 @@ impl RingChangeState {
         self.used_fence = self.used_fence.max(Some(fence));
         self.queue.clear();
     }
-}
 
-impl Node {
     /// Sets the target vnode count. The first call after a rollback fails with the rollback's cause.
-    pub(super) fn set_target_vnode_count(&mut self, vnodes: usize) -> Result<(), Reason> {
-        if let Some(reason) = self.control.ring.rollback_reason.take() {
+    pub(super) fn set_target(&mut self, ctx: &mut Context, vnodes: usize) -> Result<(), Reason> {
+        if let Some(reason) = self.rollback_reason.take() {
             return Err(reason);
         }
-        self.control.ring.target = Some(vnodes);
-        self.control.reconcile_at = Some(self.ctx.now);
+        self.target = Some(vnodes);
+        schedule_pass(ctx, Duration::ZERO);
         Ok(())
     }
 
     /// Whether this node leads the cluster Raft group and the ring needs changing.
-    pub(super) fn has_ring_work(&self) -> bool {
-        if !self.ctx.meta.leads(CLUSTER) {
+    pub(super) fn has_work(&self, ctx: &Context) -> bool {
+        if !ctx.meta.leads(CLUSTER) {
             return false;
         }
-        let Some(topology) = self.ctx.meta.cluster().topology() else { return false };
-        let off_target = self.control.ring.target.is_some_and(|target| target != topology.ring.len());
-        topology.pending.is_some() || off_target || self.unassigned_token_ranges(topology).next().is_some()
-    }
-
-    /// A single node holds the lease only while it has ring work, because renewal costs a write every few
-    /// seconds.
-    pub(super) fn tick_single_node_lease(&mut self) {
-        if self.has_ring_work() {
-            self.tick_lease();
-            self.control.reconcile_at = Some(self.ctx.now.plus(RECONCILE_INTERVAL));
-        } else {
-            self.release_lease();
-        }
+        let Some(topology) = ctx.meta.cluster().topology() else { return false };
+        let off_target = self.target.is_some_and(|target| target != topology.ring.len());
+        topology.pending.is_some() || off_target || unassigned_token_ranges(ctx, topology).next().is_some()
     }
 
     /// Proposes the next steps, if this node holds the lease and nothing is in flight.
-    pub(super) fn drive_ring_change(&mut self) {
-        if !self.has_ring_work() {
+    pub(super) fn reconcile(&mut self, ctx: &mut Context, lease: &mut Lease) {
+        if !self.has_work(ctx) {
             // If leadership moved, the operator repeats the request at the new leader.
-            self.control.ring.target = None;
-            return self.control.ring.queue.clear();
+            self.target = None;
+            return self.queue.clear();
         }
-        if self.control.ring.is_busy() {
+        if self.is_busy() {
             return;
         }
-        let Some(fence) = self.ring_fence() else { return };
-        if self.control.ring.queue_fence != fence {
-            self.control.ring.queue.clear();
+        let Some(fence) = self.unused_fence(ctx, lease) else { return };
+        if self.queue_fence != fence {
+            self.queue.clear();
         }
-        if self.control.ring.queue.is_empty() {
-            self.plan_ring_steps(fence);
+        if self.queue.is_empty() {
+            self.plan_steps(ctx, fence);
         }
-        self.propose_queued_ring_steps(fence);
+        self.propose_queued_steps(ctx, fence);
     }
 
     /// Returns an unused fence token. If the current one has been used, releases the lease to get another and
     /// returns `None`.
-    fn ring_fence(&mut self) -> Option<FenceToken> {
-        let fence = self.control.lease.fence(self.ctx.now)?;
-        if !self.ctx.meta.is_cluster_recovered() {
+    fn unused_fence(&mut self, ctx: &mut Context, lease: &mut Lease) -> Option<FenceToken> {
+        let fence = lease.fence(ctx.rt.now)?;
+        if !ctx.meta.is_cluster_recovered() {
             return None;
         }
         // After a restart, the lease may be granted with the token that the previous process used.
-        let latest = self.ctx.meta.cluster().lease().fence;
-        let used_fence = *self.control.ring.used_fence.get_or_insert(latest);
+        let latest = ctx.meta.cluster().lease().fence;
+        let used_fence = *self.used_fence.get_or_insert(latest);
         if fence > used_fence {
             return Some(fence);
         }
-        self.release_lease();
-        self.control.reconcile_at = Some(self.ctx.now);
+        lease.release(ctx);
+        schedule_pass(ctx, Duration::ZERO);
         None
     }
 
-    fn plan_ring_steps(&mut self, fence: FenceToken) {
-        let Some(topology) = self.ctx.meta.cluster().topology() else { return };
+    fn plan_steps(&mut self, ctx: &mut Context, fence: FenceToken) {
+        let Some(topology) = ctx.meta.cluster().topology() else { return };
         let token_ranges: VecDeque<_> =
-            self.unassigned_token_ranges(topology).map(|set| initial_assignment(set, fence)).collect();
+            unassigned_token_ranges(ctx, topology).map(|set| initial_assignment(set, fence)).collect();
         if !token_ranges.is_empty() {
-            return self.queue_ring_steps(token_ranges, fence);
+            return self.queue_steps(token_ranges, fence);
         }
-        let Some(intent) = &topology.pending else { return self.begin_ring_change(fence) };
-        let is_rollback =
-            self.control.ring.rollback.is_some_and(|(change_id, _)| change_id == intent.start_version);
+        let Some(intent) = &topology.pending else { return self.begin_ring_change(ctx, fence) };
+        let is_rollback = self.rollback.is_some_and(|(change_id, _)| change_id == intent.start_version);
         let direction = if is_rollback { Direction::Rollback } else { Direction::Forward };
         // A vnode with no local state, including one whose group is still being created, reads as empty.
-        let state_of = |vnode| Some(self.ctx.meta.vnode_state(vnode));
+        let state_of = |vnode| Some(ctx.meta.vnode_state(vnode));
         match ring_change::next_step(topology, fence, direction, state_of) {
             Some(NextStep::Propose { vnode, commands }) => {
-                let unfence_steps: Vec<_> =
-                    commands.iter().flat_map(|command| self.mutate_unfence_early(command, fence)).collect();
-                let steps =
-                    commands.into_iter().map(|command| self.mutate_remove_uncopied(vnode, command, fence));
-                let steps = steps.chain(unfence_steps).collect();
-                self.queue_ring_steps(steps, fence);
+                let steps = commands.into_iter().map(|command| (vnode, command)).collect();
+                self.queue_steps(steps, fence);
             }
             Some(NextStep::Finish(change)) => {
-                let kind = if is_rollback { ProposalKind::Clear } else { ProposalKind::Advance };
-                self.propose_ring_change(change, kind);
+                let stage = if is_rollback { RingStage::Clear } else { RingStage::Advance };
+                self.propose_ring_change(ctx, change, stage);
             }
             // Lagging metadata can cause this briefly. If it persists, an operator must investigate.
             Some(NextStep::Conflict(_)) => {}
@@ -182,31 +153,19 @@ impl Node {
         }
     }
 
-    fn queue_ring_steps(&mut self, steps: VecDeque<(VnodeId, Command)>, fence: FenceToken) {
-        self.control.ring.queue = steps;
-        self.control.ring.queue_fence = fence;
+    fn queue_steps(&mut self, steps: VecDeque<(VnodeId, Command)>, fence: FenceToken) {
+        self.queue = steps;
+        self.queue_fence = fence;
     }
 
-    /// In a ring of several vnodes, those that have not yet been assigned their token range, with that range.
-    fn unassigned_token_ranges<'a>(
-        &'a self,
-        topology: &'a Topology,
-    ) -> impl Iterator<Item = (VnodeId, Ownership)> + 'a {
-        let several = topology.ring.len() > 1;
-        let token_ranges = topology.ring.token_ranges().filter(move |(vnode, _)| {
-            several && self.ctx.meta.vnode_state(*vnode).ownership() == Ownership::All
-        });
-        token_ranges.map(|(vnode, token_range)| (vnode, Ownership::Tokens(token_range)))
-    }
-
-    fn begin_ring_change(&mut self, fence: FenceToken) {
-        let Some(topology) = self.ctx.meta.cluster().topology() else { return };
-        let Some(target) = self.control.ring.target else { return };
+    fn begin_ring_change(&mut self, ctx: &mut Context, fence: FenceToken) {
+        let Some(topology) = ctx.meta.cluster().topology() else { return };
+        let Some(target) = self.target else { return };
         let plan = reshard::plan(&topology.ring, topology.next_vnode, target);
         let Some(step) = plan.ok().and_then(|plan| plan.first().copied()) else { return };
         let action = match step {
             reshard::Step::Split { vnode, token, .. } => {
-                let nodes = self.initial_vnode_members(vnode);
+                let nodes = initial_vnode_members(ctx, vnode);
                 if nodes.is_empty() {
                     return;
                 }
@@ -215,133 +174,67 @@ impl Node {
             reshard::Step::Merge { vnode, .. } => RingAction::BeginMerge { vnode },
         };
         let change = ChangeRing { expected: topology.version, fence, action };
-        self.propose_ring_change(change, ProposalKind::Begin);
+        self.propose_ring_change(ctx, change, RingStage::Begin);
     }
 
-    /// The members of a new vnode, with the preferred leader first.
-    fn initial_vnode_members(&self, vnode: VnodeId) -> Vec<NodeId> {
-        let view = self.node_view();
-        let mut members = rank::rank(Item::Vnode(vnode), &self.choose_vnode_members(vnode, &[], &view));
-        // A group of two is lost for good if either disk fails, so add a third member even if it is currently
-        // unreachable.
-        if members.len() == 2 && self.ctx.config.vnode_replicas > 2 {
-            let third = view.members.difference(&view.lost).find(|node| !members.contains(node));
-            members.extend(third);
-        }
-        members
+    fn propose_ring_change(&mut self, ctx: &mut Context, change: ChangeRing, stage: RingStage) {
+        self.proposal_in_flight = true;
+        let tag = ControlClusterProposal::Ring(change.fence, stage);
+        ctx.propose_cluster(&cluster_state::Command::ChangeRing(change), tag);
     }
 
-    fn propose_ring_change(&mut self, change: ChangeRing, kind: ProposalKind) {
-        self.control.ring.proposal_in_flight = true;
-        let proposal = RingProposal { fence: change.fence, kind };
-        let command = cluster_state::Command::ChangeRing(change);
-        self.ctx.propose_cluster(
-            &command,
-            cluster_events::Continuation::Control(ControlProposal::Ring(proposal)),
-        );
-    }
-
-    pub(super) fn on_ring_proposal_result(
-        &mut self,
-        proposal: RingProposal,
-        result: &Result<Reply, cluster_events::Error>,
-    ) {
-        let ring = &mut self.control.ring;
-        ring.proposal_in_flight = false;
-        match (result, proposal.kind) {
-            (Ok(_), ProposalKind::Begin) => {}
-            (Ok(_), ProposalKind::Advance) => ring.retire_fence(proposal.fence),
-            (Ok(_), ProposalKind::Clear) => {
-                ring.retire_fence(proposal.fence);
-                ring.rollback_reason = ring.rollback.take().map(|(_, reason)| reason);
+    pub(super) fn on_stage_result(&mut self, fence: FenceToken, stage: RingStage, result: &ClusterResult) {
+        self.proposal_in_flight = false;
+        match (result, stage) {
+            (Ok(_), RingStage::Begin) => {}
+            (Ok(_), RingStage::Advance) => self.retire_fence(fence),
+            (Ok(_), RingStage::Clear) => {
+                self.retire_fence(fence);
+                self.rollback_reason = self.rollback.take().map(|(_, reason)| reason);
             }
             // Another node has acquired the lease since.
-            (Err(cluster_events::Error::Refused(cluster_state::Refusal::StaleFence)), _) => {
-                ring.retire_fence(proposal.fence)
-            }
+            (Err(ProposalError::Refused(cluster_state::Refusal::StaleFence)), _) => self.retire_fence(fence),
             // The ring version changed or the outcome is unknown. The next pass plans again.
             (Err(_), _) => {}
         }
     }
 
-    fn propose_queued_ring_steps(&mut self, fence: FenceToken) {
-        let ring = &mut self.control.ring;
-        let count = ring.queue.len().min(STEPS_IN_FLIGHT_MAX);
-        let steps: Vec<(VnodeId, Command)> = ring.queue.drain(..count).collect();
-        ring.steps_in_flight += count;
-        for (vnode, command) in steps {
-            self.ctx.propose_ring_step(vnode, &command, fence);
+    fn propose_queued_steps(&mut self, ctx: &mut Context, fence: FenceToken) {
+        let count = self.queue.len().min(STEPS_IN_FLIGHT_MAX);
+        self.steps_in_flight += count;
+        for (vnode, command) in self.queue.drain(..count) {
+            ctx.meta.propose_to(&mut ctx.rt, vnode, &command, ControlProposal(fence));
         }
     }
 
-    /// Handles the result of one step. `Err(None)` means that the outcome is unknown.
-    pub(crate) fn on_ring_step_result(&mut self, fence: FenceToken, result: Result<(), Option<Refusal>>) {
-        let change_id = self.pending_ring_change_id();
-        let ring = &mut self.control.ring;
-        ring.steps_in_flight = ring.steps_in_flight.saturating_sub(1);
-        let back_off = match result {
-            Ok(()) => false,
-            Err(refusal) => {
-                ring.queue.clear();
-                let reason = match refusal {
-                    Some(Refusal::TopicTooLarge) => Some(Reason::TopicTooLarge),
-                    Some(Refusal::TooManyTopics) => Some(Reason::TooManyTopics),
-                    _other => None,
-                };
-                if let (Some(reason), Some(change_id)) = (reason, change_id)
-                    && ring.rollback.is_none_or(|(rollback, _)| rollback != change_id)
-                {
-                    ring.rollback = Some((change_id, reason));
-                    ring.target = None;
-                    ring.retire_fence(fence);
+    pub(super) fn on_step_result(&mut self, ctx: &mut Context, fence: FenceToken, result: VnodeResult) {
+        self.steps_in_flight -= 1;
+        if let Err(error) = result {
+            self.queue.clear();
+            match error {
+                ProposalError::Refused(Refusal::TopicTooLarge) => {
+                    self.roll_back(ctx, fence, Reason::TopicTooLarge)
                 }
-                if refusal == Some(Refusal::StaleFence) {
-                    ring.retire_fence(fence);
+                ProposalError::Refused(Refusal::TooManyTopics) => {
+                    self.roll_back(ctx, fence, Reason::TooManyTopics)
                 }
-                true
+                ProposalError::Refused(Refusal::StaleFence) => self.retire_fence(fence),
+                _ => {}
             }
-        };
-        if !ring.is_busy() {
-            let at = if back_off { self.ctx.now.plus(RECONCILE_INTERVAL) } else { self.ctx.now };
-            self.control.reconcile_at =
-                Some(self.control.reconcile_at.map_or(at, |scheduled| scheduled.min(at)));
+        }
+        if !self.is_busy() {
+            schedule_pass(ctx, if result.is_ok() { Duration::ZERO } else { RECONCILE_INTERVAL });
         }
     }
 
-    fn pending_ring_change_id(&self) -> Option<u64> {
-        let topology = self.ctx.meta.cluster().topology()?;
-        topology.pending.as_ref().map(|intent| intent.start_version)
-    }
-
-    /// Mutant hook: lifts both fences on the source vnode too early, the topic's and the token range's.
-    fn mutate_unfence_early(&self, command: &Command, lease: FenceToken) -> Vec<(VnodeId, Command)> {
-        let Command::InsertTopic { export, .. } = command else { return Vec::new() };
-        let id = export.migration().filter(|_| self.ctx.config.has_mutant(Mutant::UnfenceEarly));
-        let (topic, _) = export.topic();
-        let (Some(id), Some(source)) = (id, self.ctx.meta.owner_of(topic)) else { return Vec::new() };
-        let state = self.ctx.meta.vnode_state(source);
-        let (ring_version, expected) = (state.ring_version(), state.ownership());
-        let set = SetOwnership { ring_version, expected, ownership: Ownership::All, lease };
-        let end = Command::EndMigration(Migration { topic, id, lease });
-        vec![(source, Command::SetOwnership(set)), (source, end)]
-    }
-
-    /// Mutant hook: removes the topic from the source instead of copying it.
-    fn mutate_remove_uncopied(
-        &self,
-        vnode: VnodeId,
-        command: Command,
-        lease: FenceToken,
-    ) -> (VnodeId, Command) {
-        if self.ctx.config.has_mutant(Mutant::RemoveUncopied)
-            && let Command::InsertTopic { export, .. } = &command
-            && let Some(id) = export.migration()
-            && let (topic, _) = export.topic()
-            && let Some(source) = self.ctx.meta.owner_of(topic)
+    fn roll_back(&mut self, ctx: &Context, fence: FenceToken, reason: Reason) {
+        if let Some(intent) = ctx.meta.cluster().topology().and_then(|topology| topology.pending.as_ref())
+            && self.rollback.is_none_or(|(change_id, _)| change_id != intent.start_version)
         {
-            return (source, Command::ExtractTopic(Migration { topic, id, lease }));
+            self.rollback = Some((intent.start_version, reason));
+            self.target = None;
+            self.retire_fence(fence);
         }
-        (vnode, command)
     }
 }
 
@@ -351,4 +244,27 @@ fn initial_assignment((vnode, ownership): (VnodeId, Ownership), lease: FenceToke
         vnode,
         Command::SetOwnership(SetOwnership { ring_version: 0, expected: Ownership::All, ownership, lease }),
     )
+}
+
+/// In a ring of several vnodes, those that have not yet been assigned their token range, with that range.
+fn unassigned_token_ranges(ctx: &Context, topology: &Topology) -> impl Iterator<Item = (VnodeId, Ownership)> {
+    let several = topology.ring.len() > 1;
+    let token_ranges = topology
+        .ring
+        .token_ranges()
+        .filter(move |(vnode, _)| several && ctx.meta.vnode_state(*vnode).ownership() == Ownership::All);
+    token_ranges.map(|(vnode, token_range)| (vnode, Ownership::Tokens(token_range)))
+}
+
+/// The members of a new vnode, with the preferred leader first.
+fn initial_vnode_members(ctx: &Context, vnode: VnodeId) -> Vec<NodeId> {
+    let view = ctx.meta.node_view(&ctx.rt);
+    let mut members = rank::rank(Item::Vnode(vnode), &choose_vnode_members(ctx, vnode, &[], &view));
+    // A group of two is lost for good if either disk fails, so add a third member even if it is currently
+    // unreachable.
+    if members.len() == 2 && ctx.rt.config.vnode_replicas > 2 {
+        let third = view.members.difference(&view.lost).find(|node| !members.contains(node));
+        members.extend(third);
+    }
+    members
 }

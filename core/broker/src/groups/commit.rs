@@ -1,54 +1,76 @@
 //! Commits a consumer group's positions.
 //!
-//! This module validates the group name and cursor and replies to the client. The metadata state machine
-//! merges the new positions with the stored ones.
+//! Only the coordinator knows which ranges a member still owns, so it proposes that member's commits. Commits
+//! without a member go directly to the metadata, so a forwarded cursor without a member is a reset. The
+//! metadata state machine merges the new positions with the stored ones.
+
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use types::cursor::Cursor;
-use wire::Reason;
+use peer::Message;
+use peer::message::group::{CommitReply, GroupKey, MemberCommit, Refusal};
+use types::cursor::{Cursor, SpanPosition};
+use types::{Generation, NodeId, TopicId, limits};
+use wire::request::Commit;
+use wire::{Payload, Reason};
 
-use crate::api::action::Reply;
-use crate::api::event::{Commit, RequestId};
-use crate::auth::Session;
-use crate::groups;
+use super::Deps;
+use super::admission::authorize_consumer;
+use super::coordinator_client::{CoordinatorClient, Outcome, Query, coordinator_hint};
+use super::members::Members;
+use crate::api::event::{CallId, ConnectionId, RequestId};
+use crate::api::reply::Reply;
+use crate::api::session::Session;
+use crate::context::Context;
 use crate::metadata::MetadataError;
-use crate::metadata::stale_wait::DeferredRequest;
-use crate::mutants::Mutant;
-use crate::node::Node;
+
+/// Pseudo-connection used in the request ids of commits forwarded by peers.
+const PEER_CONNECTION: ConnectionId = ConnectionId(u64::MAX);
+
+/// The commits in progress.
+#[derive(Debug, Default)]
+pub(super) struct Committer {
+    pending: BTreeMap<RequestId, Origin>,
+    /// How many commits peers have forwarded, and how many of those are in progress.
+    forwarded: u64,
+    forwarded_pending: usize,
+    /// Results that the streams have yet to take.
+    pub(super) stream_results: VecDeque<(RequestId, StreamCommit, Result<(), Error>)>,
+    pub(super) reserve: crate::budget::Reserve<GroupKey>,
+}
+
+/// Who waits for a commit.
+#[derive(Debug)]
+pub(super) enum Origin {
+    Client,
+    Reset { lag_before: u64, lag_after: u64 },
+    Peer(NodeId, CallId, TopicId),
+    Stream(StreamCommit),
+}
+
+#[derive(Debug)]
+pub(super) enum StreamCommit {
+    /// Returns `count` records of credit to the stream.
+    Ack { stream: RequestId, cursor: Option<Bytes>, count: u32 },
+    /// Repeats an acknowledgement in this generation.
+    Recommit(Generation),
+}
 
 /// Why a commit failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// The session may not consume.
-    #[error("not allowed to consume")]
-    Denied,
-    /// The group's name is null or invalid.
-    #[error("invalid group name")]
-    InvalidGroup,
-    #[error("no such topic")]
-    NoSuchTopic,
-    /// The cursor was not issued for this topic.
-    #[error("the cursor does not belong to this topic")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Error {
     InvalidCursor,
     /// The group's coordinator is unknown or unreachable.
-    #[error("the coordinator cannot be reached")]
     NotOwner,
     /// Too many commits are being forwarded to coordinators.
-    #[error("too many commits in flight")]
     Overloaded,
-    /// The metadata proposal was refused or failed.
-    #[error("metadata: {0}")]
-    Meta(#[from] MetadataError),
+    Meta(MetadataError),
 }
 
 impl Error {
-    /// The error code sent to the client.
-    #[must_use]
-    pub fn reason(self) -> Reason {
+    pub(super) fn reason(self) -> Reason {
         match self {
-            Self::Denied => Reason::PermissionDenied,
-            Self::InvalidGroup => Reason::InvalidGroup,
-            Self::NoSuchTopic | Self::Meta(MetadataError::NoSuchTopic) => Reason::NoSuchTopic,
+            Self::Meta(MetadataError::NoSuchTopic) => Reason::NoSuchTopic,
             // The positions passed local validation, so a refusal means that no broker issued this cursor.
             Self::InvalidCursor | Self::Meta(MetadataError::Refused) => Reason::InvalidCursor,
             Self::NotOwner => Reason::NotOwner,
@@ -57,136 +79,217 @@ impl Error {
             Self::Meta(MetadataError::Unavailable) => Reason::Unavailable,
             Self::Meta(MetadataError::Migrating) => Reason::Migrating,
             Self::Meta(MetadataError::Unknown) => Reason::Timeout,
-            Self::Meta(
-                MetadataError::Sealed
-                | MetadataError::NoSuchRange
-                | MetadataError::CannotSplit
-                | MetadataError::NotBuddies
-                | MetadataError::InsufficientDomains
-                | MetadataError::TooManyRanges
-                | MetadataError::AlreadyExists
-                | MetadataError::InvalidTopicName,
-            ) => Reason::InternalError,
+            Self::Meta(_) => Reason::InternalError,
         }
     }
 }
 
-impl Node {
+impl Committer {
     /// Handles a commit request. The reply follows once the positions are committed to the metadata.
-    pub(crate) fn commit(&mut self, id: RequestId, session: &Session, request: &Commit) {
-        if self.metadata_may_be_stale() && self.commit_needs_fresh_metadata(request) {
-            return self.defer_until_fresh(id, DeferredRequest::Commit(session.clone(), request.clone()));
-        }
-        self.commit_with_fresh_metadata(id, session, request);
-    }
-
-    /// Whether the cursor names a topic or range that the local metadata does not know yet.
-    fn commit_needs_fresh_metadata(&mut self, request: &Commit) -> bool {
-        let cursor = request.cursor.as_ref().and_then(|token| Cursor::decode(token).ok());
-        let Some(cursor) = cursor.filter(|cursor| !cursor.is_for_missing_topic()) else { return false };
-        let topic = request.topic.as_ref().and_then(|name| self.topic(name));
-        topic.is_none_or(|topic| {
-            cursor.topic != topic || !self.could_issue_positions(topic, &cursor.positions)
-        })
-    }
-
-    /// Handles a commit request without waiting for the metadata to catch up.
-    pub(crate) fn commit_with_fresh_metadata(&mut self, id: RequestId, session: &Session, request: &Commit) {
-        let ack_early = self.ctx.config.has_mutant(Mutant::LoseCommit);
-        match self.try_commit(id, session, request) {
-            Ok(Proposed::Yes) if ack_early => self.ctx.reply(id, Reply::Committed),
-            Ok(Proposed::Yes) => {}
-            Ok(Proposed::Nothing) => self.ctx.reply(id, Reply::Committed),
-            Err(error) => self.ctx.reply(id, Reply::Failed(error.reason())),
-        }
-    }
-
-    fn try_commit(&mut self, id: RequestId, session: &Session, request: &Commit) -> Result<Proposed, Error> {
-        let name = request.topic.clone().unwrap_or_default();
-        if !self.can_consume(session, &name, request.group.as_deref()) {
-            return Err(Error::Denied);
-        }
-        let group = request.group.as_ref().ok_or(Error::InvalidGroup)?;
-        let group = self.check_group_names(&name, group, None).map_err(|_| Error::InvalidGroup)?;
-        let topic = self.topic(&name).ok_or(Error::NoSuchTopic)?;
-        let key = groups::GroupKey { topic, group };
-        self.admit_group(session, &key)?;
-        self.propose_positions(id, key, request.cursor.as_ref())
-    }
-
-    /// Proposes the cursor's positions, limited to a member's own assignment. Completes in
-    /// [`Node::on_positions_committed`].
-    pub(crate) fn propose_positions(
+    pub(super) fn commit(
         &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
         id: RequestId,
-        key: groups::GroupKey,
-        token: Option<&Bytes>,
-    ) -> Result<Proposed, Error> {
-        let Some(token) = token else { return Ok(Proposed::Nothing) };
-        let topic = key.topic;
-        let cursor = Cursor::decode(token).map_err(|_| Error::InvalidCursor)?;
-        if cursor.is_for_missing_topic() {
-            return Ok(Proposed::Nothing);
-        }
-        if cursor.topic != topic || !self.knows_positions(topic, &cursor.positions) {
-            return Err(Error::InvalidCursor);
-        }
-        let Cursor { member, mut positions, .. } = cursor;
-        let is_reset = member.is_none() && self.remote_members.commits.is_reset(id);
-        if member.is_none() && !is_reset && self.reads.fetches.has_fetched(id.connection) {
-            self.groups.local.attach_unnamed(key.clone(), id.connection);
-        }
-        if (member.is_some() || is_reset) && !self.is_coordinator(&key) {
-            return self.forward_commit(id, key, token.clone()).map(|()| Proposed::Yes);
-        }
-        // Checked after forwarding, because the coordinator may assign ranges that this node has not seen.
-        if !self.ctx.meta.state_for(topic).are_at_range_boundaries(topic, &positions)
-            || self.is_past_end(topic, &positions)
-        {
-            return Err(Error::InvalidCursor);
-        }
-        if let Some(identity) = &member
-            && !self.ctx.config.has_mutant(Mutant::CommitForOthers)
-        {
-            positions = self.groups.owned_positions(&key, identity, positions);
-        }
-        if positions.is_empty() {
-            return Ok(Proposed::Nothing);
-        }
-        self.ctx.commit_positions(id, &key.group, topic, positions);
-        if is_reset {
-            self.groups.fences.begin(id, key);
-        }
-        Ok(Proposed::Yes)
+        session: &Session,
+        request: &Commit,
+    ) -> Result<(), Reason> {
+        let name = request.topic.clone().unwrap_or_default();
+        let group = authorize_consumer(deps.ctx, session, &name, request.group.as_deref(), None)?;
+        let key = GroupKey { topic: deps.ctx.meta.topic(&name).ok_or(Reason::NoSuchTopic)?, group };
+        self.admit_group(deps.ctx, session, &key)?;
+        self.submit(deps, members, (id, Origin::Client), key, request.cursor.as_ref());
+        Ok(())
     }
 
-    /// Routes the result of a commit proposal to the peer or client that requested it.
-    pub(crate) fn on_positions_committed(&mut self, id: RequestId, result: Result<(), MetadataError>) {
-        self.fence_after_reset(id);
-        let result = result.map_err(Error::Meta);
-        if !self.complete_forwarded_commit(id, result) {
-            self.finish_commit(id, result);
-        }
-    }
-
-    /// Replies to a local client's commit, whether it was proposed here or by a remote coordinator.
-    pub(crate) fn finish_commit(&mut self, id: RequestId, result: Result<(), Error>) {
-        if self.on_stream_commit(id, result) || self.ctx.config.has_mutant(Mutant::LoseCommit) {
-            return;
-        }
-        let reply = match (result, self.take_pending_reset(id)) {
-            (Ok(()), Some((lag_before, lag_after))) => Reply::GroupReset { lag_before, lag_after },
-            (Ok(()), None) => Reply::Committed,
-            (Err(error), _) => Reply::Failed(error.reason()),
+    /// Proposes a commit for a member connected to another node.
+    pub(super) fn handle_forwarded_commit(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        node: NodeId,
+        call: CallId,
+        MemberCommit { key, cursor }: MemberCommit,
+    ) {
+        let reply = if !members.coordinator.accepts_peer_requests(deps.ctx, &key) {
+            CommitReply::NotCoordinator { hint: coordinator_hint(deps.ctx, key.topic) }
+        } else if self.forwarded_pending >= limits::GROUP_RPCS_MAX {
+            CommitReply::Refused(Refusal::Overloaded)
+        } else {
+            self.forwarded += 1;
+            self.forwarded_pending += 1;
+            let id = RequestId { connection: PEER_CONNECTION, number: self.forwarded };
+            return self.submit(deps, members, (id, Origin::Peer(node, call, key.topic)), key, Some(&cursor));
         };
-        self.ctx.reply(id, reply);
+        deps.ctx.rt.respond(node, call, Message::CommitReply(reply));
+    }
+
+    pub(super) fn is_committing(&self, id: RequestId) -> bool {
+        self.pending.contains_key(&id)
+    }
+
+    /// Commits a cursor, and reports the result to `origin`.
+    pub(super) fn submit(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        (id, origin): (RequestId, Origin),
+        key: GroupKey,
+        cursor: Option<&Bytes>,
+    ) {
+        match propose_positions(deps, members, (id, &origin), key, cursor) {
+            Ok(true) => drop(self.pending.insert(id, origin)),
+            // The positions are not stored, so the stream must try again later.
+            _ if matches!(origin, Origin::Stream(StreamCommit::Recommit(_))) => {}
+            result => self.report_result(deps.ctx, id, origin, result.map(drop)),
+        }
+    }
+
+    /// Stores the first positions of a new group, which has no members to fence.
+    pub(super) fn create(
+        &mut self,
+        ctx: &mut Context,
+        (id, origin): (RequestId, Origin),
+        key: &GroupKey,
+        positions: Vec<SpanPosition>,
+    ) {
+        self.pending.insert(id, origin);
+        ctx.meta.commit_positions(&mut ctx.rt, id, &key.group, key.topic, positions);
+    }
+
+    /// Handles the outcome of a commit that was forwarded to the coordinator.
+    pub(super) fn on_forwarded(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        id: RequestId,
+        key: GroupKey,
+        cursor: &Bytes,
+        outcome: Outcome,
+    ) {
+        let error = match outcome {
+            Outcome::Local => {
+                let origin = self.pending.remove(&id).expect("a forwarded commit is pending");
+                return self.submit(deps, members, (id, origin), key, Some(cursor));
+            }
+            Outcome::Reply(Some(Message::CommitReply(CommitReply::Stored { as_of }))) => {
+                members.client.await_apply(deps.ctx, id, key.topic, as_of);
+                return self.finish_applied(deps.ctx, &mut members.client);
+            }
+            Outcome::Reply(Some(Message::CommitReply(CommitReply::Refused(refusal)))) => {
+                refusal_to_error(refusal)
+            }
+            Outcome::Reply(_) => Error::Meta(MetadataError::Unknown),
+            Outcome::NoCoordinator => Error::NotOwner,
+        };
+        self.finish_commit(deps.ctx, id, Err(error));
+    }
+
+    /// Acknowledges the forwarded commits that the local metadata includes.
+    pub(super) fn finish_applied(&mut self, ctx: &mut Context, client: &mut CoordinatorClient) {
+        for id in client.take_applied(ctx) {
+            self.finish_commit(ctx, id, Ok(()));
+        }
+    }
+
+    /// Ends a commit that was proposed here or by a remote coordinator.
+    pub(super) fn finish_commit(&mut self, ctx: &mut Context, id: RequestId, result: Result<(), Error>) {
+        let origin = self.pending.remove(&id).expect("a commit completes once");
+        self.report_result(ctx, id, origin, result);
+    }
+
+    fn report_result(&mut self, ctx: &mut Context, id: RequestId, origin: Origin, result: Result<(), Error>) {
+        match (origin, result) {
+            (Origin::Stream(commit), _) => self.stream_results.push_back((id, commit, result)),
+            (Origin::Peer(node, call, topic), _) => {
+                self.forwarded_pending -= 1;
+                let stored = |()| CommitReply::Stored { as_of: ctx.meta.topic_applied_index(topic) };
+                ctx.rt.respond(node, call, Message::CommitReply(result.map_or_else(error_to_reply, stored)));
+            }
+            (_, Err(error)) => ctx.reply(id, Err(error.reason())),
+            (Origin::Client, Ok(())) => ctx.reply(id, Reply::DONE),
+            (Origin::Reset { lag_before, lag_after }, Ok(())) => {
+                ctx.reply(id, Reply::Ok(Payload::GroupReset { lag_before, lag_after }))
+            }
+        }
     }
 }
 
-/// Whether a commit resulted in a proposal.
-pub(crate) enum Proposed {
-    /// The reply follows when the proposal completes.
-    Yes,
-    /// There was nothing to commit.
-    Nothing,
+/// Whether the cursor names a topic or range that the local metadata does not know yet.
+pub(super) fn commit_needs_fresh_metadata(ctx: &mut Context, request: &Commit) -> bool {
+    let cursor = request.cursor.as_ref().and_then(|token| Cursor::decode(token).ok());
+    let Some(cursor) = cursor.filter(|cursor| !cursor.is_for_missing_topic()) else { return false };
+    let topic = request.topic.as_ref().and_then(|name| ctx.meta.topic(name));
+    topic.is_none_or(|topic| {
+        cursor.topic != topic || !ctx.meta.could_issue_positions(topic, &cursor.positions)
+    })
+}
+
+/// Proposes the cursor's positions, limited to a member's own assignment. Returns `false` if none are left.
+fn propose_positions(
+    deps: &mut Deps<'_>,
+    members: &mut Members,
+    (id, origin): (RequestId, &Origin),
+    key: GroupKey,
+    token: Option<&Bytes>,
+) -> Result<bool, Error> {
+    let Some(token) = token else { return Ok(false) };
+    let topic = key.topic;
+    let cursor = Cursor::decode(token).map_err(|_| Error::InvalidCursor)?;
+    if cursor.is_for_missing_topic() {
+        return Ok(false);
+    }
+    if cursor.topic != topic || !deps.ctx.meta.knows_positions(topic, &cursor.positions) {
+        return Err(Error::InvalidCursor);
+    }
+    let Cursor { member, mut positions, .. } = cursor;
+    let is_reset = member.is_none() && matches!(origin, Origin::Reset { .. } | Origin::Peer(..));
+    if member.is_none() && !is_reset && deps.reader.has_fetched(id.connection) {
+        members.local.attach_unnamed(key.clone(), id.connection);
+    }
+    if (member.is_some() || is_reset) && !members.coordinator.is_coordinator(deps.ctx, &key) {
+        let to = members.client.route(deps.ctx, topic)?;
+        members.client.ask(deps.ctx, id, to, key, Query::Commit(token.clone()));
+        return Ok(true);
+    }
+    // Checked after forwarding, because the coordinator may assign ranges that this node has not seen.
+    if !deps.ctx.meta.state_for(topic).are_at_range_boundaries(topic, &positions)
+        || deps.reader.is_past_end(deps.ctx, deps.writer, topic, &positions)
+    {
+        return Err(Error::InvalidCursor);
+    }
+    if let Some(identity) = &member {
+        positions = members.coordinator.owned_positions(&key, identity, positions);
+    }
+    if positions.is_empty() {
+        return Ok(false);
+    }
+    deps.ctx.meta.commit_positions(&mut deps.ctx.rt, id, &key.group, topic, positions);
+    if is_reset {
+        members.coordinator.fences.begin(id, key);
+    }
+    Ok(true)
+}
+
+fn refusal_to_error(refusal: Refusal) -> Error {
+    match refusal {
+        Refusal::InvalidCursor => Error::InvalidCursor,
+        Refusal::NoSuchTopic => Error::Meta(MetadataError::NoSuchTopic),
+        Refusal::TooManyGroups => Error::Meta(MetadataError::TooManyGroups),
+        Refusal::Overloaded => Error::Overloaded,
+        Refusal::Unavailable => Error::Meta(MetadataError::Unavailable),
+        Refusal::Migrating => Error::Meta(MetadataError::Migrating),
+    }
+}
+
+fn error_to_reply(error: Error) -> CommitReply {
+    CommitReply::Refused(match error {
+        Error::InvalidCursor | Error::Meta(MetadataError::Refused) => Refusal::InvalidCursor,
+        Error::Meta(MetadataError::NoSuchTopic) => Refusal::NoSuchTopic,
+        Error::Meta(MetadataError::TooManyGroups) => Refusal::TooManyGroups,
+        Error::Meta(MetadataError::Migrating) => Refusal::Migrating,
+        Error::Overloaded => Refusal::Overloaded,
+        Error::Meta(MetadataError::Unavailable) | Error::NotOwner => Refusal::Unavailable,
+        _ => return CommitReply::Unknown,
+    })
 }

@@ -2,77 +2,93 @@
 
 use std::time::Duration;
 
-use types::{Instant, NodeId, limits};
+use bytes::Bytes;
+use types::{NodeId, limits};
 
-use super::local_consumers::RECONNECT_GRACE;
-use super::{Groups, Member};
-use crate::node::Node;
+use super::coordinator::{Coordinator, Member};
+use super::coordinator_proxy::BATCH_DELAY;
+use super::hand_over::peers_know_claims;
+use super::local_consumers::{LocalConsumers, RECONNECT_GRACE};
+use super::members::{Members, resolve_membership};
+use crate::api::event::ConnectionId;
+use crate::api::request::Membership;
+use crate::auth;
+use crate::context::Context;
+use crate::runtime::tags::groups::GroupsTimer;
 
-impl Groups {
-    /// When [`Node::evict_members`] must run next.
-    pub(crate) fn next_eviction(&self) -> Option<Instant> {
-        Instant::earliest([
-            self.local.members().next().map(|_| self.eviction_at),
-            self.groups.keys().next().map(|_| self.eviction_at),
-            self.local.next_departure(),
-            self.lost_proxies.values().min().map(|at| at.plus(RECONNECT_GRACE)),
-        ])
-    }
-
-    /// A peer's connection closed or was replaced. Its members must be reported again, by it or another node.
-    pub(super) fn on_proxy_lost(&mut self, node: NodeId, now: Instant) {
-        if !self.groups.is_empty() {
-            self.lost_proxies.entry(node).or_insert(now);
-        }
-    }
-}
-
-impl Node {
-    pub(crate) fn evict_members(&mut self) {
-        let now = self.ctx.now;
-        for (key, member) in self.groups.local.take_departed(now) {
-            if self.groups.proxy_of(&key, &member).is_none() && !self.is_shutting_down() {
-                self.leave_unless_waiting(&key, &member);
-            }
-        }
-        while let Some((&node, &lost_at)) =
-            self.groups.lost_proxies.iter().find(|(_, at)| now.since(**at) >= RECONNECT_GRACE)
-        {
-            self.groups.lost_proxies.remove(&node);
-            let is_down = !self.ctx.liveness.is_up(node);
-            self.evict_where(|member| {
-                !member.is_relocating
-                    && member.proxy.is_some_and(|(proxy, at)| proxy == node && (is_down || at <= lost_at))
-            });
-        }
-        if self.groups.eviction_at > now {
-            return;
-        }
-        let timeout = self.ctx.config.group_session_timeout;
-        self.groups.eviction_at = now.plus((timeout / 10).min(Duration::from_millis(limits::MEMBER_TICK_MS)));
-        self.end_silent_streams();
-        self.end_overdue_streams();
-        self.evict_where(|member| now.since(member.last_seen) > timeout);
-        let gone = self.groups.local.members().filter(|(key, member)| !self.has_member(key, member));
-        for id in gone.cloned().collect::<Vec<_>>() {
-            self.groups.local.remove(&id);
-        }
-    }
-
-    fn evict_where(&mut self, is_gone: impl Fn(&Member) -> bool) {
+impl Coordinator {
+    fn evict_where(&mut self, ctx: &mut Context, local: &LocalConsumers, is_gone: impl Fn(&Member) -> bool) {
         let mut gone = Vec::new();
-        for (key, group) in &self.groups.groups {
-            let members = group.members.iter().filter(|(_, member)| member.waiting == 0 && is_gone(member));
+        for (key, group) in &self.groups {
+            let members =
+                group.members.iter().filter(|(_, member)| member.activity.waiting == 0 && is_gone(member));
             gone.extend(members.map(|(name, _)| (key.clone(), name.clone())));
         }
         for (key, member) in gone {
             // A coordinator that is cut off is the one that is gone. Its local members must not take over.
-            if self.metadata_may_be_stale()
-                && self.ctx.meta.owner_of(key.topic).is_some_and(|vnode| self.ctx.meta.is_cut_off_from(vnode))
+            if ctx.meta.may_be_stale()
+                && ctx.meta.owner_of(key.topic).is_some_and(|vnode| ctx.meta.is_cut_off_from(vnode))
             {
                 continue;
             }
-            self.remove_member(&key, &member);
+            self.remove_member(ctx, local, &key, &member);
+        }
+    }
+}
+
+impl Members {
+    /// Otherwise their ranges would go unread until the session timeout.
+    pub(super) fn remove_denied_members(&mut self, ctx: &mut Context) {
+        let members = self.slots.members(ctx.rt.now);
+        let denied = members
+            .filter(|([topic, group, _], session)| !auth::can_consume(ctx, session, topic, Some(group)));
+        for names in denied.map(|(names, _)| names.clone()).collect::<Vec<_>>() {
+            self.slots.remove_member(&names);
+            let [topic, group, member] = names.map(|name| Some(Bytes::from(name)));
+            if let Some((key, member)) = resolve_membership(ctx, &Membership { topic, group, member }) {
+                self.leave_unless_waiting(ctx, &key, &member);
+            }
+        }
+    }
+
+    pub(super) fn on_departure(&mut self, ctx: &mut Context, connection: ConnectionId) {
+        for (key, member) in self.local.take_departed(connection) {
+            if self.coordinator.proxy_of(&key, &member).is_none() && !ctx.rt.is_shutting_down() {
+                self.leave_unless_waiting(ctx, &key, &member);
+            }
+        }
+    }
+
+    /// A peer's connection closed or was replaced. Its members must be reported again, by it or another node.
+    pub(super) fn on_peer_reset(&mut self, ctx: &mut Context, node: NodeId) {
+        let now = ctx.rt.now;
+        // Without claims, a restart cannot be told from a crash.
+        if peers_know_claims(ctx) && !self.coordinator.groups.is_empty() {
+            self.coordinator.lost_proxies.entry(node).or_insert(now);
+            ctx.rt.timers.set_earliest(GroupsTimer::ProxyLost(node), now.plus(RECONNECT_GRACE));
+        }
+        // A coordinator may have gone, or a new one's announcement may have been lost.
+        self.proxy.expedite_all(now.plus(BATCH_DELAY));
+    }
+
+    pub(super) fn on_proxy_lost(&mut self, ctx: &mut Context, node: NodeId) {
+        let lost_at = self.coordinator.lost_proxies.remove(&node).expect("the entry is made with the timer");
+        let is_down = !ctx.rt.liveness.is_up(node);
+        self.coordinator.evict_where(ctx, &self.local, |member| {
+            !member.is_relocating
+                && member.proxy.is_some_and(|(proxy, at)| proxy == node && (is_down || at <= lost_at))
+        });
+    }
+
+    pub(super) fn evict_silent_members(&mut self, ctx: &mut Context) {
+        let (now, timeout) = (ctx.rt.now, ctx.rt.config.group_session_timeout);
+        ctx.rt
+            .after((timeout / 10).min(Duration::from_millis(limits::MEMBER_TICK_MS)), GroupsTimer::Eviction);
+        self.coordinator
+            .evict_where(ctx, &self.local, |member| now.since(member.activity.last_seen) > timeout);
+        let gone = self.local.members().filter(|(key, member)| !self.has_member(key, member));
+        for id in gone.cloned().collect::<Vec<_>>() {
+            self.local.remove(&id);
         }
     }
 }

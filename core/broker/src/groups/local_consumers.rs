@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
-use types::{Instant, KeySpan, MemberName};
+use types::{KeySpan, MemberName, RangeSeq};
 
-use super::GroupKey;
+use super::members::spans_of;
 use crate::api::event::ConnectionId;
+use crate::context::Context;
 use crate::read::positions;
+use crate::runtime::tags::groups::GroupsTimer;
 
 /// How long a member keeps its ranges after it lost its connection, so that it can reconnect to any node.
 pub(super) const RECONNECT_GRACE: Duration = Duration::from_secs(2);
@@ -19,8 +22,6 @@ type MemberKey = (GroupKey, MemberName);
 pub(crate) struct LocalConsumers {
     members: BTreeMap<MemberKey, LocalMember>,
     by_connection: BTreeMap<ConnectionId, BTreeSet<MemberKey>>,
-    /// Closed connections in `by_connection`, by the end of their grace period.
-    closed: BTreeSet<(Instant, ConnectionId)>,
     /// The group that each connection last used without a member name.
     unnamed: BTreeMap<ConnectionId, GroupKey>,
 }
@@ -68,13 +69,14 @@ impl LocalConsumers {
     /// Whether everything that the member received from outside `kept` is committed.
     pub(super) fn has_released(
         &self,
+        ctx: &Context,
         key: &GroupKey,
         member: &MemberName,
-        kept: &[KeySpan],
-        committed: &[SpanPosition],
+        kept: &[RangeSeq],
     ) -> bool {
         let Some(local) = self.members.get(&(key.clone(), member.clone())) else { return true };
-        let exempt = positions::resolve(&local.delivered, &[], kept);
+        let exempt = positions::resolve(&local.delivered, &[], &spans_of(ctx, key.topic, kept));
+        let committed = ctx.meta.state_for(key.topic).positions(key.topic, &key.group);
         local.delivered.iter().all(|sent| {
             // Child ranges have higher numbers than their parents.
             let has_reached = |done: &SpanPosition| (done.range, done.next) >= (sent.range, sent.next);
@@ -90,25 +92,16 @@ impl LocalConsumers {
         self.unnamed.iter().any(|(connection, used)| used == key && Some(*connection) != except)
     }
 
-    pub(crate) fn on_connection_closed(&mut self, connection: ConnectionId, now: Instant) {
+    pub(super) fn start_grace_period(&mut self, ctx: &mut Context, connection: ConnectionId) {
         self.unnamed.remove(&connection);
         if self.by_connection.contains_key(&connection) {
-            self.closed.insert((now.plus(RECONNECT_GRACE), connection));
+            ctx.rt.after(RECONNECT_GRACE, GroupsTimer::Departure(connection));
         }
     }
 
-    pub(super) fn next_departure(&self) -> Option<Instant> {
-        self.closed.first().map(|(at, _)| *at)
-    }
-
-    /// Removes and returns the members that have not reconnected to this node in time.
-    pub(super) fn take_departed(&mut self, now: Instant) -> Vec<MemberKey> {
-        let mut departed = Vec::new();
-        while self.next_departure().is_some_and(|at| at <= now)
-            && let Some((_, connection)) = self.closed.pop_first()
-        {
-            departed.extend(self.by_connection.remove(&connection).unwrap_or_default());
-        }
+    /// Removes and returns the members of a closed connection that have not reconnected to this node.
+    pub(super) fn take_departed(&mut self, connection: ConnectionId) -> BTreeSet<MemberKey> {
+        let departed = self.by_connection.remove(&connection).unwrap_or_default();
         departed.iter().for_each(|id| self.remove(id));
         departed
     }

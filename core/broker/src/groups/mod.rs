@@ -1,4 +1,4 @@
-//! Consumer group membership and range assignment.
+//! Consumer groups: membership, range assignment, push streams, commits and lag.
 //!
 //! The leader of a topic's vnode coordinates all consumer groups on that topic, wherever their members are
 //! connected (`coordinator`). For local members of a group coordinated elsewhere, this node acts as a proxy
@@ -12,492 +12,469 @@
 
 mod admission;
 mod assignment;
-pub mod commit;
-mod commit_forwarding;
+mod commit;
+mod consumer_slots;
 mod coordinator;
+mod coordinator_client;
 mod coordinator_proxy;
 mod eviction;
+mod fetch;
 mod hand_over;
+mod heartbeats;
 mod initial_rebalance_delay;
 pub(crate) mod lag;
 mod local_consumers;
+mod members;
 mod offset_reset;
-pub(crate) mod progress;
 mod remote_members;
 mod reset_guard;
+mod stream;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use peer::message::group::Standing;
-use types::cursor::{CursorMember, SpanPosition};
-use types::{
-    Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeId, RangeSeq, TopicId, limits,
-};
-
-use self::assignment::Assignment;
-use crate::api::action::{GroupInfo, LogEvent, MemberInfo, Reply};
-use crate::api::event::{Membership, RequestId};
-use crate::auth::Session;
-use crate::mutants::Mutant;
-use crate::node::Node;
+use peer::Message;
+use peer::message::group::AssignmentChanged;
+use types::{NodeId, TopicId, limits};
 use wire::Reason;
+use wire::request::Commit;
 
-pub(crate) use coordinator_proxy::JoinResult;
-pub(crate) use offset_reset::addressed_group;
+use self::commit::{Committer, Error, commit_needs_fresh_metadata};
+use self::coordinator::Coordinator;
+use self::coordinator_client::{Outcome, Query};
+use self::fetch::{group_fetch, leave_group, on_checkpoint, start_group_fetch};
+use self::lag::LagTracker;
+use self::members::Members;
+use self::remote_members::Waiter;
+use self::reset_guard::ReaderProbes;
+use self::stream::Streams;
+use crate::api::action::Action;
+use crate::api::config::Config;
+use crate::api::event::{CallId, ConnectionId, RequestId};
+use crate::api::reply::Reply;
+use crate::api::request::{Membership, Request, Subscribe};
+use crate::api::session::Session;
+use crate::context::Context;
+use crate::metadata::deferred::{Deferred, Freshness};
+use crate::read::Reader;
+use crate::read::report::{Checkpoint, Report};
+use crate::runtime::tags::groups::{GroupsIo, GroupsRpc, GroupsTimer};
+use crate::runtime::tags::{Barrier, Scope};
+use crate::runtime::{InternalEvent, ProposalError, ReplicaResponse};
+use crate::write::Writer;
+
+pub(crate) use coordinator::MemberStatus;
+pub(crate) use members::has_positions;
+pub(crate) use offset_reset::on_proposal;
 pub(crate) use peer::message::group::GroupKey;
-pub(crate) use remote_members::RemoteMembers;
-pub(crate) use reset_guard::is_fenced;
+pub(crate) use stream::StreamInfo;
 
-/// The smallest group key of `topic`, for range scans.
-pub(crate) fn first_key(topic: TopicId) -> GroupKey {
-    GroupKey { topic, group: GroupName::new(b"").expect("an empty name is allowed") }
+/// The lower owners that consumer groups need.
+pub(crate) struct Deps<'a> {
+    pub(crate) ctx: &'a mut Context,
+    pub(crate) writer: &'a Writer,
+    pub(crate) reader: &'a mut Reader,
 }
 
-/// The limit on members per group, or on groups, has been reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("too many members")]
-pub(crate) struct TooManyMembers;
-
-/// The consumer groups that this node coordinates.
-#[derive(Debug, Default)]
-pub(crate) struct Groups {
-    groups: BTreeMap<GroupKey, Group>,
-    /// When to check next for expired sessions.
-    eviction_at: Instant,
-    /// Peers whose connection was lost moments ago, and when.
-    lost_proxies: BTreeMap<NodeId, Instant>,
-    /// Groups in which a range waits for its previous owner.
-    handing_over: BTreeSet<GroupKey>,
-    release_check_at: Instant,
-    fences: reset_guard::Fences,
-    /// The consumers connected to this node, whichever node coordinates them.
-    pub(crate) local: local_consumers::LocalConsumers,
-    /// The highest generation of any removed group, by vnode tag. A recreated group starts from there, so an
-    /// old cursor never matches a new assignment.
-    last_generations: BTreeMap<u64, Generation>,
-    /// Groups whose proxies have not yet been notified of an assignment change.
-    changed: BTreeSet<GroupKey>,
-    /// When to check next whether another node has become the coordinator.
-    leadership_check_at: Instant,
-    /// Groups in their initial rebalance delay. Ordered by deadline, because the earliest is queried after
-    /// every event batch.
-    delayed: BTreeSet<(Instant, GroupKey)>,
-    leader_terms: initial_rebalance_delay::LeaderTerms,
-    reserve: crate::budget::Reserve<GroupKey>,
-}
-
+/// Owns all consumer group state. `streams` calls `commits`, and both call `members`. What flows the other
+/// way is queued, and [`settle`](Self::settle) delivers it before an entry point returns.
 #[derive(Debug)]
-struct Group {
-    generation: Generation,
-    members: BTreeMap<MemberName, Member>,
-    assignment: Assignment,
-    /// Other nodes that members are connected to, with the time of each one's last heartbeat.
-    proxies: BTreeMap<NodeId, Instant>,
-    /// End of the initial rebalance delay. No range is assigned until then, so that existing members can
-    /// rejoin a new coordinator.
-    delay_until: Option<Instant>,
+pub(crate) struct Groups {
+    members: Members,
+    commits: Committer,
+    streams: Streams,
+    lags: LagTracker,
+    probes: ReaderProbes,
+    deferred: Deferred<DeferredRequest>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Member {
-    /// When its last request arrived or its last wait ended.
-    last_seen: Instant,
-    /// Number of its pending requests and open streams on this node.
-    waiting: u32,
-    /// The proxy that last reported the member as waiting there, and when. Cleared by a local request.
-    waiting_at: Option<(NodeId, Instant)>,
-    /// The proxy through which it was last active, and the time of that report. `None` for this node.
-    proxy: Option<(NodeId, Instant)>,
-    /// That proxy has announced its shutdown, so the member has the session timeout to reconnect.
-    is_relocating: bool,
-    /// Since when it has had a pending request or open stream, on any node.
-    waiting_since: Option<Instant>,
-    /// When it last received records.
-    last_delivery: Option<Instant>,
-}
-
-impl Member {
-    fn new(last_seen: Instant) -> Self {
-        Self {
-            last_seen,
-            waiting: 0,
-            waiting_at: None,
-            proxy: None,
-            is_relocating: false,
-            waiting_since: None,
-            last_delivery: None,
-        }
-    }
-}
-
-/// A member's state, for diagnostics.
-#[derive(Clone, Debug)]
-pub(crate) struct MemberStatus {
-    pub(crate) name: MemberName,
-    pub(crate) ranges: Vec<RangeSeq>,
-    pub(crate) idle: Duration,
-    /// Number of its pending requests and open streams on this node.
-    pub(crate) waiting: u32,
-    /// The other node on which it has a pending request or open stream.
-    pub(crate) waiting_at: Option<NodeId>,
-    /// How long it has been waiting, if it is.
-    pub(crate) waiting_for: Option<Duration>,
-    /// Time since it last received records.
-    pub(crate) since_delivery: Option<Duration>,
-}
-
-impl Group {
-    fn new(generation: Generation) -> Self {
-        Self {
-            generation,
-            members: BTreeMap::new(),
-            assignment: Assignment::default(),
-            proxies: BTreeMap::new(),
-            delay_until: None,
-        }
-    }
-
-    fn next_generation(&self) -> Generation {
-        Generation(self.generation.0 + 1)
-    }
-
-    /// The ranges that the member may read, in id order, and its standing.
-    fn share_of(&self, member: &MemberName, reset_after: Generation) -> (Vec<RangeSeq>, Standing) {
-        let (mut ranges, mut pending) = (Vec::new(), 0);
-        for owned in self.assignment.ranges_of(member) {
-            match owned.since {
-                Some(_) => ranges.push(owned.range),
-                None => pending += 1,
-            }
-        }
-        ranges.sort_unstable();
-        let members = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
-        let must_release = self.assignment.holds().iter().any(|hold| hold.member == *member);
-        (ranges, Standing { members, pending, must_release, reset_after })
-    }
+/// A request that waits for a read barrier.
+#[derive(Debug)]
+enum DeferredRequest {
+    /// If the barrier fails, it starts at the locally known positions, which never skips records.
+    Stream,
+    Commit(Session, Commit),
 }
 
 impl Groups {
-    /// The members whose commits a hand-over is waiting for.
-    pub(crate) fn awaited_members(&self, key: &GroupKey) -> BTreeSet<&MemberName> {
-        let holds = self.groups.get(key).into_iter().flat_map(|group| group.assignment.holds());
-        holds.map(|hold| &hold.member).collect()
-    }
-
-    /// The other node that the member is connected to.
-    fn proxy_of(&self, key: &GroupKey, member: &MemberName) -> Option<NodeId> {
-        self.groups.get(key)?.members.get(member)?.proxy.map(|(node, _)| node)
-    }
-
-    /// The number of groups and the total number of members.
-    pub(crate) fn count(&self) -> (usize, usize) {
-        (self.groups.len(), self.groups.values().map(|group| group.members.len()).sum())
-    }
-
-    pub(crate) fn has_members(&self, key: &GroupKey) -> bool {
-        self.groups.get(key).is_some_and(|group| !group.members.is_empty())
-    }
-
-    pub(crate) fn with_members(&self) -> impl Iterator<Item = GroupKey> {
-        self.groups.iter().filter(|(_, group)| !group.members.is_empty()).map(|(key, _)| key.clone())
-    }
-
-    fn member_mut(&mut self, key: &GroupKey, member: &MemberName) -> Option<&mut Member> {
-        self.groups.get_mut(key)?.members.get_mut(member)
-    }
-
-    /// Records that a member's long poll or stream has started.
-    pub(crate) fn begin_wait(&mut self, key: &GroupKey, member: &MemberName, since: Instant) {
-        if let Some(member) = self.member_mut(key, member) {
-            member.waiting += 1;
-            member.waiting_since =
-                Some(member.waiting_since.filter(|_| member.waiting > 1).map_or(since, |at| at.min(since)));
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            members: Members::new(config),
+            commits: Committer::default(),
+            streams: Streams::default(),
+            lags: LagTracker::default(),
+            probes: ReaderProbes::default(),
+            deferred: Deferred::new(Barrier::DeferredGroups),
         }
     }
 
-    /// Records that a member's long poll or stream has ended.
-    pub(crate) fn end_wait(&mut self, key: &GroupKey, member: &MemberName, now: Instant) {
-        if let Some(member) = self.member_mut(key, member) {
-            member.waiting = member.waiting.saturating_sub(1);
-            member.last_seen = now;
-            member.waiting_since = member.waiting_since.filter(|_| member.waiting > 0);
-        }
-    }
-
-    pub(crate) fn record_delivery(&mut self, key: &GroupKey, member: &MemberName, now: Instant) {
-        if let Some(member) = self.member_mut(key, member) {
-            member.last_delivery = Some(now);
-        }
-    }
-
-    pub(crate) fn contains(&self, key: &GroupKey, member: &MemberName) -> bool {
-        self.groups.get(key).is_some_and(|group| group.members.contains_key(member))
-    }
-
-    /// Whether the member has a pending request or open stream on this node.
-    fn is_waiting(&self, key: &GroupKey, member: &MemberName) -> bool {
-        let member = self.groups.get(key).and_then(|group| group.members.get(member));
-        member.is_some_and(|member| member.waiting > 0)
-    }
-
-    /// Restricts `positions` to the ranges that the member has owned continuously since its cursor was
-    /// issued. If the group has no assignment, no other member owns anything and all positions pass.
-    pub(crate) fn owned_positions(
-        &self,
-        key: &GroupKey,
-        committer: &CursorMember,
-        positions: Vec<SpanPosition>,
-    ) -> Vec<SpanPosition> {
-        if self.fences.blocks(key, committer.generation) {
-            return Vec::new();
-        }
-        let Some(group) = self.groups.get(key).filter(|group| !group.is_delayed()) else { return positions };
-        if group.generation == committer.generation && group.members.contains_key(&committer.member) {
-            return positions;
-        }
-        if committer.generation > group.generation {
-            // The cursor was issued by another vnode that owned the topic in the meantime.
-            return Vec::new();
-        }
-        let spans = group.assignment.committable(&committer.member, committer.generation);
-        let mut owned = Vec::new();
-        for position in positions {
-            let overlap = spans.iter().filter_map(|span| {
-                match (position.span.covers(*span), span.covers(position.span)) {
-                    (true, _) => Some(SpanPosition { span: *span, ..position }),
-                    (false, true) => Some(position),
-                    (false, false) => None,
-                }
-            });
-            owned.extend(overlap);
-        }
-        owned
-    }
-}
-
-/// A member's assignment: the identity to put in its cursors and the key spans that it reads.
-pub(crate) struct MemberAssignment {
-    pub(crate) cursor: CursorMember,
-    pub(crate) spans: Vec<KeySpan>,
-    pub(crate) ranges: Vec<RangeSeq>,
-    pub(crate) standing: Standing,
-}
-
-impl Node {
-    /// Registers or refreshes a locally connected member and returns its assignment.
-    fn join_group(
+    /// Handles a consumer's request that names a group or a stream.
+    pub(crate) fn on_request(
         &mut self,
-        key: &GroupKey,
-        member: &MemberName,
-    ) -> Result<MemberAssignment, TooManyMembers> {
-        let now = self.ctx.now;
-        let is_new = self.register_member(key, member, Member::new(now))?;
-        if let Some(existing) = self.groups.member_mut(key, member) {
-            (existing.waiting_at, existing.proxy) = (None, None);
-        }
-        if is_new {
-            self.rebalance_group(key);
-        } else if self.release_local_holds(key) {
-            self.on_assignment_changed(key);
-        }
-        Ok(self.member_assignment(key, member))
-    }
-
-    /// Adds a member or refreshes its session. Returns whether it is new, in which case the caller rebalances.
-    fn register_member(
-        &mut self,
-        key: &GroupKey,
-        member: &MemberName,
-        state: Member,
-    ) -> Result<bool, TooManyMembers> {
-        if !self.groups.groups.contains_key(key) {
-            if self.groups.groups.len() >= limits::GROUPS_COORDINATED_MAX {
-                return Err(TooManyMembers);
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: Request,
+    ) {
+        let result = match request {
+            Request::Fetch(request) => group_fetch(deps, &mut self.members, id, session, request),
+            Request::Wire(wire::Request::Commit(request))
+                if deps.ctx.meta.may_be_stale() && commit_needs_fresh_metadata(deps.ctx, &request) =>
+            {
+                let topic = request.topic.clone();
+                self.defer(deps.ctx, id, topic.as_deref(), DeferredRequest::Commit(session.clone(), request))
             }
-            let generation = self.first_generation(key.topic);
-            self.groups.groups.insert(key.clone(), Group::new(generation));
-        }
-        let group = self.groups.groups.get_mut(key).expect("the group was inserted above if it was missing");
-        if let Some(existing) = group.members.get_mut(member) {
-            existing.last_seen = existing.last_seen.max(state.last_seen);
-            return Ok(false);
-        }
-        if group.members.len() >= limits::MEMBERS_PER_GROUP_MAX {
-            return Err(TooManyMembers);
-        }
-        group.members.insert(member.clone(), state);
-        Ok(true)
-    }
-
-    /// The member's current assignment.
-    pub(crate) fn member_assignment(&self, key: &GroupKey, member: &MemberName) -> MemberAssignment {
-        let vnode = self.ctx.meta.state_for(key.topic);
-        let group = self.groups.groups.get(key).filter(|group| !group.is_delayed());
-        let (generation, (ranges, standing)) = match (group, self.remote_members.assignment(key, member)) {
-            (Some(group), _) => (group.generation, group.share_of(member, self.groups.fences.of(key))),
-            (None, Some(cached)) => (cached.generation, (cached.ranges.clone(), cached.standing)),
-            (None, None) => Default::default(),
+            Request::Wire(wire::Request::Commit(request)) => {
+                self.commits.commit(deps, &mut self.members, id, session, &request)
+            }
+            Request::Wire(wire::Request::LeaveGroup { topic, group, member }) => {
+                leave_group(deps, &mut self.members, id, session, &Membership { topic, group, member })
+            }
+            Request::Subscribe(request) => self.subscribe(deps, id, session, request, usize::MAX),
+            Request::OpenStream(request) => {
+                self.subscribe(deps, id, session, request, limits::SHARED_PUSH_BYTES_MAX)
+            }
+            Request::AckStream { stream, cursor, count } => self.streams.ack_stream(
+                deps,
+                &mut self.members,
+                &mut self.commits,
+                id,
+                stream,
+                (cursor.as_ref(), count),
+            ),
+            Request::Wire(wire::Request::StreamAck(request)) => {
+                self.streams.ack_sole_stream(deps, &mut self.members, &mut self.commits, id, &request)
+            }
+            Request::CloseStream { stream } => self.streams.close_stream(deps, &mut self.members, id, stream),
+            _ => unreachable!("`node` routes only consumers' requests here"),
         };
-        let known = ranges.iter().filter_map(|seq| vnode.range(RangeId { topic: key.topic, seq: *seq }));
-        let mut spans: Vec<KeySpan> = known.map(|range| range.span).collect();
-        spans.sort_unstable();
-        MemberAssignment {
-            cursor: CursorMember { member: member.clone(), generation },
-            spans,
-            ranges,
-            standing,
+        if let Err(reason) = result {
+            deps.ctx.reply(id, Err(reason));
+        }
+        self.settle(deps);
+    }
+
+    fn subscribe(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: Subscribe,
+        bytes_max: usize,
+    ) -> Result<(), Reason> {
+        if let Some(topic) =
+            self.streams.subscribe(deps, &mut self.members, id, session, request, bytes_max)?
+            && let Err(reason) = self.defer(deps.ctx, id, Some(&topic), DeferredRequest::Stream)
+        {
+            self.streams.end_stream(deps, &mut self.members, id, reason);
+        }
+        Ok(())
+    }
+
+    fn defer(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        topic: Option<&[u8]>,
+        request: DeferredRequest,
+    ) -> Result<(), Reason> {
+        let has_room = self.deferred.defer(&mut ctx.rt, &mut ctx.meta, id, Freshness::Topic(topic), request);
+        has_room.then_some(()).ok_or(Reason::Overloaded)
+    }
+
+    pub(crate) fn on_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
+        for (id, request, is_fresh) in
+            self.deferred.on_barrier(&mut deps.ctx.rt, &mut deps.ctx.meta, scope, confirmed)
+        {
+            match request {
+                DeferredRequest::Stream => self.streams.start_stream(deps, &mut self.members, id),
+                _ if !is_fresh => deps.ctx.reply(id, Err(Reason::Unavailable)),
+                DeferredRequest::Commit(session, request) => {
+                    if let Err(reason) = self.commits.commit(deps, &mut self.members, id, &session, &request)
+                    {
+                        deps.ctx.reply(id, Err(reason));
+                    }
+                }
+            }
+        }
+        self.settle(deps);
+    }
+
+    pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
+        use InternalEvent as E;
+        match event {
+            E::ReadsReported => {}
+            E::Started => {
+                self.members.evict_silent_members(deps.ctx);
+                self.members.check_leaderships(deps.ctx);
+            }
+            E::Serving => deps.ctx.rt.after(deps.ctx.rt.config.lag.interval, GroupsTimer::LagSweep),
+            E::Suspended => self.streams.end_all_streams(deps, &mut self.members),
+            E::LeadershipsTransferred => {
+                self.members.hand_over_members(deps.ctx);
+                deps.ctx.rt.out.push(Action::HandoffComplete);
+            }
+            E::ClientDisconnected(connection) => self.on_disconnected(deps, *connection),
+            E::PeerConnection { node, .. } => self.members.on_peer_reset(deps.ctx, *node),
+            E::SessionRenewed(connection, session) => self.streams.renew_session(*connection, session),
+            E::AccessChanged if deps.ctx.rt.is_serving() => {
+                self.streams.end_denied_streams(deps, &mut self.members);
+                // A member can leave only once the end of its long polls is known.
+                self.settle(deps);
+                self.members.remove_denied_members(deps.ctx);
+            }
+            E::TopicDeleted { topic, .. } => {
+                self.members.remove_topic_groups(deps.ctx, *topic);
+                self.streams.end_streams_of(deps, &mut self.members, *topic);
+                self.lags.remove_topic(*topic);
+            }
+            E::TopicMigrated(topic) => self.reassign(deps.ctx, [*topic]),
+            E::RangesReplaced(ranges) => self.reassign(deps.ctx, [ranges[0].topic]),
+            E::SnapshotInstalled(_) => {
+                let topics: BTreeSet<_> =
+                    self.members.coordinator.with_members().map(|key| key.topic).collect();
+                self.reassign(deps.ctx, topics);
+            }
+            E::GroupDeleted { topic, group } => {
+                let key = GroupKey { topic: *topic, group: group.clone() };
+                self.members.coordinator.fence_deleted_group(deps.ctx, &key);
+            }
+            E::MetadataAdvanced => self.catch_up(deps.ctx),
+            _ => return,
+        }
+        self.settle(deps);
+    }
+
+    fn reassign(&mut self, ctx: &mut Context, topics: impl IntoIterator<Item = TopicId>) {
+        for topic in topics {
+            if ctx.meta.state_for(topic).topic(topic).is_some() {
+                self.members.coordinator.reassign_topic(ctx, &self.members.local, topic);
+            }
         }
     }
 
-    /// Handles a leave request. Always succeeds if the session may use the topic and the group.
-    pub(crate) fn leave_group(&mut self, id: RequestId, session: &Session, request: &Membership) {
-        let name = request.topic.clone().unwrap_or_default();
-        if !self.can_consume(session, &name, request.group.as_deref()) {
-            return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
+    fn on_disconnected(&mut self, deps: &mut Deps<'_>, connection: ConnectionId) {
+        // The reader has just reported the end of the connection's long polls.
+        self.settle(deps);
+        self.deferred.forget(connection);
+        self.members.proxy.on_connection_closed(connection);
+        self.streams.drop_streams_of(deps, &mut self.members, connection);
+        self.members.local.start_grace_period(deps.ctx, connection);
+    }
+
+    /// Releases the commits and assignments that were ahead of the local metadata.
+    fn catch_up(&mut self, ctx: &mut Context) {
+        self.commits.finish_applied(ctx, &mut self.members.client);
+        self.members.proxy.activate_staged_assignments(ctx);
+    }
+
+    pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: GroupsTimer) {
+        match timer {
+            GroupsTimer::Departure(connection) => self.members.on_departure(deps.ctx, connection),
+            GroupsTimer::ProxyLost(node) => self.members.on_proxy_lost(deps.ctx, node),
+            GroupsTimer::Eviction => {
+                self.streams.end_silent_streams(deps, &mut self.members);
+                self.members.evict_silent_members(deps.ctx);
+            }
+            GroupsTimer::Leadership => self.members.check_leaderships(deps.ctx),
+            GroupsTimer::RebalanceDelay(key) => self.members.finish_rebalance_delay(deps.ctx, &key),
+            GroupsTimer::HandOver(key) => {
+                self.members.coordinator.check_hand_over(deps.ctx, &self.members.local, &key)
+            }
+            GroupsTimer::NotifyProxies(key) => self.members.coordinator.notify_proxies(deps.ctx, &key),
+            GroupsTimer::CoordinatorRetry(id) => {
+                if let Some(outcome) = self.members.client.retry(deps.ctx, &self.members.coordinator, id) {
+                    self.on_outcome(deps, id, outcome);
+                }
+            }
+            GroupsTimer::CatchUp => self.catch_up(deps.ctx),
+            GroupsTimer::Heartbeats => self.members.send_due_heartbeats(deps.ctx),
+            GroupsTimer::Measurement(number) => self.lags.on_measurement_timeout(deps, number),
+            GroupsTimer::LagSweep => self.lags.tick_lag_sweep(deps, &self.members.coordinator),
         }
-        if let Some((key, member)) = self.resolve_membership(request) {
-            if self.ctx.config.has_mutant(Mutant::RejoinAfterLeave) {
-                self.remove_member(&key, &member);
+        self.settle(deps);
+    }
+
+    /// A response of the wrong type counts as a failed RPC.
+    pub(crate) fn on_rpc(
+        &mut self,
+        deps: &mut Deps<'_>,
+        node: NodeId,
+        tag: GroupsRpc,
+        response: Option<Message>,
+    ) {
+        match tag {
+            GroupsRpc::Heartbeat { sent_at, members } => {
+                self.members.proxy.on_member_heartbeat_reply(deps.ctx, node, sent_at, members, response)
+            }
+            GroupsRpc::Coordinator(id) => {
+                if let Some(outcome) = self.members.client.on_reply(deps.ctx, id, response) {
+                    self.on_outcome(deps, id, outcome);
+                }
+            }
+            GroupsRpc::Readers(id) => {
+                self.on_readers_reply(deps, id, matches!(response, Some(Message::ReadersReply(true))))
+            }
+        }
+        self.settle(deps);
+    }
+
+    fn on_outcome(&mut self, deps: &mut Deps<'_>, id: RequestId, outcome: Outcome) {
+        match self.members.client.take_request(id) {
+            (key, Query::Commit(cursor)) => {
+                self.commits.on_forwarded(deps, &mut self.members, id, key, &cursor, outcome)
+            }
+            (key, Query::Members(operation)) => self.on_members_known(deps, id, key, operation, outcome),
+        }
+    }
+
+    pub(crate) fn on_peer_request(
+        &mut self,
+        deps: &mut Deps<'_>,
+        node: NodeId,
+        call: CallId,
+        message: Message,
+    ) {
+        match message {
+            Message::MemberHeartbeats(members) => {
+                self.members.handle_member_heartbeats(deps.ctx, node, call, members)
+            }
+            Message::MemberCommit(commit) => {
+                self.commits.handle_forwarded_commit(deps, &mut self.members, node, call, commit)
+            }
+            Message::Members(key) => {
+                deps.ctx.rt.respond(node, call, Message::MembersReply(self.members_reply(deps.ctx, &key)))
+            }
+            Message::Readers(key) => {
+                deps.ctx.rt.respond(node, call, Message::ReadersReply(self.has_unnamed_readers(&key, None)))
+            }
+            _ => unreachable!("`node` routes only the messages of consumer groups here"),
+        }
+        self.settle(deps);
+    }
+
+    pub(crate) fn on_assignment_notification(
+        &mut self,
+        deps: &mut Deps<'_>,
+        from: NodeId,
+        notification: &AssignmentChanged,
+    ) {
+        self.members.on_assignment_notification(deps.ctx, from, notification);
+        self.settle(deps);
+    }
+
+    pub(crate) fn on_push_written(&mut self, deps: &mut Deps<'_>, id: RequestId) {
+        self.streams.on_push_written(deps, &mut self.members, id);
+        self.settle(deps);
+    }
+
+    pub(crate) fn on_commit(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        result: Result<(), ProposalError<metadata::vnode::Refusal>>,
+    ) {
+        self.members.coordinator.fence_after_reset(deps.ctx, &self.members.local, id);
+        self.commits.finish_commit(deps.ctx, id, result.map_err(|error| Error::Meta(error.into())));
+        self.settle(deps);
+    }
+
+    pub(crate) fn on_replica(
+        &mut self,
+        deps: &mut Deps<'_>,
+        node: NodeId,
+        tag: GroupsIo,
+        response: ReplicaResponse,
+    ) {
+        self.lags.on_lag_read(deps, node, tag, response);
+    }
+
+    /// Delivers what the parts have queued for each other. New assignments come first, so that no stream
+    /// pushes records that are no longer its own.
+    fn settle(&mut self, deps: &mut Deps<'_>) {
+        loop {
+            if let Some(key) = self
+                .members
+                .coordinator
+                .changed
+                .pop_first()
+                .or_else(|| self.members.proxy.changed.pop_first())
+            {
+                self.on_rebalanced(deps, &key);
+            } else if let Some((id, commit, result)) = self.commits.stream_results.pop_front() {
+                self.streams.on_committed(deps, &mut self.members, &mut self.commits, id, commit, result);
+            } else if let Some((id, waiter, result)) = self.members.proxy.released.pop_front() {
+                self.on_released(deps, id, waiter, result);
+            } else if let Some(report) = deps.reader.next_report() {
+                self.on_report(deps, report);
             } else {
-                // Complete the member's long polls first, or they would make it rejoin.
-                self.complete_member_polls(&name, &key, &member);
-                if !self.is_coordinator(&key) {
-                    return self.leave_remote_group(id, &key, &member);
-                }
-                self.leave_unless_waiting(&key, &member);
+                break;
             }
         }
-        self.ctx.reply(id, Reply::LeftGroup);
-    }
-
-    /// Resolves the request's group and member. Returns `None` if the topic is unknown or a name is invalid.
-    pub(crate) fn resolve_membership(&mut self, request: &Membership) -> Option<(GroupKey, MemberName)> {
-        let topic = self.topic(request.topic.as_ref()?)?;
-        let group = GroupName::new(request.group.as_ref()?).ok()?;
-        let member = MemberName::new(request.member.as_ref()?).ok()?;
-        Some((GroupKey { topic, group }, member))
-    }
-
-    /// Removes a member unless it still has a stream or pending request. A client may reconnect under the
-    /// same name before the node notices that its old connection has closed.
-    pub(crate) fn leave_unless_waiting(&mut self, key: &GroupKey, member: &MemberName) {
-        if self.remote_members.contains(key, member) {
-            return self.detach_remote_member(key, member);
-        }
-        if !self.groups.is_waiting(key, member) || self.ctx.config.has_mutant(Mutant::LeaveStreaming) {
-            self.remove_member(key, member);
+        if let Some(at) = self.members.proxy.next_deadline() {
+            deps.ctx.rt.timers.set_earliest(GroupsTimer::Heartbeats, at);
         }
     }
 
-    /// Removes a member and reassigns its ranges.
-    fn remove_member(&mut self, key: &GroupKey, member: &MemberName) {
-        let ownerless = self.ctx.config.has_mutant(Mutant::LeaveOwnerless);
-        let Some(group) = self.groups.groups.get_mut(key) else { return };
-        if group.members.remove(member).is_none() {
-            return;
+    /// Makes the group's streams and long polls pick up their new assignments.
+    fn on_rebalanced(&mut self, deps: &mut Deps<'_>, key: &GroupKey) {
+        let Some(name) = deps.ctx.meta.topic_name(key.topic) else { return };
+        self.streams.reassign_streams(deps, &mut self.members, &mut self.commits, key);
+        for (id, read) in deps.reader.take_member_polls(deps.ctx, &name, |fetch| fetch.key == *key) {
+            on_checkpoint(deps, &mut self.members, id, read, Checkpoint::Woken(None));
         }
-        if group.members.is_empty() && !group.is_delayed() {
-            self.remove_group(key);
-            return;
-        }
-        if ownerless { self.on_assignment_changed(key) } else { self.rebalance_group(key) }
     }
 
-    /// Updates the assignments after a topic's ranges changed.
-    pub(crate) fn reassign_topic(&mut self, topic: TopicId) {
-        let keys: Vec<GroupKey> = self.group_keys_of(topic);
-        for key in keys {
-            let vnode = self.ctx.meta.state_for(topic);
-            let Some(group) = self.groups.groups.get(&key) else { continue };
-            // Every split and merge creates a range with a higher number.
-            let newest = group.assignment.owners().iter().map(|owned| owned.range).max();
-            if vnode.leaf_ranges_of(topic).map(|(id, _)| id.seq).max() != newest {
-                self.rebalance_group(&key);
+    /// Retries or fails a request that waited for the coordinator. Leaving always succeeds.
+    fn on_released(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        waiter: Waiter,
+        result: Result<(), Reason>,
+    ) {
+        match (waiter, result) {
+            (Waiter::Fetch(request, deadline), Ok(())) => {
+                start_group_fetch(deps, &mut self.members, id, *request, deadline)
+            }
+            (Waiter::Fetch(..), Err(reason)) => deps.ctx.reply(id, Err(reason)),
+            (Waiter::Stream, Ok(())) => self.streams.start_stream(deps, &mut self.members, id),
+            (Waiter::Stream, Err(reason)) => self.streams.end_stream(deps, &mut self.members, id, reason),
+            (Waiter::Leave, _) => deps.ctx.reply(id, Reply::DONE),
+        }
+    }
+
+    fn on_report(&mut self, deps: &mut Deps<'_>, report: Report) {
+        match report {
+            Report::MemberRead(id, read, checkpoint) => {
+                on_checkpoint(deps, &mut self.members, id, read, checkpoint)
+            }
+            Report::NeedsAssignment(id, request, deadline) => {
+                start_group_fetch(deps, &mut self.members, id, request, deadline)
+            }
+            Report::WaitEnded(key, member) => self.members.end_member_wait(deps.ctx, &key, &member),
+            Report::UnnamedConsumer(key, connection) => self.members.local.attach_unnamed(key, connection),
+            Report::StreamRead(id, read) => {
+                self.streams.finish_stream_read(deps, &mut self.members, id, read)
+            }
+            Report::StreamTopicChanged(id) => self.streams.start_stream(deps, &mut self.members, id),
+            Report::StreamUnavailable(id) => {
+                self.streams.end_stream(deps, &mut self.members, id, Reason::Unavailable)
+            }
+            Report::Watermark { number, range, succeeded } => {
+                self.lags.on_lag_watermark(deps, number, range, succeeded)
             }
         }
     }
 
-    fn group_keys_of(&self, topic: TopicId) -> Vec<GroupKey> {
-        let first = first_key(topic);
-        self.groups
-            .groups
-            .range(first..)
-            .take_while(|(key, _)| key.topic == topic)
-            .map(|(key, _)| key.clone())
-            .collect()
+    pub(crate) fn coordinator(&self) -> &Coordinator {
+        &self.members.coordinator
     }
 
-    /// Drops all group state of a deleted topic.
-    pub(crate) fn remove_topic_groups(&mut self, topic: TopicId) {
-        for key in self.group_keys_of(topic) {
-            self.remove_group(&key);
-        }
-        self.remove_remote_members(topic);
+    pub(crate) fn streams_of(&self, key: &GroupKey) -> impl Iterator<Item = StreamInfo> {
+        self.streams.of_group(key)
     }
 
-    /// Logs the new assignment, queues notifications for proxies, and wakes local streams and long polls.
-    fn on_assignment_changed(&mut self, key: &GroupKey) {
-        let Some(group) = self.groups.groups.get(key).filter(|group| !group.is_delayed()) else { return };
-        let Some(name) = self.topic_name(key.topic) else { return };
-        self.ctx.log(LogEvent::GroupRebalanced {
-            topic: String::from_utf8_lossy(&name).into_owned(),
-            group: Bytes::copy_from_slice(key.group.as_bytes()),
-            generation: group.generation.0,
-            members: group.members.len(),
-        });
-        self.groups.changed.insert(key.clone());
-        self.reassign_streams(key);
-        self.wake_group(&name, key);
-    }
-
-    pub(crate) fn has_positions(&self, key: &GroupKey) -> bool {
-        self.ctx.meta.state_for(key.topic).committed_at(key.topic, &key.group).is_some()
-    }
-
-    /// The reply to a describe request. A group exists while it has members or positions.
-    pub(crate) fn group_reply(&self, key: &GroupKey, info: GroupInfo) -> Reply {
-        if info.members.is_empty() && !self.has_positions(key) {
-            Reply::Failed(Reason::NoSuchGroup)
-        } else {
-            Reply::Group(info)
-        }
-    }
-
-    /// Describes a group for a client.
-    pub(crate) fn group_info(&self, key: &GroupKey) -> GroupInfo {
-        let now = self.ctx.now;
-        let group = self.groups.groups.get(key);
-        let member = |(name, member): (&MemberName, &Member)| {
-            let owned = group
-                .filter(|group| !group.is_delayed())
-                .map_or(0, |group| group.assignment.ranges_of(name).count());
-            MemberInfo {
-                name: Bytes::copy_from_slice(name.as_bytes()),
-                ranges: u32::try_from(owned).unwrap_or(u32::MAX),
-                idle_ms: u64::try_from(now.since(member.last_seen).as_millis()).unwrap_or(u64::MAX),
-            }
-        };
-        let members = group.map(|group| group.members.iter().map(member).collect()).unwrap_or_default();
-        let (lag, lag_exact) = self.lag(key.topic, &self.ctx.committed_positions(&key.group, key.topic));
-        GroupInfo { generation: group.map_or(0, |group| group.generation.0), members, lag, lag_exact }
-    }
-
-    /// The group's members in name order.
-    pub(crate) fn member_statuses(&self, key: &GroupKey) -> Vec<MemberStatus> {
-        let now = self.ctx.now;
-        let Some(group) = self.groups.groups.get(key) else { return Vec::new() };
-        let ranges = group.assignment.by_member();
-        let status = |(name, member): (&MemberName, &Member)| MemberStatus {
-            name: name.clone(),
-            ranges: ranges.get(name).cloned().unwrap_or_default(),
-            idle: now.since(member.last_seen),
-            waiting: member.waiting,
-            waiting_at: member.waiting_at.map(|(node, _)| node).filter(|_| member.waiting == 0),
-            waiting_for: member.waiting_since.map(|at| now.since(at)),
-            since_delivery: member.last_delivery.map(|at| now.since(at)),
-        };
-        group.members.iter().map(status).collect()
+    pub(crate) fn stream_count(&self) -> usize {
+        self.streams.len()
     }
 }

@@ -1,4 +1,4 @@
-//! Creates, resets and deletes consumer groups on request.
+//! Describes, creates, resets and deletes consumer groups on request.
 //!
 //! The coordinator is first asked whether the group has members. A reset is then a commit through the
 //! coordinator, and a deletion an ordinary expiry. `reset_guard` keeps consumers from undoing them.
@@ -8,20 +8,33 @@
 //! - Each request gets exactly one reply.
 
 use bytes::Bytes;
+use metadata::vnode::{Command, ExpireGroup};
+use peer::Message;
+use peer::message::group;
+use peer::message::group::{GroupKey, MembersReply};
 use types::cursor::{Cursor, SpanPosition};
-use types::{GroupName, TopicId};
-use wire::Reason;
+use types::{Generation, GroupName, TopicId, WallTime};
 use wire::request::ResetGroup;
+use wire::response::{GroupInfo, MemberInfo};
+use wire::{Payload, Reason};
 
-use super::GroupKey;
-use super::commit::Proposed;
-use crate::api::action::Reply;
-use crate::api::event::{AdminRequest, RequestId};
-use crate::auth::Session;
-use crate::groups::lag::LagRequester;
+use super::admission::check_group_names;
+use super::commit::Origin;
+use super::coordinator_client::{Outcome, Query, coordinator_hint};
+use super::hand_over::peers_know_claims;
+use super::lag::estimate_lag;
+use super::members::{has_positions, positions_of};
+use super::{Deps, Groups};
+use crate::api::event::RequestId;
+use crate::api::reply::Reply;
+use crate::api::session::Session;
+use crate::auth;
+use crate::context::Context;
 use crate::metadata::MetadataError;
-use crate::node::Node;
-use crate::read::positions;
+use crate::read::{Reader, positions};
+use crate::runtime::VnodeResult;
+use crate::runtime::tags::groups::{GroupsProposal, LagRequester};
+use crate::write::Writer;
 
 /// An operation that needs information from the group's coordinator.
 #[derive(Clone, Debug)]
@@ -36,9 +49,9 @@ pub(super) enum GroupOperation {
     /// Reports the group's lag and commit rate.
     Lag {
         from_range: u64,
-        max: u32,
-        commit_rate: Option<u64>,
+        page_size: usize,
     },
+    Describe,
 }
 
 /// The state that a group must be in for its positions to be set.
@@ -49,246 +62,299 @@ pub(super) enum ResetMode {
     Existing,
 }
 
-/// The topic and group of a request whose outcome depends on whether the group exists.
-pub(crate) fn addressed_group(request: &AdminRequest) -> Option<(&wire::Str, &wire::Str)> {
-    match request {
-        AdminRequest::DescribeGroup { topic, group } | AdminRequest::DeleteGroup { topic, group } => {
-            Some((topic, group))
-        }
-        AdminRequest::ResetGroup(reset) | AdminRequest::CreateGroup(reset) => {
-            Some((&reset.topic, &reset.group))
-        }
-        _ => None,
-    }
-}
-
-impl GroupOperation {
-    /// Adds the commit rate reported by the coordinator to a lag query.
-    pub(super) fn with_commit_rate(self, rate: Option<u64>) -> Self {
-        match self {
-            Self::Lag { from_range, max, .. } => Self::Lag { from_range, max, commit_rate: rate },
-            Self::Reset { .. } | Self::Delete => self,
-        }
-    }
-}
-
-/// A group's lag in records, before and after a reset.
-pub(crate) type LagChange = (u64, u64);
-
-impl Node {
-    /// Whether the request must first see the groups that were created or deleted through other nodes.
-    pub(crate) fn needs_fresh_groups(&mut self, request: &AdminRequest) -> bool {
-        let Some((Some(topic), Some(group))) = addressed_group(request) else { return false };
-        let (Some(topic), Ok(group)) = (self.topic(topic), GroupName::new(group)) else { return false };
-        let is_read = matches!(request, AdminRequest::DescribeGroup { .. });
-        self.metadata_may_be_stale() && !(is_read && self.has_positions(&GroupKey { topic, group }))
-    }
-
+impl Groups {
     /// Resets a group's positions. Replies once they are committed, or after the checks in a dry run.
-    pub(crate) fn reset_group(&mut self, id: RequestId, session: &Session, request: &ResetGroup) {
+    pub(crate) fn reset_group(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: &ResetGroup,
+    ) {
         // Streams on an older node would not follow.
-        let is_forced = request.force && (request.dry_run || self.peers_know_claims());
-        match self.plan_reset(session, request, if is_forced { ResetMode::Existing } else { ResetMode::Idle })
-        {
-            Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
+        let is_forced = request.force && (request.dry_run || peers_know_claims(deps.ctx));
+        match self.plan_reset(
+            deps,
+            session,
+            request,
+            if is_forced { ResetMode::Existing } else { ResetMode::Idle },
+        ) {
+            Err(reason) => deps.ctx.reply(id, Err(reason)),
             Ok((key, operation)) if is_forced && request.dry_run => {
-                self.start_group_operation(id, key, operation)
+                self.start_group_operation(deps, id, key, operation)
             }
-            Ok((key, operation)) => self.probe_readers(id, key, operation),
+            Ok((key, operation)) => self.probe_readers(deps, id, key, operation),
         }
     }
 
     /// Gives a new group its first positions. Any consumer may, since a commit would do the same.
-    pub(crate) fn create_group(&mut self, id: RequestId, session: &Session, request: &ResetGroup) {
-        match self.plan_reset(session, request, ResetMode::Missing) {
-            Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
-            Ok((key, operation)) => self.start_group_operation(id, key, operation),
+    pub(crate) fn create_group(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: &ResetGroup,
+    ) {
+        match self.plan_reset(deps, session, request, ResetMode::Missing) {
+            Err(reason) => deps.ctx.reply(id, Err(reason)),
+            Ok((key, operation)) => self.start_group_operation(deps, id, key, operation),
         }
     }
 
     fn plan_reset(
         &mut self,
+        deps: &mut Deps<'_>,
         session: &Session,
         request: &ResetGroup,
         mode: ResetMode,
     ) -> Result<(GroupKey, GroupOperation), Reason> {
         let ResetGroup { topic, group, cursor, source_group, dry_run, .. } = request;
         let key =
-            self.authorize_group(session, topic.as_ref(), group.as_ref(), mode == ResetMode::Missing)?;
+            authorize_group(deps.ctx, session, topic.as_ref(), group.as_ref(), mode == ResetMode::Missing)?;
         let positions = match (cursor, source_group) {
-            (Some(cursor), None) => self.reset_positions_from_cursor(key.topic, cursor)?,
-            (None, Some(like)) if !self.can_describe_group(session, like) => {
+            (Some(cursor), None) => {
+                reset_positions_from_cursor(deps.ctx, deps.writer, deps.reader, key.topic, cursor)?
+            }
+            (None, Some(like)) if !auth::can_describe_group(deps.ctx, session, like) => {
                 return Err(Reason::PermissionDenied);
             }
-            (None, Some(like)) => self.reset_positions_from_group(key.topic, like)?,
+            (None, Some(like)) => reset_positions_from_group(deps.ctx, key.topic, like)?,
             (Some(_), Some(_)) | (None, None) => return Err(Reason::InvalidCursor),
         };
-        self.admit_group(session, &key).map_err(super::commit::Error::reason)?;
+        self.commits.admit_group(deps.ctx, session, &key)?;
         Ok((key, GroupOperation::Reset { positions, dry_run: *dry_run, mode }))
     }
 
     /// Deletes a group that has no consumers. Replies once the deletion is committed.
     pub(crate) fn delete_group(
         &mut self,
+        deps: &mut Deps<'_>,
         id: RequestId,
         session: &Session,
         (topic, group): (Option<&Bytes>, Option<&Bytes>),
     ) {
-        match self.authorize_group(session, topic, group, false) {
-            Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
-            Ok(key) => self.probe_readers(id, key, GroupOperation::Delete),
+        match authorize_group(deps.ctx, session, topic, group, false) {
+            Err(reason) => deps.ctx.reply(id, Err(reason)),
+            Ok(key) => self.probe_readers(deps, id, key, GroupOperation::Delete),
         }
     }
 
     /// Gets the commit rate from the coordinator, then measures the group's lag and replies.
-    pub(crate) fn query_group_lag(&mut self, id: RequestId, key: GroupKey, from_range: u64, max: u32) {
-        let operation = GroupOperation::Lag { from_range, max, commit_rate: None };
-        if self.is_coordinator(&key) || !self.query_members_before(id, &key, operation.clone()) {
-            self.run_group_operation(id, key, operation);
-        }
+    pub(crate) fn query_group_lag(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        key: GroupKey,
+        from_range: u64,
+        page_size: usize,
+    ) {
+        self.start_group_operation(deps, id, key, GroupOperation::Lag { from_range, page_size });
     }
 
-    pub(super) fn start_group_operation(&mut self, id: RequestId, key: GroupKey, operation: GroupOperation) {
-        if self.is_coordinator(&key) {
-            let has_members = self.groups.has_members(&key);
-            self.check_group_operation(id, key, operation, has_members);
-        } else if !self.query_members_before(id, &key, operation) {
-            self.ctx.reply(id, Reply::Failed(Reason::NotOwner));
+    /// Replies with a group's members and lag.
+    pub(crate) fn describe_group(&mut self, deps: &mut Deps<'_>, id: RequestId, key: GroupKey) {
+        self.start_group_operation(deps, id, key, GroupOperation::Describe);
+    }
+
+    pub(super) fn start_group_operation(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        key: GroupKey,
+        operation: GroupOperation,
+    ) {
+        let outcome = match self.members.client.route(deps.ctx, key.topic) {
+            _ if self.members.coordinator.is_coordinator(deps.ctx, &key) => Outcome::Local,
+            Ok(to) => return self.members.client.ask(deps.ctx, id, to, key, Query::Members(operation)),
+            Err(_) => Outcome::NoCoordinator,
+        };
+        self.on_members_known(deps, id, key, operation, outcome);
+    }
+
+    pub(super) fn on_members_known(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        key: GroupKey,
+        operation: GroupOperation,
+        outcome: Outcome,
+    ) {
+        if let Err(reason) = self.run_group_operation(deps, id, key, operation, outcome) {
+            deps.ctx.reply(id, Err(reason));
         }
     }
 
     /// Runs the operation if the group is in the state that it requires.
-    pub(super) fn check_group_operation(
+    fn run_group_operation(
         &mut self,
+        deps: &mut Deps<'_>,
         id: RequestId,
         key: GroupKey,
         operation: GroupOperation,
-        has_members: bool,
-    ) {
-        let exists = has_members || self.has_positions(&key);
-        let refusal = match operation {
-            GroupOperation::Lag { .. } => None,
-            GroupOperation::Reset { mode: ResetMode::Missing, .. } => exists.then_some(Reason::AlreadyExists),
-            _ if !exists => Some(Reason::NoSuchGroup),
-            GroupOperation::Reset { mode: ResetMode::Existing, .. } => None,
-            GroupOperation::Reset { .. } | GroupOperation::Delete => {
-                has_members.then_some(Reason::GroupActive)
-            }
+        outcome: Outcome,
+    ) -> Result<(), Reason> {
+        let ((generation, members), commit_rate) = match outcome {
+            Outcome::Reply(Some(Message::MembersReply(MembersReply::Members {
+                generation,
+                members,
+                commit_rate,
+            }))) => ((generation, members), commit_rate),
+            // A lag query can do without the coordinator.
+            _ if matches!(operation, GroupOperation::Lag { .. }) => Default::default(),
+            Outcome::Local => (self.members.coordinator.describe(deps.ctx, &key), None),
+            Outcome::Reply(_) => return Err(Reason::Unavailable),
+            Outcome::NoCoordinator => return Err(Reason::NotOwner),
         };
-        match refusal {
-            Some(reason) => self.ctx.reply(id, Reply::Failed(reason)),
-            None => self.run_group_operation(id, key, operation),
-        }
-    }
-
-    fn run_group_operation(&mut self, id: RequestId, key: GroupKey, operation: GroupOperation) {
+        let exists = !members.is_empty() || has_positions(deps.ctx, &key);
+        let creates = matches!(operation, GroupOperation::Reset { mode: ResetMode::Missing, .. });
         match operation {
+            GroupOperation::Lag { from_range, page_size } => {
+                let requester = LagRequester::Client { id, from_range, page_size };
+                self.lags.measure_lag(deps, key, requester, commit_rate)?;
+            }
+            _ if creates && exists => return Err(Reason::AlreadyExists),
+            _ if !creates && !exists => return Err(Reason::NoSuchGroup),
+            GroupOperation::Delete | GroupOperation::Reset { mode: ResetMode::Idle, .. }
+                if !members.is_empty() =>
+            {
+                return Err(Reason::GroupActive);
+            }
+            GroupOperation::Describe => {
+                let info = info(deps.ctx, deps.writer, deps.reader, &key, (generation, members));
+                deps.ctx.reply(id, Reply::Ok(Payload::Group(info)));
+            }
             GroupOperation::Delete => {
-                self.fence_deleted_group(&key);
-                self.ctx.delete_group(id, key.topic, &key.group);
+                self.members.coordinator.fence_deleted_group(deps.ctx, &key);
+                let group = Bytes::copy_from_slice(key.group.as_bytes());
+                let expire = ExpireGroup { topic: key.topic, group, idle_since: WallTime(u64::MAX) };
+                deps.ctx.propose(&Command::ExpireGroup(expire), GroupsProposal(id));
             }
-            GroupOperation::Lag { from_range, max, commit_rate } => {
-                if let Err(reason) =
-                    self.measure_lag(key, LagRequester::Client { id, from_range, max }, commit_rate)
-                {
-                    self.ctx.reply(id, Reply::Failed(reason));
-                }
-            }
-            GroupOperation::Reset { positions, dry_run, mode } => {
-                let (lag_before, _) =
-                    self.lag(key.topic, &self.ctx.committed_positions(&key.group, key.topic));
-                let (lag_after, _) = self.lag(key.topic, &positions);
+            GroupOperation::Reset { positions, dry_run, .. } => {
+                let [lag_before, lag_after] = [positions_of(deps.ctx, &key), &positions]
+                    .map(|at| estimate_lag(deps.ctx, deps.writer, deps.reader, key.topic, at).0);
+                let origin = (id, Origin::Reset { lag_before, lag_after });
                 if dry_run {
-                    return self.ctx.reply(id, Reply::GroupReset { lag_before, lag_after });
-                }
-                self.remote_members.commits.resets.insert(id, (lag_before, lag_after));
-                if mode == ResetMode::Missing {
-                    return self.ctx.commit_positions(id, &key.group, key.topic, positions);
-                }
-                let cursor = Cursor { topic: key.topic, member: None, positions }.encode();
-                match self.propose_positions(id, key, Some(&cursor)) {
-                    Ok(Proposed::Yes) => {}
-                    result => self.finish_commit(id, result.map(drop)),
+                    deps.ctx.reply(id, Reply::Ok(Payload::GroupReset { lag_before, lag_after }));
+                } else if creates {
+                    self.commits.create(deps.ctx, origin, &key, positions);
+                } else {
+                    let cursor = Cursor { topic: key.topic, member: None, positions }.encode();
+                    self.commits.submit(deps, &mut self.members, origin, key, Some(&cursor));
                 }
             }
         }
+        Ok(())
     }
 
-    /// Removes and returns the lag change, if commit `id` was a reset.
-    pub(crate) fn take_pending_reset(&mut self, id: RequestId) -> Option<LagChange> {
-        self.remote_members.commits.resets.remove(&id)
-    }
-
-    pub(crate) fn on_group_deleted(&mut self, id: RequestId, result: Result<(), MetadataError>) {
-        let reply = match result {
-            Ok(()) => Reply::Done,
-            Err(error) => Reply::Failed(match error {
-                MetadataError::NoSuchTopic => Reason::NoSuchTopic,
-                MetadataError::Migrating => Reason::Migrating,
-                MetadataError::Unavailable => Reason::Unavailable,
-                MetadataError::Unknown => Reason::Timeout,
-                // The command's idle check always passes, so the only possible refusal is a missing group.
-                MetadataError::Refused => Reason::NoSuchGroup,
-                _ => Reason::InternalError,
-            }),
-        };
-        self.ctx.reply(id, reply);
-    }
-
-    fn authorize_group(
-        &mut self,
-        session: &Session,
-        topic: Option<&Bytes>,
-        group: Option<&Bytes>,
-        is_new: bool,
-    ) -> Result<GroupKey, Reason> {
-        let name = topic.cloned().unwrap_or_default();
-        let may_create = is_new && self.can_consume(session, &name, group.map(|group| &group[..]));
-        if !may_create && !self.can_manage_group(session, &name, group.map_or(&[], |group| group)) {
-            return Err(Reason::PermissionDenied);
-        }
-        let group = self.check_group_names(&name, group.ok_or(Reason::InvalidGroup)?, None)?;
-        let topic = topic.and_then(|name| self.topic(name)).ok_or(Reason::NoSuchTopic)?;
-        Ok(GroupKey { topic, group })
-    }
-
-    /// Decodes a cursor, which must cover the whole topic and belong to no member.
-    fn reset_positions_from_cursor(
+    /// Describes a group that this node coordinates.
+    #[cfg(test)]
+    pub(crate) fn group_info(
         &self,
-        topic: TopicId,
-        token: &Bytes,
-    ) -> Result<Vec<SpanPosition>, Reason> {
-        let cursor = Cursor::decode(token).map_err(|_| Reason::InvalidCursor)?;
-        let full_span = self.ctx.meta.state_for(topic).full_span_of(topic).ok_or(Reason::NoSuchTopic)?;
-        let covered: u64 = cursor.positions.iter().map(|position| position.span.size()).sum();
-        let is_valid = cursor.topic == topic && cursor.member.is_none() && covered == full_span.size();
-        if is_valid
-            && self.could_issue_positions(topic, &cursor.positions)
-            && !self.is_past_end(topic, &cursor.positions)
-        {
-            Ok(cursor.positions)
-        } else {
-            Err(Reason::InvalidCursor)
-        }
+        ctx: &Context,
+        writer: &Writer,
+        reader: &Reader,
+        key: &GroupKey,
+    ) -> GroupInfo {
+        info(ctx, writer, reader, key, self.members.coordinator.describe(ctx, key))
     }
 
-    /// Another group's positions according to the local metadata. Spans that it never committed start at the
-    /// beginning.
-    fn reset_positions_from_group(
-        &self,
-        topic: TopicId,
-        source: &Bytes,
-    ) -> Result<Vec<SpanPosition>, Reason> {
-        let source = GroupName::new(source).map_err(|_| Reason::InvalidGroup)?;
-        let vnode = self.ctx.meta.state_for(topic);
-        let committed = vnode.positions(topic, &source);
-        let full_span =
-            vnode.full_span_of(topic).filter(|_| !committed.is_empty()).ok_or(Reason::NoSuchGroup)?;
-        let positions = positions::resolve(committed, &[], &[full_span]);
-        if positions.len() > types::limits::CURSOR_POSITIONS_MAX {
-            Err(Reason::InvalidCursor)
-        } else {
-            Ok(positions)
+    /// The answer to a peer's query for the group's members and commit rate.
+    pub(super) fn members_reply(&self, ctx: &Context, key: &GroupKey) -> MembersReply {
+        if !ctx.rt.can_coordinate() || !self.members.coordinator.is_coordinator(ctx, key) {
+            return MembersReply::NotCoordinator { hint: coordinator_hint(ctx, key.topic) };
         }
+        let (generation, members) = self.members.coordinator.describe(ctx, key);
+        MembersReply::Members { generation, members, commit_rate: self.lags.commit_rate_of(ctx, key) }
     }
+}
+
+/// Answers a request to delete a group.
+pub(crate) fn on_proposal(ctx: &mut Context, GroupsProposal(id): GroupsProposal, result: VnodeResult) {
+    let reply = match result {
+        Ok(_) => Reply::DONE,
+        Err(error) => Reply::Failed(match error.into() {
+            MetadataError::NoSuchTopic => Reason::NoSuchTopic,
+            MetadataError::Migrating => Reason::Migrating,
+            MetadataError::Unavailable => Reason::Unavailable,
+            MetadataError::Unknown => Reason::Timeout,
+            // The command's idle check always passes, so the only possible refusal is a missing group.
+            MetadataError::Refused => Reason::NoSuchGroup,
+            _ => Reason::InternalError,
+        }),
+    };
+    ctx.reply(id, reply);
+}
+
+fn authorize_group(
+    ctx: &mut Context,
+    session: &Session,
+    topic: Option<&Bytes>,
+    group: Option<&Bytes>,
+    is_new: bool,
+) -> Result<GroupKey, Reason> {
+    let name = topic.cloned().unwrap_or_default();
+    let may_create = is_new && auth::can_consume(ctx, session, &name, group.map(|group| &group[..]));
+    if !may_create && !auth::can_manage_group(ctx, session, &name, group.map_or(&[], |group| group)) {
+        return Err(Reason::PermissionDenied);
+    }
+    let group = check_group_names(ctx, &name, group.ok_or(Reason::InvalidGroup)?, None)?;
+    let topic = topic.and_then(|name| ctx.meta.topic(name)).ok_or(Reason::NoSuchTopic)?;
+    Ok(GroupKey { topic, group })
+}
+
+/// Decodes a cursor, which must cover the whole topic and belong to no member.
+fn reset_positions_from_cursor(
+    ctx: &Context,
+    writer: &Writer,
+    reader: &Reader,
+    topic: TopicId,
+    token: &Bytes,
+) -> Result<Vec<SpanPosition>, Reason> {
+    let cursor = Cursor::decode(token).map_err(|_| Reason::InvalidCursor)?;
+    let full_span = ctx.meta.state_for(topic).full_span_of(topic).ok_or(Reason::NoSuchTopic)?;
+    let covered: u64 = cursor.positions.iter().map(|position| position.span.size()).sum();
+    let is_valid = cursor.topic == topic && cursor.member.is_none() && covered == full_span.size();
+    if is_valid
+        && ctx.meta.could_issue_positions(topic, &cursor.positions)
+        && !reader.is_past_end(ctx, writer, topic, &cursor.positions)
+    {
+        Ok(cursor.positions)
+    } else {
+        Err(Reason::InvalidCursor)
+    }
+}
+
+/// Another group's positions according to the local metadata. Spans that it never committed start at the
+/// beginning.
+fn reset_positions_from_group(
+    ctx: &Context,
+    topic: TopicId,
+    source: &Bytes,
+) -> Result<Vec<SpanPosition>, Reason> {
+    let source = GroupName::new(source).map_err(|_| Reason::InvalidGroup)?;
+    let vnode = ctx.meta.state_for(topic);
+    let committed = vnode.positions(topic, &source);
+    let full_span = vnode.full_span_of(topic).filter(|_| !committed.is_empty()).ok_or(Reason::NoSuchGroup)?;
+    let positions = positions::resolve(committed, &[], &[full_span]);
+    if positions.len() > types::limits::CURSOR_POSITIONS_MAX {
+        Err(Reason::InvalidCursor)
+    } else {
+        Ok(positions)
+    }
+}
+
+fn info(
+    ctx: &Context,
+    writer: &Writer,
+    reader: &Reader,
+    key: &GroupKey,
+    (generation, members): (Generation, Vec<group::Member>),
+) -> GroupInfo {
+    let members = members.into_iter().map(|member| MemberInfo {
+        name: Bytes::copy_from_slice(member.name.as_bytes()),
+        ranges: member.ranges,
+        idle_ms: member.idle_ms,
+    });
+    let (lag, lag_exact) = estimate_lag(ctx, writer, reader, key.topic, positions_of(ctx, key));
+    GroupInfo { generation: generation.0, members: members.collect(), lag, lag_exact }
 }

@@ -9,15 +9,17 @@
 //!   so a member does not start before the previous owner's committed position.
 //! - Each member is either in the heartbeat schedule or in exactly one in-flight heartbeat.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use peer::message::group::{GroupKey, Standing};
 use types::{Generation, Instant, MemberName, NodeId, RaftIndex, RangeSeq, TopicId, limits};
+use wire::Reason;
 
-use super::Member;
-use super::commit_forwarding::CommitForwarder;
-use crate::api::event::{ConnectionId, Fetch, RequestId, RpcId};
+use super::coordinator::first_key;
+use super::members::Activity;
+use crate::api::event::{ConnectionId, RequestId};
+use crate::api::request::Fetch;
 
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// Delay before retrying a failed request to the coordinator.
@@ -29,14 +31,17 @@ pub(super) const METADATA_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All local members of remotely coordinated groups.
 #[derive(Debug, Default)]
-pub(crate) struct RemoteMembers {
+pub(crate) struct Proxy {
     groups: BTreeMap<GroupKey, RemoteGroup>,
     schedule: BTreeSet<(Instant, GroupKey, MemberName)>,
-    pub(super) rpcs: BTreeMap<RpcId, HeartbeatRpc>,
+    /// The number of heartbeats in flight to each coordinator.
+    pub(super) in_flight: BTreeMap<NodeId, usize>,
     /// Members whose new assignment is waiting for the local metadata to catch up.
     pub(super) staged: BTreeSet<(GroupKey, MemberName)>,
-    pub(super) commits: CommitForwarder,
-    pub(super) probes: super::reset_guard::ReaderProbes,
+    /// Groups whose local consumers have yet to pick up a new assignment.
+    pub(super) changed: BTreeSet<GroupKey>,
+    /// Waiters that are yet to be retried, or failed.
+    pub(super) released: VecDeque<(RequestId, Waiter, Result<(), Reason>)>,
     /// Total number of waiters across all members.
     pub(super) waiter_count: usize,
 }
@@ -50,14 +55,7 @@ struct RemoteGroup {
 
 #[derive(Debug)]
 pub(super) struct RemoteMember {
-    /// When its last request arrived or its last wait ended.
-    pub(super) last_seen: Instant,
-    /// Number of its pending requests and open streams.
-    pub(super) waiting: u32,
-    /// Since when it has had a pending request or open stream.
-    pub(super) waiting_since: Option<Instant>,
-    /// When it last received records.
-    pub(super) last_delivery: Option<Instant>,
+    pub(super) activity: Activity,
     pub(super) assignment: Option<CachedAssignment>,
     /// An assignment that is not yet in effect, with the metadata index that it needs and the time it
     /// arrived.
@@ -90,34 +88,11 @@ pub(super) enum Waiter {
     Leave,
 }
 
-/// An in-flight heartbeat for a batch of members.
-#[derive(Debug)]
-pub(super) struct HeartbeatRpc {
-    pub(super) to: NodeId,
-    pub(super) sent_at: Instant,
-    pub(super) members: Vec<HeartbeatEntry>,
-}
-
-#[derive(Debug)]
-pub(super) struct HeartbeatEntry {
-    pub(super) key: GroupKey,
-    pub(super) member: MemberName,
-    pub(super) idle: Duration,
-    pub(super) leaving: bool,
-    /// Whether the destination came from a `NotCoordinator` hint.
-    pub(super) by_hint: bool,
-}
-
-impl RemoteMembers {
+impl Proxy {
     pub(crate) fn contains(&self, key: &GroupKey, member: &MemberName) -> bool {
         self.groups
             .get(key)
             .is_some_and(|group| group.members.get(member).is_some_and(|remote| !remote.leaving))
-    }
-
-    /// Whether `rpc_id` is a heartbeat, a forwarded commit or a member query.
-    pub(crate) fn owns_rpc(&self, rpc_id: RpcId) -> bool {
-        self.rpcs.contains_key(&rpc_id) || self.commits.owns_rpc(rpc_id) || self.probes.owns_rpc(rpc_id)
     }
 
     /// The member's cached assignment.
@@ -161,26 +136,20 @@ impl RemoteMembers {
         &mut self,
         key: &GroupKey,
         member: MemberName,
-        previous: &Member,
+        activity: Activity,
         assignment: Option<CachedAssignment>,
         now: Instant,
     ) {
-        let Member { last_seen, waiting, waiting_since, last_delivery, .. } = *previous;
+        let Activity { last_seen, waiting, waiting_since, last_delivery } = activity;
         if let Some(remote) = self.get_mut(key, &member) {
-            remote.last_seen = remote.last_seen.max(last_seen);
-            remote.waiting += waiting;
-            remote.waiting_since = remote.waiting_since.into_iter().chain(waiting_since).min();
-            remote.last_delivery = remote.last_delivery.max(last_delivery);
+            remote.activity.last_seen = remote.activity.last_seen.max(last_seen);
+            remote.activity.waiting += waiting;
+            remote.activity.waiting_since =
+                remote.activity.waiting_since.into_iter().chain(waiting_since).min();
+            remote.activity.last_delivery = remote.activity.last_delivery.max(last_delivery);
             return self.expedite_heartbeat(key, &member, now);
         }
-        let remote = RemoteMember {
-            last_seen,
-            waiting,
-            waiting_since,
-            last_delivery,
-            assignment,
-            ..RemoteMember::new(now)
-        };
+        let remote = RemoteMember { activity, assignment, ..RemoteMember::new(now) };
         self.schedule.insert((now, key.clone(), member.clone()));
         self.groups.entry(key.clone()).or_default().members.insert(member, remote);
     }
@@ -250,7 +219,14 @@ impl RemoteMembers {
         self.schedule.first().map(|(at, ..)| *at)
     }
 
-    pub(super) fn remove(&mut self, key: &GroupKey, member: &MemberName) -> Option<RemoteMember> {
+    /// Removes a member, and releases its waiters with `result`.
+    pub(super) fn remove(
+        &mut self,
+        key: &GroupKey,
+        member: &MemberName,
+        result: Result<(), Reason>,
+    ) -> Option<RemoteMember> {
+        self.release_waiters(key, member, None, result);
         let group = self.groups.get_mut(key)?;
         let remote = group.members.remove(member)?;
         if group.members.is_empty() {
@@ -260,40 +236,31 @@ impl RemoteMembers {
             self.schedule.remove(&(at, key.clone(), member.clone()));
         }
         self.staged.remove(&(key.clone(), member.clone()));
-        self.waiter_count -= remote.waiters.len();
         Some(remote)
     }
 
-    /// Removes and returns all members of a group.
+    /// Removes and returns all members of a group. Their waiters are retried.
     pub(super) fn take_group(&mut self, key: &GroupKey) -> Option<Vec<(MemberName, RemoteMember)>> {
         let members: Vec<MemberName> = self.groups.get(key)?.members.keys().cloned().collect();
-        let take = |member: MemberName| Some((member.clone(), self.remove(key, &member)?));
+        let take = |member: MemberName| Some((member.clone(), self.remove(key, &member, Ok(()))?));
         Some(members.into_iter().filter_map(take).collect())
     }
 
-    pub(super) fn take_waiters(&mut self, key: &GroupKey, member: &MemberName) -> Vec<(RequestId, Waiter)> {
-        let waiters = self.get_mut(key, member).map(|remote| std::mem::take(&mut remote.waiters));
-        let waiters = waiters.unwrap_or_default();
-        self.waiter_count -= waiters.len();
-        waiters.into_iter().map(|(id, _, waiter)| (id, waiter)).collect()
-    }
-
-    /// Removes and returns the member's timed-out waiters.
-    pub(super) fn take_overdue(
+    /// Releases the member's waiters: all of them, or those that time out by `due`.
+    pub(super) fn release_waiters(
         &mut self,
         key: &GroupKey,
         member: &MemberName,
-        now: Instant,
-    ) -> Vec<(RequestId, Waiter)> {
-        let Some(remote) = self.get_mut(key, member) else { return Vec::new() };
-        let overdue: Vec<_> = remote.waiters.extract_if(.., |(_, deadline, _)| *deadline <= now).collect();
-        self.waiter_count -= overdue.len();
-        overdue.into_iter().map(|(id, _, waiter)| (id, waiter)).collect()
-    }
-
-    /// The number of heartbeats in flight to `node`.
-    pub(super) fn in_flight_to(&self, node: NodeId) -> usize {
-        self.rpcs.values().filter(|rpc| rpc.to == node).count()
+        due: Option<Instant>,
+        result: Result<(), Reason>,
+    ) {
+        let Some(remote) = self.groups.get_mut(key).and_then(|group| group.members.get_mut(member)) else {
+            return;
+        };
+        for (id, _, waiter) in remote.waiters.extract_if(.., |(_, at, _)| due.is_none_or(|due| *at <= due)) {
+            self.waiter_count -= 1;
+            self.released.push_back((id, waiter, result));
+        }
     }
 
     /// Drops the waiters of a closed connection.
@@ -309,7 +276,7 @@ impl RemoteMembers {
     }
 
     pub(super) fn keys_of(&self, topic: TopicId) -> Vec<GroupKey> {
-        let first = super::first_key(topic);
+        let first = first_key(topic);
         let keys = self.groups.range(first..).map(|(key, _)| key);
         keys.take_while(|key| key.topic == topic).cloned().collect()
     }
@@ -318,10 +285,7 @@ impl RemoteMembers {
 impl RemoteMember {
     fn new(now: Instant) -> Self {
         Self {
-            last_seen: now,
-            waiting: 0,
-            waiting_since: None,
-            last_delivery: None,
+            activity: Activity::new(now),
             assignment: None,
             staged: None,
             heartbeat_at: Some(now),
@@ -333,7 +297,7 @@ impl RemoteMember {
 
     /// Time since the member was last active. Zero while it has a pending request or stream.
     pub(super) fn idle(&self, now: Instant) -> Duration {
-        if self.waiting > 0 { Duration::ZERO } else { now.since(self.last_seen) }
+        if self.activity.waiting > 0 { Duration::ZERO } else { now.since(self.activity.last_seen) }
     }
 
     /// Whether the session has timed out and no request is waiting.
@@ -351,7 +315,7 @@ mod tests {
     fn adopting_an_existing_member_keeps_its_waiters() {
         let key = GroupKey { topic: TopicId(1), group: types::GroupName::new(b"g").unwrap() };
         let member = MemberName::new(b"m").unwrap();
-        let mut members = RemoteMembers::default();
+        let mut members = Proxy::default();
         let id = RequestId { connection: ConnectionId(1), number: 2 };
         let remote = members.get_or_insert(&key, &member, Instant(1)).unwrap();
         remote.waiters.push((id, Instant(9), Waiter::Leave));
@@ -362,12 +326,12 @@ mod tests {
             standing: Standing::default(),
             expires_at: Instant(50),
         };
-        let previous = Member { waiting: 1, ..Member::new(Instant(3)) };
-        members.adopt(&key, member.clone(), &previous, Some(cached), Instant(4));
+        let previous = Activity { waiting: 1, ..Activity::new(Instant(3)) };
+        members.adopt(&key, member.clone(), previous, Some(cached), Instant(4));
         let remote = members.get_mut(&key, &member).unwrap();
-        assert_eq!((remote.last_seen, remote.waiting), (Instant(3), 1));
-        let waiter_ids: Vec<RequestId> =
-            members.take_waiters(&key, &member).into_iter().map(|(id, _)| id).collect();
+        assert_eq!((remote.activity.last_seen, remote.activity.waiting), (Instant(3), 1));
+        members.release_waiters(&key, &member, None, Ok(()));
+        let waiter_ids: Vec<RequestId> = members.released.iter().map(|(id, ..)| *id).collect();
         assert_eq!((waiter_ids, members.waiter_count), (vec![id], 0));
         // The member is scheduled exactly once.
         assert!(members.take_due(Instant(4)).is_some() && members.take_due(Instant(4)).is_none());

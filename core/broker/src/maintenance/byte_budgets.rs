@@ -9,15 +9,10 @@ use std::collections::BTreeMap;
 use metadata::vnode::Segment;
 use types::{NodeId, SegmentId, TopicId, WallTime};
 
+use crate::metadata::retention_rules::Limits;
+
 /// Orders segments by seal time. On a tie, ancestors and earlier segments come first.
 type SealOrder = (WallTime, SegmentId);
-
-/// The budgets that apply to a topic, in bytes of sealed segments.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Limits {
-    pub(super) topic: Option<u64>,
-    pub(super) node: Option<u64>,
-}
 
 #[derive(Debug, Default)]
 struct Budget {

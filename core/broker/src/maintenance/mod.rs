@@ -2,10 +2,167 @@
 //!
 //! Each task derives its work from the metadata, so none needs state of its own after a restart.
 
-pub(crate) mod auto_split;
+mod auto_split;
 mod byte_budgets;
-pub(crate) mod orphan_gc;
+mod consumed;
+mod orphan_gc;
 mod policy_purge;
-pub mod repair;
-pub(crate) mod retention;
-pub(crate) mod scrub;
+pub(crate) mod repair;
+mod retention;
+mod scrub;
+
+use peer::message::load::Load;
+use storage::store::Reply;
+use types::NodeId;
+
+use crate::context::Context;
+use crate::read::Reader;
+use crate::runtime::tags::Barrier;
+use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceProposal, MaintenanceTimer};
+use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
+use crate::write::Writer;
+
+pub(crate) use auto_split::{SplitStatus, auto_split_status};
+pub(crate) use orphan_gc::check_stale_metadata;
+pub(crate) use repair::{SealProgress, quarantine_replica};
+
+/// The lower owners that maintenance calls.
+pub(crate) struct Deps<'a> {
+    pub(crate) ctx: &'a mut Context,
+    pub(crate) writer: &'a mut Writer,
+    pub(crate) reader: &'a mut Reader,
+}
+
+/// Passes each event and result to its task.
+#[derive(Debug, Default)]
+pub(crate) struct Maintenance {
+    repair: repair::Repair,
+    retention: retention::Retention,
+    policy_purge: policy_purge::PolicyPurge,
+    orphans: orphan_gc::OrphanGc,
+    scrubber: scrub::Scrubber,
+    auto_split: auto_split::AutoSplitter,
+}
+
+impl Maintenance {
+    pub(crate) fn repair(&self) -> &repair::Repair {
+        &self.repair
+    }
+
+    #[cfg(test)]
+    pub(crate) fn repair_mut(&mut self) -> &mut repair::Repair {
+        &mut self.repair
+    }
+
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub(crate) fn retention(&self) -> &retention::Retention {
+        &self.retention
+    }
+
+    pub(crate) fn orphans(&self) -> &orphan_gc::OrphanGc {
+        &self.orphans
+    }
+
+    pub(crate) fn scrubber(&self) -> &scrub::Scrubber {
+        &self.scrubber
+    }
+
+    #[cfg(test)]
+    pub(crate) fn scrubber_mut(&mut self) -> &mut scrub::Scrubber {
+        &mut self.scrubber
+    }
+
+    pub(crate) fn on_event(&mut self, Deps { ctx, writer, .. }: &mut Deps<'_>, event: &InternalEvent) {
+        self.repair.on_event(ctx, writer, event);
+        match event {
+            InternalEvent::Serving => {
+                // Delay the first sweep, because the wall clock may be wrong right after boot.
+                ctx.rt.after(ctx.rt.config.retention.interval, MaintenanceTimer::RetentionSweep);
+                ctx.rt.timers.set(MaintenanceTimer::OrphanScan, ctx.rt.now);
+                scrub::Scrubber::schedule_pass(ctx);
+                self.scrubber.verify_next(ctx);
+                self.auto_split.start(ctx);
+            }
+            InternalEvent::TopicDeleted { topic, segments, .. } => {
+                self.retention.forget_topic(*topic);
+                self.auto_split.forget_topic(*topic);
+                self.orphans.on_topic_deleted(ctx, *topic, segments.as_deref());
+            }
+            InternalEvent::SegmentDeleted(segment) => self.orphans.on_segment_deleted(ctx, *segment),
+            InternalEvent::ReplicaUnused(segment) => self.orphans.remove_replica(ctx, *segment),
+            InternalEvent::ReplicaDeleted => self.scrubber.prune_findings(ctx),
+            InternalEvent::ReadFailed(segment) => self.scrubber.prioritize(ctx, *segment),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn on_timer(&mut self, Deps { ctx, writer, .. }: &mut Deps<'_>, timer: MaintenanceTimer) {
+        match timer {
+            MaintenanceTimer::RetentionSweep => {
+                self.retention.start_sweep(ctx);
+                self.policy_purge.start(ctx);
+            }
+            MaintenanceTimer::RetentionStep => self.retention.step(ctx),
+            MaintenanceTimer::ScrubPass => self.scrubber.start_pass(ctx),
+            MaintenanceTimer::ScrubRead => self.scrubber.verify_next(ctx),
+            MaintenanceTimer::OrphanScan => self.orphans.step(ctx),
+            MaintenanceTimer::RetryRemovals => self.orphans.start_removals(ctx),
+            MaintenanceTimer::Repair(timer) => self.repair.on_timer(ctx, writer, &self.scrubber, timer),
+            MaintenanceTimer::LoadReport => self.auto_split.report_loads(ctx, writer),
+            MaintenanceTimer::AutoSplitScan => self.auto_split.step(ctx),
+        }
+    }
+
+    pub(crate) fn on_replica(
+        &mut self,
+        deps: &mut Deps<'_>,
+        node: NodeId,
+        tag: MaintenanceIo,
+        response: ReplicaResponse,
+    ) {
+        use MaintenanceIo::{Quarantine, Remove, Repair, Scrub};
+        use ReplicaResponse::Store;
+        match (tag, response) {
+            (Repair(tag), response) => self.repair.on_replica(deps, node, tag, response),
+            (Scrub(id), Store(Reply::Verified(report))) => {
+                self.scrubber.on_verified(deps.ctx, id, Ok(report))
+            }
+            (Scrub(id), Store(Reply::Failed(error))) => self.scrubber.on_verified(deps.ctx, id, Err(error)),
+            (Remove(id), Store(Reply::Deleted)) => {
+                self.scrubber.forget(id);
+                self.orphans.on_removed(deps.ctx, id, Ok(()));
+            }
+            (Remove(id), Store(Reply::Failed(error))) => self.orphans.on_removed(deps.ctx, id, Err(error)),
+            (Scrub(_) | Remove(_), reply) => unreachable!("unexpected store reply for {tag:?}: {reply:?}"),
+            // The replica now records the damage itself.
+            (Quarantine(id), Store(Reply::Quarantined)) => self.scrubber.forget(id),
+            (Quarantine(_), _) => {}
+        }
+    }
+
+    pub(crate) fn on_proposal(&mut self, deps: &mut Deps<'_>, tag: MaintenanceProposal, result: VnodeResult) {
+        let Deps { ctx, writer, .. } = deps;
+        match tag {
+            MaintenanceProposal::Expire(id) => self.retention.on_expired(ctx, id, result),
+            MaintenanceProposal::FailoverSeal(id) => self.repair.on_seal_result(ctx, writer, id),
+            MaintenanceProposal::SetReplicas(id) => {
+                self.repair.on_replica_set_result(ctx, id, result.is_ok())
+            }
+            MaintenanceProposal::Split(range) => self.auto_split.on_split_result(ctx, range, result),
+            MaintenanceProposal::Merge(ranges) => self.auto_split.on_merge_result(ctx, ranges, result),
+        }
+    }
+
+    pub(crate) fn on_barrier(&mut self, ctx: &mut Context, tag: Barrier, confirmed: bool) {
+        match tag {
+            Barrier::Retention => self.retention.on_barrier(ctx, confirmed),
+            Barrier::OrphanGc => self.orphans.on_barrier(ctx, confirmed),
+            Barrier::PolicyPurge => self.policy_purge.on_barrier(ctx, confirmed),
+            _ => unreachable!("{tag:?} belongs to another owner"),
+        }
+    }
+
+    pub(crate) fn on_load_report(&mut self, ctx: &Context, loads: Vec<Load>) {
+        self.auto_split.on_load_report(ctx, loads);
+    }
+}

@@ -23,23 +23,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use metadata::vnode::Vnode;
 use storage::store::{self, Status};
-use types::{Instant, SegmentId, TopicId, VnodeId};
+use types::{Backoff, Instant, SegmentId, TopicId, VnodeId};
 
 use crate::api::action::{LogEvent, StopReason};
 use crate::api::config::OrphanPolicy;
 use crate::api::maintenance_config;
-use crate::maintenance::retention::STEP_PAUSE;
-use crate::metadata::{BarrierPurpose, CLUSTER};
-use crate::mutants::Mutant;
-use crate::node::{Node, StoreWaiter};
+use crate::context::Context;
+use crate::metadata::CLUSTER;
+use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
+use crate::runtime::tags::Barrier;
+use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceTimer};
 
 /// Limit on concurrent removals, so that deleting a large topic does not delay appends.
 const REMOVALS_MAX: usize = 64;
-/// Initial backoff after a failed removal.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+const REMOVAL_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(60) };
 /// Maximum number of replica names in a log event.
 const NAMES_MAX: usize = 10;
 
@@ -49,30 +47,28 @@ pub(crate) struct OrphanGc {
     /// Removals to start or retry.
     waiting: BTreeSet<SegmentId>,
     in_flight: BTreeSet<SegmentId>,
-    /// No removal starts before this instant.
-    pub(crate) retry_at: Option<Instant>,
     /// Consecutive failed rounds of removals.
     failures: u32,
     /// Removals that the orphan scan requested.
     swept: BTreeSet<SegmentId>,
-    pass: Pass,
+    scan: Scan<SegmentId>,
+    /// The unreferenced replicas that the current pass has found.
+    suspects: BTreeSet<SegmentId>,
+    barrier: Option<PendingBarrier>,
     /// Orphans found by the last pass.
     candidates: BTreeMap<SegmentId, Candidate>,
     /// The last pass was skipped and that has been logged.
     skip_logged: bool,
 }
 
-/// Progress of the orphan scan.
-#[derive(Debug, Default)]
-struct Pass {
-    /// When the next step or pass is due. `None` until the node is serving.
-    due: Option<Instant>,
-    /// During the incremental scan: the last replica visited and the suspected orphans so far.
-    scanning: Option<(SegmentId, BTreeSet<SegmentId>)>,
-    /// During the read barrier: the suspected orphans and the ring version at its start.
-    confirming: Option<(BTreeSet<SegmentId>, Option<u64>)>,
-    /// The vnodes that the read barrier leaves out.
+/// A pass that waits for its read barrier.
+#[derive(Debug)]
+struct PendingBarrier {
+    /// The ring version at the start of the barrier.
+    version: Option<u64>,
+    /// The vnodes that the barrier leaves out.
     unavailable: BTreeSet<VnodeId>,
+    next_pass: Instant,
 }
 
 /// Since when, and for how many consecutive passes, a replica has been an orphan.
@@ -107,146 +103,94 @@ impl OrphanGc {
     }
 
     /// Replicas queued for removal.
-    #[cfg(feature = "mutants")]
+    #[cfg(any(test, feature = "test-hooks"))]
     pub(crate) fn waiting(&self) -> impl Iterator<Item = SegmentId> {
         self.waiting.iter().copied()
     }
-}
-
-impl Node {
-    fn classify_replica(&self, segment: SegmentId, status: Status) -> ReplicaClass {
-        classify(self.ctx.meta.state_for(segment.range.topic), segment, status)
-    }
 
     /// Whether the replica is unreferenced and not already being removed.
-    fn is_orphan(&self, segment: SegmentId) -> bool {
+    fn is_orphan(&self, ctx: &Context, segment: SegmentId) -> bool {
         // The store still tracks a replica whose files have vanished, and that record must be collected too.
-        let gone = || self.ctx.store().is_missing(segment).then_some(Status::MetaPending);
-        let status = self.ctx.local_replica(segment).or_else(gone);
-        status.is_some_and(|status| self.classify_replica(segment, status) == ReplicaClass::Removed)
-            && !self.orphans.is_removing(segment)
+        let gone = || ctx.replicas.store().is_missing(segment).then_some(Status::MetaPending);
+        let status = ctx.replicas.store().status(segment).or_else(gone);
+        status.is_some_and(|status| classify(ctx, segment, status) == ReplicaClass::Removed)
+            && !self.is_removing(segment)
     }
 
-    /// Returns a fatal error if local replicas prove that the metadata was rolled back.
-    ///
-    /// Migrating topics are exempt, because the local view of such a topic dates from when it left its old
-    /// vnode.
-    pub(crate) fn check_stale_metadata(&self, only: Option<VnodeId>) -> Option<StopReason> {
-        let meta = &self.ctx.meta;
-        let is_in_owning_vnode = |segment: &SegmentId| {
-            let topic = segment.range.topic;
-            let vnode = meta
-                .owner_of(topic)
-                .filter(|vnode| !meta.is_removed(*vnode) && meta.is_topic_loaded(topic))
-                .filter(|vnode| only.is_none_or(|only| only == *vnode))
-                .map(|vnode| meta.vnode_state(vnode));
-            vnode.is_some_and(|state| state.topic(topic).is_some_and(|row| state.owns(&row.name)))
-        };
-        let replicas = self.ctx.store().replicas();
-        let unregistered = replicas.filter(|(segment, status)| {
-            self.classify_replica(*segment, *status) == ReplicaClass::Unregistered
+    /// Starts or continues a pass.
+    pub(super) fn step(&mut self, ctx: &mut Context) {
+        if ctx.rt.config.orphans == OrphanPolicy::Off {
+            return;
+        }
+        let (store, mut budget, mut listed) =
+            (ctx.replicas.store(), ctx.rt.config.scan_batch_max, Vec::new());
+        let replicas = |after| store.replicas_after(after);
+        let is_finished = self.scan.step(&mut budget, replicas, |segment, _| {
+            listed.push(segment);
+            Visit::Cost(1)
         });
-        let unregistered: Vec<SegmentId> =
-            unregistered.map(|(segment, _)| segment).filter(is_in_owning_vnode).collect();
-        let stop =
-            StopReason::StaleMetadata { replicas: unregistered.len(), names: names(unregistered.iter()) };
-        (!unregistered.is_empty()).then_some(stop)
-    }
-
-    /// Starts or continues a scan if one is due.
-    pub(crate) fn tick_orphan_gc(&mut self) {
-        let now = self.ctx.now;
-        let off =
-            self.ctx.config.orphans == OrphanPolicy::Off || self.ctx.config.has_mutant(Mutant::KeepOrphans);
-        if off || !self.is_serving() || self.orphans.pass.confirming.is_some() {
-            return;
+        if is_finished {
+            listed.extend(store.missing_replicas());
         }
-        let due = *self.orphans.pass.due.get_or_insert(now);
-        if due > now {
-            return;
+        listed.retain(|segment| self.is_orphan(ctx, *segment));
+        self.suspects.extend(listed);
+        if !is_finished {
+            return ctx.rt.after(STEP_PAUSE, MaintenanceTimer::OrphanScan);
         }
-        let (after, mut removed) = match self.orphans.pass.scanning.take() {
-            Some((after, found)) => (Some(after), found),
-            None => (None, BTreeSet::new()),
-        };
-        let (store, limit) = (self.ctx.store(), self.ctx.config.scan_batch_max);
-        let chunk: Vec<SegmentId> =
-            store.replicas_after(after).map(|(segment, _)| segment).take(limit).collect();
-        removed.extend(chunk.iter().filter(|segment| self.is_orphan(**segment)));
-        if let Some(last) = chunk.get(limit - 1) {
-            self.orphans.pass.scanning = Some((*last, removed));
-            self.orphans.pass.due = Some(now.plus(STEP_PAUSE));
-            return;
+        let next_pass = ctx.rt.now.plus(ctx.rt.config.orphan_sweep.interval);
+        if self.suspects.is_empty() {
+            self.candidates.clear();
+            return ctx.rt.timers.set(MaintenanceTimer::OrphanScan, next_pass);
         }
-        removed.extend(store.missing_replicas().filter(|segment| self.is_orphan(*segment)));
-        self.orphans.pass.due = Some(now.plus(self.ctx.config.orphan_sweep.interval));
-        if removed.is_empty() {
-            return self.orphans.candidates.clear();
-        }
-        if self.ctx.config.has_mutant(Mutant::SweepCached) {
-            return self.sweep_orphans(&removed);
-        }
-        let topology = self.ctx.meta.cluster().topology();
+        let topology = ctx.meta.cluster().topology();
         let (vnodes, unavailable): (BTreeSet<VnodeId>, _) = topology
             .into_iter()
             .flat_map(|ring| ring.placements.keys().copied())
-            .partition(|vnode| self.ctx.meta.is_loaded(*vnode) && !self.ctx.meta.lacks_quorum(*vnode));
-        self.orphans.pass.unavailable = unavailable;
-        self.orphans.pass.confirming = Some((removed, topology.map(|ring| ring.version)));
-        self.ctx.start_read_barrier(BarrierPurpose::OrphanGc, std::iter::once(CLUSTER).chain(vnodes));
-    }
-
-    pub(crate) fn next_orphan_gc(&self) -> Option<Instant> {
-        self.orphans.pass.due.filter(|_| self.orphans.pass.confirming.is_none())
+            .partition(|vnode| ctx.meta.is_loaded(*vnode) && !ctx.meta.lacks_quorum(*vnode));
+        self.barrier =
+            Some(PendingBarrier { version: topology.map(|ring| ring.version), unavailable, next_pass });
+        ctx.meta.start_read_barrier(&mut ctx.rt, Barrier::OrphanGc, std::iter::once(CLUSTER).chain(vnodes));
     }
 
     /// Sweeps the suspected orphans if the read barrier succeeded and the ring is stable.
-    pub(crate) fn on_orphan_barrier(&mut self, confirmed: bool) {
-        let Some((mut suspects, version)) = self.orphans.pass.confirming.take() else { return };
-        let topology = self.ctx.meta.cluster().topology();
+    pub(super) fn on_barrier(&mut self, ctx: &mut Context, confirmed: bool) {
+        let PendingBarrier { version, unavailable, next_pass } =
+            self.barrier.take().expect("a barrier was started");
+        ctx.rt.timers.set(MaintenanceTimer::OrphanScan, next_pass);
+        let mut suspects = std::mem::take(&mut self.suspects);
+        let topology = ctx.meta.cluster().topology();
         let detail = if !confirmed {
             "the read barrier failed on at least one vnode"
         } else if topology.map(|ring| ring.version) != version {
             "the ring changed during the scan"
         } else if topology.is_some_and(|ring| ring.pending.is_some()) {
             "a ring change is in progress"
-        } else if !self.orphans.pass.unavailable.is_empty() {
-            suspects.retain(|segment| self.has_confirmed_owner(segment.range.topic));
-            self.sweep_orphans(&suspects);
+        } else if !unavailable.is_empty() {
+            suspects.retain(|segment| has_confirmed_owner(ctx, &unavailable, segment.range.topic));
+            self.sweep_orphans(ctx, &suspects);
             "a vnode is unavailable, so replicas that may belong to it are kept"
-        } else if !self.ctx.meta.covers_ring() {
+        } else if !ctx.meta.covers_ring() {
             "topics are migrating between vnodes"
         } else {
-            self.orphans.skip_logged = false;
-            return self.sweep_orphans(&suspects);
+            self.skip_logged = false;
+            return self.sweep_orphans(ctx, &suspects);
         };
-        if !std::mem::replace(&mut self.orphans.skip_logged, true) {
-            self.ctx.log_maintenance(maintenance_config::LogEvent::OrphanSweepSkipped { detail });
+        if !std::mem::replace(&mut self.skip_logged, true) {
+            ctx.rt.log_maintenance(maintenance_config::LogEvent::OrphanSweepSkipped { detail });
         }
     }
 
-    /// Whether `topic` has a tombstone, or a vnode that passed the read barrier lists and owns it.
-    fn has_confirmed_owner(&self, topic: TopicId) -> bool {
-        let meta = &self.ctx.meta;
-        meta.has_tombstone(topic)
-            || meta.owner_of(topic).zip(meta.state_for(topic).topic(topic)).is_some_and(|(vnode, row)| {
-                !self.orphans.pass.unavailable.contains(&vnode)
-                    && meta.vnode_for_name(&row.name) == vnode
-                    && meta.is_authoritative_for(vnode, &row.name)
-            })
-    }
-
     /// Logs new orphans and removes those whose grace period has passed.
-    fn sweep_orphans(&mut self, suspects: &BTreeSet<SegmentId>) {
-        let (now, config) = (self.ctx.now, self.ctx.config.orphan_sweep.clone());
+    fn sweep_orphans(&mut self, ctx: &mut Context, suspects: &BTreeSet<SegmentId>) {
+        let (now, config) = (ctx.rt.now, ctx.rt.config.orphan_sweep.clone());
         let orphans: BTreeSet<SegmentId> =
-            suspects.iter().copied().filter(|segment| self.is_orphan(*segment)).collect();
-        let previous = std::mem::take(&mut self.orphans.candidates);
+            suspects.iter().copied().filter(|segment| self.is_orphan(ctx, *segment)).collect();
+        let previous = std::mem::take(&mut self.candidates);
         let is_new = orphans.iter().any(|segment| !previous.contains_key(segment));
         if is_new {
-            let removing = orphans.iter().all(|segment| self.may_delete_orphan(*segment));
+            let removing = orphans.iter().all(|segment| may_delete_orphan(ctx, *segment));
             let (replicas, names) = (orphans.len(), names(orphans.iter()));
-            self.ctx.log(LogEvent::OrphansFound { replicas, names, removing });
+            ctx.log(LogEvent::OrphansFound { replicas, names, removing });
         }
         let candidate = |segment: &SegmentId| {
             let before = previous.get(segment).copied().unwrap_or(Candidate { since: now, passes: 0 });
@@ -256,133 +200,106 @@ impl Node {
             orphans.iter().map(|segment| (*segment, candidate(segment))).collect();
         // Deletable orphans sort first, so that retained ones cannot fill the tracking limit.
         candidates.sort_by_key(|(segment, candidate)| {
-            (!self.may_delete_orphan(*segment), candidate.since, *segment)
+            (!may_delete_orphan(ctx, *segment), candidate.since, *segment)
         });
         candidates.truncate(config.tracked_max.max(1));
-        let skip_grace = self.ctx.config.has_mutant(Mutant::SweepWithoutGrace);
         let is_due = |(_, candidate): &&(SegmentId, Candidate)| {
-            (candidate.passes >= config.passes_min && now.since(candidate.since) >= config.min_age)
-                || skip_grace
+            candidate.passes >= config.passes_min && now.since(candidate.since) >= config.min_age
         };
         let due = candidates.iter().filter(is_due).map(|(segment, _)| *segment);
         let due: Vec<SegmentId> =
-            due.filter(|segment| self.may_delete_orphan(*segment)).take(config.removals_max.max(1)).collect();
+            due.filter(|segment| may_delete_orphan(ctx, *segment)).take(config.removals_max.max(1)).collect();
         // Do not report a removal for a replica whose files had already vanished.
-        let on_disk = due.iter().filter(|segment| self.ctx.local_replica(**segment).is_some());
-        self.orphans.swept.extend(on_disk);
-        self.orphans.waiting.extend(due);
-        self.orphans.candidates = candidates.into_iter().collect();
-        self.start_replica_removals();
+        let on_disk = due.iter().filter(|segment| ctx.replicas.store().status(**segment).is_some());
+        self.swept.extend(on_disk);
+        self.waiting.extend(due);
+        self.candidates = candidates.into_iter().collect();
+        self.start_removals(ctx);
     }
 
-    /// Whether the configured policy allows deleting this orphan.
-    fn may_delete_orphan(&self, segment: SegmentId) -> bool {
-        match self.ctx.config.orphans {
-            OrphanPolicy::Delete => true,
-            // This includes deleted topics that this process has seen in a snapshot or log entry.
-            OrphanPolicy::Known => {
-                let (meta, topic) = (&self.ctx.meta, segment.range.topic);
-                (meta.owner_of(topic).is_some() || meta.has_tombstone(topic))
-                    && self.is_below_range_start(segment)
-            }
-            OrphanPolicy::Report | OrphanPolicy::Off => false,
+    /// Without a list of segments, only a tombstone proves the deletion, because the local views of different
+    /// vnodes can differ in age. Otherwise the replicas are left to a pass, which runs a read barrier first.
+    pub(super) fn on_topic_deleted(
+        &mut self,
+        ctx: &mut Context,
+        topic: TopicId,
+        segments: Option<&[SegmentId]>,
+    ) {
+        if let Some(segments) = segments {
+            segments.iter().for_each(|segment| self.on_segment_deleted(ctx, *segment));
+        } else if ctx.meta.has_tombstone(topic) {
+            let local = ctx.replicas.store().replicas().map(|(segment, _)| segment);
+            self.waiting.extend(local.filter(|segment| segment.range.topic == topic));
+            self.start_removals(ctx);
         }
     }
 
-    /// Whether the replica starts below the range's first retained offset. If not, it may hold the records of
-    /// a segment that was sealed empty while this replica was missing.
-    fn is_below_range_start(&self, segment: SegmentId) -> bool {
-        let vnode = self.ctx.meta.state_for(segment.range.topic);
-        let Some(range) = vnode.range(segment.range) else { return true };
-        let first =
-            vnode.segments_of(segment.range).next().map_or(range.sealed_end, |(_, entry)| entry.start);
-        match self.ctx.local_replica(segment) {
-            Some(Status::Present(extent)) => extent.base < first,
-            Some(Status::Deleting) | None => true,
-            Some(Status::Creating | Status::MetaPending | Status::Unreadable) => false,
+    pub(super) fn on_segment_deleted(&mut self, ctx: &mut Context, segment: SegmentId) {
+        let store = ctx.replicas.store();
+        if store.status(segment).is_some() || store.is_missing(segment) {
+            self.remove_replica(ctx, segment);
         }
     }
 
     /// Queues the removal of a replica that the metadata no longer references.
-    pub(crate) fn remove_replica(&mut self, segment: SegmentId) {
-        self.orphans.waiting.insert(segment);
-        self.start_replica_removals();
+    pub(super) fn remove_replica(&mut self, ctx: &mut Context, segment: SegmentId) {
+        self.waiting.insert(segment);
+        self.start_removals(ctx);
     }
 
     /// Starts queued removals, up to [`REMOVALS_MAX`] at a time.
-    pub(crate) fn start_replica_removals(&mut self) {
-        if self.orphans.retry_at.is_some_and(|at| at > self.ctx.now) {
+    pub(super) fn start_removals(&mut self, ctx: &mut Context) {
+        if is_backing_off(ctx) {
             return;
         }
-        self.orphans.retry_at = None;
-        while self.orphans.in_flight.len() < REMOVALS_MAX
-            && let Some(segment) = self.orphans.waiting.pop_first()
+        while self.in_flight.len() < REMOVALS_MAX
+            && let Some(segment) = self.waiting.pop_first()
         {
-            self.orphans.in_flight.insert(segment);
+            self.in_flight.insert(segment);
             // The store orders this after its pending operations on the replica.
-            self.ctx.submit_to_store(StoreWaiter::Delete(segment), store::Request::Delete { segment });
+            ctx.submit_to_store(MaintenanceIo::Remove(segment), store::Request::Delete { segment });
         }
     }
 
-    pub(crate) fn on_replica_removed(&mut self, segment: SegmentId, result: Result<(), store::Error>) {
-        self.orphans.in_flight.remove(&segment);
+    pub(super) fn on_removed(
+        &mut self,
+        ctx: &mut Context,
+        segment: SegmentId,
+        result: Result<(), store::Error>,
+    ) {
+        self.in_flight.remove(&segment);
         match result {
             Ok(()) => {
-                self.orphans.failures = 0;
-                self.orphans.candidates.remove(&segment);
-                self.scrub.forget(segment);
-                if self.orphans.swept.remove(&segment) {
-                    self.ctx.log_maintenance(maintenance_config::LogEvent::OrphanRemoved { segment });
+                self.failures = 0;
+                self.candidates.remove(&segment);
+                if self.swept.remove(&segment) {
+                    ctx.rt.log_maintenance(maintenance_config::LogEvent::OrphanRemoved { segment });
                 }
             }
             // Without a valid `copy.meta` the replica may not be ours, so do not retry.
             Err(error @ store::Error::Damaged(_)) => {
-                self.orphans.swept.remove(&segment);
-                self.log_removal_failure(segment, &error);
+                self.swept.remove(&segment);
+                log_removal_failure(ctx, segment, &error);
             }
             Err(error) => {
-                self.orphans.waiting.insert(segment);
+                self.waiting.insert(segment);
                 // Concurrent failures count as one round.
-                if self.orphans.retry_at.is_none() {
-                    self.orphans.failures = self.orphans.failures.saturating_add(1);
-                    let pause = RETRY_AFTER.saturating_mul(self.orphans.failures).min(RETRY_AFTER_MAX);
-                    self.orphans.retry_at = Some(self.ctx.now.plus(pause));
+                if !is_backing_off(ctx) {
+                    ctx.rt.after(REMOVAL_BACKOFF.delay(self.failures), MaintenanceTimer::RetryRemovals);
+                    self.failures = self.failures.saturating_add(1);
                     // Log a persistent failure at exponentially growing intervals.
-                    if self.orphans.failures.is_power_of_two() {
-                        self.log_removal_failure(segment, &error);
+                    if self.failures.is_power_of_two() {
+                        log_removal_failure(ctx, segment, &error);
                     }
                 }
             }
         }
-        self.start_replica_removals();
-    }
-
-    /// Removes the replica of a segment that a previous process prepared, if it is empty. Records in it mean
-    /// that the segment was used and the metadata is stale.
-    pub(crate) fn on_unused_replica_inspected(&mut self, segment: SegmentId, reply: &store::Reply) {
-        if matches!(reply, store::Reply::Inspected(extent) if extent.end > extent.base) {
-            let detail = "the replica holds records that are newer than the metadata";
-            return self.ctx.log(LogEvent::ReplicaDeleteFailed { segment, detail: detail.to_owned() });
-        }
-        if matches!(reply, store::Reply::Inspected(_)) {
-            self.remove_replica(segment);
-        }
-    }
-
-    fn log_removal_failure(&mut self, segment: SegmentId, error: &store::Error) {
-        self.ctx.log(LogEvent::ReplicaDeleteFailed { segment, detail: error.to_string() });
-    }
-
-    /// Counts unreferenced local replicas, including those being removed, with a full scan.
-    #[cfg(any(test, feature = "mutants"))]
-    #[must_use]
-    pub fn count_orphan_replicas(&self) -> usize {
-        let is_referenced = |segment: SegmentId| self.ctx.meta.contains_segment(segment);
-        self.ctx.store().replicas().filter(|(segment, _)| !is_referenced(*segment)).count()
+        self.start_removals(ctx);
     }
 }
 
-fn classify(vnode: &Vnode, segment: SegmentId, status: Status) -> ReplicaClass {
+fn classify(ctx: &Context, segment: SegmentId, status: Status) -> ReplicaClass {
+    let vnode = ctx.meta.state_for(segment.range.topic);
     if vnode.references_segment(segment) {
         // A prepared segment accepts no writes until it is activated.
         let has_records = matches!(status, Status::Present(extent) if extent.end > extent.base);
@@ -407,4 +324,74 @@ fn classify(vnode: &Vnode, segment: SegmentId, status: Status) -> ReplicaClass {
 
 fn names<'a>(segments: impl Iterator<Item = &'a SegmentId>) -> Vec<String> {
     segments.take(NAMES_MAX).map(ToString::to_string).collect()
+}
+
+/// Returns a fatal error if local replicas prove that the metadata was rolled back.
+///
+/// Migrating topics are exempt, because the local view of such a topic dates from when it left its old
+/// vnode.
+pub(crate) fn check_stale_metadata(ctx: &Context, only: Option<VnodeId>) -> Option<StopReason> {
+    let meta = &ctx.meta;
+    let is_in_owning_vnode = |segment: &SegmentId| {
+        let topic = segment.range.topic;
+        let vnode = meta
+            .owner_of(topic)
+            .filter(|vnode| !meta.is_removed(*vnode) && meta.is_topic_loaded(topic))
+            .filter(|vnode| only.is_none_or(|only| only == *vnode))
+            .map(|vnode| meta.vnode_state(vnode));
+        vnode.is_some_and(|state| state.topic(topic).is_some_and(|row| state.owns(&row.name)))
+    };
+    let replicas = ctx.replicas.store().replicas();
+    let unregistered =
+        replicas.filter(|(segment, status)| classify(ctx, *segment, *status) == ReplicaClass::Unregistered);
+    let unregistered: Vec<SegmentId> =
+        unregistered.map(|(segment, _)| segment).filter(is_in_owning_vnode).collect();
+    let stop = StopReason::StaleMetadata { replicas: unregistered.len(), names: names(unregistered.iter()) };
+    (!unregistered.is_empty()).then_some(stop)
+}
+
+/// Whether the configured policy allows deleting this orphan.
+fn may_delete_orphan(ctx: &Context, segment: SegmentId) -> bool {
+    match ctx.rt.config.orphans {
+        OrphanPolicy::Delete => true,
+        // This includes deleted topics that this process has seen in a snapshot or log entry.
+        OrphanPolicy::Known => {
+            let (meta, topic) = (&ctx.meta, segment.range.topic);
+            (meta.owner_of(topic).is_some() || meta.has_tombstone(topic))
+                && is_below_range_start(ctx, segment)
+        }
+        OrphanPolicy::Report | OrphanPolicy::Off => false,
+    }
+}
+
+/// Whether the replica starts below the range's first retained offset. If not, it may hold the records of
+/// a segment that was sealed empty while this replica was missing.
+fn is_below_range_start(ctx: &Context, segment: SegmentId) -> bool {
+    let vnode = ctx.meta.state_for(segment.range.topic);
+    let Some(range) = vnode.range(segment.range) else { return true };
+    let first = vnode.segments_of(segment.range).next().map_or(range.sealed_end, |(_, entry)| entry.start);
+    match ctx.replicas.store().status(segment) {
+        Some(Status::Present(extent)) => extent.base < first,
+        Some(Status::Deleting) | None => true,
+        Some(Status::Creating | Status::MetaPending | Status::Unreadable) => false,
+    }
+}
+
+/// Whether `topic` has a tombstone, or a vnode that passed the read barrier lists and owns it.
+fn has_confirmed_owner(ctx: &Context, unavailable: &BTreeSet<VnodeId>, topic: TopicId) -> bool {
+    let meta = &ctx.meta;
+    meta.has_tombstone(topic)
+        || meta.owner_of(topic).zip(meta.state_for(topic).topic(topic)).is_some_and(|(vnode, row)| {
+            !unavailable.contains(&vnode)
+                && meta.vnode_for_name(&row.name) == vnode
+                && meta.is_authoritative_for(vnode, &row.name)
+        })
+}
+
+fn log_removal_failure(ctx: &mut Context, segment: SegmentId, error: &store::Error) {
+    ctx.log(LogEvent::ReplicaDeleteFailed { segment, detail: error.to_string() });
+}
+
+fn is_backing_off(ctx: &Context) -> bool {
+    ctx.rt.timers.deadline(MaintenanceTimer::RetryRemovals).is_some()
 }

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use metadata::cluster::{Command, PolicyName};
 use types::{Instant, RaftIndex, VnodeId};
 
-use crate::metadata::{BarrierPurpose, CLUSTER};
-use crate::node::Node;
-use crate::node::cluster_events::Continuation;
+use crate::context::Context;
+use crate::metadata::CLUSTER;
+use crate::runtime::tags::{Barrier, ClusterProposal};
 
 /// Far longer than any proposal's deadline.
 const GRACE: Duration = Duration::from_secs(300);
@@ -26,22 +26,22 @@ pub(super) struct PolicyPurge {
     unused_since: BTreeMap<RaftIndex, Instant>,
 }
 
-impl Node {
-    pub(super) fn start_policy_purge(&mut self) {
-        let (cluster, purge) = (self.ctx.meta.cluster(), &mut self.retention.policy_purge);
-        let is_due = self.ctx.meta.leads(CLUSTER) && cluster.retired_policies().next().is_some();
-        let Some(ring) = cluster.topology().filter(|_| is_due && purge.ring_version.is_none()) else {
+impl PolicyPurge {
+    pub(super) fn start(&mut self, ctx: &mut Context) {
+        let cluster = ctx.meta.cluster();
+        let is_due = ctx.meta.leads(CLUSTER) && cluster.retired_policies().next().is_some();
+        let Some(ring) = cluster.topology().filter(|_| is_due && self.ring_version.is_none()) else {
             return;
         };
-        purge.ring_version = Some(ring.version);
+        self.ring_version = Some(ring.version);
         let groups: Vec<VnodeId> = ring.placements.keys().copied().chain([CLUSTER]).collect();
-        self.ctx.start_read_barrier(BarrierPurpose::PolicyPurge, groups);
+        ctx.meta.start_read_barrier(&mut ctx.rt, Barrier::PolicyPurge, groups);
     }
 
-    pub(crate) fn on_policy_purge_barrier(&mut self, confirmed: bool) {
-        let (meta, now, purge) = (&self.ctx.meta, self.ctx.now, &mut self.retention.policy_purge);
+    pub(super) fn on_barrier(&mut self, ctx: &mut Context, confirmed: bool) {
+        let (meta, now) = (&ctx.meta, ctx.rt.now);
         let stable = meta.cluster().topology().filter(|ring| ring.pending.is_none()).map(|ring| ring.version);
-        if purge.ring_version.take() != stable || !confirmed || !meta.is_fully_loaded() || !meta.covers_ring()
+        if self.ring_version.take() != stable || !confirmed || !meta.is_fully_loaded() || !meta.covers_ring()
         {
             return;
         }
@@ -49,15 +49,15 @@ impl Node {
         for name in meta.all_topics().filter_map(|(_, _, topic)| topic.policy.as_ref()) {
             unused.remove(name);
         }
-        let since = |index: &RaftIndex| (*index, purge.unused_since.get(index).copied().unwrap_or(now));
-        purge.unused_since = unused.values().map(since).collect();
-        unused.retain(|_, index| now.since(purge.unused_since[index]) >= GRACE);
+        let since = |index: &RaftIndex| (*index, self.unused_since.get(index).copied().unwrap_or(now));
+        self.unused_since = unused.values().map(since).collect();
+        unused.retain(|_, index| now.since(self.unused_since[index]) >= GRACE);
         let command = |(name, retired_at): (&PolicyName, _)| Command::PurgePolicy {
             name: Bytes::from(name.to_string()),
             retired_at,
         };
         for command in unused.into_iter().map(command).collect::<Vec<_>>() {
-            self.ctx.propose_cluster(&command, Continuation::PurgePolicy);
+            ctx.propose_cluster(&command, ClusterProposal::Ignore);
         }
     }
 }

@@ -10,7 +10,7 @@
 //! - One replica is verified at a time, within the configured average read rate.
 //! - Replicas are verified round-robin, except that one with a failed read goes first.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metadata::vnode::SegmentState;
@@ -18,7 +18,8 @@ use storage::store::{self, Report, State, Status};
 use types::{Instant, SegmentId};
 
 use crate::api::maintenance_config::{LogEvent, ScrubResult};
-use crate::node::{Node, StoreWaiter};
+use crate::context::Context;
+use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceTimer};
 
 /// Maximum number of replicas queued for a priority check.
 const PRIORITY_QUEUE_MAX: usize = 1024;
@@ -29,9 +30,7 @@ const FINDINGS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct Scrubber {
     /// Replicas found since startup that are intact but differ from the metadata, which the store cannot see.
-    pub(crate) mismatches: u64,
-    /// When the next pass starts. `None` until the node is serving.
-    due: Option<Instant>,
+    mismatches: u64,
     /// Number of replicas still to verify in this pass.
     remaining: usize,
     /// The rate limit allows no read before this instant.
@@ -40,132 +39,108 @@ pub(crate) struct Scrubber {
     last: Option<SegmentId>,
     /// Replicas to verify ahead of the rotation.
     priority: BTreeSet<SegmentId>,
-    /// The replica being verified.
-    current: Option<SegmentId>,
-    findings: BTreeMap<SegmentId, String>,
+    is_verifying: bool,
+    findings: BTreeSet<SegmentId>,
 }
 
 impl Scrubber {
-    /// The local replicas that failed verification, each with its finding, in id order.
-    pub(crate) fn damaged(&self) -> impl Iterator<Item = (SegmentId, &str)> {
-        self.findings.iter().map(|(segment, finding)| (*segment, finding.as_str()))
+    pub(crate) fn mismatches(&self) -> u64 {
+        self.mismatches
     }
 
-    #[cfg(test)]
-    pub(crate) fn finding(&self, segment: SegmentId) -> Option<&str> {
-        self.findings.get(&segment).map(String::as_str)
+    /// The local replicas that failed verification, in id order.
+    pub(crate) fn damaged(&self) -> impl Iterator<Item = SegmentId> {
+        self.findings.iter().copied()
     }
 
     /// Drops all state for a removed replica.
-    pub(crate) fn forget(&mut self, segment: SegmentId) {
+    pub(super) fn forget(&mut self, segment: SegmentId) {
         self.findings.remove(&segment);
         self.priority.remove(&segment);
     }
-}
 
-impl Node {
-    /// Verifies the next replica if one is due.
-    pub(crate) fn tick_scrub(&mut self) {
-        let now = self.ctx.now;
-        if !self.is_serving() || self.scrub.current.is_some() {
-            return;
-        }
-        if let Some(interval) = self.ctx.config.scrub.interval {
-            let due = *self.scrub.due.get_or_insert(now.plus(interval));
-            if due <= now {
-                self.scrub.due = Some(now.plus(interval));
-                self.scrub.remaining = self.ctx.config.scrub.replicas_per_pass;
-            }
-        }
-        if self.scrub.throttled_until > now {
-            return;
-        }
-        let next = self.next_priority_scrub().or_else(|| self.next_rotation_scrub());
-        if let Some(segment) = next {
-            self.scrub.current = Some(segment);
-            self.ctx.submit_to_store(StoreWaiter::Scrub(segment), store::Request::Verify { segment });
+    pub(super) fn schedule_pass(ctx: &mut Context) {
+        if let Some(interval) = ctx.rt.config.scrub.interval {
+            ctx.rt.after(interval, MaintenanceTimer::ScrubPass);
         }
     }
 
-    pub(crate) fn next_scrub(&self) -> Option<Instant> {
-        if !self.is_serving() || self.scrub.current.is_some() {
-            return None;
+    pub(super) fn start_pass(&mut self, ctx: &mut Context) {
+        Self::schedule_pass(ctx);
+        self.remaining = ctx.rt.config.scrub.replicas_per_pass;
+        self.verify_next(ctx);
+    }
+
+    pub(super) fn verify_next(&mut self, ctx: &mut Context) {
+        if !ctx.rt.is_serving() || self.is_verifying {
+            return;
         }
-        let has_work = self.scrub.remaining > 0 || !self.scrub.priority.is_empty();
-        Instant::earliest([self.scrub.due, has_work.then_some(self.scrub.throttled_until)])
+        if self.throttled_until > ctx.rt.now {
+            return ctx.rt.timers.set(MaintenanceTimer::ScrubRead, self.throttled_until);
+        }
+        let urgent =
+            std::iter::from_fn(|| self.priority.pop_first()).find(|segment| can_scrub(ctx, *segment));
+        if let Some(segment) = urgent.or_else(|| self.next_in_rotation(ctx)) {
+            self.is_verifying = true;
+            ctx.submit_to_store(MaintenanceIo::Scrub(segment), store::Request::Verify { segment });
+        }
     }
 
     /// Drops the findings of removed replicas, so that they are not attributed to a rebuilt one.
-    pub(crate) fn prune_scrub_findings(&mut self) {
-        self.scrub.findings.retain(|segment, _| self.ctx.local_replica(*segment).is_some());
+    pub(super) fn prune_findings(&mut self, ctx: &Context) {
+        self.findings.retain(|segment| ctx.replicas.store().status(*segment).is_some());
     }
 
     /// Schedules a replica ahead of the rotation, after a failed read or a repair.
-    pub(crate) fn prioritize_scrub(&mut self, segment: SegmentId) {
-        self.schedule_seal_if_quarantined(segment);
-        if self.scrub.priority.len() < PRIORITY_QUEUE_MAX && self.can_scrub(segment) {
-            self.scrub.priority.insert(segment);
+    pub(super) fn prioritize(&mut self, ctx: &mut Context, segment: SegmentId) {
+        if self.priority.len() < PRIORITY_QUEUE_MAX && can_scrub(ctx, segment) {
+            self.priority.insert(segment);
+            ctx.rt.timers.set(MaintenanceTimer::ScrubRead, ctx.rt.now);
         }
     }
 
-    fn next_priority_scrub(&mut self) -> Option<SegmentId> {
-        while let Some(segment) = self.scrub.priority.pop_first() {
-            if self.can_scrub(segment) {
-                return Some(segment);
-            }
-        }
-        None
-    }
-
-    /// Whether the segment is sealed both in the metadata and in the local store.
-    fn can_scrub(&self, segment: SegmentId) -> bool {
-        self.ctx.local_replica(segment).is_some_and(is_sealed) && self.sealed_extent(segment).is_some()
-    }
-
-    fn next_rotation_scrub(&mut self) -> Option<SegmentId> {
-        if self.scrub.remaining == 0 {
+    fn next_in_rotation(&mut self, ctx: &Context) -> Option<SegmentId> {
+        if self.remaining == 0 {
             return None;
         }
         let sealed = |(segment, status): (SegmentId, Status)| {
-            (is_sealed(status) && self.sealed_extent(segment).is_some()).then_some(segment)
+            (is_sealed(status) && sealed_extent(ctx, segment).is_some()).then_some(segment)
         };
-        let after = |last| self.ctx.store().replicas_after(last).find_map(sealed);
-        let next = after(self.scrub.last).or_else(|| after(None));
-        self.scrub.remaining -= 1;
+        let after = |last| ctx.replicas.store().replicas_after(last).find_map(sealed);
+        let next = after(self.last).or_else(|| after(None));
+        self.remaining -= 1;
         if next.is_none() {
-            self.scrub.remaining = 0;
+            self.remaining = 0;
         }
-        self.scrub.last = next;
+        self.last = next;
         next
     }
 
-    /// The expected record count and byte size of a sealed segment.
-    fn sealed_extent(&self, segment: SegmentId) -> Option<(u64, u64)> {
-        match self.ctx.meta.state_for(segment.range.topic).segment(segment)?.state {
-            SegmentState::Active => None,
-            SegmentState::Sealed(sealed) => Some((sealed.length, sealed.byte_size)),
-        }
-    }
-
     /// Records a verification result and applies the rate limit.
-    pub(crate) fn on_scrub_completed(&mut self, segment: SegmentId, result: Result<Report, store::Error>) {
-        self.scrub.current = None;
-        let Some((records, bytes)) = self.sealed_extent(segment) else {
-            return self.scrub.forget(segment);
+    pub(crate) fn on_verified(
+        &mut self,
+        ctx: &mut Context,
+        segment: SegmentId,
+        result: Result<Report, store::Error>,
+    ) {
+        self.is_verifying = false;
+        ctx.rt.timers.set(MaintenanceTimer::ScrubRead, ctx.rt.now);
+        let Some((records, bytes)) = sealed_extent(ctx, segment) else {
+            return self.forget(segment);
         };
         let read = result.as_ref().map_or(bytes, |report| report.bytes);
-        let rate = self.ctx.config.scrub.bytes_per_second.max(1);
+        let rate = ctx.rt.config.scrub.bytes_per_second.max(1);
         // Round up so that the pause is never truncated to zero.
         let micros = (u128::from(read) * 1_000_000).div_ceil(u128::from(rate));
         let pause = Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX));
-        self.scrub.throttled_until = self.ctx.now.plus(pause);
+        self.throttled_until = ctx.rt.now.plus(pause);
         let finding = match result {
             Ok(Report { damage: Some(damage), .. }) => {
                 Some(format!("{:?} at position {} (offset {})", damage.class, damage.position, damage.offset))
             }
             Ok(report) if (report.records, report.bytes) == (records, bytes) => None,
             Ok(report) => {
-                self.scrub.mismatches += u64::from(!self.scrub.findings.contains_key(&segment));
+                self.mismatches += u64::from(!self.findings.contains(&segment));
                 Some(format!(
                     "found {} records in {} bytes, expected {records} records in {bytes} bytes",
                     report.records, report.bytes
@@ -173,46 +148,51 @@ impl Node {
             }
             // The replica was removed or the store is overloaded, so the check is inconclusive.
             Err(store::Error::NoSuchSegment | store::Error::Overloaded) => {
-                return self
-                    .ctx
-                    .log_maintenance(LogEvent::Scrubbed { segment, result: ScrubResult::Skipped });
+                return ctx.rt.log_maintenance(LogEvent::Scrubbed { segment, result: ScrubResult::Skipped });
             }
             Err(error) => Some(error.to_string()),
         };
         match finding {
-            None => self.record_scrub_ok(segment),
-            Some(finding) => self.record_scrub_damage(segment, finding),
+            None => self.record_ok(ctx, segment),
+            Some(finding) => self.record_damage(ctx, segment, finding),
         }
     }
 
-    fn record_scrub_ok(&mut self, segment: SegmentId) {
-        let was_damaged = self.scrub.findings.remove(&segment).is_some();
+    fn record_ok(&mut self, ctx: &mut Context, segment: SegmentId) {
+        let was_damaged = self.findings.remove(&segment);
         let result = if was_damaged { ScrubResult::Repaired } else { ScrubResult::Verified };
-        self.ctx.log_maintenance(LogEvent::Scrubbed { segment, result });
+        ctx.rt.log_maintenance(LogEvent::Scrubbed { segment, result });
     }
 
-    fn record_scrub_damage(&mut self, segment: SegmentId, finding: String) {
-        let entry = self.ctx.meta.state_for(segment.range.topic).segment(segment);
+    fn record_damage(&mut self, ctx: &mut Context, segment: SegmentId, finding: String) {
+        let entry = ctx.meta.segment(segment);
         let only_replica = entry.is_none_or(|entry| entry.replicas.len() < 2);
         // Keep the replica either way, because its intact part may be all that is left.
         let result = if only_replica { ScrubResult::Unrepairable } else { ScrubResult::Damaged };
-        let known = self.scrub.findings.contains_key(&segment);
-        self.ctx.log_maintenance(LogEvent::Scrubbed { segment, result });
-        if known || self.scrub.findings.len() < FINDINGS_MAX {
-            self.scrub.findings.insert(segment, finding.clone());
+        let known = self.findings.contains(&segment);
+        ctx.rt.log_maintenance(LogEvent::Scrubbed { segment, result });
+        if self.findings.len() < FINDINGS_MAX {
+            self.findings.insert(segment);
         }
         if !known {
-            self.ctx.log_maintenance(LogEvent::ReplicaDamaged { segment, detail: finding, only_replica });
+            ctx.rt.log_maintenance(LogEvent::ReplicaDamaged { segment, detail: finding, only_replica });
         }
     }
 }
 
 fn is_sealed(status: Status) -> bool {
-    match status {
-        Status::Present(extent) => match extent.state {
-            State::Sealed => true,
-            State::Active | State::Stopped(_) | State::Quarantined(_) => false,
-        },
-        Status::Creating | Status::MetaPending | Status::Unreadable | Status::Deleting => false,
+    matches!(status, Status::Present(extent) if matches!(extent.state, State::Sealed))
+}
+
+/// Whether the segment is sealed both in the metadata and in the local store.
+fn can_scrub(ctx: &Context, segment: SegmentId) -> bool {
+    ctx.replicas.store().status(segment).is_some_and(is_sealed) && sealed_extent(ctx, segment).is_some()
+}
+
+/// The expected record count and byte size of a sealed segment.
+fn sealed_extent(ctx: &Context, segment: SegmentId) -> Option<(u64, u64)> {
+    match ctx.meta.segment(segment)?.state {
+        SegmentState::Active => None,
+        SegmentState::Sealed(sealed) => Some((sealed.length, sealed.byte_size)),
     }
 }

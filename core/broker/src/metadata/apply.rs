@@ -1,38 +1,58 @@
 //! Applies committed entries, whether they come from a local Raft replica or are observed through a peer.
 //!
-//! An applied entry completes a local proposal, triggers the reply to a peer that forwarded it, or is
-//! reported to the node as an external change.
+//! This is the one place that turns applied commands into events. It does so on every node, so the effects of
+//! a change do not depend on which node proposed it.
 
 use bytes::Bytes;
+use metadata::cluster;
 use metadata::vnode::{Command, Reply};
 use peer::message::{ProposeRefusal, ProposeReply};
 use raft::{Entry, ProposalId};
-use types::{Term, VnodeId};
+use types::{GroupName, VnodeId};
 
 use super::origin::Origin;
-use super::redirect::Proposal;
+use super::proposals::Pending;
 use super::state_machine::Applied;
-use super::{CLUSTER, Continuation, Metadata, MetadataEvent, Outcome, ProposalFailure};
-use crate::mutants::Mutant;
-use crate::node::cluster_events;
+use super::{CLUSTER, Metadata};
+use crate::runtime::{Completion, InternalEvent, ProposalError, ProposalFailure};
 
 impl Metadata {
     /// Applies an entry committed by the local replica.
     pub(super) fn apply(&mut self, group: VnodeId, entry: Entry, proposal: Option<ProposalId>) {
-        let (index, (origin, command)) = (entry.index, decode_entry(&entry.data));
-        let is_stale = self.has_stale_term(origin, entry.term);
+        let (index, (origin, command, is_stale)) = (entry.index, decode_entry(&entry));
         if group == CLUSTER {
             let applied = self.cluster.apply(self.supported, index, Some(&command));
             self.on_cluster_entry_applied(origin, applied);
         } else if let Some(shard) = self.shards.get_mut(&group) {
             let applied = shard.state_machine.apply(self.supported, index, (!is_stale).then_some(&command));
-            self.leader_history.record((group, &entry), origin, &applied.reply);
+            #[cfg(any(test, feature = "test-hooks"))]
+            self.leader_decisions.extend(super::LeaderDecision::of(group, &entry, origin, &applied.reply));
             self.on_vnode_entry_applied(group, origin, &command, applied);
         }
         if let Some(id) = proposal {
             self.reply_to_proposer(id, ProposeReply::Applied { index, reply: Bytes::new() });
         }
         self.advanced_groups.insert(group);
+    }
+
+    /// Applies an entry observed through a peer. Empty entries carry no command.
+    pub(super) fn apply_observed(&mut self, group: VnodeId, entry: Entry) {
+        if entry.data.is_empty() {
+            return;
+        }
+        let (index, (origin, command, is_stale)) = (entry.index, decode_entry(&entry));
+        if group == CLUSTER {
+            if let Some(applied) = self.cluster.apply_observed(self.supported, index, Some(&command)) {
+                self.on_cluster_entry_applied(origin, applied);
+            }
+        } else {
+            let state = &mut self.shards.entry(group).or_default().state_machine;
+            if let Some(applied) =
+                state.apply_observed(self.supported, index, (!is_stale).then_some(&command))
+            {
+                self.on_vnode_entry_applied(group, origin, &command, applied);
+            }
+        }
     }
 
     /// Emits `BecameLeader` once this node leads a group and has applied all entries of earlier terms.
@@ -43,57 +63,40 @@ impl Metadata {
             became_leader |= led.is_some_and(raft::Group::is_ready);
             led.is_some_and(|group| !group.is_ready())
         });
-        self.events.extend(became_leader.then_some(MetadataEvent::BecameLeader));
-    }
-
-    /// Applies an entry observed through a peer. Empty entries carry no command.
-    pub(super) fn apply_observed(&mut self, group: VnodeId, entry: Entry) {
-        if entry.data.is_empty() {
-            return;
-        }
-        let (index, (origin, command)) = (entry.index, decode_entry(&entry.data));
-        let is_stale = self.has_stale_term(origin, entry.term);
-        if group == CLUSTER {
-            if let Some(applied) = self.cluster.apply_observed(self.supported, index, Some(&command)) {
-                self.on_cluster_entry_applied(origin, applied);
-            }
-        } else {
-            let state_machine = &mut self.shards.entry(group).or_default().state_machine;
-            if let Some(applied) =
-                state_machine.apply_observed(self.supported, index, (!is_stale).then_some(&command))
-            {
-                self.on_vnode_entry_applied(group, origin, &command, applied);
-            }
+        if became_leader {
+            self.emit(InternalEvent::BecameLeader);
         }
     }
 
-    /// Whether a leader-only vnode command was appended after its proposer's term ended. Cluster commands
-    /// carry the lease's fence token instead.
-    fn has_stale_term(&self, origin: Option<Origin>, entry_term: Term) -> bool {
-        origin.is_some_and(|origin| origin.has_stale_term(entry_term)) && !self.mutants.has(Mutant::AnyTerm)
-    }
-
-    fn on_cluster_entry_applied(
-        &mut self,
-        origin: Option<Origin>,
-        applied: Applied<metadata::cluster::Reply>,
-    ) {
+    fn on_cluster_entry_applied(&mut self, origin: Option<Origin>, applied: Applied<cluster::Reply>) {
+        use cluster::Reply as R;
         let Applied { reply, unsupported_version, .. } = applied;
-        let origin = self.mutate_origin(origin);
-        let continuation = origin.and_then(|origin| self.cluster_proposals.remove_if_local(origin));
-        self.stop_forwarding(CLUSTER, origin);
-        use metadata::cluster::Reply as R;
+        // The reply comes first, because a password change revokes the session that waits for it.
+        if let Some(Pending::Cluster(tag)) = self.take_pending(CLUSTER, origin) {
+            let result = match &reply {
+                R::Refused(refusal) => Err(ProposalError::Refused(*refusal)),
+                reply => Ok(reply.clone()),
+            };
+            self.completions.push(Completion::ClusterProposal(tag, result));
+        }
+        if let R::UserDeleted { user: Some(user), revision } | R::PasswordChanged { user, revision } = &reply
+        {
+            self.emit(InternalEvent::SessionsRevoked { user: user.shared(), revision: *revision });
+        }
+        if matches!(reply, R::UserChanged | R::UserDeleted { .. } | R::Granted | R::Revoked) {
+            self.emit(InternalEvent::AccessChanged);
+        }
         self.cluster_changed |=
             matches!(reply, R::NodesChanged(_) | R::RingChanged { .. } | R::FlagEnabled | R::Upgraded(_));
-        self.events.extend(cluster_events::events_from_outcome(Outcome::Applied { reply, continuation }));
         self.report_unsupported_version(CLUSTER, unsupported_version);
     }
 
     /// A snapshot may contain any change, and no events were emitted for the entries that it covers.
     pub(super) fn on_cluster_state_replaced(&mut self) {
         self.cluster_changed = true;
-        let event = MetadataEvent::Cluster(cluster_events::ClusterEvent::AccessChanged);
-        self.events.extend(self.ready.0.then_some(event));
+        if self.ready.0 {
+            self.emit(InternalEvent::AccessChanged);
+        }
     }
 
     fn on_vnode_entry_applied(
@@ -108,63 +111,82 @@ impl Metadata {
         if !is_replay {
             self.update_routes(group, command, &reply);
         }
-        self.stop_forwarding(group, origin);
-        if let Some(proposal) = origin.and_then(|origin| self.vnode_proposals.remove_if_local(origin)) {
-            if origin.is_some_and(|origin| origin.leader_term.is_some()) {
-                // Leader-only commands are not redirected. The leader of the topic's new vnode makes its own
-                // decision.
-                self.complete_proposal(proposal.continuation, reply);
-            } else {
-                self.complete_or_redirect(group, proposal, command, reply);
-            }
-        } else if self.is_loaded(group) {
-            self.report_external_change(command, reply);
+        let pending = self.take_pending(group, origin);
+        // During recovery, nothing depends on the metadata yet.
+        if (pending.is_some() || self.is_loaded(group))
+            && let Some(event) = self.event_for(command, &reply)
+        {
+            self.emit(event);
+        }
+        if let Some(pending) = pending {
+            self.complete(group, pending, command, reply);
         }
         self.report_unsupported_version(group, unsupported_version);
     }
 
-    /// Completes a local proposal, or redirects it if it reached the wrong vnode.
-    pub(super) fn complete_or_redirect(
-        &mut self,
-        group: VnodeId,
-        proposal: Proposal,
-        command: &Bytes,
-        reply: Reply,
-    ) {
-        match (proposal.continuation, reply) {
-            (Continuation::Commit { ids, .. }, Reply::PositionsCommitted(results)) => {
-                self.on_commits_applied(group, ids, command, results);
+    /// Emits `MetadataAdvanced` after the next step, even if it applies only entries that have no event.
+    pub(crate) fn announce_next_step(&mut self) {
+        self.announces_next_step = true;
+    }
+
+    /// The event for an applied command, or `None` if no in-memory state depends on it.
+    fn event_for(&mut self, command: &Bytes, reply: &Reply) -> Option<InternalEvent> {
+        let removed = match reply {
+            Reply::Refused(_) | Reply::PositionsCommitted(_) => return None,
+            Reply::TopicDeleted { segments } => segments.as_slice(),
+            _ => &[],
+        };
+        Some(match Command::read(command)? {
+            Command::CreateTopic(create) => InternalEvent::TopicCreated(create.name),
+            Command::RestoreTopic(export) => {
+                InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
             }
-            (Continuation::RingStep { fence }, reply) => {
-                self.complete_proposal(Continuation::RingStep { fence }, reply)
+            Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
+            Command::DeleteTopic { topic } => InternalEvent::TopicDeleted {
+                topic,
+                name: self.names.forget(topic),
+                segments: Some(removed.iter().map(|removed| removed.segment).collect()),
+            },
+            Command::SplitRange { range } | Command::SplitByLoad { range } => {
+                InternalEvent::RangesReplaced(vec![range])
             }
-            (continuation, Reply::Refused(refusal)) => {
-                match self.misrouted_command(group, command, refusal) {
-                    Some(command) => {
-                        self.redirect(Proposal { continuation, deadline: proposal.deadline }, command)
-                    }
-                    None => self.complete_proposal(continuation, Reply::Refused(refusal)),
+            Command::MergeRanges { a, b } | Command::MergeByLoad { a, b } => {
+                InternalEvent::RangesReplaced(vec![a, b])
+            }
+            Command::RegisterSegment(register) => InternalEvent::SegmentRegistered(register.segment),
+            Command::SealSegment(seal) => InternalEvent::SegmentSealed(seal.segment),
+            Command::DeleteSegment { segment } => InternalEvent::SegmentDeleted(segment),
+            Command::SetOwnership(_) => InternalEvent::OwnershipChanged,
+            Command::ExpireGroup(expire) => InternalEvent::GroupDeleted {
+                topic: expire.topic,
+                group: GroupName::new(&expire.group).ok()?,
+            },
+            _ => return None,
+        })
+    }
+
+    /// Completes a local proposal to a vnode, or redirects it if it reached the wrong one.
+    pub(super) fn complete(&mut self, vnode: VnodeId, pending: Pending, command: &Bytes, reply: Reply) {
+        match (pending, reply) {
+            (Pending::Commits(ids), Reply::PositionsCommitted(results)) => {
+                self.on_commits_applied(vnode, ids, command, results);
+            }
+            (Pending::Commits(ids), Reply::Refused(refusal)) => {
+                self.fail_commits(vnode, ids, ProposalError::Refused(refusal));
+            }
+            (Pending::Routed(tag, deadline), Reply::Refused(refusal)) => {
+                match self.misrouted_command(vnode, command, refusal) {
+                    Some(command) => self.redirect(command, tag, deadline),
+                    None => self.fail(tag, ProposalError::Refused(refusal)),
                 }
             }
-            (continuation, reply) => self.complete_proposal(continuation, reply),
-        }
-    }
-
-    /// Reports a change that no local proposal is waiting for. Not called during recovery, when nothing
-    /// depends on the metadata yet.
-    fn report_external_change(&mut self, command: &Bytes, reply: Reply) {
-        let removed = match reply {
-            Reply::Refused(_) | Reply::PositionsCommitted(_) => return,
-            Reply::TopicDeleted { segments } => segments,
-            _ => Vec::new(),
-        };
-        let command = Command::read(command).map(Box::new);
-        self.events.extend(command.map(|command| MetadataEvent::ExternalChange { command, removed }));
-    }
-
-    fn stop_forwarding(&mut self, group: VnodeId, origin: Option<Origin>) {
-        if let Some(origin) = origin.filter(|origin| self.vnode_proposals.is_local(*origin)) {
-            self.forwarder.remove((group, origin.number));
+            (Pending::Pinned(tag), Reply::Refused(refusal)) => {
+                self.fail(tag, ProposalError::Refused(refusal))
+            }
+            (Pending::Pinned(tag) | Pending::Routed(tag, _), reply) => {
+                self.completions.push(Completion::Proposal(tag, Ok(reply)));
+            }
+            (pending, reply) => unreachable!("unexpected reply to {pending:?}: {reply:?}"),
         }
     }
 
@@ -172,18 +194,19 @@ impl Metadata {
         let reply = match reason {
             raft::Refusal::NotLeader { leader } => ProposeReply::NotLeader { hint: leader },
             raft::Refusal::TooLarge => ProposeReply::Refused(ProposeRefusal::TooLarge),
-            raft::Refusal::Stopped | raft::Refusal::Busy | raft::Refusal::InvalidChange(_) => {
-                ProposeReply::Refused(ProposeRefusal::Overloaded)
-            }
+            _ => ProposeReply::Refused(ProposeRefusal::Overloaded),
         };
         if !self.reply_to_proposer(id, reply) {
-            self.on_proposal_failed(group, id, ProposalFailure::NotCommitted);
+            self.on_proposal_lost((group, id.0), ProposalFailure::NotCommitted);
         }
     }
 }
 
-/// Splits an entry into its origin and command. A malformed entry yields no origin and an empty command,
-/// which every replica rejects in the same way.
-fn decode_entry(entry: &Bytes) -> (Option<Origin>, Bytes) {
-    Origin::decode_entry(entry).map_or((None, Bytes::new()), |(origin, command)| (Some(origin), command))
+/// Returns an entry's origin and command, and whether it is a leader-only command that was appended after its
+/// proposer's term ended. A malformed entry yields an empty command, which every replica rejects alike.
+fn decode_entry(entry: &Entry) -> (Option<Origin>, Bytes, bool) {
+    match Origin::decode_entry(&entry.data) {
+        Ok((origin, command)) => (Some(origin), command, origin.has_stale_term(entry.term)),
+        Err(_) => (None, Bytes::new(), false),
+    }
 }

@@ -1,10 +1,10 @@
 //! Errors returned by metadata proposals.
 
-#![warn(clippy::wildcard_enum_match_arm, reason = "every metadata error needs a client reason")]
-
+use metadata::cluster;
 use metadata::vnode::Refusal;
+use wire::Reason;
 
-use super::ProposalFailure;
+use crate::runtime::{ProposalError, ProposalFailure};
 
 /// Why a metadata proposal failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,42 +62,52 @@ impl From<Refusal> for MetadataError {
             Refusal::TooManyGroups => Self::TooManyGroups,
             Refusal::NotOwner | Refusal::Migrating => Self::Migrating,
             Refusal::TooManyTopics | Refusal::UnsupportedVersion | Refusal::StaleTerm => Self::Unavailable,
-            Refusal::UnknownCommand
-            | Refusal::InvalidCommand
-            | Refusal::AlreadyApplied
-            | Refusal::InvalidKeyspaceBits
-            | Refusal::InvalidKeyHash
-            | Refusal::DifferentTopic
-            | Refusal::SegmentExists
-            | Refusal::InvalidSegmentId
-            | Refusal::InvalidReplicaSet
-            | Refusal::StaleReplicaSet
-            | Refusal::RangeHasActiveSegment
-            | Refusal::OffsetMismatch
-            | Refusal::AlreadySealed
-            | Refusal::InvalidLength
-            | Refusal::SegmentActive
-            | Refusal::SegmentNotOldest
-            | Refusal::InvalidGroup
-            | Refusal::NoSuchGroup
-            | Refusal::GroupNotIdle
-            | Refusal::InvalidPolicy
-            | Refusal::NotFenced
-            | Refusal::TopicTooLarge
-            | Refusal::StaleExport
-            | Refusal::StaleRing
-            | Refusal::StaleFence
-            | Refusal::InvalidPosition
-            | Refusal::TooManyPositions => Self::Refused,
+            _ => Self::Refused,
         }
     }
 }
 
-impl From<ProposalFailure> for MetadataError {
-    fn from(failure: ProposalFailure) -> Self {
-        match failure {
-            ProposalFailure::NotCommitted => Self::Unavailable,
-            ProposalFailure::Unknown => Self::Unknown,
+impl From<ProposalError<Refusal>> for MetadataError {
+    fn from(error: ProposalError<Refusal>) -> Self {
+        match error {
+            ProposalError::Refused(refusal) => refusal.into(),
+            ProposalError::Lost(ProposalFailure::NotCommitted) => Self::Unavailable,
+            ProposalError::Lost(ProposalFailure::Unknown) => Self::Unknown,
         }
+    }
+}
+
+pub(crate) fn cluster_error_reason(error: ProposalError<cluster::Refusal>) -> Reason {
+    match error {
+        ProposalError::Refused(refusal) => refusal_reason(refusal),
+        ProposalError::Lost(ProposalFailure::NotCommitted) => Reason::Unavailable,
+        ProposalError::Lost(ProposalFailure::Unknown) => Reason::Timeout,
+    }
+}
+
+/// Maps a refusal to its wire reason.
+fn refusal_reason(refusal: cluster::Refusal) -> Reason {
+    use cluster::Refusal;
+    match refusal {
+        Refusal::InvalidUserName => Reason::InvalidUsername,
+        Refusal::UserExists => Reason::UserExists,
+        Refusal::NoSuchUser => Reason::UserNotFound,
+        Refusal::InvalidPattern => Reason::InvalidAcl,
+        // The operator has to delete some first.
+        Refusal::TooManyUsers | Refusal::TooManyGrants | Refusal::TooManyPolicies => Reason::Overloaded,
+        Refusal::UnsupportedVersion => Reason::Unavailable,
+        Refusal::UnknownCommand => Reason::UpgradePending,
+        Refusal::InvalidPolicy => Reason::InvalidPolicy,
+        Refusal::InvalidFlag => Reason::InvalidFlag,
+        Refusal::FlagUnsupported | Refusal::CapabilitiesChanged => Reason::FlagUnsupported,
+        Refusal::NoSuchPolicy => Reason::NoSuchPolicy,
+        Refusal::InvalidCommand | Refusal::AlreadyApplied | Refusal::InvalidAddress => Reason::InternalError,
+        Refusal::NodeRemoved | Refusal::NoSuchNode => Reason::NoSuchNode,
+        Refusal::LastNode => Reason::LastNode,
+        Refusal::NotDrained => Reason::NodeNotDrained,
+        // The node list changed again during the retry.
+        Refusal::StaleRevision => Reason::Unavailable,
+        // The others apply only to commands that clients cannot send.
+        _ => Reason::InternalError,
     }
 }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use peer::message::{Propose, ProposeReply};
 use types::{Instant, NodeId, RaftIndex, VnodeId};
 
-use crate::api::event::RpcId;
+use crate::runtime::ProposalFailure;
 
 /// Overall timeout, including retries.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,23 +43,14 @@ struct ForwardedProposal {
 enum Stage {
     /// Waiting to be sent.
     Idle,
-    /// In flight to this node.
-    Sent(NodeId),
+    Sent,
     /// Committed at this index and waiting to be applied locally.
     Committed(RaftIndex),
-}
-
-/// Why a forwarded proposal finished without its entry being applied locally.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ForwardError {
-    NotCommitted,
-    Unknown,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ProposalForwarder {
     proposals: BTreeMap<ProposalKey, ForwardedProposal>,
-    rpcs: BTreeMap<RpcId, ProposalKey>,
     /// The latest leader hint for each group.
     hints: BTreeMap<VnodeId, NodeId>,
     /// Number of replies per group that had no leader hint.
@@ -80,11 +71,6 @@ impl ProposalForwarder {
         );
     }
 
-    /// Stops tracking a proposal that was applied or has failed.
-    pub(super) fn remove(&mut self, key: ProposalKey) {
-        self.proposals.remove(&key);
-    }
-
     /// Idle proposals whose backoff has ended.
     pub(super) fn ready_to_send(&self, now: Instant) -> Vec<ProposalKey> {
         let is_idle =
@@ -98,7 +84,7 @@ impl ProposalForwarder {
         candidates.get(failed_attempts % candidates.len().max(1)).copied()
     }
 
-    /// Stops forwarding a proposal and returns its entry, so that the caller can propose it another way.
+    /// Stops forwarding a proposal and returns its entry.
     pub(super) fn take(&mut self, key: ProposalKey) -> Option<Bytes> {
         self.proposals.remove(&key).map(|proposal| proposal.entry)
     }
@@ -121,44 +107,28 @@ impl ProposalForwarder {
         }
     }
 
-    /// Marks an idle proposal as sent to `leader` and builds the request.
-    pub(super) fn start_request(
-        &mut self,
-        key: ProposalKey,
-        leader: NodeId,
-        rpc_id: RpcId,
-    ) -> Option<Propose> {
-        let proposal = self.proposals.get_mut(&key).filter(|proposal| proposal.stage == Stage::Idle)?;
-        proposal.stage = Stage::Sent(leader);
-        self.rpcs.insert(rpc_id, key);
-        Some(Propose { vnode: key.0, fence: None, command: proposal.entry.clone() })
+    /// Marks a proposal that is ready to send as sent, and builds the request.
+    pub(super) fn start_request(&mut self, key: ProposalKey) -> Propose {
+        let proposal = self.proposals.get_mut(&key).expect("the proposal is ready to send");
+        assert_eq!(std::mem::replace(&mut proposal.stage, Stage::Sent), Stage::Idle);
+        Propose { vnode: key.0, fence: None, command: proposal.entry.clone() }
     }
 
-    /// The group and destination of an in-flight RPC.
-    pub(super) fn target_of(&self, rpc_id: RpcId) -> Option<(VnodeId, NodeId)> {
-        let key = self.rpcs.get(&rpc_id)?;
-        match self.proposals.get(key)?.stage {
-            Stage::Sent(node) => Some((key.0, node)),
-            Stage::Idle | Stage::Committed(_) => None,
-        }
-    }
-
-    /// Handles a reply, or `None` for a failed RPC. Returns the proposal if it has now failed.
+    /// Handles the reply from `target`. Returns the failure if the proposal has now failed.
     pub(super) fn on_reply(
         &mut self,
-        rpc_id: RpcId,
-        reply: Option<&ProposeReply>,
+        key: ProposalKey,
+        target: NodeId,
+        reply: &ProposeReply,
         now: Instant,
-    ) -> Option<(ProposalKey, ForwardError)> {
-        let key = self.rpcs.remove(&rpc_id)?;
+    ) -> Option<ProposalFailure> {
         let proposal = self.proposals.get_mut(&key)?;
-        let Stage::Sent(target) = proposal.stage else { return None };
         match reply {
-            Some(ProposeReply::Applied { index, .. }) => {
+            ProposeReply::Applied { index, .. } => {
                 proposal.stage = Stage::Committed(*index);
                 None
             }
-            Some(ProposeReply::NotLeader { hint }) => {
+            ProposeReply::NotLeader { hint } => {
                 let hint = hint.filter(|hint| *hint != target);
                 proposal.stage = Stage::Idle;
                 proposal.failed_attempts = proposal.failed_attempts.wrapping_add(1);
@@ -169,24 +139,13 @@ impl ProposalForwarder {
                 self.set_hint(key.0, hint);
                 None
             }
-            Some(ProposeReply::Refused(_)) => Some((key, ForwardError::NotCommitted)),
-            Some(ProposeReply::Unknown) | None => Some((key, ForwardError::Unknown)),
+            ProposeReply::Refused(_) => Some(ProposalFailure::NotCommitted),
+            ProposeReply::Unknown => Some(ProposalFailure::Unknown),
         }
     }
 
-    /// Fails the RPCs in flight to `node` and drops hints that point to it.
-    pub(super) fn on_peer_disconnected(
-        &mut self,
-        node: NodeId,
-        now: Instant,
-    ) -> Vec<(ProposalKey, ForwardError)> {
+    pub(super) fn forget_hints_to(&mut self, node: NodeId) {
         self.hints.retain(|_, leader| *leader != node);
-        let sent_to_node = |key: &ProposalKey| {
-            self.proposals.get(key).is_some_and(|proposal| proposal.stage == Stage::Sent(node))
-        };
-        let failed: Vec<RpcId> =
-            self.rpcs.iter().filter(|(_, key)| sent_to_node(key)).map(|(rpc_id, _)| *rpc_id).collect();
-        failed.into_iter().filter_map(|rpc_id| self.on_reply(rpc_id, None, now)).collect()
     }
 
     /// Committed proposals that will never be applied locally because their group was removed.
@@ -203,9 +162,10 @@ impl ProposalForwarder {
     }
 
     /// Proposals past their deadline.
-    pub(super) fn overdue(&self, now: Instant) -> Vec<(ProposalKey, ForwardError)> {
-        let error_for =
-            |stage| if stage == Stage::Idle { ForwardError::NotCommitted } else { ForwardError::Unknown };
+    pub(super) fn overdue(&self, now: Instant) -> Vec<(ProposalKey, ProposalFailure)> {
+        let error_for = |stage| {
+            if stage == Stage::Idle { ProposalFailure::NotCommitted } else { ProposalFailure::Unknown }
+        };
         let due = self.proposals.iter().filter(|(_, proposal)| proposal.deadline <= now);
         due.map(|(key, proposal)| (*key, error_for(proposal.stage))).collect()
     }
@@ -239,11 +199,8 @@ mod tests {
         let mut forwarder = ProposalForwarder::default();
         forwarder.enqueue(KEY, Bytes::from_static(b"x"), Instant(0));
         assert_eq!(forwarder.ready_to_send(Instant(0)), [KEY]);
-        assert_eq!(forwarder.start_request(KEY, LEADER, RpcId(1)).unwrap().command, "x");
-        assert!(
-            forwarder.ready_to_send(Instant(0)).is_empty()
-                && forwarder.start_request(KEY, LEADER, RpcId(2)).is_none()
-        );
+        assert_eq!(forwarder.start_request(KEY).command, "x");
+        assert!(forwarder.ready_to_send(Instant(0)).is_empty());
         forwarder
     }
 
@@ -252,28 +209,19 @@ mod tests {
         let mut forwarder = with_request_in_flight();
         let other = NodeId(4);
         assert_eq!(
-            forwarder.on_reply(RpcId(1), Some(&ProposeReply::NotLeader { hint: Some(other) }), Instant(0)),
+            forwarder.on_reply(KEY, LEADER, &ProposeReply::NotLeader { hint: Some(other) }, Instant(0)),
             None
         );
         assert_eq!((forwarder.ready_to_send(Instant(0)), forwarder.hint(KEY.0)), (vec![KEY], Some(other)));
         let refused = ProposeReply::Refused(ProposeRefusal::Overloaded);
         assert_eq!(
-            with_request_in_flight().on_reply(RpcId(1), Some(&refused), Instant(0)),
-            Some((KEY, ForwardError::NotCommitted))
+            with_request_in_flight().on_reply(KEY, LEADER, &refused, Instant(0)),
+            Some(ProposalFailure::NotCommitted)
         );
         assert_eq!(
-            with_request_in_flight().on_reply(RpcId(1), Some(&ProposeReply::Unknown), Instant(0)),
-            Some((KEY, ForwardError::Unknown))
+            with_request_in_flight().on_reply(KEY, LEADER, &ProposeReply::Unknown, Instant(0)),
+            Some(ProposalFailure::Unknown)
         );
-        assert_eq!(
-            with_request_in_flight().on_reply(RpcId(1), None, Instant(0)),
-            Some((KEY, ForwardError::Unknown))
-        );
-        assert_eq!(
-            with_request_in_flight().on_peer_disconnected(LEADER, Instant(0)),
-            [(KEY, ForwardError::Unknown)]
-        );
-        assert_eq!(with_request_in_flight().on_peer_disconnected(other, Instant(0)), []);
     }
 
     #[test]
@@ -282,7 +230,7 @@ mod tests {
         let candidates = [LEADER, NodeId(4)];
         assert_eq!(forwarder.next_candidate(KEY, &candidates), Some(LEADER));
         assert_eq!(
-            forwarder.on_reply(RpcId(1), Some(&ProposeReply::NotLeader { hint: None }), Instant(0)),
+            forwarder.on_reply(KEY, LEADER, &ProposeReply::NotLeader { hint: None }, Instant(0)),
             None
         );
         assert!(forwarder.ready_to_send(Instant(0)).is_empty());
@@ -296,17 +244,15 @@ mod tests {
         let deadline = Instant(0).plus(PROPOSAL_TIMEOUT);
         let mut forwarder = ProposalForwarder::default();
         forwarder.enqueue(KEY, Bytes::new(), Instant(0));
-        assert_eq!(forwarder.overdue(deadline), [(KEY, ForwardError::NotCommitted)]);
+        assert_eq!(forwarder.overdue(deadline), [(KEY, ProposalFailure::NotCommitted)]);
         let mut forwarder = with_request_in_flight();
-        assert_eq!(forwarder.overdue(deadline), [(KEY, ForwardError::Unknown)]);
+        assert_eq!(forwarder.overdue(deadline), [(KEY, ProposalFailure::Unknown)]);
         let applied = ProposeReply::Applied { index: RaftIndex(1), reply: Bytes::new() };
-        assert_eq!(forwarder.on_reply(RpcId(1), Some(&applied), Instant(0)), None);
-        // The entry is committed, so a disconnect no longer affects it.
-        assert_eq!(forwarder.on_peer_disconnected(LEADER, Instant(0)), []);
+        assert_eq!(forwarder.on_reply(KEY, LEADER, &applied, Instant(0)), None);
         assert_eq!(forwarder.committed_through(KEY.0, RaftIndex(0)), []);
         assert_eq!(forwarder.committed_through(KEY.0, RaftIndex(1)), [(KEY, Bytes::from_static(b"x"))]);
         assert_eq!(forwarder.committed_through(VnodeId(0), RaftIndex(1)), []);
-        forwarder.remove(KEY);
+        forwarder.take(KEY);
         assert!(forwarder.is_empty());
     }
 }

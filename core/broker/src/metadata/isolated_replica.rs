@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use types::{Instant, VnodeId};
 
-use super::{CLUSTER, Metadata};
+use super::{CLUSTER, Metadata, StateMachine};
 
 /// Longer than an election among connected nodes takes.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ pub(super) struct Isolation {
 impl Metadata {
     /// Detaches isolated replicas and reattaches reconnected ones. Called on every tick.
     pub(super) fn check_isolation(&mut self) {
-        let local = self.node();
+        let local = self.node;
         let mut cut_off = BTreeMap::new();
         for (group, replica) in self.host.groups() {
             let leader_reachable =
@@ -38,26 +38,18 @@ impl Metadata {
             self.isolation.since.keys().filter(|group| !cut_off.contains_key(group)).copied().collect();
         self.isolation.since = cut_off;
         for group in reconnected {
-            self.with_state_machine(
-                group,
-                super::state_machine::StateMachine::reattach_replica,
-                super::state_machine::StateMachine::reattach_replica,
-            );
+            self.with_state_machine(group, StateMachine::reattach_replica, StateMachine::reattach_replica);
         }
         for group in self.isolated_groups().collect::<Vec<_>>() {
-            self.with_state_machine(
-                group,
-                super::state_machine::StateMachine::detach_replica,
-                super::state_machine::StateMachine::detach_replica,
-            );
+            self.with_state_machine(group, StateMachine::detach_replica, StateMachine::detach_replica);
         }
     }
 
     fn with_state_machine(
         &mut self,
         group: VnodeId,
-        on_cluster: impl FnOnce(&mut super::StateMachine<super::Cluster>),
-        on_vnode: impl FnOnce(&mut super::StateMachine<super::Vnode>),
+        on_cluster: impl FnOnce(&mut StateMachine<super::Cluster>),
+        on_vnode: impl FnOnce(&mut StateMachine<super::Vnode>),
     ) {
         if group == CLUSTER {
             on_cluster(&mut self.cluster);

@@ -7,7 +7,9 @@
 use raft::Group;
 use types::{NodeId, TopicId, VnodeId};
 
-use super::{BarrierPurpose, CLUSTER, Metadata};
+use super::{CLUSTER, Metadata};
+use crate::runtime::Runtime;
+use crate::runtime::tags::Barrier;
 
 impl Metadata {
     /// Whether `vnode` failed its last probe.
@@ -32,12 +34,12 @@ impl Metadata {
 
     pub(super) fn reaches_majority_of(&self, vnode: VnodeId) -> bool {
         let members = self.placement(vnode);
-        let reached = members.iter().filter(|node| **node == self.node() || self.is_connected(**node));
+        let reached = members.iter().filter(|node| **node == self.node || self.is_connected(**node));
         2 * reached.count() > members.len()
     }
 
     /// Probes the vnodes that are in doubt. Called on every tick.
-    pub(super) fn probe_quorums(&mut self) {
+    pub(super) fn probe_quorums(&mut self, rt: &mut Runtime) {
         let vnodes = self.ring_vnodes();
         self.without_quorum.retain(|vnode| vnodes.binary_search(vnode).is_ok());
         for vnode in vnodes {
@@ -45,19 +47,19 @@ impl Metadata {
                 || self.is_isolated_from(vnode)
                 || !self.reaches_majority_of(vnode)
             {
-                self.probe_quorum(vnode);
+                self.probe_quorum(rt, vnode);
             }
         }
     }
 
     /// Starts a probe unless one is in progress. Also called when a request to `vnode` has timed out.
-    pub(crate) fn probe_quorum(&mut self, vnode: VnodeId) {
+    pub(crate) fn probe_quorum(&mut self, rt: &mut Runtime, vnode: VnodeId) {
         if vnode != CLUSTER && !self.connected.is_empty() && self.is_loaded(vnode) {
-            self.read_barriers.ensure(BarrierPurpose::Quorum(vnode), vnode, self.now);
+            self.read_barriers.ensure(rt, Barrier::Quorum(vnode), vnode);
         }
     }
 
-    pub(crate) fn on_quorum_probe(&mut self, vnode: VnodeId, confirmed: bool) {
+    pub(super) fn on_quorum_probe(&mut self, vnode: VnodeId, confirmed: bool) {
         if confirmed {
             self.without_quorum.remove(&vnode);
         } else {
@@ -66,11 +68,11 @@ impl Metadata {
     }
 
     /// Lets requests wait again for the vnodes in which `node`, which has just connected, allows an election.
-    pub(super) fn reconsider_quorums(&mut self, node: NodeId) {
+    pub(super) fn reconsider_quorums(&mut self, rt: &mut Runtime, node: NodeId) {
         for vnode in self.ring_vnodes() {
             if self.placement(vnode).contains(&node) && self.reaches_majority_of(vnode) {
                 self.without_quorum.remove(&vnode);
-                self.read_barriers.cancel(BarrierPurpose::Quorum(vnode));
+                self.read_barriers.remove(rt, Barrier::Quorum(vnode));
             }
         }
     }

@@ -2,8 +2,7 @@
 //!
 //! Owns the state machine of every Raft group, the local Raft replicas (`consensus`) and the pending
 //! proposals. `routing` maps topics to vnodes, `redirect` retries commands that reached the wrong vnode,
-//! `proposals` builds commands, and `event` lists what the rest of the node receives. Callers decide what to
-//! propose.
+//! and `apply` turns applied commands into events. Callers decide what to propose.
 //!
 //! Invariants:
 //! - A result is reported only after its entry is durable on a quorum and applied locally.
@@ -13,80 +12,63 @@
 //! - Position commits that arrive while a commit entry is in flight are batched into the next entry.
 
 mod apply;
-mod continuation;
+pub(crate) mod deferred;
 mod error;
-mod event;
-mod fast_election;
 mod forwarding;
 mod isolated_replica;
+#[cfg(any(test, feature = "test-hooks"))]
 mod leader_history;
-pub(crate) mod lookup;
+mod lookup;
 mod lost_quorum;
+pub(crate) mod nodes;
 mod observer;
 mod origin;
-mod pending_proposals;
 pub(crate) mod placement_rules;
 mod proposals;
 mod read_barrier;
 pub mod recovery;
 mod redirect;
-mod replies;
+pub(crate) mod retention_rules;
 mod routing;
 mod rpc;
 mod rpc_handlers;
 pub mod salvage;
 mod skipped_proposals;
-pub(crate) mod stale_wait;
 mod startup_barrier;
 mod state_machine;
 mod stats;
-pub(crate) mod version_mismatch;
+mod ticks;
+mod version_mismatch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{Action as HostAction, Host};
 use metadata::cluster::Cluster;
-use metadata::vnode::{Command, Vnode};
-use raft::{Group, ProposalId, Role};
-use storage::disk::Completion;
-use storage::raft_log;
+use metadata::machine::Version;
+use metadata::vnode::Vnode;
+use peer::message::{ProposeReply, ReadIndexReply};
+use raft::{Group, Role};
+use storage::{disk, raft_log};
 use types::{Instant, NodeId, RaftIndex, SegmentId, Term, TopicId, VnodeId};
 
-use crate::api::action::{Action, Actions, LogEvent, StopReason};
-use crate::api::config::Config;
+use crate::api::action::{Action, LogEvent, StopReason};
+use crate::api::config::{BootstrapMode, Config};
 use crate::api::event::Volume;
-use crate::mutants::ActiveMutant;
-use crate::node::cluster_events;
-
-use continuation::Continuation;
-use origin::Origin;
-use peer::message::{ProposeReply, ReadIndexReply};
-use pending_proposals::PendingProposals;
+use crate::runtime::tags::metadata::MetadataTimer;
+use crate::runtime::{Completion, InternalEvent, Lifecycle, ProposalFailure, Runtime};
 use state_machine::StateMachine;
 
-pub(crate) use continuation::Outcome;
 pub use error::MetadataError;
-pub(crate) use event::{MetadataEvent, RegisteredSegment};
-#[cfg(feature = "mutants")]
+pub(crate) use error::cluster_error_reason;
+#[cfg(any(test, feature = "test-hooks"))]
 pub use leader_history::LeaderDecision;
-pub(crate) use pending_proposals::ProposalFailure;
-pub(crate) use read_barrier::BarrierPurpose;
+pub(crate) use stats::is_lagging;
 
 /// Id of the cluster Raft group, which holds cluster-wide metadata. No vnode uses this id.
 pub(crate) const CLUSTER: VnodeId = VnodeId(u64::MAX - 2);
 /// The vnode that a new ring starts with.
 pub(crate) const FIRST_VNODE: VnodeId = VnodeId(0);
-/// Tick interval for Raft groups with more than one member.
-const TICK: Duration = Duration::from_millis(100);
-/// First proposal number used for the cluster Raft group.
-const CLUSTER_PROPOSAL_BASE: u64 = 1 << 62;
-
-/// Maximum number of position commits batched into one entry.
-const COMMITS_PER_ENTRY_MAX: usize = 1024;
-/// Keeps an entry of large commits at a few megabytes.
-const POSITIONS_PER_ENTRY_MAX: usize = 131_072;
 /// Deleted topics tolerated in the topic-to-vnode map, on top of one per live topic, before it is pruned.
 const DELETED_TOPICS_MAX: usize = 1024;
 
@@ -102,11 +84,16 @@ struct Shard {
 /// All metadata known to this node.
 #[derive(Debug)]
 pub(crate) struct Metadata {
+    node: NodeId,
+    /// Tells this process's proposals from those of the node's earlier processes.
+    incarnation: u64,
+    defaults: placement_rules::Defaults,
+    names: lookup::NameCache,
     host: Host,
     /// The highest machine version that this build applies.
-    supported: crate::MachineVersion,
+    supported: Version,
     /// The first higher version that a group was seen to run at.
-    left_behind: Option<crate::MachineVersion>,
+    left_behind: Option<Version>,
     cluster: StateMachine<Cluster>,
     shards: BTreeMap<VnodeId, Shard>,
     /// The vnode that owns each topic. May still contain deleted topics, so lookups check the vnode.
@@ -116,8 +103,8 @@ pub(crate) struct Metadata {
     redirects: redirect::Redirects,
     /// Returned by lookups for a topic that no vnode has.
     empty_vnode: Vnode,
-    vnode_proposals: PendingProposals<redirect::Proposal>,
-    cluster_proposals: PendingProposals<cluster_events::Continuation>,
+    pending: BTreeMap<forwarding::ProposalKey, proposals::Pending>,
+    next_proposal: u64,
     /// Whether this node bootstraps a new cluster when it has no Raft groups.
     bootstraps: bool,
     bootstrap: BootstrapState,
@@ -131,28 +118,30 @@ pub(crate) struct Metadata {
     /// Groups with newly applied entries whose observers have not been woken. Waking waits until the state
     /// machine has caught up with the Raft replica, or a snapshot could claim entries that it lacks.
     advanced_groups: BTreeSet<VnodeId>,
+    announces_next_step: bool,
     /// Groups whose local role changed. A group stays here while this node is its leader but is not yet
     /// ready.
     role_changes: BTreeSet<VnodeId>,
     /// Connected peers.
     connected: BTreeSet<NodeId>,
-    /// Set when the node list or ring may have changed; cleared by `take_cluster_change`.
+    /// Set when the node list or ring may have changed, until `ClusterChanged` is emitted.
     cluster_changed: bool,
-    next_rpc_id: u64,
     now: Instant,
-    tick_at: Instant,
-    fast_election: fast_election::FastElection,
-    membership_probe_at: Instant,
+    /// Ticks left of the current fast election.
+    extra_ticks: u8,
+    /// Members that lost their data, to be removed once the host's actions are drained.
+    lost_members: Vec<(VnodeId, NodeId)>,
     isolation: isolated_replica::Isolation,
     startup_barrier: startup_barrier::StartupBarrier,
     read_barriers: read_barrier::ReadBarriers,
     /// Vnodes that failed their last quorum probe.
     without_quorum: BTreeSet<VnodeId>,
-    mutants: ActiveMutant,
-    leader_history: leader_history::LeaderHistory,
+    #[cfg(any(test, feature = "test-hooks"))]
+    leader_decisions: Vec<LeaderDecision>,
     /// Whether recovery has been reported for (the cluster metadata, the vnodes).
     ready: (bool, bool),
-    events: Vec<MetadataEvent>,
+    /// Events and results in log order, until `drain` hands them to the runtime.
+    completions: Vec<Completion>,
 }
 
 /// Startup state of this node's initial Raft groups.
@@ -174,13 +163,13 @@ impl Metadata {
             snapshot_bytes: config.snapshot_bytes,
             snapshot_entries: config.snapshot_entries,
             log: config.raft_log.clone(),
-            #[cfg(feature = "mutants")]
-            mutant: config
-                .has_mutant(crate::mutants::Mutant::PersistEarly)
-                .then_some(consensus::mutants::Mutant::PersistEarly),
             ..consensus::Config::new(config.node, incarnation)
         };
         Self {
+            node: config.node,
+            incarnation,
+            defaults: config.into(),
+            names: lookup::NameCache::default(),
             host: Host::new(host),
             supported: config.build.version(),
             left_behind: None,
@@ -190,9 +179,9 @@ impl Metadata {
             in_transit: BTreeMap::new(),
             redirects: redirect::Redirects::default(),
             empty_vnode: Vnode::default(),
-            vnode_proposals: PendingProposals::new(config.node, incarnation, 0),
-            cluster_proposals: PendingProposals::new(config.node, incarnation, CLUSTER_PROPOSAL_BASE),
-            bootstraps: matches!(config.bootstrap, crate::api::config::BootstrapMode::Create { .. }),
+            pending: BTreeMap::new(),
+            next_proposal: 0,
+            bootstraps: matches!(config.bootstrap, BootstrapMode::Create { .. }),
             bootstrap: BootstrapState::Loading,
             deferred_groups: BTreeSet::new(),
             forwarder: forwarding::ProposalForwarder::default(),
@@ -200,22 +189,21 @@ impl Metadata {
             inbound: rpc_handlers::InboundRpcs::default(),
             replies: Vec::new(),
             advanced_groups: BTreeSet::new(),
+            announces_next_step: false,
             role_changes: BTreeSet::new(),
             connected: BTreeSet::new(),
             cluster_changed: false,
-            next_rpc_id: 0,
             now: Instant(0),
-            tick_at: Instant(0),
-            fast_election: fast_election::FastElection::default(),
-            membership_probe_at: Instant(0),
+            extra_ticks: 0,
+            lost_members: Vec::new(),
             isolation: isolated_replica::Isolation::default(),
             startup_barrier: startup_barrier::StartupBarrier::default(),
             read_barriers: read_barrier::ReadBarriers::default(),
             without_quorum: BTreeSet::new(),
-            mutants: ActiveMutant::from_config(config),
-            leader_history: leader_history::LeaderHistory::default(),
+            #[cfg(any(test, feature = "test-hooks"))]
+            leader_decisions: Vec::new(),
             ready: (false, false),
-            events: Vec::new(),
+            completions: Vec::new(),
         }
     }
 
@@ -224,15 +212,9 @@ impl Metadata {
         self.shards.values().map(|shard| shard.state_machine.state())
     }
 
-    #[cfg(feature = "mutants")]
+    #[cfg(any(test, feature = "test-hooks"))]
     pub(crate) fn vnode(&self, vnode: VnodeId) -> Option<&Vnode> {
         self.shards.get(&vnode).map(|shard| shard.state_machine.state())
-    }
-
-    /// Takes the leader-only decisions applied since the last call.
-    #[cfg(feature = "mutants")]
-    pub(crate) fn take_leader_decisions(&mut self) -> Vec<LeaderDecision> {
-        self.leader_history.take()
     }
 
     /// Whether the segment is registered or prepared.
@@ -258,60 +240,19 @@ impl Metadata {
         self.bootstrap == BootstrapState::AwaitingApproval
     }
 
-    pub(crate) fn start(&mut self, out: &mut Actions) {
+    pub(crate) fn start(&mut self, rt: &mut Runtime) {
+        rt.timers.set(MetadataTimer::MarkDurable, rt.now);
         self.host.start();
-        self.drain_events(out);
+        self.drain(rt);
     }
 
-    pub(crate) fn on_disk_completion(&mut self, completion: Completion, out: &mut Actions) {
+    pub(crate) fn on_disk_completion(&mut self, rt: &mut Runtime, completion: disk::Completion) {
         self.host.complete(completion);
-        self.drain_events(out);
-    }
-
-    /// Lets the Raft log record how much of it is durable. Call a few times per second.
-    pub(crate) fn mark_log_durable(&mut self, out: &mut Actions) {
-        self.host.mark_durable();
-        self.drain_events(out);
+        self.drain(rt);
     }
 
     pub(crate) fn set_now(&mut self, now: Instant) {
         self.now = now;
-    }
-
-    /// Runs due timers and returns the next deadline.
-    pub(crate) fn on_timer(&mut self, out: &mut Actions) -> Option<Instant> {
-        let needs_ticks = self.host.needs_ticks();
-        let has_work = !self.forwarder.is_empty() || !self.connected.is_empty() || !self.redirects.is_empty();
-        if (needs_ticks || has_work) && self.tick_at <= self.now {
-            self.tick_at = self.now.plus(TICK);
-            let (local, connected) = (self.node(), &self.connected);
-            self.host.mark_unreachable_leaders(|node| node != local && !connected.contains(&node));
-            self.host.tick();
-            self.check_isolation();
-            self.expire_requests();
-            self.probe_membership();
-            self.update_observed_groups();
-            self.retry_redirects();
-            self.report_late_vnodes();
-            self.probe_quorums();
-            self.send_startup_barrier_requests(out);
-            self.send_barrier_requests(out);
-            self.drain_events(out);
-        }
-        if self.tick_fast_election() {
-            self.drain_events(out);
-        }
-        self.complete_read_barriers();
-        (needs_ticks || has_work).then_some(self.tick_at).into_iter().chain(self.next_deadline()).min()
-    }
-
-    pub(crate) fn take_events(&mut self) -> Vec<MetadataEvent> {
-        std::mem::take(&mut self.events)
-    }
-
-    /// Whether the node list or ring may have changed since the last call.
-    pub(crate) fn take_cluster_change(&mut self) -> bool {
-        std::mem::take(&mut self.cluster_changed)
     }
 
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {
@@ -332,10 +273,16 @@ impl Metadata {
         self.host.groups().filter(|(_, group)| group.is_ready()).map(|(id, _)| id)
     }
 
+    /// Whether this node leads `group` and has applied all entries of earlier terms.
+    pub(crate) fn is_ready_leader(&self, group: VnodeId) -> bool {
+        self.group(group).is_some_and(Group::is_ready)
+    }
+
     /// Starts the initial groups of a new cluster.
-    fn start_bootstrap(&mut self) {
+    pub(crate) fn bootstrap(&mut self, rt: &mut Runtime) {
         self.start_deferred_groups();
-        self.host.create_group(FIRST_VNODE, &[self.node()]);
+        self.host.create_group(FIRST_VNODE, &[self.node]);
+        self.drain(rt);
     }
 
     /// Whether this is a single-node cluster, where no peer can restore lost state.
@@ -343,15 +290,19 @@ impl Metadata {
         self.bootstraps && self.connected.is_empty() && self.cluster().nodes().count() <= 1
     }
 
-    fn node(&self) -> NodeId {
-        self.vnode_proposals.node()
+    fn emit(&mut self, event: InternalEvent) {
+        self.completions.push(Completion::Event(event));
     }
 
-    /// Processes the Raft host's actions until none remain.
-    fn drain_events(&mut self, out: &mut Actions) {
+    fn report(&mut self, report: Lifecycle) {
+        self.completions.push(Completion::Lifecycle(report));
+    }
+
+    /// Processes the Raft host's actions until none remain. Every entry point ends with this.
+    fn drain(&mut self, rt: &mut Runtime) {
         loop {
             if let Some(action) = self.host.next_action() {
-                self.handle_host_action(action, out);
+                self.handle_host_action(rt, action);
             } else if !self.propose_commits() {
                 break;
             }
@@ -359,21 +310,32 @@ impl Metadata {
         for group in std::mem::take(&mut self.advanced_groups) {
             self.wake_observers(group);
         }
-        self.flush_outbound(out);
+        self.flush_outbound(rt);
         if let Some(action) = self.host.next_action() {
             // A queued proposal went into the local log, because this node now leads its group.
-            self.handle_host_action(action, out);
-            return self.drain_events(out);
+            self.handle_host_action(rt, action);
+            return self.drain(rt);
         }
         self.report_new_leadership();
         self.report_recovery();
-        self.complete_read_barriers();
+        self.complete_read_barriers(rt);
+        self.resume_ticks(rt);
+        if std::mem::take(&mut self.cluster_changed) {
+            self.emit(InternalEvent::ClusterChanged);
+        }
+        if std::mem::take(&mut self.announces_next_step) || !self.completions.is_empty() {
+            self.emit(InternalEvent::MetadataAdvanced);
+            self.completions.drain(..).for_each(|completion| rt.complete(completion));
+        }
+        if let Some((group, node)) = self.lost_members.pop() {
+            self.change_members(rt, group, raft::Change::Remove(node));
+        }
     }
 
-    fn handle_host_action(&mut self, host_action: HostAction, out: &mut Actions) {
+    fn handle_host_action(&mut self, rt: &mut Runtime, host_action: HostAction) {
         match host_action {
-            HostAction::Disk(job) => out.push(Action::Disk(Volume::Raft, job)),
-            HostAction::LogEvent(log_event) => out.push(Action::Log(LogEvent::RaftLog(log_event))),
+            HostAction::Disk(job) => rt.out.push(Action::Disk(Volume::Raft, job)),
+            HostAction::LogEvent(log_event) => rt.log(LogEvent::RaftLog(log_event)),
             HostAction::Loaded => self.on_log_loaded(),
             HostAction::ReplicaLoaded { group, state, is_blank } => {
                 self.on_group_loaded(group, state, is_blank)
@@ -387,41 +349,36 @@ impl Metadata {
             HostAction::Refused { group, id, reason } => self.on_proposal_refused(group, id, reason),
             HostAction::OutcomeUnknown { group, id } => {
                 if !self.reply_to_proposer(id, ProposeReply::Unknown) {
-                    self.on_proposal_failed(group, id, ProposalFailure::Unknown);
+                    self.on_proposal_lost((group, id.0), ProposalFailure::Unknown);
                 }
             }
-            HostAction::Failed { detail } => self.events.push(MetadataEvent::Failed { detail }),
+            HostAction::Failed { detail } => rt.log(LogEvent::MetadataStopped { detail }),
             HostAction::ReplicaLost { group, .. } if self.is_alone() => {
                 let detail =
                     format!("the log entries or the snapshot of {} cannot be decoded", group_name(group));
-                self.events.push(MetadataEvent::Stop(StopReason::Damaged { detail }));
+                self.report(Lifecycle::Stop(StopReason::Damaged { detail }));
             }
             HostAction::ReplicaLost { group, .. } => {
-                self.events.push(MetadataEvent::ReplicaLost { group: group_name(group) });
+                rt.log(LogEvent::RaftReplicaLost { group: group_name(group) });
             }
-            HostAction::MemberLost { group, node } => {
-                self.events.push(MetadataEvent::MemberLost { group, node })
-            }
+            HostAction::MemberLost { group, node } => self.lost_members.push((group, node)),
             // The host also reports the replica as lost, which is handled above.
             HostAction::Contradiction { contradiction: raft::SafetyViolation::MissingEntries, .. } => {}
             HostAction::Contradiction { group, contradiction } => {
                 let detail = format!("{}: {contradiction}", group_name(group));
-                self.events.push(MetadataEvent::Failed { detail });
+                rt.log(LogEvent::MetadataStopped { detail });
             }
-            HostAction::Stop(stop) => self.events.push(MetadataEvent::Stop(stop_reason(stop))),
+            HostAction::Stop(stop) => self.report(Lifecycle::Stop(stop_reason(stop))),
             HostAction::ReadReady { group, id } => {
                 let applied = self.host.group(group).map_or(RaftIndex::ZERO, Group::applied);
-                self.complete_read_index(id, ReadIndexReply::Ready(applied));
+                self.complete_read_index(group, id, ReadIndexReply::Ready(applied));
             }
-            HostAction::ReadRefused { id, reason, .. } => {
+            HostAction::ReadRefused { group, id, reason } => {
                 let reply = match reason {
                     raft::Refusal::NotLeader { leader } => ReadIndexReply::NotLeader { hint: leader },
-                    raft::Refusal::Stopped
-                    | raft::Refusal::Busy
-                    | raft::Refusal::TooLarge
-                    | raft::Refusal::InvalidChange(_) => ReadIndexReply::Overloaded,
+                    _ => ReadIndexReply::Overloaded,
                 };
-                self.complete_read_index(id, reply);
+                self.complete_read_index(group, id, reply);
             }
             HostAction::Left { group } => self.on_group_left(group),
             HostAction::RoleChanged { group, .. } => drop(self.role_changes.insert(group)),
@@ -436,7 +393,7 @@ impl Metadata {
         self.cluster_changed = true;
         if self.bootstraps && (self.host.is_new() || self.deferred_groups.contains(&FIRST_VNODE)) {
             self.bootstrap = BootstrapState::AwaitingApproval;
-            return self.events.push(MetadataEvent::BootstrapNeeded);
+            return self.report(Lifecycle::BootstrapNeeded);
         }
         self.start_deferred_groups();
     }
@@ -466,7 +423,7 @@ impl Metadata {
         self.cluster_changed = true;
         if group == FIRST_VNODE && self.host.is_sole_initial_member(FIRST_VNODE) {
             // No-op if the group exists.
-            self.host.create_group(CLUSTER, &[self.node()]);
+            self.host.create_group(CLUSTER, &[self.node]);
         }
     }
 
@@ -495,7 +452,7 @@ impl Metadata {
         self.advanced_groups.insert(group);
     }
 
-    fn restore_observed(&mut self, group: VnodeId, index: RaftIndex, state: Bytes) {
+    fn restore_observed(&mut self, rt: &mut Runtime, group: VnodeId, index: RaftIndex, state: Bytes) {
         let result = if group == CLUSTER {
             self.on_cluster_state_replaced();
             self.cluster.restore_observed(self.supported, state)
@@ -511,7 +468,7 @@ impl Metadata {
         } else if let Err(error) = result {
             let detail =
                 format!("cannot load a peer's snapshot of {} at index {index}: {error:?}", group_name(group));
-            self.events.push(MetadataEvent::Failed { detail });
+            rt.log(LogEvent::MetadataStopped { detail });
         }
         self.resolve_skipped_proposals(group);
     }
@@ -579,85 +536,9 @@ impl Metadata {
         topology.placements.get(&group).cloned().or(joining).unwrap_or_default()
     }
 
-    fn on_proposal_failed(&mut self, group: VnodeId, id: ProposalId, failure: ProposalFailure) {
-        if group == CLUSTER {
-            let outcome = self
-                .cluster_proposals
-                .remove(id.0)
-                .map(|continuation| Outcome::Failed { continuation, failure });
-            self.events.extend(outcome.map(cluster_events::events_from_outcome).into_iter().flatten());
-        } else if let Some(proposal) = self.vnode_proposals.remove(id.0) {
-            self.fail_proposal(proposal.continuation, failure.into());
-        }
-    }
-
-    fn propose(&mut self, vnode: VnodeId, command: &Command, continuation: Continuation) {
-        self.propose_with_deadline(vnode, command, continuation, None);
-    }
-
-    /// Proposes a command. `deadline` is set when retrying a redirected command.
-    fn propose_with_deadline(
-        &mut self,
-        vnode: VnodeId,
-        command: &Command,
-        continuation: Continuation,
-        deadline: Option<Instant>,
-    ) {
-        let origin = self.vnode_proposals.register(redirect::Proposal { continuation, deadline });
-        self.submit(vnode, origin.number, origin.encode_entry(&command.encode()));
-    }
-
-    /// Proposes a leader-only command, which takes effect only if it is appended in `term`.
-    fn propose_as_leader(
-        &mut self,
-        vnode: VnodeId,
-        term: Term,
-        command: &Command,
-        continuation: Continuation,
-    ) {
-        let base = self.vnode_proposals.register(redirect::Proposal { continuation, deadline: None });
-        let origin = Origin { leader_term: Some(term), ..base };
-        self.submit(vnode, origin.number, origin.encode_entry(&command.encode()));
-    }
-
     /// The current term of `group`, if this node is its leader.
     fn leader_term(&self, group: VnodeId) -> Option<Term> {
         self.host.group(group).filter(|group| group.role() == Role::Leader).map(Group::term)
-    }
-
-    fn propose_cluster(
-        &mut self,
-        command: &metadata::cluster::Command,
-        continuation: cluster_events::Continuation,
-    ) {
-        let origin = self.cluster_proposals.register(continuation);
-        self.submit(CLUSTER, origin.number, origin.encode_entry(&command.encode()));
-    }
-
-    fn shard_mut(&mut self, vnode: VnodeId) -> &mut Shard {
-        self.shards.entry(vnode).or_default()
-    }
-
-    /// Proposes one batch of queued position commits. Returns `false` if no batch is ready.
-    fn propose_commits(&mut self) -> bool {
-        let can_propose =
-            |(_, shard): &(&VnodeId, &mut Shard)| !shard.commit_in_flight && !shard.commits.is_empty();
-        let Some((&vnode, shard)) = self.shards.iter_mut().find(can_propose) else { return false };
-        shard.commit_in_flight = true;
-        let mut positions = 0;
-        let fitting = shard.commits.iter().take(COMMITS_PER_ENTRY_MAX).take_while(|(_, commit, _)| {
-            positions += commit.positions.len();
-            positions <= POSITIONS_PER_ENTRY_MAX
-        });
-        let count = fitting.count().max(1);
-        let (ids, commits) =
-            shard.commits.drain(..count).map(|(id, commit, deadline)| ((id, deadline), commit)).unzip();
-        self.propose(
-            vnode,
-            &Command::CommitPositions { commits },
-            Continuation::Commit { group: vnode, ids },
-        );
-        true
     }
 }
 

@@ -42,8 +42,8 @@ struct PartialSnapshot {
 /// New data from a peer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Update {
-    /// Consecutive entries starting at this index. Empty entries carry no command.
-    Entries(RaftIndex, Vec<(Term, Bytes)>),
+    /// Consecutive entries from the requested index on. Empty entries carry no command.
+    Entries(Vec<(Term, Bytes)>),
     /// A snapshot up to and including this index.
     Snapshot(RaftIndex, Bytes),
 }
@@ -51,7 +51,6 @@ pub(super) enum Update {
 #[derive(Debug, Default)]
 pub(super) struct Observer {
     groups: BTreeMap<VnodeId, ObservedGroup>,
-    rpcs: BTreeMap<RpcId, (VnodeId, RaftIndex)>,
 }
 
 impl Observer {
@@ -76,44 +75,32 @@ impl Observer {
         self.groups.iter().filter(|(_, group)| is_due(group)).map(|(id, _)| *id).collect()
     }
 
-    /// The earliest time at which a backoff ends.
-    pub(super) fn retry_at(&self) -> Option<Instant> {
-        let waiting = self.groups.values().filter(|group| group.in_flight.is_none());
-        waiting.filter_map(|group| group.retry_at).min()
-    }
-
-    /// Builds a request for entries starting at `from`. Targets the last good source, or else the next
-    /// candidate.
-    pub(super) fn next_request(
+    /// Requests the entries starting at `from`, from the last good source or else the next candidate.
+    pub(super) fn poll(
         &mut self,
         id: VnodeId,
         from: RaftIndex,
         candidates: &[NodeId],
-        rpc_id: RpcId,
-    ) -> Option<(NodeId, Observe)> {
-        let group = self.groups.get_mut(&id)?;
+        send: impl FnOnce(NodeId, Observe) -> RpcId,
+    ) {
+        let group = self.groups.get_mut(&id).expect("a due group is observed");
         let round_robin = || candidates.get(group.failed_attempts % candidates.len().max(1)).copied();
-        let known = group.source.filter(|source| candidates.contains(source));
-        let node = known.or_else(round_robin)?;
-        group.in_flight = Some((rpc_id, node));
-        self.rpcs.insert(rpc_id, (id, from));
-        let resume_at =
-            group.partial.as_ref().map(|resume_at| (resume_at.index, resume_at.bytes.len() as u64));
-        Some((node, Observe { vnode: id, from, snapshot_progress: resume_at, wait_ms: LONG_POLL_MS }))
+        if let Some(node) = group.source.filter(|source| candidates.contains(source)).or_else(round_robin) {
+            let snapshot_progress = group.partial.as_ref().map(|part| (part.index, part.bytes.len() as u64));
+            let rpc = send(node, Observe { vnode: id, from, snapshot_progress, wait_ms: LONG_POLL_MS });
+            group.in_flight = Some((rpc, node));
+        }
     }
 
-    pub(super) fn group_of(&self, rpc_id: RpcId) -> Option<VnodeId> {
-        self.rpcs.get(&rpc_id).map(|(group, _)| *group)
-    }
-
-    /// Handles a reply. `None` means that the RPC failed.
+    /// Handles a reply, unless its request was abandoned. `None` means that the RPC failed.
     pub(super) fn on_reply(
         &mut self,
+        id: VnodeId,
+        from: RaftIndex,
         rpc_id: RpcId,
         reply: Option<ObserveReply>,
         now: Instant,
-    ) -> Option<(VnodeId, Update)> {
-        let (id, from) = self.rpcs.remove(&rpc_id)?;
+    ) -> Option<Update> {
         let group = self.groups.get_mut(&id)?;
         let (_, node) = group.in_flight.take_if(|(pending_id, _)| *pending_id == rpc_id)?;
         match reply {
@@ -122,7 +109,7 @@ impl Observer {
                 group.partial = None;
                 group.last_index =
                     group.last_index.max(RaftIndex((from.0 + entries.len() as u64).saturating_sub(1)));
-                Some((id, Update::Entries(from, entries)))
+                Some(Update::Entries(entries))
             }
             // An isolated peer's snapshot can end before `from`. Asking it again at once would never end.
             Some(ObserveReply::SnapshotChunk { index, .. }) if index < from => {
@@ -133,7 +120,7 @@ impl Observer {
                 group.on_success(node);
                 let state = group.append_chunk(index, total, offset, &bytes)?;
                 group.last_index = group.last_index.max(index);
-                Some((id, Update::Snapshot(index, state)))
+                Some(Update::Snapshot(index, state))
             }
             Some(ObserveReply::NotHosted { hint }) => {
                 group.on_failure(now);
@@ -151,22 +138,11 @@ impl Observer {
     /// peer.
     pub(super) fn switch_source(&mut self, id: VnodeId, node: NodeId) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        if let Some((rpc_id, _)) = group.in_flight.take_if(|(_, target)| *target != node) {
-            self.rpcs.remove(&rpc_id);
+        if group.in_flight.take_if(|(_, target)| *target != node).is_some() {
             group.partial = None;
         }
         group.source = Some(node);
         group.retry_at = None;
-    }
-
-    /// Fails the requests in flight to `node`.
-    pub(super) fn on_peer_disconnected(&mut self, node: NodeId, now: Instant) {
-        let in_flight = self.groups.values().filter_map(|group| group.in_flight);
-        let failed: Vec<RpcId> =
-            in_flight.filter(|(_, target)| *target == node).map(|(rpc_id, _)| rpc_id).collect();
-        for rpc_id in failed {
-            self.on_reply(rpc_id, None, now);
-        }
     }
 }
 
@@ -221,44 +197,62 @@ mod tests {
         observer
     }
 
+    fn poll(observer: &mut Observer, from: u64, rpc: u64) -> (NodeId, Observe) {
+        let mut sent = None;
+        observer.poll(GROUP, RaftIndex(from), &NODES, |to, request| {
+            sent = Some((to, request));
+            RpcId(rpc)
+        });
+        sent.unwrap()
+    }
+
     #[test]
     fn source_is_kept_until_it_fails() {
         let mut observer = observer();
         let now = Instant(0);
         assert_eq!(observer.due(now), [GROUP]);
-        let (first, request) = observer.next_request(GROUP, RaftIndex(5), &NODES, RpcId(1)).unwrap();
+        let (first, request) = poll(&mut observer, 5, 1);
         assert_eq!((first, request.from, request.snapshot_progress), (NODES[0], RaftIndex(5), None));
         assert!(observer.due(now).is_empty());
         let entries = vec![(Term(1), Bytes::from_static(b"x"))];
-        let update = observer.on_reply(RpcId(1), Some(ObserveReply::Entries(entries.clone())), now);
-        assert_eq!(update, Some((GROUP, Update::Entries(RaftIndex(5), entries))));
-        let (again, _) = observer.next_request(GROUP, RaftIndex(6), &NODES, RpcId(2)).unwrap();
+        let update = observer.on_reply(
+            GROUP,
+            RaftIndex(5),
+            RpcId(1),
+            Some(ObserveReply::Entries(entries.clone())),
+            now,
+        );
+        assert_eq!(update, Some(Update::Entries(entries)));
+        let (again, _) = poll(&mut observer, 6, 2);
         assert_eq!(again, first);
-        observer.on_peer_disconnected(first, now);
+        observer.on_reply(GROUP, RaftIndex(5), RpcId(2), None, now);
         assert!(observer.due(now).is_empty());
-        let later = observer.retry_at().unwrap();
+        let later = now.plus(RETRY_BACKOFF);
         assert_eq!(observer.due(later), [GROUP]);
-        let (other, _) = observer.next_request(GROUP, RaftIndex(6), &NODES, RpcId(3)).unwrap();
+        let (other, _) = poll(&mut observer, 6, 3);
         assert_eq!(other, NODES[1]);
         // A late reply is ignored.
-        assert_eq!(observer.on_reply(RpcId(2), Some(ObserveReply::Entries(Vec::new())), later), None);
+        assert_eq!(
+            observer.on_reply(GROUP, RaftIndex(5), RpcId(2), Some(ObserveReply::Entries(Vec::new())), later),
+            None
+        );
     }
 
     #[test]
     fn switching_source_abandons_the_in_flight_request() {
         let mut observer = observer();
         let now = Instant(0);
-        let (first, _) = observer.next_request(GROUP, RaftIndex(5), &NODES, RpcId(1)).unwrap();
+        let (first, _) = poll(&mut observer, 5, 1);
         assert_eq!(first, NODES[0]);
         observer.switch_source(GROUP, NODES[0]);
         assert!(observer.due(now).is_empty(), "a request to this node is already in flight");
         observer.switch_source(GROUP, NODES[1]);
         assert_eq!(observer.due(now), [GROUP]);
-        let (second, _) = observer.next_request(GROUP, RaftIndex(5), &NODES, RpcId(2)).unwrap();
+        let (second, _) = poll(&mut observer, 5, 2);
         assert_eq!(second, NODES[1]);
         let entries = || Some(ObserveReply::Entries(vec![(Term(1), Bytes::from_static(b"x"))]));
-        assert_eq!(observer.on_reply(RpcId(1), entries(), now), None);
-        assert!(observer.on_reply(RpcId(2), entries(), now).is_some());
+        assert_eq!(observer.on_reply(GROUP, RaftIndex(5), RpcId(1), entries(), now), None);
+        assert!(observer.on_reply(GROUP, RaftIndex(5), RpcId(2), entries(), now).is_some());
     }
 
     #[test]
@@ -269,15 +263,18 @@ mod tests {
             Some(ObserveReply::SnapshotChunk { index: RaftIndex(9), total: 5, offset, bytes })
         };
         let mut exchange = |rpc_id, reply| {
-            let (_, request) = observer.next_request(GROUP, RaftIndex(1), &NODES, RpcId(rpc_id)).unwrap();
-            (request.snapshot_progress, observer.on_reply(RpcId(rpc_id), reply, Instant(0)))
+            let (_, request) = poll(&mut observer, 1, rpc_id);
+            (
+                request.snapshot_progress,
+                observer.on_reply(GROUP, RaftIndex(5), RpcId(rpc_id), reply, Instant(0)),
+            )
         };
         assert_eq!(exchange(1, chunk(0, b"ab")), (None, None));
         // A chunk that leaves a gap discards the partial snapshot.
         assert_eq!(exchange(2, chunk(3, b"de")), (Some((RaftIndex(9), 2)), None));
         assert_eq!(exchange(3, chunk(0, b"abc")), (None, None));
         let state = Update::Snapshot(RaftIndex(9), Bytes::from_static(b"abcde"));
-        assert_eq!(exchange(4, chunk(3, b"de")), (Some((RaftIndex(9), 3)), Some((GROUP, state))));
+        assert_eq!(exchange(4, chunk(3, b"de")), (Some((RaftIndex(9), 3)), Some(state)));
         assert_eq!(exchange(5, chunk(0, b"abcdef")).1, None);
     }
 }

@@ -16,24 +16,34 @@ use types::selector::Selector;
 use types::{NodeId, SegmentId, TopicId, VnodeId, quorum};
 use wire::Reason;
 
-use super::CLUSTER;
-use crate::api::config::Placement;
-use crate::node::Context;
+use super::{CLUSTER, Metadata};
+use crate::api::config::{Config, Placement};
+use crate::api::stats::DomainViolations;
+use crate::runtime::liveness::Liveness;
 
-/// Counts of placements that break their rules.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DomainViolations {
-    /// Segments in the vnodes that this node leads.
-    pub segments: usize,
-    /// Raft groups of the vnodes that this node leads.
-    pub vnodes: usize,
+/// The node's settings, which apply where a policy is silent.
+#[derive(Debug)]
+pub(super) struct Defaults {
+    segment_replicas: usize,
+    placement: Placement,
 }
 
-impl Context {
+impl From<&Config> for Defaults {
+    fn from(config: &Config) -> Self {
+        Self { segment_replicas: config.segment_replicas, placement: config.placement.clone() }
+    }
+}
+
+impl Metadata {
+    #[cfg(test)]
+    pub(crate) fn reload_defaults(&mut self, config: &Config) {
+        self.defaults = config.into();
+    }
+
     /// The policy that the topic is bound to, or one that inherits every setting.
     pub(crate) fn policy_of(&self, topic: TopicId) -> &Policy {
-        let name = self.meta.state_for(topic).topic(topic).and_then(|row| row.policy.as_ref());
-        name.and_then(|name| self.meta.cluster().policy(name.as_str())).unwrap_or(Policy::inherit())
+        let name = self.state_for(topic).topic(topic).and_then(|row| row.policy.as_ref());
+        name.and_then(|name| self.cluster().policy(name.as_str())).unwrap_or(Policy::inherit())
     }
 
     pub(crate) fn replication_factor(&self, topic: TopicId) -> usize {
@@ -41,7 +51,11 @@ impl Context {
     }
 
     fn factor_of(&self, policy: &Policy) -> usize {
-        policy.placement.replicas.value().map_or(self.config.segment_replicas.max(1), |count| (*count).into())
+        policy
+            .placement
+            .replicas
+            .value()
+            .map_or(self.defaults.segment_replicas.max(1), |count| (*count).into())
     }
 
     /// The smallest replica set allowed: a majority of the replication factor that the cluster can support.
@@ -53,7 +67,7 @@ impl Context {
     }
 
     fn active_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active).map(|(id, _)| id)
+        self.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active).map(|(id, _)| id)
     }
 
     pub(crate) fn segment_rules(&self, topic: TopicId) -> Rules {
@@ -63,10 +77,11 @@ impl Context {
     /// Chooses the replicas of a segment whose topic does not exist yet, and will be bound to `policy`.
     pub(crate) fn place_restored(
         &self,
+        liveness: &Liveness,
         segment: SegmentId,
         policy: Option<&[u8]>,
     ) -> Result<Vec<NodeId>, Reason> {
-        let policy = policy.and_then(|name| self.meta.cluster().policy(std::str::from_utf8(name).ok()?));
+        let policy = policy.and_then(|name| self.cluster().policy(std::str::from_utf8(name).ok()?));
         let policy = policy.unwrap_or(Policy::inherit());
         let (rules, factor) = (self.rules_of(policy), self.factor_of(policy));
         let choose = |nodes: &[NodeId]| {
@@ -75,12 +90,12 @@ impl Context {
         };
         let mut nodes: Vec<NodeId> = self.active_nodes().filter(|node| rules.allows(*node)).collect();
         choose(&nodes).ok_or(Reason::InsufficientDomains)?;
-        nodes.retain(|node| self.liveness.is_usable(*node));
+        nodes.retain(|node| liveness.is_usable(*node));
         choose(&nodes).ok_or(Reason::Unavailable)
     }
 
     fn rules_of(&self, policy: &Policy) -> Rules {
-        let (defaults, placement) = (&self.config.placement, &policy.placement);
+        let (defaults, placement) = (&self.defaults.placement, &policy.placement);
         let mut rules = self.selector_rules(placement.require.value(), placement.prefer.value());
         rules.domains = match &policy.spread_by {
             Setting::Off => None,
@@ -98,7 +113,7 @@ impl Context {
     }
 
     pub(crate) fn vnode_rules(&self) -> Rules {
-        let Placement { vnode_require, vnode_prefer, min_domains, .. } = &self.config.placement;
+        let Placement { vnode_require, vnode_prefer, min_domains, .. } = &self.defaults.placement;
         let domains = self.group_domains();
         Rules {
             min_domains: min_domains.filter(|_| domains.is_some()).map_or(0, |min| min.count),
@@ -109,7 +124,7 @@ impl Context {
 
     fn selector_rules(&self, require: Option<&Selector>, prefer: Option<&Selector>) -> Rules {
         let failing = |selector: &Selector| -> Vec<(NodeId, usize)> {
-            let nodes = self.meta.cluster().nodes();
+            let nodes = self.cluster().nodes();
             nodes
                 .map(|(id, node)| (id, selector.unmet_terms(|key| node.attributes.get(key).map(|it| &**it))))
                 .filter(|(_, unmet)| *unmet > 0)
@@ -170,21 +185,22 @@ impl Context {
 
     /// Counts the topic's segments that break its rules. Rules that cannot be met count as at least one.
     pub(crate) fn topic_domain_violations(&self, topic: TopicId) -> usize {
-        let (rules, vnode) = (self.segment_rules(topic), self.meta.state_for(topic));
+        let (rules, vnode) = (self.segment_rules(topic), self.state_for(topic));
         let ranges = vnode.ranges_of(topic).take_while(|_| rules.can_be_violated());
         let segments = ranges.flat_map(|(range, _)| vnode.segments_of(range));
         let count = segments.filter(|(_, segment)| rules.cost(&segment.replicas).is_violation()).count();
         count.max(self.placement_warnings(self.policy_of(topic)).len().min(1))
     }
 
-    /// Counts violations in the vnodes that this node leads. Linear in the number of segments that have rules.
+    /// Counts violations in the vnodes that this node leads. Linear in the number of segments that have
+    /// rules.
     pub(crate) fn domain_violations(&self) -> DomainViolations {
-        let led = || self.meta.led_groups().filter(|vnode| *vnode != CLUSTER);
+        let led = || self.led_groups().filter(|vnode| *vnode != CLUSTER);
         let has_rules =
-            self.config.placement.min_domains.is_some() || self.meta.cluster().any_policy_constrains();
-        let topics = led().filter(|_| has_rules).flat_map(|vnode| self.meta.vnode_state(vnode).topics());
+            self.defaults.placement.min_domains.is_some() || self.cluster().any_policy_constrains();
+        let topics = led().filter(|_| has_rules).flat_map(|vnode| self.vnode_state(vnode).topics());
         let members = |vnode: VnodeId| -> Vec<NodeId> {
-            let group = self.meta.group(vnode).into_iter();
+            let group = self.group(vnode).into_iter();
             group.flat_map(|group| group.members().iter()).map(|(member, _)| member.node).collect()
         };
         let rules = self.vnode_rules();
@@ -196,11 +212,11 @@ impl Context {
 
     /// The failure domains for Raft members, or `None` if spreading is off.
     pub(crate) fn group_domains(&self) -> Option<Domains> {
-        let Placement { spread_by, topology, .. } = &self.config.placement;
+        let Placement { spread_by, topology, .. } = &self.defaults.placement;
         if topology.is_empty() {
             return Some(self.domains_by(spread_by.as_deref()?));
         }
-        let assignments = self.meta.cluster().nodes().filter_map(|(id, node)| {
+        let assignments = self.cluster().nodes().filter_map(|(id, node)| {
             let advertised = || node.attributes.get(spread_by.as_deref()?).map(|value| &**value);
             let value = topology.get(node.name.as_str()).map(|value| &**value).or_else(advertised)?;
             Some((id, Bytes::copy_from_slice(value.as_bytes())))
@@ -212,7 +228,7 @@ impl Context {
     fn domains_by(&self, key: &str) -> Domains {
         let value =
             |node: &Node| node.attributes.get(key).map(|value| Bytes::copy_from_slice(value.as_bytes()));
-        Domains::new(self.meta.cluster().nodes().filter_map(|(id, node)| Some((id, value(node)?))))
+        Domains::new(self.cluster().nodes().filter_map(|(id, node)| Some((id, value(node)?))))
     }
 }
 

@@ -15,13 +15,13 @@ use std::time::Duration;
 use peer::Message;
 use peer::message::ReadIndexReply;
 use raft::ReadId;
-use types::{Instant, NodeId, RaftIndex, VnodeId};
+use types::{RaftIndex, VnodeId};
 
-use super::stale_wait::Scope;
-use super::{Metadata, MetadataEvent, forwarding};
-use crate::api::action::{Action, Actions};
+use super::{Metadata, forwarding};
 use crate::api::event::RpcId;
-use crate::node::Context;
+use crate::runtime::tags::Barrier;
+use crate::runtime::tags::metadata::{MetadataRpc, MetadataTimer};
+use crate::runtime::{Completion, Runtime};
 
 /// Timeout for a barrier, across all its groups.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -29,37 +29,16 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(15);
 const TOPIC_END_TIMEOUT: Duration = Duration::from_secs(3);
 const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Identifies the caller. Each purpose has at most one barrier in progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum BarrierPurpose {
-    /// Sealed segments are about to expire.
-    Retention,
-    /// Local replicas are about to be compared with the metadata.
-    OrphanGc,
-    /// Deleted policies are about to be checked for remaining bindings.
-    PolicyPurge,
-    /// A request refers to something missing from the local metadata.
-    StaleMetadata(Scope),
-    /// None of the listed replicas appears to have the requested records.
-    ReplicaLookup,
-    /// A reader is about to be told where a topic of this vnode ends.
-    TopicEnd(VnodeId),
-    /// The vnode may have lost its quorum.
-    Quorum(VnodeId),
+fn timeout(tag: Barrier) -> Duration {
+    match tag {
+        Barrier::TopicEnd(_) | Barrier::Quorum(_) => TOPIC_END_TIMEOUT,
+        Barrier::Retention | Barrier::OrphanGc | Barrier::PolicyPurge => BARRIER_TIMEOUT,
+        _ => STALE_METADATA_TIMEOUT,
+    }
 }
 
-impl BarrierPurpose {
-    fn timeout(self) -> Duration {
-        match self {
-            Self::TopicEnd(_) | Self::Quorum(_) => TOPIC_END_TIMEOUT,
-            Self::StaleMetadata(_) | Self::ReplicaLookup => STALE_METADATA_TIMEOUT,
-            Self::Retention | Self::OrphanGc | Self::PolicyPurge => BARRIER_TIMEOUT,
-        }
-    }
-
-    fn delays_clients(self) -> bool {
-        matches!(self, Self::TopicEnd(_) | Self::StaleMetadata(_) | Self::ReplicaLookup)
-    }
+fn delays_clients(tag: Barrier) -> bool {
+    !matches!(tag, Barrier::Retention | Barrier::OrphanGc | Barrier::PolicyPurge | Barrier::Quorum(_))
 }
 
 /// Progress of a barrier in one group.
@@ -70,176 +49,121 @@ enum Stage {
     /// Waiting for a read index from the local replica.
     LocalRead(ReadId),
     /// Waiting for a read index from a peer.
-    RemoteRead(RpcId, NodeId),
+    RemoteRead(RpcId),
     /// Waiting for the local state to reach this index.
     AwaitingApply(RaftIndex),
-}
-
-#[derive(Debug)]
-struct ReadBarrier {
-    groups: BTreeMap<VnodeId, Stage>,
-    deadline: Instant,
 }
 
 /// Barriers in progress.
 #[derive(Debug, Default)]
 pub(super) struct ReadBarriers {
-    pending: BTreeMap<BarrierPurpose, ReadBarrier>,
+    pending: BTreeMap<Barrier, BTreeMap<VnodeId, Stage>>,
     next_read: u64,
 }
 
 impl ReadBarriers {
-    /// Adds a barrier unless its purpose has one. The next tick sends its request.
-    pub(super) fn ensure(&mut self, purpose: BarrierPurpose, group: VnodeId, now: Instant) {
-        let deadline = now.plus(purpose.timeout());
-        self.pending
-            .entry(purpose)
-            .or_insert_with(|| ReadBarrier { groups: [(group, Stage::Idle)].into(), deadline });
+    fn insert(&mut self, rt: &mut Runtime, tag: Barrier, groups: &BTreeSet<VnodeId>) {
+        self.pending.insert(tag, groups.iter().map(|group| (*group, Stage::Idle)).collect());
+        rt.after(timeout(tag), MetadataTimer::BarrierTimeout(tag));
     }
 
-    pub(super) fn cancel(&mut self, purpose: BarrierPurpose) {
-        self.pending.remove(&purpose);
-    }
-
-    fn stages(&mut self) -> impl Iterator<Item = (VnodeId, &mut Stage)> {
-        self.pending
-            .values_mut()
-            .flat_map(|barrier| barrier.groups.iter_mut().map(|(group, stage)| (*group, stage)))
-    }
-
-    /// Resets requests sent to `node` so that they are retried.
-    pub(super) fn on_peer_disconnected(&mut self, node: NodeId) {
-        for (_, stage) in self.stages() {
-            if matches!(stage, Stage::RemoteRead(_, target) if *target == node) {
-                *stage = Stage::Idle;
-            }
+    /// Adds a barrier unless its tag has one. The next tick sends its request.
+    pub(super) fn ensure(&mut self, rt: &mut Runtime, tag: Barrier, group: VnodeId) {
+        if !self.pending.contains_key(&tag) {
+            self.insert(rt, tag, &[group].into());
         }
     }
 
-    pub(super) fn on_local_read_index(&mut self, id: ReadId, reply: &ReadIndexReply) {
-        for (_, stage) in self.stages() {
-            if *stage == Stage::LocalRead(id) {
-                *stage = stage_after(reply);
-            }
-        }
+    /// Removes a barrier and returns its groups.
+    pub(super) fn remove(&mut self, rt: &mut Runtime, tag: Barrier) -> Vec<VnodeId> {
+        rt.timers.cancel(MetadataTimer::BarrierTimeout(tag));
+        self.pending.remove(&tag).unwrap_or_default().into_keys().collect()
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.pending.values().map(|barrier| barrier.deadline).min()
+    /// Moves `group` on in all barriers where it is at stage `from`.
+    fn advance(&mut self, group: VnodeId, from: Stage, to: Stage) {
+        let stages = self.pending.values_mut().filter_map(|groups| groups.get_mut(&group));
+        stages.filter(|stage| **stage == from).for_each(|stage| *stage = to);
     }
-}
 
-fn stage_after(reply: &ReadIndexReply) -> Stage {
-    match reply {
-        ReadIndexReply::Ready(index) => Stage::AwaitingApply(*index),
-        ReadIndexReply::NotLeader { .. } | ReadIndexReply::Overloaded => Stage::Idle,
+    pub(super) fn on_local_read_index(&mut self, group: VnodeId, id: ReadId, reply: &ReadIndexReply) {
+        let next =
+            if let ReadIndexReply::Ready(index) = reply { Stage::AwaitingApply(*index) } else { Stage::Idle };
+        self.advance(group, Stage::LocalRead(id), next);
     }
-}
 
-impl Context {
-    /// Starts a read barrier on `groups`, replacing any earlier one with the same purpose. One
-    /// [`MetadataEvent::ReadBarrierDone`] reports the result.
-    pub(crate) fn start_read_barrier(
-        &mut self,
-        purpose: BarrierPurpose,
-        groups: impl IntoIterator<Item = VnodeId>,
-    ) {
-        let own: BTreeSet<VnodeId> = groups.into_iter().collect();
-        let groups = own.iter().map(|group| (*group, Stage::Idle)).collect();
-        let deadline = self.now.plus(purpose.timeout());
-        self.meta.read_barriers.pending.insert(purpose, ReadBarrier { groups, deadline });
-        self.meta.request_read_indexes(own, &mut self.out);
-        self.meta.drain_events(&mut self.out);
+    /// Without an index, the next tick asks again.
+    pub(super) fn on_remote_read_index(&mut self, group: VnodeId, rpc: RpcId, index: Option<RaftIndex>) {
+        self.advance(group, Stage::RemoteRead(rpc), index.map_or(Stage::Idle, Stage::AwaitingApply));
     }
 }
 
 impl Metadata {
+    /// Starts a read barrier on `groups`, replacing any earlier one with the same tag.
+    pub(crate) fn start_read_barrier(
+        &mut self,
+        rt: &mut Runtime,
+        tag: Barrier,
+        groups: impl IntoIterator<Item = VnodeId>,
+    ) {
+        let groups = groups.into_iter().collect();
+        self.read_barriers.insert(rt, tag, &groups);
+        self.request_read_indexes(rt, groups);
+        self.drain(rt);
+    }
+
     /// Whether this node has nobody to ask for a read index of `group`.
     pub(crate) fn is_cut_off_from(&self, group: VnodeId) -> bool {
         self.connected.is_empty() && !self.leads(group) || self.lacks_quorum(group)
     }
 
     /// Requests a read index for every idle group.
-    pub(super) fn send_barrier_requests(&mut self, out: &mut Actions) {
-        let idle = self
-            .read_barriers
-            .stages()
-            .filter(|(_, stage)| **stage == Stage::Idle)
-            .map(|(group, _)| group)
-            .collect();
-        self.request_read_indexes(idle, out);
+    pub(super) fn send_barrier_requests(&mut self, rt: &mut Runtime) {
+        let stages = self.read_barriers.pending.values().flatten();
+        let idle = stages.filter(|(_, stage)| **stage == Stage::Idle).map(|(group, _)| *group).collect();
+        self.request_read_indexes(rt, idle);
     }
 
-    fn request_read_indexes(&mut self, groups: BTreeSet<VnodeId>, out: &mut Actions) {
-        for group in groups {
-            let stage = if self.leads(group) {
+    fn request_read_indexes(&mut self, rt: &mut Runtime, groups: BTreeSet<VnodeId>) {
+        for vnode in groups {
+            if self.leads(vnode) {
                 let id = ReadId(self.read_barriers.next_read);
                 self.read_barriers.next_read += 1;
-                self.host.read(group, id);
-                Stage::LocalRead(id)
-            } else {
-                let Some(to) = self.read_index_target(group) else {
-                    continue;
-                };
-                let rpc = self.allocate_rpc_id();
-                let message = Message::ReadIndex { vnode: group };
-                out.push(Action::SendRequest { to, rpc, message, timeout: forwarding::RPC_TIMEOUT });
-                Stage::RemoteRead(rpc, to)
-            };
-            for (other_group, other_stage) in self.read_barriers.stages() {
-                if other_group == group && *other_stage == Stage::Idle {
-                    *other_stage = stage;
-                }
+                self.host.read(vnode, id);
+                self.read_barriers.advance(vnode, Stage::Idle, Stage::LocalRead(id));
+            } else if let Some(to) = self.read_index_target(vnode) {
+                let message = Message::ReadIndex { vnode };
+                let rpc = rt.call(to, MetadataRpc::ReadIndex(vnode), message, forwarding::RPC_TIMEOUT);
+                self.read_barriers.advance(vnode, Stage::Idle, Stage::RemoteRead(rpc));
             }
         }
     }
 
-    /// Handles a peer's reply. `None` means that the RPC failed and will be retried.
-    pub(super) fn on_barrier_reply(&mut self, rpc_id: RpcId, reply: Option<&ReadIndexReply>) {
-        let mut matched = None;
-        for (group, stage) in self.read_barriers.stages() {
-            if let Stage::RemoteRead(pending_id, target) = *stage
-                && pending_id == rpc_id
-            {
-                *stage = reply.map_or(Stage::Idle, stage_after);
-                matched = Some((group, target));
-            }
-        }
-        let Some((group, target)) = matched else { return };
-        match reply {
-            Some(ReadIndexReply::Ready(_)) => self.forwarder.set_hint(group, Some(target)),
-            Some(ReadIndexReply::NotLeader { hint }) => {
-                self.forwarder.set_hint(group, hint.filter(|hint| ![target, self.node()].contains(hint)));
-            }
-            Some(ReadIndexReply::Overloaded) | None => {}
-        }
-    }
-
-    /// Emits an event for each barrier that has succeeded or timed out.
-    pub(super) fn complete_read_barriers(&mut self) {
-        if self.read_barriers.pending.is_empty() {
-            return;
-        }
+    /// Finishes each barrier that has succeeded or cannot succeed soon.
+    pub(super) fn complete_read_barriers(&mut self, rt: &mut Runtime) {
         let is_caught_up = |(group, stage): (&VnodeId, &Stage)| match stage {
             Stage::AwaitingApply(index) => self.applied_index(*group) >= *index,
-            Stage::Idle | Stage::LocalRead(_) | Stage::RemoteRead(..) => false,
+            _ => false,
         };
-        let outcome = |(purpose, barrier): (&BarrierPurpose, &ReadBarrier)| {
-            let confirmed = barrier.groups.iter().all(is_caught_up);
+        let finished = self.read_barriers.pending.iter().filter_map(|(tag, groups)| {
+            let confirmed = groups.iter().all(is_caught_up);
             // A client is better served by another broker than by waiting for this one to reconnect.
-            let gives_up =
-                purpose.delays_clients() && barrier.groups.keys().any(|group| self.is_cut_off_from(*group));
-            (confirmed || gives_up || barrier.deadline <= self.now).then_some((*purpose, confirmed))
-        };
-        let finished: Vec<(BarrierPurpose, bool)> =
-            self.read_barriers.pending.iter().filter_map(outcome).collect();
-        for (purpose, confirmed) in finished {
-            if let Some(barrier) = self.read_barriers.pending.remove(&purpose)
-                && !confirmed
-            {
-                barrier.groups.into_keys().for_each(|group| self.probe_quorum(group));
-            }
-            self.events.push(MetadataEvent::ReadBarrierDone { purpose, confirmed });
+            let gives_up = delays_clients(*tag) && groups.keys().any(|group| self.is_cut_off_from(*group));
+            (confirmed || gives_up).then_some((*tag, confirmed))
+        });
+        for (tag, confirmed) in finished.collect::<Vec<_>>() {
+            self.finish_barrier(rt, tag, confirmed);
         }
+    }
+
+    pub(super) fn finish_barrier(&mut self, rt: &mut Runtime, tag: Barrier, confirmed: bool) {
+        let groups = self.read_barriers.remove(rt, tag);
+        if !confirmed {
+            groups.into_iter().for_each(|group| self.probe_quorum(rt, group));
+        }
+        if let Barrier::Quorum(vnode) = tag {
+            self.on_quorum_probe(vnode, confirmed);
+        }
+        self.completions.push(Completion::Barrier { tag, confirmed });
     }
 }

@@ -17,25 +17,20 @@ use types::{Instant, TopicId, TopicName, VnodeId};
 
 use super::forwarding::ProposalKey;
 use super::origin::Origin;
+use super::proposals::Pending;
 use super::routing::token_of;
-use super::{Continuation, FIRST_VNODE, Metadata, MetadataError, MetadataEvent, ProposalFailure};
+use super::{FIRST_VNODE, Metadata};
 use crate::api::event::RequestId;
+use crate::runtime::{Completion, ProposalError, ProposalFailure, tags};
 
 /// How long a request waits for a migrating topic. A migration normally takes a few round trips.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A pending proposal to a vnode.
-#[derive(Debug)]
-pub(super) struct Proposal {
-    pub(super) continuation: Continuation,
-    /// Set once the proposal has been redirected.
-    pub(super) deadline: Option<Instant>,
-}
+const TIMED_OUT: ProposalError<Refusal> = ProposalError::Refused(Refusal::Migrating);
 
 #[derive(Debug)]
 struct Redirect {
     command: Command,
-    continuation: Continuation,
+    tag: tags::Proposal,
     deadline: Instant,
 }
 
@@ -84,13 +79,9 @@ impl Metadata {
     }
 
     /// Queues a command until its topic's vnode accepts writes.
-    pub(super) fn redirect(&mut self, proposal: Proposal, command: Command) {
-        let deadline = proposal.deadline.unwrap_or(self.now.plus(MIGRATION_TIMEOUT));
-        self.redirects.commands.push_back(Redirect {
-            command,
-            continuation: proposal.continuation,
-            deadline,
-        });
+    pub(super) fn redirect(&mut self, command: Command, tag: tags::Proposal, deadline: Option<Instant>) {
+        let deadline = deadline.unwrap_or(self.now.plus(MIGRATION_TIMEOUT));
+        self.redirects.commands.push_back(Redirect { command, tag, deadline });
     }
 
     /// Handles an unsent proposal whose vnode has left the ring. A single-topic command is redirected to the
@@ -98,15 +89,12 @@ impl Metadata {
     /// overtaken.
     pub(super) fn redirect_from_removed_vnode(&mut self, key: ProposalKey) {
         let entry = self.forwarder.take(key).and_then(|entry| Origin::decode_entry(&entry).ok());
-        let command = entry
-            .filter(|(origin, _)| origin.leader_term.is_none())
-            .and_then(|(_, bytes)| Command::read(&bytes));
-        let targets_topic =
-            |command: &Command| matches!(command, Command::CreateTopic(_)) || topic_of(command).is_some();
-        let Some(proposal) = self.vnode_proposals.remove(key.1) else { return };
-        match command.filter(targets_topic) {
-            Some(command) => self.redirect(proposal, command),
-            None => self.fail_proposal(proposal.continuation, ProposalFailure::NotCommitted.into()),
+        match (self.pending.remove(&key), entry.and_then(|(_, bytes)| Command::read(&bytes))) {
+            (Some(Pending::Routed(tag, deadline)), Some(command)) => self.redirect(command, tag, deadline),
+            (pending, _) => {
+                self.pending.extend(pending.map(|pending| (key, pending)));
+                self.on_proposal_lost(key, ProposalFailure::NotCommitted);
+            }
         }
     }
 
@@ -127,7 +115,7 @@ impl Metadata {
 
     fn queue_commit(&mut self, waiting: QueuedCommit) {
         let vnode = self.owner_of(waiting.1.topic).unwrap_or(FIRST_VNODE);
-        self.shard_mut(vnode).commits.push_back(waiting);
+        self.shards.entry(vnode).or_default().commits.push_back(waiting);
     }
 
     /// Completes each commit of an applied batch, and redirects those that reached the wrong vnode.
@@ -149,22 +137,23 @@ impl Metadata {
                     self.redirect_commit(id, commit, deadline);
                 }
                 (result, _) => {
-                    self.events
-                        .push(MetadataEvent::Committed { id, result: result.map_err(MetadataError::from) });
+                    self.completions.push(Completion::Commit(id, result.map_err(ProposalError::Refused)))
                 }
             }
         }
-        self.shard_mut(group).commit_in_flight = false;
+        self.shards.entry(group).or_default().commit_in_flight = false;
     }
 
     /// Proposes the commands whose vnode is now writable, and fails those past their deadline.
     pub(super) fn retry_redirects(&mut self) {
         for redirect in std::mem::take(&mut self.redirects.commands) {
-            let Redirect { command, continuation, deadline } = redirect;
+            let Redirect { command, tag, deadline } = redirect;
             match self.writable_vnode_for_command(&command) {
-                Some(vnode) => self.propose_with_deadline(vnode, &command, continuation, Some(deadline)),
-                None if deadline <= self.now => self.fail_proposal(continuation, MetadataError::Migrating),
-                None => self.redirects.commands.push_back(Redirect { command, continuation, deadline }),
+                Some(vnode) => {
+                    self.submit(vnode, None, &command.encode(), Pending::Routed(tag, Some(deadline)))
+                }
+                None if deadline <= self.now => self.fail(tag, TIMED_OUT),
+                None => self.redirects.commands.push_back(Redirect { command, tag, deadline }),
             }
         }
         let mut blocked_topics = Vec::new();
@@ -174,7 +163,7 @@ impl Metadata {
             if is_writable {
                 self.queue_commit((id, commit, Some(deadline)));
             } else if deadline <= self.now {
-                self.events.push(MetadataEvent::Committed { id, result: Err(MetadataError::Migrating) });
+                self.completions.push(Completion::Commit(id, Err(TIMED_OUT)));
             } else {
                 blocked_topics.push(commit.topic);
                 self.redirects.commits.push_back((id, commit, deadline));
@@ -184,16 +173,10 @@ impl Metadata {
 
     /// The vnode that accepts `command` according to the local metadata, or `None` during a migration.
     fn writable_vnode_for_command(&self, command: &Command) -> Option<VnodeId> {
-        if let Command::CreateTopic(create) = command {
-            let Ok(name) = TopicName::new(&create.name) else { return Some(FIRST_VNODE) };
-            let owner = self.vnode_for_name(&name);
-            return self.accepts_name(owner, &name).then_some(owner);
+        match name_of(command) {
+            Some(name) => Some(self.vnode_for_name(&name)).filter(|owner| self.accepts_name(*owner, &name)),
+            None => self.writable_vnode_for_topic(topic_of(command)?),
         }
-        if let Command::RestoreTopic(export) = command {
-            let name = &export.topic().1.name;
-            return Some(self.vnode_for_name(name)).filter(|owner| self.accepts_name(*owner, name));
-        }
-        self.writable_vnode_for_topic(topic_of(command)?)
     }
 
     /// The vnode that accepts commands for `topic`. An unknown topic maps to the first vnode, since any vnode
@@ -212,7 +195,7 @@ impl Metadata {
 }
 
 /// The id of the one topic that `command` targets, if it has one.
-fn topic_of(command: &Command) -> Option<TopicId> {
+pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
     match command {
         Command::SealTopic { topic }
         | Command::DeleteTopic { topic }
@@ -236,5 +219,14 @@ fn topic_of(command: &Command) -> Option<TopicId> {
         | Command::InsertTopic { .. }
         | Command::SetOwnership(_)
         | Command::Upgrade { .. } => None,
+    }
+}
+
+/// The name of the topic that `command` creates, if any.
+pub(super) fn name_of(command: &Command) -> Option<TopicName> {
+    match command {
+        Command::CreateTopic(create) => TopicName::new(&create.name).ok(),
+        Command::RestoreTopic(export) => Some(export.topic().1.name.clone()),
+        _ => None,
     }
 }

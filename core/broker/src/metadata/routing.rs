@@ -12,13 +12,13 @@
 //!   migrating topics.
 
 use bytes::Bytes;
-use metadata::vnode::{Command, Export, Ownership, Reply, Segment, Topic, Vnode};
+use metadata::vnode::{Command, Export, Ownership, Range, Reply, Segment, Topic, Vnode};
 use types::keyspace::KeyHash;
 use types::ring::HASH_SLOTS;
-use types::{SegmentId, TokenRange, TopicId, TopicName, VnodeId};
+use types::{RangeId, SegmentId, TokenRange, TopicId, TopicName, VnodeId};
 
-use super::{DELETED_TOPICS_MAX, FIRST_VNODE, Metadata, MetadataEvent};
-use crate::mutants::Mutant;
+use super::{DELETED_TOPICS_MAX, FIRST_VNODE, Metadata};
+use crate::runtime::InternalEvent;
 
 /// A topic that has left its source vnode and has not yet appeared at the destination.
 #[derive(Debug)]
@@ -116,10 +116,28 @@ impl Metadata {
         after: Option<(VnodeId, SegmentId)>,
         include: impl Fn(VnodeId) -> bool,
     ) -> impl Iterator<Item = ((VnodeId, SegmentId), &Segment)> {
-        let shards = self.shards.range(after.map_or(VnodeId(0), |(vnode, _)| vnode)..);
+        self.rows_after(after, include, Vnode::segments_after)
+    }
+
+    /// The ranges of the vnodes that this node leads, in (vnode, id) order.
+    pub(crate) fn led_ranges_after(
+        &self,
+        after: Option<(VnodeId, RangeId)>,
+    ) -> impl Iterator<Item = ((VnodeId, RangeId), &Range)> {
+        self.rows_after(after, |vnode| self.is_ready_leader(vnode), Vnode::ranges_after)
+    }
+
+    /// Chains one table of the included vnodes, for a resumable scan.
+    pub(crate) fn rows_after<'a, K, T, I: Iterator<Item = (K, T)>>(
+        &'a self,
+        mut after: Option<(VnodeId, K)>,
+        include: impl Fn(VnodeId) -> bool,
+        rows: impl Fn(&'a Vnode, Option<K>) -> I,
+    ) -> impl Iterator<Item = ((VnodeId, K), T)> {
+        let shards = self.shards.range(after.as_ref().map_or(VnodeId(0), |(vnode, _)| *vnode)..);
         shards.filter(move |(vnode, _)| include(**vnode)).flat_map(move |(vnode, shard)| {
-            let after = after.filter(|(at, _)| at == vnode).map(|(_, segment)| segment);
-            shard.state_machine.state().segments_after(after).map(|(id, segment)| ((*vnode, id), segment))
+            let after = after.take().filter(|(at, _)| at == vnode).map(|(_, key)| key);
+            rows(shard.state_machine.state(), after).map(|(key, row)| ((*vnode, key), row))
         })
     }
 
@@ -223,21 +241,7 @@ impl Metadata {
                     self.topics = topics;
                 }
             }
-            Reply::TopicExtracted(None)
-            | Reply::TopicSealed
-            | Reply::RangeSplit { .. }
-            | Reply::RangesMerged { .. }
-            | Reply::SegmentRegistered
-            | Reply::SegmentPrepared
-            | Reply::SegmentSealed
-            | Reply::SegmentDeleted(_)
-            | Reply::ReplicasSet
-            | Reply::PolicyBound
-            | Reply::PositionsCommitted(_)
-            | Reply::GroupExpired
-            | Reply::MigrationBegun
-            | Reply::Upgraded(_)
-            | Reply::Refused(_) => {}
+            _ => {}
         }
     }
 
@@ -264,12 +268,12 @@ impl Metadata {
             .filter(|topic| self.owner_of(*topic) == Some(vnode) && current.topic(*topic).is_none());
         let (deleted, migrated): (Vec<_>, Vec<_>) =
             missing.partition(|topic| before.topic(*topic).is_some_and(|row| current.owns(&row.name)));
-        if self.ready.1 {
-            self.events.extend(deleted.into_iter().map(MetadataEvent::TopicVanished));
-        }
+        deleted.into_iter().for_each(|topic| self.on_topic_vanished(topic));
         self.on_topics_migrated_out(vnode, before, &migrated);
         self.prune_in_transit();
-        self.events.extend(self.ready.1.then_some(MetadataEvent::SnapshotInstalled(vnode)));
+        if self.ready.1 {
+            self.emit(InternalEvent::SnapshotInstalled(vnode));
+        }
     }
 
     /// Records `vnode` as the owner of `topic`, unless a more recent state of the topic is known.
@@ -293,7 +297,7 @@ impl Metadata {
         }
         let before = self.topics.insert(topic, vnode);
         if self.ready.1 && (was_in_transit || before.is_some_and(|before| before != vnode)) {
-            self.events.push(MetadataEvent::TopicMigrated(topic));
+            self.emit(InternalEvent::TopicMigrated(topic));
         }
     }
 
@@ -323,15 +327,12 @@ impl Metadata {
         if let Some(other) = self.shards.keys().copied().find(has_topic) {
             return self.on_topic_seen(topic, other);
         }
-        if self.mutants.has(Mutant::DeleteMigrating) {
-            return self.events.push(MetadataEvent::TopicVanished(topic));
-        }
         self.topics.remove(&topic);
         let in_transit = InTransit { state, token, ring_version };
         // Check now: the destination may already be so far ahead that no further entry will trigger the
         // check.
         if self.was_deleted(topic, &in_transit, &self.all_vnodes()) {
-            return self.events.extend(self.ready.1.then_some(MetadataEvent::TopicVanished(topic)));
+            return self.on_topic_vanished(topic);
         }
         self.in_transit.insert(topic, in_transit);
     }
@@ -359,7 +360,7 @@ impl Metadata {
             .collect();
         for topic in deleted {
             self.in_transit.remove(&topic);
-            self.events.extend(self.ready.1.then_some(MetadataEvent::TopicVanished(topic)));
+            self.on_topic_vanished(topic);
         }
     }
 

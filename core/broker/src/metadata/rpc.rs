@@ -2,26 +2,22 @@
 //!
 //! This module chooses the peer to contact. `forwarding` and `observer` interpret the replies.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use metadata::cluster::{ChangeRing, Command};
 use peer::Message;
 use peer::message::{
-    ForwardReply, Observe, ObserveReply, Propose, ProposeRefusal, ProposeReply, RaftGroupMessage,
-    ReadIndexReply,
+    Observe, ObserveReply, Propose, ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
 };
 use raft::{Entry, ProposalId, ReadId, Role};
-use types::{Instant, NodeId, RaftIndex, VnodeId, limits};
+use types::{NodeId, RaftIndex, VnodeId, limits};
 
-use super::forwarding::{self, ForwardError, ProposalKey};
+use super::forwarding::{self, ProposalKey};
 use super::observer::{self, Update};
-use super::origin::Origin;
 use super::rpc_handlers::{Caller, ENTRIES_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
-use super::{CLUSTER, Metadata, ProposalFailure};
+use super::{CLUSTER, Metadata};
 use crate::api::action::{Action, Actions};
-use crate::api::event::{CallId, PeerEvent, RpcId};
-use crate::mutants::Mutant;
+use crate::api::event::{CallId, RpcId};
+use crate::runtime::tags::metadata::MetadataRpc;
+use crate::runtime::{ProposalFailure, Runtime};
 
 /// Larger envelopes are sent individually on the bulk stream, to avoid head-of-line blocking.
 const BATCHED_ENVELOPE_BYTES_MAX: usize = 64 * 1024;
@@ -29,89 +25,48 @@ const BATCHED_ENVELOPE_BYTES_MAX: usize = 64 * 1024;
 const BULK_ENVELOPE_BYTES_MAX: usize = limits::PEER_BULK_MESSAGE_BYTES_MAX - 64;
 /// Wire overhead per entry: its term and length.
 const ENTRY_OVERHEAD_BYTES: usize = 8 + 4;
-/// How often leaderless local replicas check with peers whether they are still members.
-const MEMBERSHIP_PROBE_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Metadata {
-    pub(crate) fn on_peer_event(&mut self, node: NodeId, event: PeerEvent, out: &mut Actions) {
-        match event {
-            PeerEvent::Up => {
-                self.connected.insert(node);
-                self.reconsider_quorums(node);
-            }
-            PeerEvent::Down => self.on_peer_disconnected(node),
-            PeerEvent::Message(Message::Raft(envelopes)) => {
-                for RaftGroupMessage { vnode, message } in envelopes {
-                    self.host.receive(node, vnode, message);
-                }
-            }
-            PeerEvent::Message(Message::RaftBulk(RaftGroupMessage { vnode, message })) => {
-                self.host.receive(node, vnode, message);
-            }
-            PeerEvent::Message(_) => {}
-            PeerEvent::Request { call, message } => self.on_rpc_request((node, call), message, out),
-            PeerEvent::Response { rpc, message } => self.on_rpc_reply(rpc, Some(message)),
-            PeerEvent::RpcFailed { rpc } => self.on_rpc_reply(rpc, None),
-            // This layer tracks connections and ignores the failure detector.
-            PeerEvent::StatusChanged { .. } => {}
+    /// This layer tracks connections and ignores the failure detector.
+    pub(crate) fn on_peer_connection(&mut self, rt: &mut Runtime, node: NodeId, is_up: bool) {
+        if is_up {
+            self.connected.insert(node);
+            self.reconsider_quorums(rt, node);
+        } else {
+            self.connected.remove(&node);
+            self.host.on_peer_disconnected(node);
+            self.start_fast_election(rt);
+            self.inbound.on_peer_disconnected(node);
+            self.forwarder.forget_hints_to(node);
         }
-        self.drain_events(out);
+        self.drain(rt);
     }
 
-    fn on_peer_disconnected(&mut self, node: NodeId) {
-        self.connected.remove(&node);
-        self.host.on_peer_disconnected(node);
-        self.fast_election.start(self.now);
-        self.inbound.on_peer_disconnected(node);
-        self.startup_barrier.on_peer_disconnected(node);
-        self.read_barriers.on_peer_disconnected(node);
-        self.observer.on_peer_disconnected(node, self.now);
-        for (key, error) in self.forwarder.on_peer_disconnected(node, self.now) {
-            self.fail_forwarded(key, error);
+    pub(crate) fn on_raft_messages(
+        &mut self,
+        rt: &mut Runtime,
+        node: NodeId,
+        messages: impl IntoIterator<Item = RaftGroupMessage>,
+    ) {
+        for RaftGroupMessage { vnode, message } in messages {
+            self.host.receive(node, vnode, message);
         }
+        self.drain(rt);
     }
 
-    fn on_rpc_request(&mut self, caller: Caller, message: Message, out: &mut Actions) {
+    /// Handles a forwarded proposal, an observer's poll or a read index request, and ignores anything else.
+    pub(crate) fn on_request(&mut self, rt: &mut Runtime, node: NodeId, call: CallId, message: Message) {
+        let caller = (node, call);
         let reply = match message {
             Message::Propose(propose) => self.handle_propose(caller, propose).map(Message::ProposeReply),
             Message::Observe(request) => self.handle_observe(caller, request).map(Message::ObserveReply),
             Message::ReadIndex { vnode } => {
                 self.handle_read_index(caller, vnode).map(Message::ReadIndexReply)
             }
-            Message::Forward(_) => Some(Message::ForwardReply(ForwardReply::NotServed { hint: None })),
-            // Not requests. The link never delivers these as RPCs.
-            Message::Raft(_)
-            | Message::RaftBulk(_)
-            | Message::Attributes(_)
-            | Message::ForwardReply(_)
-            | Message::ObserveReply(_)
-            | Message::ProposeReply(_)
-            | Message::ReadIndexReply(_)
-            | Message::ReplicaReply(_)
-            | Message::AppendReply(_)
-            | Message::WatermarkReply(_)
-            | Message::AssignmentChanged(_)
-            | Message::MemberHeartbeatReply(_)
-            | Message::CommitReply(_)
-            | Message::MembersReply(_)
-            | Message::ReadersReply(_)
-            | Message::Loads(_) => None,
-            // Handled by the driver.
-            Message::ClockProbe(_)
-            | Message::ClockSample(_)
-            | Message::TraceParent(_)
-            | Message::Gossip(_) => None,
-            // Handled by the node before they get here.
-            Message::Replica(_)
-            | Message::Append(_)
-            | Message::Watermark(_)
-            | Message::MemberHeartbeats(_)
-            | Message::MemberCommit(_)
-            | Message::Heartbeat(_)
-            | Message::Members(_)
-            | Message::Readers(_) => None,
+            _ => None,
         };
-        out.extend(reply.map(|message| reply_to(caller, message)));
+        self.replies.extend(reply.map(|reply| (caller, reply)));
+        self.drain(rt);
     }
 
     /// Handles a forwarded proposal. Returns `None` if the reply is deferred.
@@ -130,9 +85,6 @@ impl Metadata {
 
     fn handle_read_index(&mut self, caller: Caller, vnode: VnodeId) -> Option<ReadIndexReply> {
         if !self.leads(vnode) {
-            if self.mutants.has(Mutant::FollowerReadIndex) && self.leader(vnode).is_some() {
-                return Some(ReadIndexReply::Ready(self.applied_index(vnode)));
-            }
             return Some(ReadIndexReply::NotLeader { hint: self.leader_hint(vnode) });
         }
         let Some(number) = self.inbound.register_read(caller) else {
@@ -143,10 +95,10 @@ impl Metadata {
     }
 
     /// Delivers a read index result to the peer or local barrier that requested it.
-    pub(super) fn complete_read_index(&mut self, id: ReadId, reply: ReadIndexReply) {
+    pub(super) fn complete_read_index(&mut self, group: VnodeId, id: ReadId, reply: ReadIndexReply) {
         match self.inbound.take_reader(id.0) {
             Some(caller) => self.replies.push((caller, Message::ReadIndexReply(reply))),
-            None => self.read_barriers.on_local_read_index(id, &reply),
+            None => self.read_barriers.on_local_read_index(group, id, &reply),
         }
     }
 
@@ -228,79 +180,99 @@ impl Metadata {
         }
     }
 
-    fn on_rpc_reply(&mut self, rpc_id: RpcId, message: Option<Message>) {
-        match message {
-            Some(Message::ObserveReply(reply)) => self.on_observe_reply(rpc_id, Some(reply)),
-            Some(Message::ProposeReply(reply)) => self.on_propose_reply(rpc_id, Some(&reply)),
-            Some(Message::ReadIndexReply(reply)) => self.on_read_index_reply(rpc_id, Some(&reply)),
-            // The RPC failed or got an unexpected reply type.
-            Some(_) | None => {
-                self.on_observe_reply(rpc_id, None);
-                self.on_propose_reply(rpc_id, None);
-                self.on_read_index_reply(rpc_id, None);
+    /// A response of the wrong type counts as a failed RPC.
+    pub(crate) fn on_rpc(
+        &mut self,
+        rt: &mut Runtime,
+        node: NodeId,
+        rpc: RpcId,
+        tag: MetadataRpc,
+        response: Option<Message>,
+    ) {
+        match tag {
+            MetadataRpc::Propose(group, number) => {
+                let reply = if let Some(Message::ProposeReply(reply)) = response {
+                    reply
+                } else {
+                    ProposeReply::Unknown
+                };
+                self.on_propose_reply((group, number), node, &reply);
+            }
+            MetadataRpc::Observe(group, from) => {
+                let reply =
+                    if let Some(Message::ObserveReply(reply)) = response { Some(reply) } else { None };
+                self.on_observe_reply(rt, rpc, group, from, reply);
+            }
+            MetadataRpc::ReadIndex(group) => {
+                let index = self.read_index_from(group, node, response);
+                self.read_barriers.on_remote_read_index(group, rpc, index);
+            }
+            MetadataRpc::StartupIndex(group) => {
+                let index = self.read_index_from(group, node, response);
+                self.startup_barrier.on_read_index(group, index);
             }
         }
+        self.drain(rt);
     }
 
-    fn on_propose_reply(&mut self, rpc_id: RpcId, reply: Option<&ProposeReply>) {
-        // The proposal completes only when its entry is applied locally. The observed peer may be lagging, so
-        // poll the leader.
-        if let (Some(ProposeReply::Applied { index, .. }), Some((group, leader))) =
-            (reply, self.forwarder.target_of(rpc_id))
-            && self.is_observed(group)
-            && self.applied_index(group) < *index
-        {
-            self.observer.switch_source(group, leader);
+    /// Returns the read index in a response, and learns the group's leader from it.
+    fn read_index_from(
+        &mut self,
+        group: VnodeId,
+        node: NodeId,
+        response: Option<Message>,
+    ) -> Option<RaftIndex> {
+        let (leader, index) = match response? {
+            Message::ReadIndexReply(ReadIndexReply::Ready(index)) => (Some(node), Some(index)),
+            Message::ReadIndexReply(ReadIndexReply::NotLeader { hint }) => {
+                (hint.filter(|hint| ![node, self.node].contains(hint)), None)
+            }
+            _ => return None,
+        };
+        self.forwarder.set_hint(group, leader);
+        index
+    }
+
+    fn on_propose_reply(&mut self, key @ (group, _): ProposalKey, node: NodeId, reply: &ProposeReply) {
+        if let Some(failure) = self.forwarder.on_reply(key, node, reply, self.now) {
+            self.on_proposal_lost(key, failure);
         }
-        let not_leader = ProposeReply::NotLeader { hint: None };
-        let is_unknown = matches!(reply, None | Some(ProposeReply::Unknown));
-        let reply =
-            if is_unknown && self.mutants.has(Mutant::ResendUnknown) { Some(&not_leader) } else { reply };
-        let committed_in = matches!(reply, Some(ProposeReply::Applied { .. }))
-            .then(|| self.forwarder.target_of(rpc_id))
-            .flatten()
-            .map(|(group, _)| group);
-        if let Some((key, error)) = self.forwarder.on_reply(rpc_id, reply, self.now) {
-            self.fail_forwarded(key, error);
-        }
-        if let Some(group) = committed_in {
+        if let ProposeReply::Applied { index, .. } = reply {
+            // The proposal completes only when its entry is applied locally. The observed peer may be
+            // lagging, so poll the leader.
+            if self.is_observed(group) && self.applied_index(group) < *index {
+                self.observer.switch_source(group, node);
+            }
             self.resolve_skipped_proposals(group);
         }
     }
 
-    fn on_observe_reply(&mut self, rpc_id: RpcId, reply: Option<ObserveReply>) {
+    fn on_observe_reply(
+        &mut self,
+        rt: &mut Runtime,
+        rpc: RpcId,
+        group: VnodeId,
+        from: RaftIndex,
+        reply: Option<ObserveReply>,
+    ) {
         // Discard the reply in two cases. If this node has since become a member, its replica is about to
         // apply the same entries, and their proposers would be told that they were already applied. If the
         // vnode has left the ring, no state remains to apply them to. Treat both as a failed RPC, because
         // entries counted as received but not applied would leave a gap.
-        let still_observed = self
-            .observer
-            .group_of(rpc_id)
-            .is_some_and(|group| self.is_observed(group) && !self.is_removed(group));
-        match self.observer.on_reply(rpc_id, reply.filter(|_| still_observed), self.now) {
-            Some((group, Update::Entries(first, entries))) => {
-                let gap = usize::from(entries.len() > 1 && self.mutants.has(Mutant::ObservePastGap));
-                for (index, (term, data)) in (first.0..).zip(entries).skip(gap) {
+        let reply = reply.filter(|_| self.is_observed(group) && !self.is_removed(group));
+        match self.observer.on_reply(group, from, rpc, reply, self.now) {
+            Some(Update::Entries(entries)) => {
+                for (index, (term, data)) in (from.0..).zip(entries) {
                     self.apply_observed(group, Entry { index: RaftIndex(index), term, data });
                 }
             }
-            Some((group, Update::Snapshot(index, state))) => self.restore_observed(group, index, state),
+            Some(Update::Snapshot(index, state)) => self.restore_observed(rt, group, index, state),
             None => {}
         }
     }
 
-    /// Stops tracking a forwarded proposal and reports its failure.
-    pub(super) fn fail_forwarded(&mut self, key: ProposalKey, error: ForwardError) {
-        self.forwarder.remove(key);
-        let failure = match error {
-            ForwardError::NotCommitted => ProposalFailure::NotCommitted,
-            ForwardError::Unknown => ProposalFailure::Unknown,
-        };
-        self.on_proposal_failed(key.0, ProposalId(key.1), failure);
-    }
-
     /// Proposes to the local replica, or queues the proposal for forwarding to the leader.
-    pub(super) fn submit(&mut self, group: VnodeId, number: u64, entry: Bytes) {
+    pub(super) fn append_or_forward(&mut self, group: VnodeId, number: u64, entry: Bytes) {
         let handles_locally = |group: &raft::Group| {
             matches!(group.role(), Role::Leader | Role::Stopped) && !group.is_transferring_leadership()
         };
@@ -309,33 +281,36 @@ impl Metadata {
             return self.host.propose(group, ProposalId(number), entry);
         }
         if entry.len() > limits::RAFT_COMMAND_BYTES_MAX {
-            return self.on_proposal_failed(group, ProposalId(number), ProposalFailure::NotCommitted);
+            return self.on_proposal_lost((group, number), ProposalFailure::NotCommitted);
         }
         self.forwarder.enqueue((group, number), entry, self.now);
     }
 
     /// Sends pending requests, Raft messages and replies. Called after the host's actions are drained.
-    pub(super) fn flush_outbound(&mut self, out: &mut Actions) {
+    pub(super) fn flush_outbound(&mut self, rt: &mut Runtime) {
         for key in self.forwarder.ready_to_send(self.now) {
-            self.send_proposal(key, out);
+            self.send_proposal(rt, key);
         }
         for group in self.observer.due(self.now) {
             let (from, candidates) = (self.applied_index(group).next(), self.candidates(group));
-            let rpc = self.allocate_rpc_id();
-            if let Some((to, request)) = self.observer.next_request(group, from, &candidates, rpc) {
-                let (message, timeout) = (Message::Observe(request), observer::RPC_TIMEOUT);
-                out.push(Action::SendRequest { to, rpc, message, timeout });
-            }
+            self.observer.poll(group, from, &candidates, |to, request| {
+                rt.call(
+                    to,
+                    MetadataRpc::Observe(group, from),
+                    Message::Observe(request),
+                    observer::RPC_TIMEOUT,
+                )
+            });
         }
         for (to, envelopes) in self.host.take_outbox() {
             if self.connected.contains(&to) {
-                send_envelopes(to, envelopes, out);
+                send_envelopes(to, envelopes, &mut rt.out);
             }
         }
-        out.extend(self.replies.drain(..).map(|(caller, message)| reply_to(caller, message)));
+        self.replies.drain(..).for_each(|((to, call), message)| rt.respond(to, call, message));
     }
 
-    fn send_proposal(&mut self, key: ProposalKey, out: &mut Actions) {
+    fn send_proposal(&mut self, rt: &mut Runtime, key: ProposalKey) {
         if self.is_removed(key.0) {
             return self.redirect_from_removed_vnode(key);
         }
@@ -353,33 +328,8 @@ impl Metadata {
         // Any peer is safe to try: a non-leader does nothing and returns a leader hint.
         let fallback = || self.forwarder.next_candidate(key, &self.candidates(key.0));
         let Some(to) = known.or_else(fallback) else { return };
-        let rpc = self.allocate_rpc_id();
-        if let Some(propose) = self.forwarder.start_request(key, to, rpc) {
-            let (message, timeout) = (Message::Propose(propose), forwarding::RPC_TIMEOUT);
-            out.push(Action::SendRequest { to, rpc, message, timeout });
-        }
-    }
-
-    /// Mutant hook: claims every entry for this process.
-    pub(super) fn mutate_origin(&self, origin: Option<Origin>) -> Option<Origin> {
-        let number = origin?.number;
-        if self.mutants.has(Mutant::MatchForeignProposal) {
-            Some(self.vnode_proposals.origin(number))
-        } else {
-            origin
-        }
-    }
-
-    /// Mutant hook: gives a ring change the current fence token instead of the proposer's.
-    pub(super) fn mutate_fence(&self, command: &Command) -> Option<Command> {
-        let Command::ChangeRing(change) = command else { return None };
-        let change = ChangeRing { fence: self.cluster().lease().fence, ..change.clone() };
-        self.mutants.has(Mutant::AnyFence).then_some(Command::ChangeRing(change))
-    }
-
-    pub(crate) fn allocate_rpc_id(&mut self) -> RpcId {
-        self.next_rpc_id += 1;
-        RpcId(self.next_rpc_id)
+        let message = Message::Propose(self.forwarder.start_request(key));
+        rt.call(to, MetadataRpc::Propose(key.0, key.1), message, forwarding::RPC_TIMEOUT);
     }
 
     pub(crate) fn leads(&self, group: VnodeId) -> bool {
@@ -425,26 +375,16 @@ impl Metadata {
     }
 
     /// Times out overdue proposals and long polls.
-    pub(super) fn expire_requests(&mut self) {
+    pub(super) fn expire_requests(&mut self, rt: &mut Runtime) {
         for (key, error) in self.forwarder.overdue(self.now) {
-            self.probe_quorum(key.0);
-            self.fail_forwarded(key, error);
+            self.probe_quorum(rt, key.0);
+            self.on_proposal_lost(key, error);
         }
         for key in self.forwarder.stranded(|group| self.is_removed(group) && !self.host.has_replica(group)) {
-            self.fail_forwarded(key, ForwardError::Unknown);
+            self.on_proposal_lost(key, ProposalFailure::Unknown);
         }
         for caller in self.inbound.take_expired(self.now) {
             self.replies.push((caller, Message::ObserveReply(ObserveReply::Entries(Vec::new()))));
-        }
-    }
-
-    /// Periodically asks peers about leaderless local replicas, which may have been removed while this node
-    /// was unreachable.
-    pub(super) fn probe_membership(&mut self) {
-        if self.membership_probe_at <= self.now {
-            self.membership_probe_at = self.now.plus(MEMBERSHIP_PROBE_INTERVAL);
-            let others: Vec<NodeId> = self.connected.iter().copied().collect();
-            self.host.probe_membership(&others);
         }
     }
 
@@ -454,18 +394,6 @@ impl Metadata {
             let reply = ObserveReply::NotHosted { hint: None };
             self.replies.push((caller, Message::ObserveReply(reply)));
         }
-    }
-
-    /// The next future deadline, not counting ticks. Overdue work is left to the next tick, because a timer
-    /// that has already fired would not be set again.
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let due = [
-            self.inbound.next_deadline(),
-            self.observer.retry_at(),
-            self.read_barriers.next_deadline(),
-            self.fast_election.next_deadline(),
-        ];
-        due.into_iter().flatten().filter(|at| *at > self.now).min()
     }
 
     /// Observes every group that has no up-to-date local replica.
@@ -482,10 +410,6 @@ impl Metadata {
     pub(super) fn is_observed(&self, group: VnodeId) -> bool {
         self.host.group(group).is_none() || self.is_catching_up(group)
     }
-}
-
-fn reply_to((to, call): (NodeId, CallId), message: Message) -> Action {
-    Action::SendResponse { to, call, message }
 }
 
 fn send_envelopes(to: NodeId, envelopes: Vec<(VnodeId, Bytes)>, out: &mut Actions) {

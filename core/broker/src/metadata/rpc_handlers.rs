@@ -4,6 +4,7 @@
 //! Each kind of request is bounded, and a peer gets `Overloaded` beyond the limit.
 
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,8 +47,6 @@ pub(super) struct InboundRpcs {
     next: u64,
     polls: BTreeMap<VnodeId, Vec<LongPoll>>,
     poll_count: usize,
-    /// The earliest deadline in `polls`.
-    earliest_deadline: Option<Instant>,
     snapshots: BTreeMap<VnodeId, CachedSnapshot>,
 }
 
@@ -99,53 +98,46 @@ impl InboundRpcs {
         self.poll_count += 1;
         let deadline = now.plus(Duration::from_millis(u64::from(wait_ms.min(WAIT_MS_MAX))));
         self.polls.entry(group).or_default().push(LongPoll { caller, from, deadline });
-        self.earliest_deadline = Instant::earliest([self.earliest_deadline, Some(deadline)]);
         true
     }
 
     /// Removes and returns the polls on `group` that entries up to `applied` satisfy.
     pub(super) fn wake(&mut self, group: VnodeId, applied: RaftIndex) -> Vec<(Caller, RaftIndex)> {
-        self.take(|id, poll| id == group && poll.from <= applied).into_iter().map(|(_, p)| p).collect()
+        self.take(group..=group, |poll| poll.from <= applied)
+            .iter()
+            .map(|poll| (poll.caller, poll.from))
+            .collect()
     }
 
     /// Removes and returns timed-out polls, and evicts unused snapshots.
     pub(super) fn take_expired(&mut self, now: Instant) -> Vec<Caller> {
         self.snapshots.retain(|_, cached| cached.used_at.plus(SNAPSHOT_CACHE_TTL) > now);
-        self.take(|_, poll| poll.deadline <= now).into_iter().map(|(_, (caller, _))| caller).collect()
+        self.polls.retain(|_, polls| !polls.is_empty());
+        self.take(.., |poll| poll.deadline <= now).iter().map(|poll| poll.caller).collect()
     }
 
     /// Removes and returns all polls on `group`, and evicts its snapshot.
     pub(super) fn take_all(&mut self, group: VnodeId) -> Vec<Caller> {
         self.snapshots.remove(&group);
-        self.take(|id, _| id == group).into_iter().map(|(_, (caller, _))| caller).collect()
+        self.take(group..=group, |_| true).iter().map(|poll| poll.caller).collect()
     }
 
     pub(super) fn on_peer_disconnected(&mut self, node: NodeId) {
         self.proposals.retain(|_, (sender, _)| *sender != node);
         self.reads.retain(|_, (sender, _)| *sender != node);
-        self.take(|_, poll| poll.caller.0 == node);
+        self.take(.., |poll| poll.caller.0 == node);
     }
 
     fn take(
         &mut self,
-        predicate: impl Fn(VnodeId, &LongPoll) -> bool,
-    ) -> Vec<(VnodeId, (Caller, RaftIndex))> {
-        let mut taken = Vec::new();
-        for (group, polls) in &mut self.polls {
-            let (matched, remaining) =
-                std::mem::take(polls).into_iter().partition(|poll| predicate(*group, poll));
-            *polls = remaining;
-            let matched: Vec<LongPoll> = matched;
-            taken.extend(matched.into_iter().map(|poll| (*group, (poll.caller, poll.from))));
-        }
-        self.polls.retain(|_, polls| !polls.is_empty());
+        groups: impl RangeBounds<VnodeId>,
+        predicate: impl Fn(&LongPoll) -> bool,
+    ) -> Vec<LongPoll> {
+        let groups = self.polls.range_mut(groups);
+        let taken: Vec<_> =
+            groups.flat_map(|(_, polls)| polls.extract_if(.., |poll| predicate(poll))).collect();
         self.poll_count -= taken.len();
-        self.earliest_deadline = self.polls.values().flatten().map(|poll| poll.deadline).min();
         taken
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.earliest_deadline
     }
 
     /// Returns the cached snapshot at `index` and renews its TTL.
@@ -181,9 +173,8 @@ mod tests {
         assert_eq!(inbound.wake(GROUP, RaftIndex(4)), []);
         assert_eq!(inbound.wake(VnodeId(2), RaftIndex(9)), []);
         assert_eq!(inbound.wake(GROUP, RaftIndex(5)), [(CALLER, RaftIndex(5))]);
-        let due =
-            inbound.next_deadline().into_iter().flat_map(|at| inbound.take_expired(at)).collect::<Vec<_>>();
-        assert_eq!((due, inbound.poll_count, inbound.next_deadline()), (vec![OTHER], 0, None));
+        assert_eq!(inbound.take_expired(Instant(199_999)), []);
+        assert_eq!((inbound.take_expired(Instant(200_000)), inbound.poll_count), (vec![OTHER], 0));
     }
 
     #[test]

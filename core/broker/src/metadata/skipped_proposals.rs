@@ -7,9 +7,9 @@ use bytes::Bytes;
 use metadata::vnode::{Command, Reply};
 use types::{RaftIndex, RangeId, RangeSeq, VnodeId};
 
-use super::forwarding::ForwardError;
 use super::origin::Origin;
 use super::{CLUSTER, Metadata};
+use crate::runtime::ProposalFailure;
 
 impl Metadata {
     /// Called after installing a snapshot, and when a leader reports the index of a forwarded proposal.
@@ -22,12 +22,12 @@ impl Metadata {
         };
         for (key, entry) in self.forwarder.committed_through(group, applied) {
             let inferred = (group != CLUSTER).then(|| self.infer_result(group, &entry)).flatten();
-            match inferred.and_then(|inferred| Some((self.vnode_proposals.remove(key.1)?, inferred))) {
+            match inferred.and_then(|inferred| Some((self.pending.remove(&key)?, inferred))) {
                 Some((proposal, (command, reply))) => {
-                    self.forwarder.remove(key);
-                    self.complete_or_redirect(group, proposal, &command, reply);
+                    self.forwarder.take(key);
+                    self.complete(group, proposal, &command, reply);
                 }
-                None => self.fail_forwarded(key, ForwardError::Unknown),
+                None => self.on_proposal_lost(key, ProposalFailure::Unknown),
             }
         }
     }

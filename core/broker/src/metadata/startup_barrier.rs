@@ -5,23 +5,22 @@
 //! has applied all entries of earlier terms. Any other node requests a read index once and waits until it has
 //! applied that index. After that, only normal replication lag remains.
 //!
-//! A vnode without a quorum never passes. After a grace period the node starts without it, and the vnode stays
-//! *unloaded*: its local state may be arbitrarily old, so nothing may be answered or deleted because of it.
+//! A vnode without a quorum never passes. After a grace period the node starts without it, and the vnode
+//! stays *unloaded*: its local state may be arbitrarily old, so nothing may be answered or deleted because of
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metadata::vnode::Ownership;
 use peer::Message;
-use peer::message::ReadIndexReply;
 use raft::Group;
-use types::{Instant, NodeId, RaftIndex, TokenRange, TopicId, TopicName, VnodeId};
+use types::{Instant, RaftIndex, TokenRange, TopicId, TopicName, VnodeId};
 
 use super::routing::token_of;
-use super::{CLUSTER, FIRST_VNODE, Metadata, MetadataEvent, forwarding};
-use crate::api::action::{Action, Actions};
-use crate::api::event::RpcId;
-use crate::mutants::Mutant;
+use super::{CLUSTER, FIRST_VNODE, Metadata, forwarding};
+use crate::runtime::tags::metadata::MetadataRpc;
+use crate::runtime::{InternalEvent, Lifecycle, Runtime};
 
 /// How long the start waits for vnodes of which most members are unreachable.
 const UNREACHABLE_GRACE: Duration = Duration::from_secs(2);
@@ -40,7 +39,7 @@ struct PartialStart {
 /// Progress of the startup barrier in each group.
 #[derive(Debug, Default)]
 pub(super) struct StartupBarrier {
-    rpcs: BTreeMap<RpcId, (VnodeId, NodeId)>,
+    in_flight: BTreeSet<VnodeId>,
     read_indexes: BTreeMap<VnodeId, RaftIndex>,
     done: BTreeSet<VnodeId>,
     cluster_done_at: Instant,
@@ -48,18 +47,15 @@ pub(super) struct StartupBarrier {
 }
 
 impl StartupBarrier {
-    fn is_in_flight(&self, group: VnodeId) -> bool {
-        self.rpcs.values().any(|(target, _)| *target == group)
-    }
-
-    /// Drops requests sent to `node` so that they are retried.
-    pub(super) fn on_peer_disconnected(&mut self, node: NodeId) {
-        self.rpcs.retain(|_, (_, target)| *target != node);
+    /// Without an index, the next tick asks again.
+    pub(super) fn on_read_index(&mut self, group: VnodeId, index: Option<RaftIndex>) {
+        self.in_flight.remove(&group);
+        self.read_indexes.extend(index.map(|index| (group, index)));
     }
 }
 
 impl Metadata {
-    /// Emits `ClusterRecovered` and then `Recovered`, once each.
+    /// Emits `ClusterRecovered` and then `MetadataRecovered`, once each.
     pub(super) fn report_recovery(&mut self) {
         if self.left_behind.is_some() {
             return;
@@ -72,7 +68,7 @@ impl Metadata {
             self.ready.0 = true;
             self.startup_barrier.cluster_done_at = self.now;
             self.cluster_changed = true;
-            self.events.push(MetadataEvent::ClusterRecovered);
+            self.emit(InternalEvent::ClusterRecovered);
         }
         // The cluster metadata comes first because it lists the vnodes.
         if !self.ready.0 {
@@ -86,10 +82,10 @@ impl Metadata {
             self.startup_barrier.partial = Some(PartialStart { loaded, ring_version });
         }
         self.ready.1 = true;
-        self.events.push(MetadataEvent::Recovered);
+        self.report(Lifecycle::MetadataRecovered);
     }
 
-    /// After a partial start, emits `VnodeLoaded` for each vnode that has passed the barrier or has a new
+    /// After a partial start, emits `VnodeRecovered` for each vnode that has passed the barrier or has a new
     /// token range. Called on every tick.
     pub(super) fn report_late_vnodes(&mut self) {
         let Some(before) = self.startup_barrier.partial.take() else { return };
@@ -100,7 +96,7 @@ impl Metadata {
         for (&vnode, tokens) in &loaded {
             if before.loaded.get(&vnode) != Some(tokens) {
                 let is_untouched = is_same_ring && !before.loaded.contains_key(&vnode);
-                self.events.push(MetadataEvent::VnodeLoaded { vnode, is_untouched });
+                self.report(Lifecycle::VnodeRecovered { vnode, is_untouched });
             }
         }
         self.startup_barrier.partial = (!is_complete).then_some(PartialStart { loaded, ..before });
@@ -114,9 +110,7 @@ impl Metadata {
                 .read_indexes
                 .get(&group)
                 .is_some_and(|index| self.applied_index(group) >= *index);
-            let mutant =
-                self.mutants.has(Mutant::SkipStartupBarrier) && self.applied_index(group) > RaftIndex::ZERO;
-            if leads || reached || mutant {
+            if leads || reached {
                 self.startup_barrier.done.insert(group);
             }
         }
@@ -126,14 +120,12 @@ impl Metadata {
     /// and missing from the local state.
     fn have_all_passed(&self) -> bool {
         let is_done = |group: VnodeId| self.startup_barrier.done.contains(&group);
-        self.required_groups().into_iter().all(is_done)
-            && (self.mutants.has(Mutant::ReadyUncovered) || self.is_covered(is_done))
+        self.required_groups().into_iter().all(is_done) && self.is_covered(is_done)
     }
 
     fn may_start_partially(&self) -> bool {
         let waited = self.now.since(self.startup_barrier.cluster_done_at);
-        if waited < UNREACHABLE_GRACE || self.connected.is_empty() || self.mutants.has(Mutant::AwaitAllVnodes)
-        {
+        if waited < UNREACHABLE_GRACE || self.connected.is_empty() {
             return false;
         }
         let (done, ring) = (&self.startup_barrier.done, self.ring_vnodes());
@@ -215,41 +207,21 @@ impl Metadata {
     }
 
     /// Requests a read index for each group that still needs one.
-    pub(super) fn send_startup_barrier_requests(&mut self, out: &mut Actions) {
+    pub(super) fn send_startup_barrier_requests(&mut self, rt: &mut Runtime) {
         if self.is_fully_loaded() {
             return;
         }
         for group in self.startup_groups() {
             let known = self.startup_barrier.read_indexes.contains_key(&group)
-                || self.startup_barrier.is_in_flight(group);
+                || self.startup_barrier.in_flight.contains(&group);
             if known || self.startup_barrier.done.contains(&group) || self.leads(group) {
                 continue;
             }
-            let Some(to) = self.read_index_target(group) else {
-                continue;
-            };
-            let rpc = self.allocate_rpc_id();
-            self.startup_barrier.rpcs.insert(rpc, (group, to));
-            let message = Message::ReadIndex { vnode: group };
-            out.push(Action::SendRequest { to, rpc, message, timeout: forwarding::RPC_TIMEOUT });
-        }
-    }
-
-    /// Handles the reply for a startup barrier or an ordinary read barrier. `None` means that the RPC failed
-    /// and will be retried.
-    pub(super) fn on_read_index_reply(&mut self, rpc_id: RpcId, reply: Option<&ReadIndexReply>) {
-        let Some((group, target)) = self.startup_barrier.rpcs.remove(&rpc_id) else {
-            return self.on_barrier_reply(rpc_id, reply);
-        };
-        match reply {
-            Some(ReadIndexReply::Ready(index)) => {
-                self.startup_barrier.read_indexes.insert(group, *index);
-                self.forwarder.set_hint(group, Some(target));
+            if let Some(to) = self.read_index_target(group) {
+                self.startup_barrier.in_flight.insert(group);
+                let message = Message::ReadIndex { vnode: group };
+                rt.call(to, MetadataRpc::StartupIndex(group), message, forwarding::RPC_TIMEOUT);
             }
-            Some(ReadIndexReply::NotLeader { hint }) => {
-                self.forwarder.set_hint(group, hint.filter(|hint| ![target, self.node()].contains(hint)));
-            }
-            Some(ReadIndexReply::Overloaded) | None => {}
         }
     }
 }

@@ -5,7 +5,14 @@ use types::VnodeId;
 
 use super::Metadata;
 use crate::api::stats::ClusterGauges;
-use crate::control::is_lagging;
+
+/// A member more than this many entries behind the commit index is lagging.
+const LAG_ENTRIES_MAX: u64 = 1_000;
+
+/// Whether `peer` is too far behind to count as a usable replica. Only meaningful on the leader.
+pub(crate) fn is_lagging(group: &raft::Group, peer: &raft::PeerView) -> bool {
+    peer.matched.0 + LAG_ENTRIES_MAX < group.commit().0
+}
 
 impl Metadata {
     /// Runs in time linear in the number of groups.

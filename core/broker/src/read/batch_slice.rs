@@ -9,15 +9,10 @@ use types::keyspace::KeyHash;
 use types::record::RecordScanner;
 use types::{Compression, KeySpan, Keyspace, Offset, SegmentId, WallTime};
 
-use crate::write::records::{decompress, uncompressed_len};
+use crate::write::records::{MalformedBatch, decompress, uncompressed_len};
 
 /// Below this size, recomputing the checksum is faster than deriving it from the stored one.
 const STORED_CRC_BYTES_MIN: u32 = 8 * 1024;
-
-/// A batch passed its checksum, but its records do not match its header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("batch contents do not match the batch header")]
-pub(crate) struct MalformedBatch;
 
 /// Consecutive records of one batch.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,16 +13,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use types::{Instant, RangeId, TopicId, TopicName, VnodeId, limits};
+use types::{RangeId, TopicId, TopicName, VnodeId, limits};
 use wire::Reason;
 
-use crate::api::action::Reply;
+use super::Reader;
+use super::report::{Checkpoint, Report};
+use super::state::{Read, ReadPurpose};
+use super::waiting::PendingFetch;
 use crate::api::event::RequestId;
-use crate::metadata::BarrierPurpose;
-use crate::mutants::Mutant;
-use crate::node::Node;
-use crate::read::fetch::{self, PendingFetch};
-use crate::read::reader::{ReadPurpose, Reader};
+use crate::context::Context;
+use crate::runtime::tags::Barrier;
+use crate::runtime::tags::read::ReadTimer;
+use crate::write::Writer;
 
 /// How long a reader waits for a high watermark that trails the acknowledged records.
 pub(super) const WATERMARK_WAIT: Duration = Duration::from_secs(1);
@@ -36,7 +38,6 @@ pub(crate) struct EndChecks {
     /// A vnode has an entry exactly while its barrier is in progress.
     rounds: BTreeMap<VnodeId, Round>,
     waiter_count: usize,
-    idle_check_at: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -57,147 +58,154 @@ struct Waiter {
     attempts: u8,
 }
 
-impl Node {
-    pub(super) fn must_confirm_end(&self) -> bool {
-        self.metadata_may_be_stale() && !self.ctx.config.has_mutant(Mutant::TrustLocalEnd)
-    }
-
-    /// Whether a barrier for the named topic would fail at once.
-    pub(super) fn is_cut_off_from_topic(&self, name: &[u8]) -> bool {
-        let meta = &self.ctx.meta;
-        self.must_confirm_end()
-            && TopicName::new(name).is_ok_and(|name| meta.is_cut_off_from(meta.vnode_for_name(&name)))
-    }
-
+impl Reader {
     /// Completes a fetch that has no records and will not wait for new ones.
-    pub(super) fn finish_empty_fetch(&mut self, id: RequestId, reader: Reader) {
-        match (reader.final_deadline, reader.failed()) {
-            (None, None) if self.must_confirm_end() && !reader.hit_filter_limit() => {
-                let topic = reader.id();
+    pub(super) fn finish_empty_fetch(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        id: RequestId,
+        read: Read,
+    ) {
+        match (read.final_deadline, read.failed()) {
+            (None, None) if ctx.meta.may_be_stale() && !read.hit_filter_limit() => {
+                let topic = read.id;
                 // The final pass would send these queries one at a time.
-                for position in reader.positions() {
+                for position in read.positions() {
                     let range = RangeId { topic, seq: position.range };
-                    if self.is_watermark_stale(range, reader.ticket) {
-                        self.query_watermark(range);
+                    if self.collector.watermarks.is_watermark_stale(ctx, range, read.ticket) {
+                        self.collector.watermarks.query_watermark(ctx, range);
                     }
                 }
-                self.reads.suspend(id, reader);
-                self.await_end_barrier(Waiter { id, topic, seek_ms: None, attempts: 0 });
+                self.collector.suspend(id, read);
+                self.await_end_barrier(ctx, writer, Waiter { id, topic, seek_ms: None, attempts: 0 });
             }
-            (Some(deadline), Some(fetch::Error::Unavailable))
-                if deadline > self.ctx.now && self.long_polls.has_capacity() =>
+            (Some(deadline), Some(Reason::Unavailable))
+                if deadline > ctx.rt.now && self.long_polls.has_capacity() =>
             {
-                self.start_long_poll(id, deadline, reader);
+                self.start_long_poll(ctx, writer, id, deadline, read);
             }
-            _ => self.reply_to_fetch(id, reader),
+            _ => self.reply_to_fetch(ctx, id, read),
         }
     }
 
-    pub(super) fn seek_after_barrier(&mut self, id: RequestId, topic: TopicId, at_ms: u64) {
-        self.await_end_barrier(Waiter { id, topic, seek_ms: Some(at_ms), attempts: 0 });
+    pub(super) fn seek_after_barrier(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        id: RequestId,
+        topic: TopicId,
+        at_ms: u64,
+    ) {
+        self.await_end_barrier(ctx, writer, Waiter { id, topic, seek_ms: Some(at_ms), attempts: 0 });
     }
 
-    fn await_end_barrier(&mut self, waiter: Waiter) {
-        let meta = &self.ctx.meta;
+    fn await_end_barrier(&mut self, ctx: &mut Context, writer: &Writer, waiter: Waiter) {
+        let meta = &ctx.meta;
         // A deletion is final, so it needs no confirmation.
         let Some(topic) = meta.state_for(waiter.topic).topic(waiter.topic) else {
-            return self.resume_end_waiter(&waiter);
+            return self.resume_end_waiter(ctx, writer, &waiter);
         };
         let vnode = meta.owner_of(waiter.topic).unwrap_or_else(|| meta.vnode_for_name(&topic.name));
-        let checks = &mut self.reads.end_checks;
+        let checks = &mut self.end_checks;
         if checks.waiter_count >= limits::PENDING_FETCHES_MAX {
-            return self.fail_end_waiter(&waiter, Reason::Overloaded);
+            return self.fail_end_waiter(ctx, &waiter, Reason::Overloaded);
         }
         checks.waiter_count += 1;
         match checks.rounds.get_mut(&vnode) {
             Some(round) => round.queued.push(waiter),
-            None => self.end_round(vnode).waiting.push(waiter),
+            None => self.end_round(ctx, vnode).waiting.push(waiter),
         }
     }
 
     /// The vnode's current round, which starts now if there is none.
-    fn end_round(&mut self, vnode: VnodeId) -> &mut Round {
-        self.reads.end_checks.rounds.entry(vnode).or_insert_with(|| {
-            self.ctx.start_read_barrier(BarrierPurpose::TopicEnd(vnode), [vnode]);
+    fn end_round(&mut self, ctx: &mut Context, vnode: VnodeId) -> &mut Round {
+        self.end_checks.rounds.entry(vnode).or_insert_with(|| {
+            ctx.meta.start_read_barrier(&mut ctx.rt, Barrier::TopicEnd(vnode), [vnode]);
             Round::default()
         })
     }
 
-    pub(crate) fn on_end_barrier(&mut self, vnode: VnodeId, confirmed: bool) {
-        let Some(round) = self.reads.end_checks.rounds.remove(&vnode) else { return };
-        self.reads.end_checks.waiter_count -= round.waiting.len();
+    pub(super) fn on_end_barrier(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        vnode: VnodeId,
+        confirmed: bool,
+    ) {
+        let round = self.end_checks.rounds.remove(&vnode).expect("a barrier has a round");
+        self.end_checks.waiter_count -= round.waiting.len();
         if !round.queued.is_empty() {
-            self.end_round(vnode).waiting = round.queued;
+            self.end_round(ctx, vnode).waiting = round.queued;
         }
         for waiter in round.waiting {
-            let has_moved = self.ctx.meta.owner_of(waiter.topic) != Some(vnode);
+            let has_moved = ctx.meta.owner_of(waiter.topic) != Some(vnode);
             if confirmed && !has_moved {
-                self.resume_end_waiter(&waiter);
+                self.resume_end_waiter(ctx, writer, &waiter);
             } else if confirmed && waiter.attempts + 1 < ATTEMPTS_MAX {
-                self.await_end_barrier(Waiter { attempts: waiter.attempts + 1, ..waiter });
+                self.await_end_barrier(ctx, writer, Waiter { attempts: waiter.attempts + 1, ..waiter });
             } else {
-                self.fail_end_waiter(&waiter, Reason::Unavailable);
+                self.fail_end_waiter(ctx, &waiter, Reason::Unavailable);
             }
         }
         if !confirmed {
-            round.idle_topics.iter().for_each(|topic| self.fail_idle_readers(topic));
+            round.idle_topics.iter().for_each(|topic| self.fail_idle_readers(ctx, topic));
         }
     }
 
-    fn resume_end_waiter(&mut self, &Waiter { id, topic, seek_ms, .. }: &Waiter) {
+    fn resume_end_waiter(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        &Waiter { id, topic, seek_ms, .. }: &Waiter,
+    ) {
         if let Some(at_ms) = seek_ms {
-            return self.start_seek(id, topic, at_ms);
+            return self.seeks.start_seek(ctx, writer, &mut self.collector.watermarks, id, topic, at_ms);
         }
-        let Some(mut reader) = self.reads.resume(id) else { return };
-        if let ReadPurpose::Fetch { member: Some(member), deadline, .. } = &reader.purpose {
-            if !self.has_member(&member.key, &member.cursor.member) {
-                // The member left, so its ranges are no longer its to read.
-                return self.reply_to_fetch(id, reader);
-            }
-            if self.assignment_changed(member) {
-                return self.start_fetch(id, member.request.clone(), *deadline, false);
-            }
-        }
-        reader.final_deadline = Some(self.ctx.now.plus(WATERMARK_WAIT));
-        reader.rescan(None);
-        self.continue_read(id, reader.without_waiting());
+        let Some(read) = self.collector.resume(id) else { return };
+        self.checkpoint(ctx, writer, id, read, Checkpoint::EndConfirmed);
     }
 
-    fn fail_end_waiter(&mut self, waiter: &Waiter, reason: Reason) {
-        if waiter.seek_ms.is_some() || self.reads.resume(waiter.id).is_some() {
-            self.ctx.reply(waiter.id, Reply::Failed(reason));
+    fn fail_end_waiter(&mut self, ctx: &mut Context, waiter: &Waiter, reason: Reason) {
+        if waiter.seek_ms.is_some() || self.collector.resume(waiter.id).is_some() {
+            ctx.reply(waiter.id, Err(reason));
         }
     }
 
     /// Starts barriers for the waiting polls and streams. Idle topics cost nothing while all peers are up.
-    pub(super) fn check_idle_readers(&mut self) {
-        if self.ctx.now < self.reads.end_checks.idle_check_at {
+    pub(super) fn check_idle_readers(&mut self, ctx: &mut Context) {
+        ctx.rt.after(IDLE_CHECK_INTERVAL, ReadTimer::IdleCheck);
+        let are_all_up = ctx.meta.cluster().nodes().all(|(node, _)| ctx.rt.liveness.is_up(node));
+        if are_all_up || !ctx.meta.may_be_stale() {
             return;
         }
-        self.reads.end_checks.idle_check_at = self.ctx.now.plus(IDLE_CHECK_INTERVAL);
-        let are_all_up = self.ctx.meta.cluster().nodes().all(|(node, _)| self.ctx.liveness.is_up(node));
-        if are_all_up || !self.must_confirm_end() {
-            return;
-        }
-        self.reads.end_checks.rounds.values_mut().for_each(|round| round.idle_topics.clear());
+        self.end_checks.rounds.values_mut().for_each(|round| round.idle_topics.clear());
         for topic in self.long_polls.topics() {
             let Ok(name) = TopicName::new(&topic) else { continue };
-            self.end_round(self.ctx.meta.vnode_for_name(&name)).idle_topics.push(topic);
+            let vnode = ctx.meta.vnode_for_name(&name);
+            self.end_round(ctx, vnode).idle_topics.push(topic);
         }
     }
 
-    fn fail_idle_readers(&mut self, topic: &[u8]) {
+    pub(super) fn fail_idle_readers(&mut self, ctx: &mut Context, topic: &[u8]) {
         for (id, pending) in self.long_polls.take_topic(topic) {
-            self.on_long_poll_ended(&pending);
+            self.on_long_poll_ended(ctx, id, &pending);
             match pending {
                 PendingFetch::StreamNoTopic
-                | PendingFetch::AtEnd(Reader { purpose: ReadPurpose::Stream { .. }, .. }) => {
-                    self.end_stream(id, Reason::Unavailable);
+                | PendingFetch::AtEnd(Read { purpose: ReadPurpose::Stream { .. }, .. }) => {
+                    self.report(ctx, Report::StreamUnavailable(id));
                 }
                 PendingFetch::NoTopic(..) | PendingFetch::AtEnd(_) => {
-                    self.ctx.reply(id, Reply::Failed(Reason::Unavailable));
+                    ctx.reply(id, Err(Reason::Unavailable));
                 }
             }
         }
     }
+}
+
+/// Whether a barrier for the named topic would fail at once.
+pub(crate) fn is_cut_off_from_topic(ctx: &Context, name: &[u8]) -> bool {
+    let meta = &ctx.meta;
+    ctx.meta.may_be_stale()
+        && TopicName::new(name).is_ok_and(|name| meta.is_cut_off_from(meta.vnode_for_name(&name)))
 }

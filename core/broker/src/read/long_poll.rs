@@ -1,11 +1,11 @@
 //! The table of pending long polls, like Kafka's fetch purgatory.
 //!
-//! Polls are indexed by topic and key span, by deadline, and by connection. The topic index uses names,
+//! Polls are indexed by topic and key span, and by connection. The topic index uses names,
 //! because the topic may not exist yet.
 //!
 //! Invariants:
-//! - Every poll is in all three indexes, and the table never exceeds its limit.
-//! - Polls are returned in a deterministic order: by id, or by deadline and then id.
+//! - Every poll is in both indexes, and the table never exceeds its limit.
+//! - Polls are returned in the order of their ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +13,9 @@ use bytes::Bytes;
 use types::cursor::SpanPosition;
 use types::{Instant, KeySpan};
 
+use super::positions::overlapping;
+use super::requests_of;
 use crate::api::event::{ConnectionId, RequestId};
-use crate::read::positions::overlapping;
 
 /// A poll with more spans is indexed under the entire keyspace, since most appends would wake it anyway.
 const SPANS_MAX: usize = 16;
@@ -47,12 +48,11 @@ pub(crate) struct LongPolls<T> {
     /// Request ids sort by connection, so this doubles as the connection index.
     entries: BTreeMap<RequestId, Entry<T>>,
     by_topic: BTreeMap<Bytes, SpanIndex>,
-    by_deadline: BTreeSet<(Instant, RequestId)>,
 }
 
 impl<T: Pollable> LongPolls<T> {
     pub(crate) fn new(max: usize) -> Self {
-        Self { max, entries: BTreeMap::new(), by_topic: BTreeMap::new(), by_deadline: BTreeSet::new() }
+        Self { max, entries: BTreeMap::new(), by_topic: BTreeMap::new() }
     }
 
     pub(crate) fn has_capacity(&self) -> bool {
@@ -66,16 +66,14 @@ impl<T: Pollable> LongPolls<T> {
             Some(positions) if (1..=SPANS_MAX).contains(&positions.len()) => {
                 positions.iter().map(|position| Some(position.span)).collect()
             }
-            Some(_) | None => vec![None],
+            _ => vec![None],
         };
         self.by_topic.entry(topic.clone()).or_default().extend(spans.iter().map(|span| (*span, id)));
-        self.by_deadline.insert((deadline, id));
         self.entries.insert(id, Entry { topic, spans, deadline, pending });
     }
 
-    fn remove(&mut self, id: RequestId) -> Option<T> {
+    pub(crate) fn take(&mut self, id: RequestId) -> Option<T> {
         let entry = self.entries.remove(&id)?;
-        self.by_deadline.remove(&(entry.deadline, id));
         if let Some(by_span) = self.by_topic.get_mut(&entry.topic) {
             for span in entry.spans {
                 by_span.remove(&(span, id));
@@ -88,7 +86,7 @@ impl<T: Pollable> LongPolls<T> {
     }
 
     fn remove_all(&mut self, ids: Vec<RequestId>) -> Vec<(RequestId, T)> {
-        ids.into_iter().filter_map(|id| self.remove(id).map(|pending| (id, pending))).collect()
+        ids.into_iter().filter_map(|id| self.take(id).map(|pending| (id, pending))).collect()
     }
 
     fn ids_of(&self, topic: &[u8]) -> Vec<RequestId> {
@@ -144,31 +142,14 @@ impl<T: Pollable> LongPolls<T> {
         self.by_topic.keys().cloned().collect()
     }
 
-    pub(crate) fn take(&mut self, id: RequestId) -> Option<T> {
-        self.remove(id)
-    }
-
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Removes and returns the polls whose deadline is at or before `now`.
-    pub(crate) fn take_due(&mut self, now: Instant) -> Vec<(RequestId, T)> {
-        let due = self.by_deadline.iter().take_while(|(deadline, _)| *deadline <= now);
-        let ids = due.map(|(_, id)| *id).collect();
-        self.remove_all(ids)
-    }
-
     /// Removes and returns a connection's polls.
     pub(crate) fn take_connection(&mut self, connection: ConnectionId) -> Vec<(RequestId, T)> {
-        let first = RequestId { connection, number: 0 };
-        let last = RequestId { connection, number: u64::MAX };
-        let ids = self.entries.range(first..=last).map(|(id, _)| *id).collect();
+        let ids = self.entries.range(requests_of(connection)).map(|(id, _)| *id).collect();
         self.remove_all(ids)
-    }
-
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 }
 
@@ -249,7 +230,7 @@ mod tests {
     }
 
     fn empty(polls: &LongPolls<u8>) -> bool {
-        polls.entries.is_empty() && polls.by_topic.is_empty() && polls.by_deadline.is_empty()
+        polls.entries.is_empty() && polls.by_topic.is_empty()
     }
 
     #[test]
@@ -263,19 +244,10 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_are_inclusive_and_in_order() {
-        let mut polls = polls();
-        assert_eq!(polls.next_deadline(), Some(Instant(10)));
-        assert_eq!(polls.take_due(Instant(9)), []);
-        assert_eq!(polls.take_due(Instant(20)), [(id(1, 2), 1), (id(2, 1), 2)]);
-        assert_eq!(polls.next_deadline(), Some(Instant(30)));
-    }
-
-    #[test]
     fn take_connection_removes_only_its_polls() {
         let mut polls = polls();
         assert_eq!(polls.take_connection(ConnectionId(1)), [(id(1, 1), 0), (id(1, 2), 1)]);
-        assert_eq!(polls.take_due(Instant(99)), [(id(2, 1), 2)]);
+        assert_eq!(polls.take_topic(b"a"), [(id(2, 1), 2)]);
         assert!(empty(&polls));
     }
 }

@@ -1,4 +1,4 @@
-//! What it takes to browse a topic: its layout, and fetches that read only a part of it.
+//! The layout of a topic, from which a client plans a scan.
 //!
 //! The HTTP API or the client plans the scan and filters the records, so that none of this runs in the core.
 
@@ -6,42 +6,23 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use metadata::vnode::Vnode;
-use types::{KeySpan, Offset, RangeId, TopicId};
+use types::{Offset, RangeId, TopicId};
 use wire::Reason;
-pub use wire::scan::{Layout, RangeLayout};
+use wire::scan::{Layout, RangeLayout};
 
-use crate::api::action::Reply;
 use crate::api::event::RequestId;
-use crate::auth::{Operation, Session};
-use crate::node::Node;
+use crate::api::session::{Operation, Session};
+use crate::auth;
+use crate::context::Context;
 
-/// Narrows a [`Fetch`](crate::Fetch).
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Scan {
-    /// Reads only the ranges that cover this span, which must lie within one position of the cursor. The
-    /// reply has all their records, including those of other spans.
-    pub span: Option<KeySpan>,
-    /// Stops before this offset of the range that `span` is positioned in.
-    pub until: Option<Offset>,
-}
-
-impl Scan {
-    /// Maximum records per reply.
-    pub const RECORDS_MAX: u32 = 4096;
-    /// Maximum uncompressed bytes per reply, unless its only record is larger.
-    pub const BYTES_MAX: usize = 4 * 1024 * 1024;
-}
-
-impl Node {
-    /// Replies with the layout of a topic that the session may consume.
-    pub(crate) fn describe_layout(&mut self, id: RequestId, session: &Session, topic: Option<&Bytes>) {
-        let name = topic.cloned().unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, &name) {
-            return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
-        }
-        let layout = self.topic(&name).and_then(|topic| layout(self.ctx.meta.state_for(topic), topic));
-        self.ctx.reply(id, layout.map_or(Reply::Failed(Reason::NoSuchTopic), Reply::Layout));
+/// Replies with the layout of a topic that the session may consume.
+pub(crate) fn describe_layout(ctx: &mut Context, id: RequestId, session: &Session, topic: Option<&Bytes>) {
+    let name = topic.cloned().unwrap_or_default();
+    if !auth::is_authorized(ctx, session, Operation::Consume, &name) {
+        return ctx.reply(id, Err(Reason::PermissionDenied));
     }
+    let layout = ctx.meta.topic(&name).and_then(|topic| layout(ctx.meta.state_for(topic), topic));
+    ctx.reply(id, layout.map(|layout| wire::Payload::Layout(Box::new(layout))).ok_or(Reason::NoSuchTopic));
 }
 
 fn layout(vnode: &Vnode, topic: TopicId) -> Option<Layout> {

@@ -14,19 +14,25 @@ use metadata::vnode::Segment;
 use storage::store;
 use types::cursor::{Cursor, SpanPosition};
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, WallTime, limits};
-use wire::Reason;
+use wire::{Payload, Reason};
 
-use crate::api::action::{LogEvent, Reply};
+use super::high_watermark::locate::Location;
+use super::high_watermark::{WatermarkWaiter, Watermarks};
+use super::{Reader, positions};
+use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
-use crate::auth::{Operation, Role, Session};
-use crate::node::{Node, StoreWaiter};
-use crate::read::positions;
-use crate::read::reader::Location;
-use crate::replica::{ReplicaResponse, storage_error};
+use crate::api::reply::Reply;
+use crate::api::session::{Operation, Role, Session};
+use crate::auth;
+use crate::context::Context;
+use crate::replica::storage_error;
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::read::ReadIo;
+use crate::write::{Writer, ended_before};
 
 /// A timestamp lookup in progress.
 #[derive(Debug)]
-pub(crate) struct Seek {
+struct Seek {
     topic: TopicId,
     at: WallTime,
     /// Final positions.
@@ -39,7 +45,10 @@ pub(crate) struct Seek {
     tried: Vec<NodeId>,
 }
 
-pub(crate) type Seeks = BTreeMap<RequestId, Seek>;
+#[derive(Debug, Default)]
+pub(super) struct Seeks {
+    waiting: BTreeMap<RequestId, Seek>,
+}
 
 /// The next step for one position.
 enum SeekStep {
@@ -52,64 +61,83 @@ enum SeekStep {
     Descend(Vec<SpanPosition>),
 }
 
-impl Node {
+impl Reader {
     /// Replies with a cursor at the first record appended at or after `at_ms`.
-    pub(crate) fn seek_time(&mut self, id: RequestId, session: &Session, topic: Option<&Bytes>, at_ms: u64) {
+    pub(crate) fn seek_time(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        id: RequestId,
+        session: &Session,
+        topic: Option<&Bytes>,
+        at_ms: u64,
+    ) {
         let name = topic.map(|topic| &topic[..]).unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, name) && !self.has_role(session, Role::Operator) {
-            return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
+        if !auth::is_authorized(ctx, session, Operation::Consume, name)
+            && !auth::has_role(ctx, session, Role::Operator)
+        {
+            return ctx.reply(id, Err(Reason::PermissionDenied));
         }
-        let Some(topic) = topic.and_then(|name| self.topic(name)) else {
-            return self.ctx.reply(id, Reply::Failed(Reason::NoSuchTopic));
+        let Some(topic) = topic.and_then(|name| ctx.meta.topic(name)) else {
+            return ctx.reply(id, Err(Reason::NoSuchTopic));
         };
         // Any seek but one to the beginning may stop at the end of a range.
-        if at_ms > 0 && self.must_confirm_end() {
-            return self.seek_after_barrier(id, topic, at_ms);
+        if at_ms > 0 && ctx.meta.may_be_stale() {
+            return self.seek_after_barrier(ctx, writer, id, topic, at_ms);
         }
-        self.start_seek(id, topic, at_ms);
+        self.seeks.start_seek(ctx, writer, &mut self.collector.watermarks, id, topic, at_ms);
     }
+}
 
-    pub(super) fn start_seek(&mut self, id: RequestId, topic: TopicId, at_ms: u64) {
-        if self.ctx.meta.state_for(topic).topic(topic).is_none() {
-            return self.ctx.reply(id, Reply::Failed(Reason::NoSuchTopic));
+impl Seeks {
+    pub(super) fn start_seek(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        watermarks: &mut Watermarks,
+        id: RequestId,
+        topic: TopicId,
+        at_ms: u64,
+    ) {
+        if ctx.meta.state_for(topic).topic(topic).is_none() {
+            return ctx.reply(id, Err(Reason::NoSuchTopic));
         }
-        let full_span = self.ctx.meta.state_for(topic).full_span_of(topic);
+        let full_span = ctx.meta.state_for(topic).full_span_of(topic);
         let beginning = positions::resolve(&[], &[], full_span.as_slice());
-        let (at, ticket) = (WallTime(at_ms), self.watermarks.next_ticket());
+        let (at, ticket) = (WallTime(at_ms), watermarks.next_ticket());
         let mut seek = Seek { topic, at, found: Vec::new(), pending: Vec::new(), ticket, tried: Vec::new() };
         match at_ms {
             0 => seek.found = beginning,
-            u64::MAX => seek.pending = self.leaf_positions(topic),
+            u64::MAX => seek.pending = leaf_positions(ctx, topic),
             _ => seek.pending = beginning,
         }
-        self.continue_seek(id, seek);
+        self.continue_seek(ctx, writer, watermarks, id, seek);
     }
 
-    /// One position for each range that has no children.
-    fn leaf_positions(&self, topic: TopicId) -> Vec<SpanPosition> {
-        let leaves = self.ctx.meta.state_for(topic).leaf_ranges_of(topic);
-        leaves
-            .map(|(id, range)| SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO })
-            .collect()
-    }
-
-    fn continue_seek(&mut self, id: RequestId, mut seek: Seek) {
+    fn continue_seek(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        watermarks: &mut Watermarks,
+        id: RequestId,
+        mut seek: Seek,
+    ) {
         while let Some(position) = seek.pending.pop() {
-            match self.seek_step(&seek, position) {
+            match seek_step(ctx, writer, watermarks, &seek, position) {
                 SeekStep::Found(position) => seek.found.push(position),
                 SeekStep::Descend(positions) => seek.pending.extend(positions),
                 SeekStep::QueryReplica(position, segment) => {
-                    let local = self.ctx.config.node;
-                    let node = self.next_read_replica(segment, position.next, &[]).unwrap_or(local);
+                    let local = ctx.rt.config.node;
+                    let node = ctx.next_read_replica(segment, position.next, &[]).unwrap_or(local);
                     seek.pending.push(position);
-                    return self.send_seek(id, seek, node, segment);
+                    return self.send_seek(ctx, id, seek, node, segment);
                 }
                 SeekStep::AwaitWatermark(position, range) => {
                     seek.pending.push(position);
-                    if !self.await_watermark_for_seek(id, range) {
-                        return self.ctx.reply(id, Reply::Failed(Reason::Unavailable));
+                    if !watermarks.await_watermark(ctx, range, WatermarkWaiter::Seek(id)) {
+                        return ctx.reply(id, Err(Reason::Unavailable));
                     }
-                    self.seeks.insert(id, seek);
+                    self.waiting.insert(id, seek);
                     return;
                 }
             }
@@ -118,131 +146,77 @@ impl Node {
         positions.sort_unstable_by_key(|position| position.span.start());
         let positions = positions::coalesce(positions);
         let reply = if positions.len() <= limits::CURSOR_POSITIONS_MAX {
-            Reply::Cursor(Cursor { topic: seek.topic, member: None, positions }.encode())
+            Reply::Ok(Payload::Cursor(Cursor { topic: seek.topic, member: None, positions }.encode()))
         } else {
             Reply::Failed(Reason::InternalError)
         };
-        self.ctx.reply(id, reply);
+        ctx.reply(id, reply);
     }
 
-    fn send_seek(&mut self, id: RequestId, seek: Seek, node: NodeId, segment: SegmentId) {
+    fn send_seek(&mut self, ctx: &mut Context, id: RequestId, seek: Seek, node: NodeId, segment: SegmentId) {
         let at = seek.at;
-        self.seeks.insert(id, seek);
-        self.request_replica(
-            node,
-            StoreWaiter::Seek { id, segment },
-            store::Request::SeekTime { segment, at },
-        );
+        self.waiting.insert(id, seek);
+        ctx.request_replica(node, ReadIo::Seek { id, segment }, store::Request::SeekTime { segment, at });
     }
 
     /// Resumes or fails a seek that was waiting for a high watermark.
-    pub(crate) fn on_seek_watermark(&mut self, id: RequestId, succeeded: bool) {
-        let Some(seek) = self.seeks.remove(&id) else { return };
+    pub(super) fn on_seek_watermark(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        watermarks: &mut Watermarks,
+        id: RequestId,
+        succeeded: bool,
+    ) {
+        let seek = self.waiting.remove(&id).expect("a seek waits for its watermark");
         if succeeded {
-            self.continue_seek(id, seek);
+            self.continue_seek(ctx, writer, watermarks, id, seek);
         } else {
-            self.ctx.reply(id, Reply::Failed(Reason::Unavailable));
-        }
-    }
-
-    fn seek_step(&self, seek: &Seek, position: SpanPosition) -> SeekStep {
-        let vnode = self.ctx.meta.state_for(seek.topic);
-        let range = RangeId { topic: seek.topic, seq: position.range };
-        if self.is_watermark_stale(range, seek.ticket) {
-            return SeekStep::AwaitWatermark(position, range);
-        }
-        // Do not report the end of a range while its high watermark is unknown.
-        let active = vnode.active_segment(range).map(|(_, active)| active.start.max(position.next));
-        if active.is_some_and(|from| self.locate(range, from) == Location::Unknown) {
-            return SeekStep::AwaitWatermark(position, range);
-        }
-        if seek.at == WallTime(u64::MAX) {
-            return SeekStep::Found(SpanPosition { next: self.readable_end(range), ..position });
-        }
-        // Skip empty segments, whose replicas may never have been created.
-        let has_records = |segment: &Segment| {
-            let from = position.next.max(segment.start);
-            segment.end().map_or_else(|| self.locate(range, from) != Location::End, |end| end > from)
-        };
-        // A segment's seal time is at least its last append time.
-        let candidate = vnode.segments_of(range).find(|(id, segment)| {
-            has_records(segment)
-                && segment.sealed_at().is_none_or(|sealed| sealed >= seek.at)
-                && !self.ended_before(*id, segment, seek.at)
-        });
-        if let Some((segment, entry)) = candidate {
-            if !entry.is_active() && self.are_replicas_removed(entry) {
-                // Stop before the lost segment, so that the reader learns of it.
-                return SeekStep::Found(SpanPosition { next: position.next.max(entry.start), ..position });
-            }
-            return SeekStep::QueryReplica(
-                SpanPosition { next: position.next.max(entry.start), ..position },
-                segment,
-            );
-        }
-        let end = SpanPosition { next: self.readable_end(range), ..position };
-        let mut children = vec![end];
-        // Each parent of a merge continues independently. Both find the same offset in the child.
-        match positions::advance_to_children(vnode, seek.topic, &mut children, 0, |_| true) {
-            Some(_) => SeekStep::Descend(children),
-            None => SeekStep::Found(end),
+            ctx.reply(id, Err(Reason::Unavailable));
         }
     }
 
     /// Continues the seek, or retries a failed request on the next replica.
-    pub(crate) fn on_seek_reply(
+    pub(super) fn on_seek_reply(
         &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        watermarks: &mut Watermarks,
         node: NodeId,
-        id: RequestId,
-        segment: SegmentId,
+        (id, segment): (RequestId, SegmentId),
         response: ReplicaResponse,
     ) {
-        let error = match response.into_store_reply() {
-            store::Reply::OffsetForTime(offset) => return self.on_seek_result(id, segment, Ok(offset)),
-            store::Reply::Failed(error) => error,
-            reply @ (store::Reply::Created
-            | store::Reply::Appended { .. }
-            | store::Reply::Read(_)
-            | store::Reply::Fenced(_)
-            | store::Reply::Sealed(_)
-            | store::Reply::Rebuilt(_)
-            | store::Reply::Quarantined
-            | store::Reply::Verified(_)
-            | store::Reply::Deleted
-            | store::Reply::Inspected(_)) => storage_error(format!("unexpected reply to a seek: {reply:?}")),
+        let mut seek = self.waiting.remove(&id).expect("a seek waits for its replica request");
+        let position = *seek.pending.last().expect("the request was sent for this position");
+        let result = match response.into_store_reply() {
+            store::Reply::OffsetForTime(offset) => Ok(offset),
+            store::Reply::Failed(error) => Err(error),
+            reply => Err(storage_error(format!("unexpected reply to a seek: {reply:?}"))),
         };
-        let Some(mut seek) = self.seeks.remove(&id) else { return };
         seek.tried.push(node);
-        let from = seek.pending.last().map_or(Offset::ZERO, |position| position.next);
-        match self.next_read_replica(segment, from, &seek.tried) {
-            Some(next) => self.send_seek(id, seek, next, segment),
-            None => {
-                self.seeks.insert(id, seek);
-                self.on_seek_result(id, segment, Err(error));
-            }
+        if result.is_err()
+            && let Some(next) = ctx.next_read_replica(segment, position.next, &seek.tried)
+        {
+            return self.send_seek(ctx, id, seek, next, segment);
         }
-    }
-
-    fn on_seek_result(&mut self, id: RequestId, segment: SegmentId, result: Result<Offset, store::Error>) {
-        let Some(mut seek) = self.seeks.remove(&id) else { return };
         seek.tried.clear();
-        let Some(position) = seek.pending.pop() else { return };
+        seek.pending.pop();
         let offset = match result {
             Ok(offset) => offset,
             // The segment was sealed empty and deleted, or its topic was deleted. Search again without it.
-            Err(store::Error::NoSuchSegment) if !self.ctx.meta.contains_segment(segment) => {
+            Err(store::Error::NoSuchSegment) if !ctx.meta.contains_segment(segment) => {
                 seek.pending.push(position);
-                return self.continue_seek(id, seek);
+                return self.continue_seek(ctx, writer, watermarks, id, seek);
             }
             // This is backpressure, not a storage failure.
-            Err(store::Error::Overloaded) => return self.ctx.reply(id, Reply::Failed(Reason::Overloaded)),
+            Err(store::Error::Overloaded) => return ctx.reply(id, Err(Reason::Overloaded)),
             Err(error) => {
                 let (offset, detail) = (position.next, error.to_string());
-                self.ctx.log(LogEvent::ReadFailed { segment, offset, detail });
-                return self.ctx.reply(id, Reply::Failed(Reason::Storage));
+                ctx.log(LogEvent::ReadFailed { segment, offset, detail });
+                return ctx.reply(id, Err(Reason::Storage));
             }
         };
-        let entry = self.ctx.meta.state_for(segment.range.topic).segment(segment);
+        let entry = ctx.meta.state_for(segment.range.topic).segment(segment);
         let end = entry.and_then(Segment::end);
         // The end of the active segment is a valid result, because future appends will be later.
         match end {
@@ -250,13 +224,74 @@ impl Node {
             Some(_) => seek.found.push(SpanPosition { next: offset, ..position }),
             // Clamp to the high watermark. Records beyond it may never commit.
             None => {
-                let next = self
-                    .high_watermark(segment.range)
+                let next = watermarks
+                    .high_watermark(ctx, writer, segment.range)
                     .map_or(offset, |end| offset.min(end))
                     .max(position.next);
                 seek.found.push(SpanPosition { next, ..position });
             }
         }
-        self.continue_seek(id, seek);
+        self.continue_seek(ctx, writer, watermarks, id, seek);
+    }
+}
+
+/// One position for each range that has no children.
+fn leaf_positions(ctx: &Context, topic: TopicId) -> Vec<SpanPosition> {
+    let leaves = ctx.meta.state_for(topic).leaf_ranges_of(topic);
+    leaves.map(|(id, range)| SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO }).collect()
+}
+
+fn seek_step(
+    ctx: &Context,
+    writer: &Writer,
+    watermarks: &Watermarks,
+    seek: &Seek,
+    position: SpanPosition,
+) -> SeekStep {
+    let vnode = ctx.meta.state_for(seek.topic);
+    let range = RangeId { topic: seek.topic, seq: position.range };
+    if watermarks.is_watermark_stale(ctx, range, seek.ticket) {
+        return SeekStep::AwaitWatermark(position, range);
+    }
+    // Do not report the end of a range while its high watermark is unknown.
+    let active = vnode.active_segment(range).map(|(_, active)| active.start.max(position.next));
+    if active.is_some_and(|from| watermarks.locate(ctx, writer, range, from) == Location::Unknown) {
+        return SeekStep::AwaitWatermark(position, range);
+    }
+    if seek.at == WallTime(u64::MAX) {
+        return SeekStep::Found(SpanPosition {
+            next: watermarks.readable_end(ctx, writer, range),
+            ..position
+        });
+    }
+    // Skip empty segments, whose replicas may never have been created.
+    let has_records = |segment: &Segment| {
+        let from = position.next.max(segment.start);
+        segment
+            .end()
+            .map_or_else(|| watermarks.locate(ctx, writer, range, from) != Location::End, |end| end > from)
+    };
+    // A segment's seal time is at least its last append time.
+    let candidate = vnode.segments_of(range).find(|(id, segment)| {
+        has_records(segment)
+            && segment.sealed_at().is_none_or(|sealed| sealed >= seek.at)
+            && !ended_before(ctx, *id, segment, seek.at)
+    });
+    if let Some((segment, entry)) = candidate {
+        if !entry.is_active() && ctx.are_replicas_removed(entry) {
+            // Stop before the lost segment, so that the reader learns of it.
+            return SeekStep::Found(SpanPosition { next: position.next.max(entry.start), ..position });
+        }
+        return SeekStep::QueryReplica(
+            SpanPosition { next: position.next.max(entry.start), ..position },
+            segment,
+        );
+    }
+    let end = SpanPosition { next: watermarks.readable_end(ctx, writer, range), ..position };
+    let mut children = vec![end];
+    // Each parent of a merge continues independently. Both find the same offset in the child.
+    match positions::advance_to_children(vnode, seek.topic, &mut children, 0, |_| true) {
+        Some(_) => SeekStep::Descend(children),
+        None => SeekStep::Found(end),
     }
 }

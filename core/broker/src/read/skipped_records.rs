@@ -15,12 +15,14 @@ use std::time::Duration;
 use metadata::vnode::Segment;
 use types::cursor::SpanPosition;
 use types::{GroupName, Instant, Offset, RangeId, RangeSeq, SegmentId, TopicId};
+use wire::Reason;
 
+use super::positions;
+use super::state::Read;
 use crate::api::maintenance_config::{LogEvent, SkipOrigin};
-use crate::node::Node;
-use crate::read::reader::Reader;
-use crate::read::{fetch, positions};
-use crate::write::data_loss::Gaps;
+use crate::context::Context;
+use crate::runtime::InternalEvent;
+use crate::write::Gaps;
 
 /// Maximum number of corrupt offset spans remembered.
 const CORRUPT_SPANS_MAX: usize = 256;
@@ -85,15 +87,15 @@ impl SkipTracker {
         self.corrupt.push_back((segment, from, to));
     }
 
-    /// If a message about `reader` may be logged now, returns the number suppressed since the previous one.
+    /// If a message about `read` may be logged now, returns the number suppressed since the previous one.
     fn throttle_log(
         &mut self,
-        reader: (TopicId, Option<GroupName>),
+        read: (TopicId, Option<GroupName>),
         now: Instant,
         interval: Duration,
         max: usize,
     ) -> Option<u64> {
-        if let Some(throttle) = self.throttles.get_mut(&reader) {
+        if let Some(throttle) = self.throttles.get_mut(&read) {
             if now.since(throttle.logged_at) < interval {
                 throttle.suppressed = throttle.suppressed.saturating_add(1);
                 return None;
@@ -107,132 +109,121 @@ impl SkipTracker {
                 .throttles
                 .iter()
                 .min_by_key(|(_, throttle)| throttle.logged_at)
-                .map(|(reader, _)| reader.clone());
+                .map(|(read, _)| read.clone());
             oldest.map(|oldest| self.throttles.remove(&oldest));
         }
-        self.throttles.insert(reader, LogThrottle { logged_at: now, suppressed: 0 });
+        self.throttles.insert(read, LogThrottle { logged_at: now, suppressed: 0 });
         Some(0)
     }
-}
 
-impl Node {
-    /// The start of a topic's retained records. A new reader that starts here has missed nothing.
-    pub(super) fn earliest_positions(&self, topic: TopicId) -> Vec<SpanPosition> {
-        let vnode = self.ctx.meta.state_for(topic);
-        let start_of = |position: SpanPosition| {
-            let range = RangeId { topic, seq: position.range };
-            let first = vnode.segments_of(range).next().map(|(_, segment)| segment.start);
-            let start = first.or_else(|| Some(vnode.range(range)?.sealed_end))?;
-            // Lost records are reported even to a new reader.
-            (Gaps::between(vnode, range, Offset::ZERO..start).offsets() == 0)
-                .then_some((start, first.is_none()))
-        };
-        let is_gone = |position| start_of(position).is_some_and(|(_, is_empty)| is_empty);
-        let mut all = positions::resolve(&[], &[], vnode.full_span_of(topic).as_slice());
-        let mut index = 0;
-        while let Some(&position) = all.get(index) {
-            all[index].next = start_of(position).map_or(Offset::ZERO, |(start, _)| start);
-            let children = if is_gone(position) {
-                positions::advance_to_children(vnode, topic, &mut all, index, is_gone)
-            } else {
-                None
-            };
-            index = children.map_or(index + 1, |children| children.start);
-        }
-        all
-    }
-
-    /// Counts the expired records that a reader without a position passed by starting at the earliest positions.
-    pub(super) fn count_skips_at_start(&mut self, topic: TopicId, group: Option<GroupName>) {
-        let vnode = self.ctx.meta.state_for(topic);
+    /// Counts the expired records that a reader without a position passed by starting at the earliest
+    /// positions.
+    pub(super) fn count_skips_at_start(
+        &mut self,
+        ctx: &mut Context,
+        topic: TopicId,
+        group: Option<GroupName>,
+    ) {
+        let vnode = ctx.meta.state_for(topic);
         let skips = vnode.ranges_of(topic).filter_map(|(id, range)| {
             let to = vnode.segments_of(id).next().map_or(range.sealed_end, |(_, segment)| segment.start);
             let from = SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO };
             (to > from.next).then(|| (from, to, Gaps::between(vnode, id, from.next..to)))
         });
         for (from, to, gaps) in skips.collect::<Vec<_>>() {
-            self.log_skip((topic, group.clone()), SkipOrigin::Start, from, to, gaps);
+            self.log_skip(ctx, (topic, group.clone()), SkipOrigin::Start, from, to, gaps);
         }
     }
 
-    /// The range's sealed end, if all offsets from `next` up to it are gone. `None` if there are no such
-    /// offsets or some are still stored.
-    pub(crate) fn end_of_expired(&self, range: RangeId, next: Offset) -> Option<Offset> {
-        let vnode = self.ctx.meta.state_for(range.topic);
-        let end = vnode.range(range)?.sealed_end;
-        // Do not wait for a record in the active segment, which may stay empty for a long time.
-        (end > next && vnode.segment_at(range, next).is_none_or(|(_, entry)| entry.start >= end))
-            .then_some(end)
-    }
-
-    /// Moves a reader from `position` to `to`, over offsets that are in no segment. Returns `false` if it must
-    /// stop there instead, in which case it has gone on to its next range, or if its scan ends there.
-    pub(crate) fn skip_absent_records(
+    /// Moves a reader from `position` to `to`, over offsets that are in no segment. Returns `false` if it
+    /// must stop there instead, in which case it has gone on to its next range, or if its scan ends there.
+    pub(super) fn skip_absent_records(
         &mut self,
-        reader: &mut Reader,
+        ctx: &mut Context,
+        read: &mut Read,
         position: SpanPosition,
         to: Offset,
     ) -> bool {
-        let range = RangeId { topic: reader.id(), seq: position.range };
-        let to = reader.scan.until.map_or(to, |until| to.min(until));
-        let gaps = Gaps::between(self.ctx.meta.state_for(range.topic), range, position.next..to);
-        self.skip_or_stop(reader, position, to, gaps) && reader.scan.until != Some(to)
+        let range = RangeId { topic: read.id, seq: position.range };
+        let to = read.scan.until.map_or(to, |until| to.min(until));
+        let gaps = Gaps::between(ctx.meta.state_for(range.topic), range, position.next..to);
+        self.skip_or_stop(ctx, read, position, to, gaps) && read.scan.until != Some(to)
     }
 
-    fn skip_or_stop(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset, gaps: Gaps) -> bool {
-        if gaps.offsets() > 0 && self.ctx.config.retention.stop_at_loss {
-            reader.fail_range(fetch::Error::DataLoss);
+    fn skip_or_stop(
+        &mut self,
+        ctx: &mut Context,
+        read: &mut Read,
+        position: SpanPosition,
+        to: Offset,
+        gaps: Gaps,
+    ) -> bool {
+        if gaps.offsets() > 0 && ctx.rt.config.retention.stop_at_loss {
+            read.fail_range(Reason::DataLoss);
             return false;
         }
-        self.record_skip(reader, position, to, gaps);
-        reader.move_to(to);
+        self.record_skip(ctx, read, position, to, gaps);
+        read.move_to(to);
         true
     }
 
     /// Moves a reader past records of a sealed segment that no replica has intact.
-    pub(crate) fn skip_corrupt_records(
+    pub(super) fn skip_corrupt_records(
         &mut self,
-        reader: &mut Reader,
+        ctx: &mut Context,
+        read: &mut Read,
         segment: SegmentId,
         from: Offset,
         resumes: Offset,
     ) {
-        let end = self.ctx.meta.state_for(segment.range.topic).segment(segment).and_then(Segment::end);
+        let end = ctx.meta.state_for(segment.range.topic).segment(segment).and_then(Segment::end);
         let to = end.map_or(resumes, |end| resumes.min(end));
-        self.prioritize_scrub(segment);
-        match reader.current() {
+        ctx.emit(InternalEvent::ReadFailed(segment));
+        match read.current() {
             Some((range, position)) if range == segment.range && position.next == from && to > from => {
-                self.skips.record_corruption(segment, from, to);
-                let to = reader.scan.until.map_or(to, |until| to.min(until));
-                self.skip_or_stop(reader, position, to, Gaps { records: to.since(from), reserved: 0 });
+                self.record_corruption(segment, from, to);
+                let to = read.scan.until.map_or(to, |until| to.min(until));
+                self.skip_or_stop(ctx, read, position, to, Gaps { records: to.since(from), reserved: 0 });
             }
             // The reader has moved, or there is no later offset to resume at.
-            Some(_) | None => reader.fail_range(fetch::Error::Storage),
+            _ => read.fail_range(Reason::Storage),
         }
     }
 
     /// The corrupt spans of `range` that readers have skipped, as (segment, start, exclusive end).
-    pub(crate) fn corrupt_spans(&self, range: RangeId) -> impl Iterator<Item = (SegmentId, Offset, Offset)> {
+    pub(super) fn corrupt_spans(
+        &self,
+        ctx: &Context,
+        range: RangeId,
+    ) -> impl Iterator<Item = (SegmentId, Offset, Offset)> {
         let of_range = move |(segment, ..): &(SegmentId, Offset, Offset)| {
-            segment.range == range && self.ctx.meta.contains_segment(*segment)
+            segment.range == range && ctx.meta.contains_segment(*segment)
         };
-        self.skips.corrupt.iter().copied().filter(of_range)
+        self.corrupt.iter().copied().filter(of_range)
     }
 
-    fn record_skip(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset, gaps: Gaps) {
+    fn record_skip(
+        &mut self,
+        ctx: &mut Context,
+        read: &mut Read,
+        position: SpanPosition,
+        to: Offset,
+        gaps: Gaps,
+    ) {
         let lost = if gaps.reserved > 0 { wire::response::Page::LOST_UNKNOWN } else { gaps.records };
-        reader.lost_offsets = reader.lost_offsets.saturating_add(lost);
-        reader.expired_offsets += to.since(position.next).saturating_sub(gaps.offsets());
-        if reader.scan.until.is_some() {
+        read.lost_offsets = read.lost_offsets.saturating_add(lost);
+        read.expired_offsets += to.since(position.next).saturating_sub(gaps.offsets());
+        if read.scan.until.is_some() {
             // Someone is browsing. No consumer has missed these records, so no alert should fire.
             return;
         }
-        let origin = if reader.is_positioned() { SkipOrigin::Cursor } else { SkipOrigin::Start };
-        self.log_skip((reader.id(), reader.group().cloned()), origin, position, to, gaps);
+        let origin = if read.positioned { SkipOrigin::Cursor } else { SkipOrigin::Start };
+        self.log_skip(ctx, (read.id, read.group.clone()), origin, position, to, gaps);
     }
 
     fn log_skip(
         &mut self,
+        ctx: &mut Context,
         (topic, group): (TopicId, Option<GroupName>),
         origin: SkipOrigin,
         position: SpanPosition,
@@ -243,18 +234,17 @@ impl Node {
         let span = (position.span.start(), position.span.end());
         let key = SkipKey { topic, group: group.clone(), range: position.range, span, from: position.next };
         let (skips_max, interval) =
-            (self.ctx.config.retention.skips_max, self.ctx.config.retention.skip_log_interval);
-        let offsets = self.skips.count(key, to, skips_max);
+            (ctx.rt.config.retention.skips_max, ctx.rt.config.retention.skip_log_interval);
+        let offsets = self.count(key, to, skips_max);
         if offsets == 0 {
             return;
         }
         let offsets = offsets.saturating_sub(gaps.reserved);
         // For a reader of part of a range, the count is only an upper bound.
-        let exact =
-            self.ctx.meta.state_for(topic).range(range).is_some_and(|range| range.span == position.span);
-        let suppressed = self.skips.throttle_log((topic, group.clone()), self.ctx.now, interval, skips_max);
-        self.ctx.log_maintenance(LogEvent::Skipped {
-            topic: self.topic_display_name(topic),
+        let exact = ctx.meta.state_for(topic).range(range).is_some_and(|range| range.span == position.span);
+        let suppressed = self.throttle_log((topic, group.clone()), ctx.rt.now, interval, skips_max);
+        ctx.rt.log_maintenance(LogEvent::Skipped {
+            topic: ctx.meta.topic_display_name(topic),
             group: group.map(|group| types::name::escape(group.as_bytes())),
             range,
             to,
@@ -266,6 +256,40 @@ impl Node {
             suppressed,
         });
     }
+}
+
+/// The start of a topic's retained records. A new reader that starts here has missed nothing.
+pub(crate) fn earliest_positions(ctx: &Context, topic: TopicId) -> Vec<SpanPosition> {
+    let vnode = ctx.meta.state_for(topic);
+    let start_of = |position: SpanPosition| {
+        let range = RangeId { topic, seq: position.range };
+        let first = vnode.segments_of(range).next().map(|(_, segment)| segment.start);
+        let start = first.or_else(|| Some(vnode.range(range)?.sealed_end))?;
+        // Lost records are reported even to a new reader.
+        (Gaps::between(vnode, range, Offset::ZERO..start).offsets() == 0).then_some((start, first.is_none()))
+    };
+    let is_gone = |position| start_of(position).is_some_and(|(_, is_empty)| is_empty);
+    let mut all = positions::resolve(&[], &[], vnode.full_span_of(topic).as_slice());
+    let mut index = 0;
+    while let Some(&position) = all.get(index) {
+        all[index].next = start_of(position).map_or(Offset::ZERO, |(start, _)| start);
+        let children = if is_gone(position) {
+            positions::advance_to_children(vnode, topic, &mut all, index, is_gone)
+        } else {
+            None
+        };
+        index = children.map_or(index + 1, |children| children.start);
+    }
+    all
+}
+
+/// The range's sealed end, if all offsets from `next` up to it are gone. `None` if there are no such
+/// offsets or some are still stored.
+pub(super) fn end_of_expired(ctx: &Context, range: RangeId, next: Offset) -> Option<Offset> {
+    let vnode = ctx.meta.state_for(range.topic);
+    let end = vnode.range(range)?.sealed_end;
+    // Do not wait for a record in the active segment, which may stay empty for a long time.
+    (end > next && vnode.segment_at(range, next).is_none_or(|(_, entry)| entry.start >= end)).then_some(end)
 }
 
 #[cfg(test)]

@@ -6,107 +6,88 @@
 //! - Appends to a replica stay in order, and other requests to that replica follow them.
 //! - Remote appends are sent first, so that the network round trip overlaps with the local write.
 
-use std::collections::BTreeMap;
-
 use storage::format::batch::Batch;
 use storage::store::Request;
 use types::{NodeId, SegmentId, limits};
 
-use crate::node::{Context, StoreWaiter};
-use crate::write::range_writer::EPOCH_FIRST;
+use super::{EPOCH_FIRST, Replicas};
+use crate::metadata::Metadata;
+use crate::runtime::Runtime;
+use crate::runtime::tags::Io;
+use crate::runtime::tags::write::{WriteIo, WriteStep};
 
 /// Avoids repeated reallocation while a group fills.
 const GROUP_INITIAL_CAPACITY: usize = 32;
 
-/// Appends waiting for the end of the event batch.
-#[derive(Debug, Default)]
-pub(crate) struct AppendBatcher {
-    groups: BTreeMap<(NodeId, SegmentId), AppendGroup>,
-}
-
 /// The pending appends for one replica.
 #[derive(Debug)]
-struct AppendGroup {
-    /// The merged waiter of all the appends.
-    waiter: StoreWaiter,
+pub(super) struct AppendGroup {
+    /// The merged step of all the appends.
+    step: WriteStep,
     batches: Vec<Batch>,
     bytes: u64,
 }
 
 impl AppendGroup {
-    /// Accounts for one more batch if the waiters can be merged and the size limits allow it.
-    fn try_reserve(&mut self, waiter: StoreWaiter, bytes: u64) -> bool {
+    /// Accounts for one more batch if the steps can be merged and the size limits allow it.
+    fn try_reserve(&mut self, step: WriteStep, bytes: u64) -> bool {
         let bytes = self.bytes.saturating_add(bytes);
         let fits = self.batches.len() < limits::APPEND_GROUP_BATCHES && bytes <= limits::APPEND_GROUP_BYTES;
-        let Some(waiter) = self.waiter.merge(waiter).filter(|_| fits) else { return false };
-        (self.waiter, self.bytes) = (waiter, bytes);
+        let Some(step) = self.step.merge(step).filter(|_| fits) else { return false };
+        (self.step, self.bytes) = (step, bytes);
         true
     }
 }
 
-impl AppendBatcher {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.groups.is_empty()
-    }
-}
-
-impl Context {
-    /// Queues an append to a local or remote replica under the segment's initial epoch. The reply goes to
-    /// `waiter`, which may be merged with those of adjacent appends.
-    pub(crate) fn append_to_replica(
+impl Replicas {
+    /// Queues an append to a local or remote replica under the segment's initial epoch. Its tag may be merged
+    /// with those of adjacent appends.
+    pub(crate) fn append(
         &mut self,
+        rt: &mut Runtime,
+        meta: &Metadata,
         node: NodeId,
-        waiter: StoreWaiter,
-        segment: SegmentId,
+        tag: WriteIo,
         batch: Batch,
     ) {
-        let (key, bytes) = ((node, segment), batch.header.frame_len());
-        let admitted = self
-            .append_batcher
-            .groups
-            .get_mut(&key)
-            .and_then(|group| group.try_reserve(waiter, bytes).then_some(group));
-        let group = match admitted {
+        let (WriteIo(segment, step), bytes) = (tag, batch.header.frame_len());
+        let existing = self.appends.get_mut(&(node, segment));
+        let group = match existing.and_then(|group| group.try_reserve(step, bytes).then_some(group)) {
             Some(group) => group,
             None => {
-                self.flush_appends_to(node, segment);
-                let new = AppendGroup { waiter, batches: Vec::with_capacity(GROUP_INITIAL_CAPACITY), bytes };
-                self.append_batcher.groups.entry(key).or_insert(new)
+                self.flush_appends_to(rt, meta, node, segment);
+                let new = AppendGroup { step, batches: Vec::with_capacity(GROUP_INITIAL_CAPACITY), bytes };
+                self.appends.entry((node, segment)).or_insert(new)
             }
         };
         group.batches.push(batch);
         if group.bytes >= limits::APPEND_GROUP_BYTES {
-            self.flush_appends_to(node, segment);
+            self.flush_appends_to(rt, meta, node, segment);
         }
     }
 
-    /// Sends the queued appends for one replica.
-    pub(crate) fn flush_appends_to(&mut self, node: NodeId, segment: SegmentId) {
-        if let Some(group) = self.append_batcher.groups.remove(&(node, segment)) {
-            self.send_append_group(node, segment, group);
-        }
+    pub(super) fn take_appends(&mut self, node: NodeId, segment: SegmentId) -> Option<(Io, Request)> {
+        let AppendGroup { step, batches, .. } = self.appends.remove(&(node, segment))?;
+        Some((WriteIo(segment, step).into(), Request::Append { segment, epoch: EPOCH_FIRST, batches }))
     }
 
-    /// Sends all queued appends.
-    pub(crate) fn flush_appends(&mut self) {
-        if self.append_batcher.is_empty() {
-            return;
-        }
-        let local_node = self.config.node;
-        let (local, remote): (Vec<_>, Vec<_>) = std::mem::take(&mut self.append_batcher.groups)
-            .into_iter()
-            .partition(|((node, _), _)| *node == local_node);
-        for ((node, segment), group) in remote.into_iter().chain(local) {
-            self.send_append_group(node, segment, group);
-        }
-    }
-
-    fn send_append_group(
+    pub(super) fn flush_appends_to(
         &mut self,
+        rt: &mut Runtime,
+        meta: &Metadata,
         node: NodeId,
         segment: SegmentId,
-        AppendGroup { waiter, batches, .. }: AppendGroup,
     ) {
-        self.request_replica(node, waiter, Request::Append { segment, epoch: EPOCH_FIRST, batches });
+        if let Some((tag, request)) = self.take_appends(node, segment) {
+            self.request(rt, meta, node, tag, request);
+        }
+    }
+
+    pub(super) fn flush_appends(&mut self, rt: &mut Runtime, meta: &Metadata) {
+        let mut replicas: Vec<_> = self.appends.keys().copied().collect();
+        replicas.sort_by_key(|(node, _)| *node == rt.config.node);
+        for (node, segment) in replicas {
+            self.flush_appends_to(rt, meta, node, segment);
+        }
     }
 }

@@ -10,7 +10,7 @@ use storage::disk::{self, ErrorKind};
 use storage::store::{self, FailReason};
 use types::Instant;
 
-use crate::admin::explain::Cause;
+use crate::api::stats::StorageFailures;
 
 /// How long a disk is still reported after it was last slow.
 const SLOW_REPORT_DURATION: Duration = Duration::from_secs(60);
@@ -21,21 +21,10 @@ const SLOW_APPEND_STREAK: u32 = 8;
 /// The disk also counts as slow while a single append has been pending for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 
-/// The next step for a full volume.
-pub(crate) const FREE_SPACE: &str = "grow the volume, delete a topic or shorten retention; the next write that \
-                                     succeeds there clears this report";
-
-/// Storage errors and corrupt replicas since startup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StorageFailures {
-    /// The volume was full.
-    pub enospc: u64,
-    /// The device failed.
-    pub eio: u64,
-    /// The volume was read-only.
-    pub erofs: u64,
-    /// Corruption and all other errors.
-    pub other: u64,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DiskProblem {
+    Failing(FailReason),
+    Slow,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -113,34 +102,14 @@ impl DiskHealth {
         self.slow_at = Some(now);
     }
 
-    /// Explains why writes on this node fail or are slow, or returns `None` if the disk looks healthy. `node`
-    /// is this node's name.
-    pub(crate) fn cause(&self, now: Instant, node: &str) -> Option<Cause> {
+    /// Why writes on this node fail or are slow, and for how long. `None` if the disk looks healthy.
+    pub(crate) fn problem(&self, now: Instant) -> Option<(DiskProblem, Duration)> {
         if let Some((since, reason)) = self.failing {
-            let since = Some(now.since(since));
-            return Some(match reason {
-                FailReason::Enospc => {
-                    let text = format!(
-                        "the volume of {node} is full: it rejects appends, but reads, commits, \
-                         deletions and retention continue"
-                    );
-                    Cause::stalled("full", text, FREE_SPACE).since(since)
-                }
-                FailReason::Erofs => {
-                    let text = format!("the volume of {node} is read-only");
-                    Cause::stalled("read_only", text, "remount the volume read-write").since(since)
-                }
-                FailReason::Eio | FailReason::Other => {
-                    let text = format!("writes to the disk of {node} are failing");
-                    Cause::stalled("disk_failing", text, "repair or replace the disk").since(since)
-                }
-            });
+            return Some((DiskProblem::Failing(reason), now.since(since)));
         }
         let stuck = self.sampled.map(|(_, since)| since).filter(|since| now.since(*since) >= STUCK_AFTER);
         let slow = stuck.or(self.slow_at.filter(|at| now.since(*at) < SLOW_REPORT_DURATION))?;
-        let text = format!("the disk of {node} is slow and is delaying writes");
-        let next = "check the disk; ranges that it lags on move to other nodes if any are available";
-        Some(Cause::waiting("slow_disk", text, next).since(Some(now.since(slow))))
+        Some((DiskProblem::Slow, now.since(slow)))
     }
 }
 
@@ -161,18 +130,20 @@ mod tests {
     fn reports_first_failure_time_and_last_reason_until_a_write_succeeds() {
         let mut health = DiskHealth::default();
         let at = |seconds| Instant(0).plus(Duration::from_secs(seconds));
-        assert!(health.cause(at(0), "n1").is_none());
+        assert!(health.problem(at(0)).is_none());
         health.on_reply(at(1), ID, &failed(ErrorKind::NotFound));
-        assert!(health.cause(at(1), "n1").is_none(), "a single-file error is not a disk failure");
+        assert!(health.problem(at(1)).is_none(), "a single-file error is not a disk failure");
         health.on_reply(at(2), ID, &failed(ErrorKind::Io));
         health.on_reply(at(3), ID, &failed(ErrorKind::Full));
-        let cause = format!("{:?}", health.cause(at(5), "n1").unwrap());
-        assert!(cause.contains("\"full\"") && cause.contains("Some(3s)"), "{cause}");
+        assert_eq!(
+            health.problem(at(5)),
+            Some((DiskProblem::Failing(FailReason::Enospc), Duration::from_secs(3)))
+        );
         health.on_reply(at(6), ID, &store::Reply::Appended { end: Offset(1) });
-        assert!(health.cause(at(6), "n1").is_none());
+        assert!(health.problem(at(6)).is_none());
         health.mark_slow(at(7));
-        assert!(format!("{:?}", health.cause(at(8), "n1").unwrap()).contains("slow_disk"));
-        assert!(health.cause(at(68), "n1").is_none());
+        assert_eq!(health.problem(at(8)).unwrap().0, DiskProblem::Slow);
+        assert!(health.problem(at(68)).is_none());
         assert_eq!(health.failures, StorageFailures { enospc: 1, eio: 1, erofs: 0, other: 1 });
     }
 
@@ -183,7 +154,7 @@ mod tests {
             health.sampled = Some((ID, now));
             now = now.plus(Duration::from_millis(millis));
             health.on_reply(now, ID, &store::Reply::Appended { end: Offset(1) });
-            health.cause(now, "n1").is_some()
+            health.problem(now).is_some()
         };
         assert!(!is_slow_after(30_000) && !is_slow_after(1));
         assert!((1..SLOW_APPEND_STREAK).all(|_| !is_slow_after(200)));

@@ -9,40 +9,31 @@
 //!
 //! A node that has deleted a replica therefore always knows not to recreate it.
 
-use metadata::vnode::Segment;
-use peer::message::replica;
+use peer::message::replica::{Error, Reply};
 use storage::store::Request;
 use types::SegmentId;
 
-use crate::mutants::Mutant;
-use crate::node::Node;
-use crate::write::range_writer::EPOCH_FIRST;
+use super::EPOCH_FIRST;
+use crate::metadata::Metadata;
 
-impl Node {
-    /// Returns a refusal if a peer's request would break either rule.
-    pub(super) fn guard_replica_request(&self, request: &Request) -> Option<replica::Reply> {
-        match request {
-            Request::Create { segment, epoch, .. } if *epoch == EPOCH_FIRST => {
-                let sealed = self.is_sealed_or_deleted(*segment)
-                    && !self.ctx.config.has_mutant(Mutant::RecreateSealed);
-                let epoch = EPOCH_FIRST.next();
-                sealed.then_some(replica::Reply::Failed(replica::Error::Fenced { epoch }))
-            }
-            // The peer retries, or orphan GC deletes the replica later.
-            Request::Delete { segment } => {
-                (!self.is_sealed_or_deleted(*segment)).then_some(replica::Reply::NotServed)
-            }
-            _ => None,
+/// Refuses a peer's request that would break either rule.
+pub(super) fn check(meta: &Metadata, request: &Request) -> Result<(), Reply> {
+    match *request {
+        Request::Create { segment, epoch: EPOCH_FIRST, .. } if is_sealed_or_deleted(meta, segment) => {
+            Err(Reply::Failed(Error::Fenced { epoch: EPOCH_FIRST.next() }))
         }
+        // The peer retries, or orphan GC deletes the replica later.
+        Request::Delete { segment } if !is_sealed_or_deleted(meta, segment) => Err(Reply::NotServed),
+        _ => Ok(()),
     }
+}
 
-    /// Whether the local metadata shows the segment as sealed or deleted. False for a segment that it has not
-    /// seen yet.
-    fn is_sealed_or_deleted(&self, segment: SegmentId) -> bool {
-        let vnode = self.ctx.meta.state_for(segment.range.topic);
-        if vnode.references_segment(segment) {
-            return vnode.segment(segment).is_some_and(|entry: &Segment| !entry.is_active());
-        }
-        vnode.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
+/// Whether the local metadata shows the segment as sealed or deleted. False for a segment that it has not
+/// seen yet.
+fn is_sealed_or_deleted(meta: &Metadata, segment: SegmentId) -> bool {
+    let vnode = meta.state_for(segment.range.topic);
+    if vnode.references_segment(segment) {
+        return vnode.segment(segment).is_some_and(|entry| !entry.is_active());
     }
+    vnode.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use peer::message::replica::{self, Frame, ReplicaRequest};
 use storage::disk;
 use storage::format::batch::{Batch, Header, Seed};
-use storage::store::{Damage, DamageClass, Error, Extent, FailReason, Reply, Report, Request, State};
+use storage::store::{Error, Reply, Report, Request};
 use types::{SegmentId, limits};
 
 /// A frame that fails its checksums or uses a newer format.
@@ -37,9 +37,7 @@ pub(super) fn to_peer(request: &Request, bulk: bool) -> ReplicaRequest {
         Request::SeekTime { at, .. } => replica::Request::SeekTime { at: *at },
         Request::Fence { epoch, .. } => replica::Request::Fence { epoch: *epoch },
         Request::Seal { end, at, .. } => replica::Request::Seal { end: *end, at: *at },
-        Request::Quarantine { reason, .. } => {
-            replica::Request::Quarantine { reason: reason_to_peer(*reason) }
-        }
+        Request::Quarantine { reason, .. } => replica::Request::Quarantine { reason: *reason },
         Request::Verify { .. } => replica::Request::Verify,
         Request::Delete { .. } => replica::Request::Delete,
         Request::Inspect { .. } => replica::Request::Inspect,
@@ -70,9 +68,7 @@ pub(super) fn from_peer(message: ReplicaRequest) -> Result<Request, InvalidFrame
         replica::Request::SeekTime { at } => Request::SeekTime { segment, at },
         replica::Request::Fence { epoch } => Request::Fence { segment, epoch },
         replica::Request::Seal { end, at } => Request::Seal { segment, end, at },
-        replica::Request::Quarantine { reason } => {
-            Request::Quarantine { segment, reason: reason_from_peer(reason) }
-        }
+        replica::Request::Quarantine { reason } => Request::Quarantine { segment, reason },
         replica::Request::Verify => Request::Verify { segment },
         replica::Request::Delete => Request::Delete { segment },
         replica::Request::Inspect => Request::Inspect { segment },
@@ -90,15 +86,15 @@ pub(super) fn reply_to_peer(segment: SegmentId, reply: Reply) -> replica::Reply 
             replica::Reply::Read(batches.iter().map(|batch| encode_frame(batch, seed)).collect())
         }
         Reply::OffsetForTime(offset) => replica::Reply::OffsetForTime(offset),
-        Reply::Fenced(extent) => replica::Reply::Fenced(extent_to_peer(extent)),
-        Reply::Sealed(extent) => replica::Reply::Sealed(extent_to_peer(extent)),
+        Reply::Fenced(extent) => replica::Reply::Fenced(extent),
+        Reply::Sealed(extent) => replica::Reply::Sealed(extent),
         Reply::Quarantined => replica::Reply::Quarantined,
         Reply::Verified(Report { records, bytes, damage }) => {
-            replica::Reply::Verified { records, bytes, damage: damage.map(damage_to_peer) }
+            replica::Reply::Verified { records, bytes, damage }
         }
         Reply::Deleted => replica::Reply::Deleted,
-        Reply::Inspected(extent) => replica::Reply::Inspected(extent_to_peer(extent)),
-        Reply::Rebuilt(extent) => replica::Reply::Rebuilt(extent_to_peer(extent)),
+        Reply::Inspected(extent) => replica::Reply::Inspected(extent),
+        Reply::Rebuilt(extent) => replica::Reply::Rebuilt(extent),
         Reply::Failed(error) => replica::Reply::Failed(error_to_peer(&error)),
     }
 }
@@ -118,15 +114,15 @@ pub(super) fn reply_from_peer(segment: SegmentId, reply: replica::Reply) -> Opti
             }
         }
         replica::Reply::OffsetForTime(offset) => Reply::OffsetForTime(offset),
-        replica::Reply::Fenced(extent) => Reply::Fenced(extent_from_peer(extent)),
-        replica::Reply::Sealed(extent) => Reply::Sealed(extent_from_peer(extent)),
+        replica::Reply::Fenced(extent) => Reply::Fenced(extent),
+        replica::Reply::Sealed(extent) => Reply::Sealed(extent),
         replica::Reply::Quarantined => Reply::Quarantined,
         replica::Reply::Verified { records, bytes, damage } => {
-            Reply::Verified(Report { records, bytes, damage: damage.map(damage_from_peer) })
+            Reply::Verified(Report { records, bytes, damage })
         }
         replica::Reply::Deleted => Reply::Deleted,
-        replica::Reply::Inspected(extent) => Reply::Inspected(extent_from_peer(extent)),
-        replica::Reply::Rebuilt(extent) => Reply::Rebuilt(extent_from_peer(extent)),
+        replica::Reply::Inspected(extent) => Reply::Inspected(extent),
+        replica::Reply::Rebuilt(extent) => Reply::Rebuilt(extent),
         replica::Reply::Failed(error) => Reply::Failed(error_from_peer(error)),
         replica::Reply::NotServed | replica::Reply::TooLarge => return None,
     })
@@ -159,72 +155,6 @@ fn decode_frame(frame: Frame, seed: Seed) -> Result<Batch, InvalidFrame> {
     if batch.is_intact(seed) { Ok(batch) } else { Err(InvalidFrame) }
 }
 
-fn extent_to_peer(extent: Extent) -> replica::Extent {
-    let Extent { base, end, bytes, epoch, last_append, rebuilding, state } = extent;
-    let state = match state {
-        State::Active => replica::State::Active,
-        State::Sealed => replica::State::Sealed,
-        State::Stopped(reason) => replica::State::Stopped(reason_to_peer(reason)),
-        State::Quarantined(reason) => replica::State::Quarantined(reason_to_peer(reason)),
-    };
-    replica::Extent { base, end, bytes, epoch, last_append, rebuilding, state }
-}
-
-fn extent_from_peer(extent: replica::Extent) -> Extent {
-    let replica::Extent { base, end, bytes, epoch, last_append, rebuilding, state } = extent;
-    let state = match state {
-        replica::State::Active => State::Active,
-        replica::State::Sealed => State::Sealed,
-        replica::State::Stopped(reason) => State::Stopped(reason_from_peer(reason)),
-        replica::State::Quarantined(reason) => State::Quarantined(reason_from_peer(reason)),
-    };
-    Extent { base, end, bytes, epoch, last_append, rebuilding, state }
-}
-
-fn reason_to_peer(reason: FailReason) -> replica::FailReason {
-    match reason {
-        FailReason::Enospc => replica::FailReason::Enospc,
-        FailReason::Eio => replica::FailReason::Eio,
-        FailReason::Erofs => replica::FailReason::Erofs,
-        FailReason::Other => replica::FailReason::Other,
-    }
-}
-
-fn reason_from_peer(reason: replica::FailReason) -> FailReason {
-    match reason {
-        replica::FailReason::Enospc => FailReason::Enospc,
-        replica::FailReason::Eio => FailReason::Eio,
-        replica::FailReason::Erofs => FailReason::Erofs,
-        replica::FailReason::Other => FailReason::Other,
-    }
-}
-
-fn damage_to_peer(damage: Damage) -> replica::Damage {
-    let Damage { position, offset, class, resume_at } = damage;
-    let class = match class {
-        DamageClass::Header => replica::DamageClass::Header,
-        DamageClass::Payload => replica::DamageClass::Payload,
-        DamageClass::Order => replica::DamageClass::Order,
-        DamageClass::Truncated => replica::DamageClass::Truncated,
-        DamageClass::Unsupported => replica::DamageClass::Unsupported,
-        DamageClass::Meta => replica::DamageClass::Meta,
-    };
-    replica::Damage { position, offset, class, resume_at }
-}
-
-fn damage_from_peer(damage: replica::Damage) -> Damage {
-    let replica::Damage { position, offset, class, resume_at } = damage;
-    let class = match class {
-        replica::DamageClass::Header => DamageClass::Header,
-        replica::DamageClass::Payload => DamageClass::Payload,
-        replica::DamageClass::Order => DamageClass::Order,
-        replica::DamageClass::Truncated => DamageClass::Truncated,
-        replica::DamageClass::Unsupported => DamageClass::Unsupported,
-        replica::DamageClass::Meta => DamageClass::Meta,
-    };
-    Damage { position, offset, class, resume_at }
-}
-
 fn error_to_peer(error: &Error) -> replica::Error {
     match error {
         Error::NoSuchSegment => replica::Error::NoSuchSegment,
@@ -235,8 +165,8 @@ fn error_to_peer(error: &Error) -> replica::Error {
         Error::OutOfRange { base } => replica::Error::OutOfRange { base: *base },
         Error::EndOfData { end } => replica::Error::EndOfData { end: *end },
         Error::CannotSeal { end } => replica::Error::CannotSeal { end: *end },
-        Error::Damaged(damage) => replica::Error::Damaged(damage_to_peer(*damage)),
-        Error::Quarantined(reason) => replica::Error::Quarantined(reason_to_peer(*reason)),
+        Error::Damaged(damage) => replica::Error::Damaged(*damage),
+        Error::Quarantined(reason) => replica::Error::Quarantined(*reason),
         Error::Storage(error) => replica::Error::Storage { detail: truncate_detail(&error.to_string()) },
         Error::Overloaded => replica::Error::Overloaded,
     }
@@ -252,8 +182,8 @@ fn error_from_peer(error: replica::Error) -> Error {
         replica::Error::OutOfRange { base } => Error::OutOfRange { base },
         replica::Error::EndOfData { end } => Error::EndOfData { end },
         replica::Error::CannotSeal { end } => Error::CannotSeal { end },
-        replica::Error::Damaged(damage) => Error::Damaged(damage_from_peer(damage)),
-        replica::Error::Quarantined(reason) => Error::Quarantined(reason_from_peer(reason)),
+        replica::Error::Damaged(damage) => Error::Damaged(damage),
+        replica::Error::Quarantined(reason) => Error::Quarantined(reason),
         // The text may come from a different build, so decode it leniently and use it only for display.
         replica::Error::Storage { detail } => storage_error(String::from_utf8_lossy(&detail).into_owned()),
         replica::Error::Overloaded => Error::Overloaded,
@@ -271,6 +201,7 @@ pub(super) fn truncate_detail(text: &str) -> Bytes {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use storage::format::batch::{Flags, Producer};
+    use storage::store::{Damage, DamageClass, Extent, FailReason, State};
     use types::{Epoch, Offset, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime};
 
     use super::*;

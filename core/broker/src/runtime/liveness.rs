@@ -10,7 +10,7 @@
 //! | no report | alive | suspect, or unknown if never seen |
 //!
 //! - A connected peer can be suspect, because a connection is slow to notice a dead peer. It is never dead.
-//! - A peer that has withdrawn or fallen silent (`node::health`) counts as disconnected and dead.
+//! - A peer that has withdrawn or fallen silent (`health`) counts as disconnected and dead.
 //! - Suspect and unknown peers are not treated as dead.
 //! - Reports about an older incarnation do not apply to the current one.
 

@@ -1,5 +1,200 @@
-//! Facilities that every part of the node uses: peer liveness, seeded randomness and store request tracking.
+//! The mechanisms that every owner shares: clocks, randomness, the timer queue, the RPC table and the queue
+//! that `node` drains.
+//!
+//! Nothing here calls an owner. One that waits for something leaves a [tag](tags), and `node` returns it
+//! together with the result.
 
+mod event;
 pub(crate) mod liveness;
-pub(crate) mod rng;
-pub(crate) mod store_waiter;
+mod rpc;
+pub(crate) mod scan;
+mod space;
+pub(crate) mod tags;
+mod timers;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use peer::Message;
+use types::{Instant, NodeId, Rng, WallTime};
+
+use crate::api::action::{Action, Actions, LogEvent, StopReason};
+use crate::api::config::Config;
+use crate::api::event::{CallId, RequestId, RpcId};
+use crate::api::maintenance_config;
+use crate::api::reply::Reply;
+use crate::api::trace::TraceEvent;
+use crate::cluster_clock::{ClockStatus, FUTURE_MS};
+
+pub(crate) use event::{
+    ClusterResult, Completion, InternalEvent, Lifecycle, ProposalError, ProposalFailure, ReplicaResponse,
+    VnodeResult,
+};
+pub(crate) use timers::Timers;
+
+/// The node's lifecycle phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// `replicas` is their number once the store has started.
+    Recovering {
+        replicas: Option<usize>,
+        metadata: bool,
+    },
+    Serving,
+    /// The metadata upgraded to a version that this build does not support.
+    Suspended,
+    Stopped,
+}
+
+#[derive(Debug)]
+pub(crate) struct Runtime {
+    pub(crate) config: Config,
+    pub(crate) now: Instant,
+    pub(crate) wall: WallTime,
+    pub(crate) clock: Option<ClockStatus>,
+    pub(crate) phase: Phase,
+    pub(crate) liveness: liveness::Liveness,
+    pub(crate) space: space::Space,
+    pub(crate) timers: Timers<tags::Timer>,
+    pub(crate) rpcs: rpc::RpcTable<tags::Rpc>,
+    /// Actions for the driver.
+    pub(crate) out: Actions,
+    /// `None` unless the driver collects traces.
+    pub(crate) trace_events: Option<Vec<TraceEvent>>,
+    /// One generator for each half of the 128-bit seed.
+    rng: [Rng; 2],
+    shutting_down: bool,
+    events: VecDeque<InternalEvent>,
+    completions: VecDeque<Completion>,
+}
+
+impl Runtime {
+    pub(crate) fn new(config: Config) -> Self {
+        Self {
+            now: Instant(0),
+            wall: WallTime(0),
+            clock: None,
+            phase: Phase::Recovering { replicas: None, metadata: false },
+            liveness: liveness::Liveness::new(config.node),
+            space: space::Space::default(),
+            timers: Timers::default(),
+            rpcs: rpc::RpcTable::default(),
+            out: Vec::new(),
+            trace_events: None,
+            rng: [Rng::new(config.seed as u64), Rng::new((config.seed >> 64) as u64)],
+            shutting_down: false,
+            events: VecDeque::new(),
+            completions: VecDeque::new(),
+            config,
+        }
+    }
+
+    /// A number for ids that must be unique but need not be hard to guess.
+    pub(crate) fn random(&mut self) -> u128 {
+        let [low, high] = self.rng.each_mut().map(Rng::u64);
+        // Mix both halves, so that a weak half of the seed does not weaken the output.
+        u128::from(low.rotate_left(32) ^ high) << 64 | u128::from(low.wrapping_add(high))
+    }
+
+    /// Whether `at` must have come from a wrong clock. Only a time that was confirmed can show that.
+    pub(crate) fn is_future(&self, at: WallTime) -> bool {
+        at.0 > self.wall.0.saturating_add(FUTURE_MS)
+            && self.clock.as_ref().is_some_and(|clock| clock.was_confirmed)
+    }
+
+    /// Announces `event` to every owner once the current handler has returned.
+    pub(crate) fn emit(&mut self, event: InternalEvent) {
+        self.events.push_back(event);
+    }
+
+    /// Queues a result for the owner that waits for it.
+    pub(crate) fn complete(&mut self, completion: Completion) {
+        self.completions.push_back(completion);
+    }
+
+    /// Emitted events come first, so that all consequences of one completion precede the next completion.
+    pub(crate) fn next_completion(&mut self) -> Option<Completion> {
+        self.events.pop_front().map(Completion::Event).or_else(|| self.completions.pop_front())
+    }
+
+    /// Sets `timer` to fire after `delay`, replacing its deadline if it has one.
+    pub(crate) fn after(&mut self, delay: Duration, timer: impl Into<tags::Timer>) {
+        self.timers.set(timer, self.now.plus(delay));
+    }
+
+    /// Sends an RPC. `tag` comes back exactly once: with the response, or with none after a timeout or a
+    /// disconnect.
+    pub(crate) fn call(
+        &mut self,
+        to: NodeId,
+        tag: impl Into<tags::Rpc>,
+        message: Message,
+        timeout: Duration,
+    ) -> RpcId {
+        let rpc = self.rpcs.register(to, tag.into());
+        self.out.push(Action::SendRequest { to, rpc, message, timeout });
+        rpc
+    }
+
+    /// Answers a peer's RPC.
+    pub(crate) fn respond(&mut self, to: NodeId, call: CallId, message: Message) {
+        self.out.push(Action::SendResponse { to, call, message });
+    }
+
+    /// Answers a client's request.
+    pub(crate) fn reply(&mut self, id: RequestId, reply: impl Into<Reply>) {
+        self.out.push(Action::Reply { id, reply: reply.into() });
+    }
+
+    pub(crate) fn log(&mut self, event: LogEvent) {
+        self.out.push(Action::Log(event));
+    }
+
+    pub(crate) fn log_maintenance(&mut self, event: maintenance_config::LogEvent) {
+        self.log(LogEvent::Maintenance(event));
+    }
+
+    #[inline]
+    pub(crate) fn trace(&mut self, event: impl FnOnce() -> TraceEvent) {
+        if let Some(events) = &mut self.trace_events {
+            events.push(event());
+        }
+    }
+
+    pub(crate) fn set_log_volume_full(&mut self, is_full: bool) {
+        if !std::mem::replace(&mut self.space.is_log_volume_full, is_full) && is_full {
+            self.emit(InternalEvent::LogVolumeFull);
+        }
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.phase == Phase::Serving
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.phase == Phase::Suspended
+    }
+
+    /// Whether the node can coordinate consumer groups, which needs only the metadata. A restarted node may
+    /// regain a vnode's leadership long before it has recovered its replicas.
+    pub(crate) fn can_coordinate(&self) -> bool {
+        matches!(self.phase, Phase::Serving | Phase::Recovering { metadata: true, .. })
+    }
+
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.shutting_down
+    }
+
+    pub(crate) fn begin_shutdown(&mut self) {
+        self.shutting_down = true;
+        self.emit(InternalEvent::ShuttingDown);
+    }
+
+    /// Asks the driver to end the process. The node ignores all further events.
+    pub(crate) fn stop(&mut self, reason: StopReason) {
+        if self.phase != Phase::Stopped {
+            self.phase = Phase::Stopped;
+            self.out.push(Action::Stop(reason));
+        }
+    }
+}

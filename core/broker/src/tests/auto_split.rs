@@ -4,7 +4,6 @@ use wire::request::Subject;
 
 use super::ranges::low_and_high_keys;
 use super::*;
-use crate::api::event::ClusterRequest;
 use crate::api::maintenance_config::{LogEvent as MaintenanceEvent, SplitLimit};
 
 /// A broker with a split threshold of ten records per second.
@@ -14,7 +13,7 @@ fn new_broker() -> TestBroker {
         config.auto_split.split_after = Duration::from_secs(20);
         config.auto_split.merge_after = Duration::from_secs(60);
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     broker
 }
 
@@ -24,7 +23,7 @@ impl TestBroker {
         for second in 0..seconds as usize {
             for record in 0..records {
                 let key = keys[(second * records + record) % keys.len()];
-                assert_eq!(self.call(produce_keyed("t", &[(key, "v")])), Reply::Stored(1));
+                assert_eq!(self.call(produce_keyed("t", &[(key, "v")])), produced(1));
             }
             self.advance(Duration::from_secs(1));
         }
@@ -52,8 +51,8 @@ impl TestBroker {
 
     fn explain_range(&mut self, range: u64) -> (String, Vec<(String, String)>) {
         let subject = Subject::Range { topic: name("t"), range };
-        let reply = self.call(Request::Cluster(ClusterRequest::Explain(subject)));
-        let Reply::Explained(explanation) = reply else { panic!("{reply:?}") };
+        let reply = self.call(wire::Request::Explain(subject));
+        let Reply::Ok(Payload::Explanation(explanation)) = reply else { panic!("{reply:?}") };
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let facts = explanation.facts.iter().map(|(name, value)| (text(name), text(value))).collect();
         (text(&explanation.cause), facts)
@@ -87,7 +86,7 @@ fn hot_range_is_split_and_merged_again_when_idle() {
     broker.advance(Duration::from_secs(120));
     let merged = broker.take_split_merge_events();
     assert!(matches!(&merged[..], [MaintenanceEvent::RangesMerged { .. }]), "{merged:?}");
-    assert_eq!(broker.call(produce_keyed("t", &[(&low, "last"), (&high, "last")])), Reply::Stored(2));
+    assert_eq!(broker.call(produce_keyed("t", &[(&low, "last"), (&high, "last")])), produced(2));
     broker.advance(Duration::from_secs(300));
     assert_eq!(broker.take_split_merge_events(), []);
     assert!(broker.values().contains(&"v".to_owned()));
@@ -131,7 +130,7 @@ fn nearby_keys_trigger_several_splits_at_once() {
 fn manual_splits_are_kept_and_auto_split_can_be_disabled() {
     let mut broker = new_broker();
     let (low, high) = low_and_high_keys();
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     broker.load(1, 2, &[&low, &high]);
     broker.advance(Duration::from_secs(600));
     assert_eq!(broker.take_split_merge_events(), []);
@@ -148,15 +147,14 @@ fn manual_splits_are_kept_and_auto_split_can_be_disabled() {
 #[test]
 fn policy_overrides_the_cluster_auto_split_setting() {
     use crate::Policy;
-    use crate::api::event::PolicyRequest;
 
     let mut broker = new_broker();
     let define = |on| {
         let policy = Policy { auto_split: crate::Setting::Value(on), ..Policy::default() };
-        Request::Policies(PolicyRequest::Define { name: Bytes::from_static(b"p"), policy })
+        Request::DefinePolicy { name: Bytes::from_static(b"p"), policy }
     };
-    let bind = Request::Policies(PolicyRequest::Bind { topic: name("t"), name: name("p") });
-    assert_eq!((broker.call(define(false)), broker.call(bind)), (Reply::Done, Reply::Done));
+    let bind = Request::Wire(wire::Request::BindTopicPolicy { topic: name("t"), name: name("p") });
+    assert_eq!((broker.call(define(false)), broker.call(bind)), (Reply::DONE, Reply::DONE));
     let (low, high) = low_and_high_keys();
     broker.load(60, 12, &[&low, &high]);
     assert_eq!(broker.take_split_merge_events(), []);
@@ -166,14 +164,14 @@ fn policy_overrides_the_cluster_auto_split_setting() {
     };
     assert!(split_fact(&mut broker).contains("policy"), "{}", split_fact(&mut broker));
     // Manual splits still work.
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     // A policy can also enable auto split when the cluster disables it.
     broker.config.auto_split.enabled = false;
     broker.restart();
-    assert_eq!(broker.call(create("u")), Reply::Created);
+    assert_eq!(broker.call(create("u")), Reply::DONE);
     broker.load(60, 30, &[&low]);
     assert_eq!(broker.take_split_merge_events(), []);
-    assert_eq!(broker.call(define(true)), Reply::Done);
+    assert_eq!(broker.call(define(true)), Reply::DONE);
     broker.load(60, 30, &[&low]);
     let events = broker.take_split_merge_events();
     assert!(

@@ -1,7 +1,8 @@
 //! Fair shares of reply memory, consumers and topics, and the consume quota.
 
+use crate::api::request::Subscribe;
+
 use super::*;
-use crate::api::event::Subscribe;
 
 const MIB: usize = 1024 * 1024;
 const GREEDY: Permissions = Permissions { admin: false, produce: true, consume: true };
@@ -82,12 +83,15 @@ fn the_last_topics_are_rationed() {
     let mut create = |user, number: u32| {
         broker.call_as(
             user,
-            Request::CreateTopic { topic: Some(format!("t{number}").into()), keyspace_bits: 0 },
+            Request::Wire(wire::Request::CreateTopic {
+                topic: Some(format!("t{number}").into()),
+                keyspace_bits: 0,
+            }),
         )
     };
-    assert_eq!((0..100).filter(|number| create(GREEDY, *number) == Reply::Created).count(), 60 + 16);
+    assert_eq!((0..100).filter(|number| create(GREEDY, *number) == Reply::DONE).count(), 60 + 16);
     let other = Permissions { consume: false, ..GREEDY };
-    assert_eq!((100..110).filter(|number| create(other, *number) == Reply::Created).count(), 4);
+    assert_eq!((100..110).filter(|number| create(other, *number) == Reply::DONE).count(), 4);
     assert_eq!(create(other, 110), failed(Reason::TooManyTopics));
     assert_eq!(create(other, 0), failed(Reason::AlreadyExists));
 }

@@ -4,7 +4,6 @@ use wire::request::Subject;
 
 use super::idempotence::Producer;
 use super::*;
-use crate::ClusterRequest;
 use crate::cluster_clock::ClockStatus;
 
 const MONTH_MS: i64 = 30 * 86_400_000;
@@ -20,17 +19,17 @@ fn jump(broker: &mut TestBroker, ms: i64) {
 }
 
 fn store(broker: &mut TestBroker, value: &str) {
-    assert_eq!(broker.call(produce_keyed("t", &[("key", value)])), Reply::Stored(1));
+    assert_eq!(broker.call(produce_keyed("t", &[("key", value)])), produced(1));
 }
 
 fn read_from(broker: &mut TestBroker, at_ms: u64) -> Vec<String> {
-    let reply = broker.call(Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms }));
-    let Reply::Cursor(cursor) = reply else { panic!("{reply:?}") };
+    let reply = broker.call(wire::Request::SeekTime { topic: name("t"), at_ms });
+    let Reply::Ok(Payload::Cursor(cursor)) = reply else { panic!("{reply:?}") };
     broker.fetch_page(Fetch { cursor: Some(cursor), ..fetch("t") }).values
 }
 
 fn explain(broker: &mut TestBroker, subject: Subject) -> String {
-    format!("{:?}", broker.call(Request::Cluster(ClusterRequest::Explain(subject))))
+    format!("{:?}", broker.call(wire::Request::Explain(subject)))
 }
 
 #[test]
@@ -38,13 +37,13 @@ fn new_records_get_right_times_after_a_correction() {
     for (error, segment_bytes) in [(MONTH_MS, 1), (MONTH_MS, 1 << 20), (600_000, 150)] {
         for (restarts, splits) in [(false, false), (true, false), (false, true), (true, true)] {
             let broker = &mut TestBroker::with(|config| config.segment_bytes = segment_bytes);
-            assert_eq!(broker.call(create("t")), Reply::Created);
+            assert_eq!(broker.call(create("t")), Reply::DONE);
             let start = broker.wall.0;
             store(broker, "old");
             jump(broker, error);
             store(broker, "future");
             if splits {
-                assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+                assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
             }
             for (step, value) in [(1000 - error, "a"), (1000, "b"), (1000, "c")] {
                 if restarts && value != "c" {
@@ -85,7 +84,7 @@ fn future_segments_expire_at_their_true_age() {
             config.segment_bytes = 1;
             config.retention.age_ms_max = Some(600_000);
         });
-        assert_eq!(broker.call(create("t")), Reply::Created);
+        assert_eq!(broker.call(create("t")), Reply::DONE);
         jump(broker, MONTH_MS);
         store(broker, "future");
         jump(broker, -MONTH_MS);
@@ -108,12 +107,12 @@ fn future_segments_expire_at_their_true_age() {
 #[test]
 fn retries_across_a_correction_are_stored_once() {
     for (error, restarts) in [(MONTH_MS, false), (MONTH_MS, true), (90_000, false), (90_000, true)] {
-        let broker = &mut TestBroker::with_topic();
+        let broker = &mut TestBroker::with_topic_on(OnDisk);
         let right = Producer::new(broker);
         jump(broker, error);
         let wrong = Producer::new(broker);
-        assert_eq!(broker.call(right.send(0, &["a"])), Reply::Stored(1));
-        assert_eq!(broker.call(wrong.send(0, &["b"])), Reply::Stored(1));
+        assert_eq!(broker.call(right.send(0, &["a"])), produced(1));
+        assert_eq!(broker.call(wrong.send(0, &["b"])), produced(1));
         if restarts {
             broker.restart();
         }
@@ -121,11 +120,11 @@ fn retries_across_a_correction_are_stored_once() {
         assert_eq!(broker.call(wrong.send(1, &["ahead"])), failed(Reason::ProducerForgotten));
         // The smaller error now looks plausible, and only the log shows that the request is stored.
         jump(broker, 60_000);
-        let expected = if error == MONTH_MS { failed(Reason::ProducerForgotten) } else { Reply::Stored(1) };
+        let expected = if error == MONTH_MS { failed(Reason::ProducerForgotten) } else { produced(1) };
         assert_eq!(broker.call(wrong.send(0, &["b"])), expected);
-        assert_eq!(broker.call(right.send(0, &["a"])), Reply::Stored(1));
+        assert_eq!(broker.call(right.send(0, &["a"])), produced(1));
         let new = Producer::new(broker);
-        assert_eq!(broker.call(new.send(0, &["c"])), Reply::Stored(1));
+        assert_eq!(broker.call(new.send(0, &["c"])), produced(1));
         assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b", "c"]);
     }
 }

@@ -19,7 +19,9 @@ mod partial_partition;
 mod placement;
 mod positions;
 mod prepared_segment;
+mod races;
 mod recovery;
+mod regressions;
 mod repair;
 mod replicas;
 mod ring;
@@ -36,7 +38,13 @@ use types::{Incarnation, TopicName};
 use super::*;
 use crate::api::config::BootstrapMode;
 use crate::api::event::{CallId, PeerEvent, RpcId};
+use crate::api::request::NewPassword;
 use crate::metadata::{CLUSTER, FIRST_VNODE};
+use crate::test_hooks::TestHooks;
+use crate::write::placement::{avoid, eligible_nodes, placement_needs, preferred_primary};
+
+/// Selects messages by sender, receiver and content.
+type MessageFilter = Box<dyn Fn(usize, usize, &peer::Message) -> bool>;
 
 /// Nodes and the connections between them.
 struct Cluster {
@@ -54,16 +62,19 @@ struct Cluster {
     observes_only_first_vnode: Option<usize>,
     /// A vnode whose observe requests fail.
     unobservable: Option<types::VnodeId>,
+    hold: Option<MessageFilter>,
+    /// The messages that `hold` has delayed, with their senders.
+    held: Vec<(usize, Action)>,
 }
 
 impl Cluster {
     /// A newly bootstrapped single-node cluster.
-    fn new() -> Self {
-        Self::new_with(|_| {})
+    fn new_with(configure: impl FnOnce(&mut Config)) -> Self {
+        Self::new_on(InMemory, configure)
     }
 
-    fn new_with(configure: impl FnOnce(&mut Config)) -> Self {
-        let first = TestBroker::started(|config| {
+    fn new_on(backend: Backend, configure: impl FnOnce(&mut Config)) -> Self {
+        let first = TestBroker::started(backend, |config| {
             set_identity(config, 0);
             configure(config);
         });
@@ -78,12 +89,18 @@ impl Cluster {
             stalled_disk: None,
             observes_only_first_vnode: None,
             unobservable: None,
+            hold: None,
+            held: Vec::new(),
         }
     }
 
     /// A fully connected cluster of `count` ready nodes.
     fn with_nodes(count: usize) -> Self {
-        let mut cluster = Self::new();
+        Self::with_nodes_on(InMemory, count)
+    }
+
+    fn with_nodes_on(backend: Backend, count: usize) -> Self {
+        let mut cluster = Self::new_on(backend, |_| {});
         for _ in 1..count {
             cluster.join();
         }
@@ -98,7 +115,7 @@ impl Cluster {
     /// Adds a node that is connected to all others.
     fn join(&mut self) -> usize {
         let at = self.nodes.len();
-        self.nodes.push(TestBroker::started(|config| {
+        self.nodes.push(TestBroker::started(self.nodes[0].backend(), |config| {
             set_identity(config, at);
             config.bootstrap = BootstrapMode::Join;
         }));
@@ -111,7 +128,7 @@ impl Cluster {
     /// Adds a node that is connected only to `other`.
     fn join_via(&mut self, other: usize) -> usize {
         let at = self.nodes.len();
-        self.nodes.push(TestBroker::started(|config| {
+        self.nodes.push(TestBroker::started(self.nodes[0].backend(), |config| {
             set_identity(config, at);
             config.bootstrap = BootstrapMode::Join;
         }));
@@ -187,9 +204,30 @@ impl Cluster {
         panic!("the cluster never becomes idle: {:?}", self.rpc_log.last_chunk::<4>());
     }
 
+    /// Delays the matching messages until [`Self::release`].
+    fn hold(&mut self, filter: impl Fn(usize, usize, &peer::Message) -> bool + 'static) {
+        self.hold = Some(Box::new(filter));
+    }
+
+    /// Sends the delayed messages. Panics if there are none.
+    fn release(&mut self) {
+        assert!(!self.held.is_empty(), "no message was held");
+        self.hold = None;
+        for (from, action) in std::mem::take(&mut self.held) {
+            self.route(from, action);
+        }
+    }
+
     fn route(&mut self, from: usize, action: Action) {
         let index_of = |to: NodeId| usize::try_from(to.0 - 1).unwrap();
         let linked = |links: &BTreeSet<_>, to: usize| links.contains(&(from.min(to), from.max(to)));
+        if let Action::Send { to, message }
+        | Action::SendRequest { to, message, .. }
+        | Action::SendResponse { to, message, .. } = &action
+            && self.hold.as_ref().is_some_and(|hold| hold(from, index_of(*to), message))
+        {
+            return self.held.push((from, action));
+        }
         if let Action::SendRequest { message, .. } | Action::SendResponse { message, .. } = &action {
             self.rpc_log.push(message.clone());
         }
@@ -257,7 +295,7 @@ impl Cluster {
     }
 
     /// Sends a request to `node` and advances time until the reply arrives.
-    fn call(&mut self, node: usize, request: Request) -> Reply {
+    fn call(&mut self, node: usize, request: impl Into<Request>) -> Reply {
         let request_id = self.nodes[node].send(request);
         for _ in 0..600 {
             self.deliver_all();
@@ -293,7 +331,7 @@ fn set_identity(config: &mut Config, node: usize) {
 fn joining_nodes_become_raft_voters() {
     let mut cluster = Cluster::with_nodes(3);
     for (at, topic) in ["a", "b", "c"].into_iter().enumerate() {
-        assert_eq!(cluster.call(at, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(at, create(topic)), Reply::DONE);
         assert!(cluster.has_topic(at, topic), "the proposing node has applied the change");
     }
     cluster.wait_until("every node has every topic", |cluster| {
@@ -312,7 +350,7 @@ fn majority_makes_progress_and_the_isolated_node_catches_up() {
         let leads = |group| (0..3).any(|n| n != leader && cluster.nodes[n].node.ctx.meta.leads(group));
         leads(FIRST_VNODE) && leads(CLUSTER)
     });
-    assert_eq!(cluster.call(other, create("t")), Reply::Created);
+    assert_eq!(cluster.call(other, create("t")), Reply::DONE);
     assert!(!cluster.has_topic(leader, "t"));
     // A proposal in a minority partition must fail.
     assert!(matches!(cluster.call(leader, create("u")), Reply::Failed(_)));
@@ -326,9 +364,9 @@ fn non_member_observes_the_raft_group() {
     cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
     let observer =
         (0..5).find(|node| cluster.nodes[*node].node.ctx.meta.group(FIRST_VNODE).is_none()).unwrap();
-    assert_eq!(cluster.call(observer, create("t")), Reply::Created);
+    assert_eq!(cluster.call(observer, create("t")), Reply::DONE);
     assert!(cluster.has_topic(observer, "t"));
-    assert_eq!(cluster.call(0, create("u")), Reply::Created);
+    assert_eq!(cluster.call(0, create("u")), Reply::DONE);
     cluster.wait_until("the observer has the topic", |cluster| cluster.has_topic(observer, "u"));
     cluster.restart(observer);
     cluster.wait_until("the observer is ready again", |cluster| cluster.nodes[observer].ready);
@@ -343,8 +381,11 @@ fn late_voters_and_observers_catch_up_on_a_large_log() {
     let hash = "$".repeat(types::limits::PASSWORD_HASH_BYTES_MAX);
     for n in 0..2 * types::limits::PEER_BULK_MESSAGE_BYTES_MAX / hash.len() {
         let (username, permissions) = (format!("u{n}").into(), Permissions::default());
-        let user = crate::UserRequest::Create { username, hash: hash.clone().into(), permissions };
-        assert_eq!(cluster.call(0, Request::Users(user)), Reply::Done);
+        let user = Request::SetPassword {
+            change: NewPassword::Create { username, permissions },
+            hash: hash.clone().into(),
+        };
+        assert_eq!(cluster.call(0, user), Reply::DONE);
     }
     for _ in 0..3 {
         cluster.join();
@@ -381,14 +422,14 @@ fn observer_of_an_isolated_member_sees_its_own_proposal() {
     let lagging = (0..4).find(|node| ![observer, leader].contains(node)).unwrap();
     let others = || (0..4).filter(move |node| ![observer, lagging].contains(node));
     others().for_each(|node| cluster.disconnect(observer, node));
-    assert_eq!(cluster.call(leader, create("a")), Reply::Created);
+    assert_eq!(cluster.call(leader, create("a")), Reply::DONE);
     cluster.wait_until("the observer uses its only reachable member", |cluster| {
         cluster.has_topic(observer, "a")
     });
     others().for_each(|node| cluster.disconnect(lagging, node));
     others().for_each(|node| cluster.connect(observer, node));
     let started_at = cluster.nodes[observer].now;
-    assert_eq!(cluster.call(observer, create("b")), Reply::Created);
+    assert_eq!(cluster.call(observer, create("b")), Reply::DONE);
     assert!(cluster.nodes[observer].now.since(started_at) < Duration::from_secs(2));
     assert!(cluster.has_topic(observer, "b") && !cluster.has_topic(lagging, "b"));
 }
@@ -397,7 +438,7 @@ fn observer_of_an_isolated_member_sees_its_own_proposal() {
 fn rolling_restart_keeps_metadata() {
     let mut cluster = Cluster::with_nodes(3);
     for (node, topic) in ["a", "b", "c"].into_iter().enumerate() {
-        assert_eq!(cluster.call(node, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(node, create(topic)), Reply::DONE);
         cluster.restart(node);
         cluster.wait_until("the node is ready again", |cluster| cluster.nodes[node].ready);
         assert!(cluster.has_topic(node, topic));
@@ -407,15 +448,15 @@ fn rolling_restart_keeps_metadata() {
 #[test]
 fn split_via_another_node_seals_the_parent() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
-    let split = Request::Admin(AdminRequest::SplitRange { topic: name("t"), range: 0 });
-    assert_eq!(cluster.call(1, split), Reply::Split { left: 1, right: 2 });
+    let split = Request::Wire(wire::Request::SplitRange { topic: name("t"), range: 0 });
+    assert_eq!(cluster.call(1, split), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     cluster.wait_until("the parent's segment is sealed", |cluster| {
         cluster.nodes[0].node.gauges().open_segments == 0
     });
-    assert_eq!(cluster.call(0, produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
     let Reply::Fetched(fetched) = cluster.call(0, Request::Fetch(fetch("t"))) else {
         panic!("expected a fetch reply")
     };
@@ -425,31 +466,31 @@ fn split_via_another_node_seals_the_parent() {
 #[test]
 fn topic_deleted_via_another_node_leaves_no_state() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
     let waiting = Request::Fetch(Fetch { wait_ms: 60_000, max: 1, ..fetch("t") });
     assert!(matches!(cluster.call(0, waiting), Reply::Fetched(_)));
-    let delete = Request::Admin(AdminRequest::DeleteTopic { topic: name("t") });
-    assert_eq!(cluster.call(2, delete), Reply::Done);
+    let delete = Request::Wire(wire::Request::DeleteTopic { topic: name("t") });
+    assert_eq!(cluster.call(2, delete), Reply::DONE);
     cluster.wait_until("the replica is deleted", |cluster| {
-        cluster.nodes[0].node.ctx.store().replicas().next().is_none()
+        cluster.nodes[0].node.ctx.replicas.store().replicas().next().is_none()
     });
     assert_eq!(cluster.nodes[0].node.gauges().open_segments, 0);
     assert_eq!(cluster.call(0, produce("t", &["b"])), Reply::Failed(Reason::NoSuchTopic));
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert_eq!(cluster.call(0, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["c"])), produced(1));
 }
 
 /// A node that installs a snapshot never applies the entries it missed.
 #[test]
 fn snapshot_install_reconciles_local_segments() {
     let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.segment_replicas = 1);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 1);
     let topics = ["t0", "t1", "t2", "t3", "t4", "t5"];
     for topic in topics {
-        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
-        assert_eq!(cluster.call(0, produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
+        assert_eq!(cluster.call(0, produce(topic, &["a"])), produced(1));
     }
     // Some node is the primary for at least two topics.
     let topics_of = |cluster: &mut Cluster, node: usize| {
@@ -464,10 +505,10 @@ fn snapshot_install_reconciles_local_segments() {
     cluster.wait_until("another node takes over leadership", |cluster| {
         (0..3).any(|node| node != isolated && cluster.nodes[node].node.ctx.meta.leads(FIRST_VNODE))
     });
-    let delete = Request::Admin(AdminRequest::DeleteTopic { topic: name(deleted) });
-    assert_eq!(cluster.call(other, delete), Reply::Done);
-    let split_request = Request::Admin(AdminRequest::SplitRange { topic: name(split), range: 0 });
-    assert_eq!(cluster.call(other, split_request), Reply::Split { left: 1, right: 2 });
+    let delete = Request::Wire(wire::Request::DeleteTopic { topic: name(deleted) });
+    assert_eq!(cluster.call(other, delete), Reply::DONE);
+    let split_request = Request::Wire(wire::Request::SplitRange { topic: name(split), range: 0 });
+    assert_eq!(cluster.call(other, split_request), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     // Refused commands also add log entries, which forces a snapshot.
     for _ in 0..25 {
         assert_eq!(cluster.call(other, create(split)), Reply::Failed(Reason::AlreadyExists));
@@ -477,6 +518,6 @@ fn snapshot_install_reconciles_local_segments() {
     let sealed = |cluster: &Cluster| cluster.nodes[isolated].node.gauges().open_segments == remaining;
     cluster.wait_until("both segments are closed", sealed);
     cluster.wait_until("the replica of the deleted topic is removed", |cluster| {
-        cluster.nodes[isolated].node.ctx.store().replicas().count() == owned.len() - 1
+        cluster.nodes[isolated].node.ctx.replicas.store().replicas().count() == owned.len() - 1
     });
 }

@@ -11,10 +11,10 @@ fn group_fetch(group: &'static str) -> Fetch {
 #[test]
 fn group_resumes_from_its_own_committed_position() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a", "b", "c"])), Reply::Stored(3));
+    assert_eq!(broker.call(produce("t", &["a", "b", "c"])), produced(3));
     let page = broker.fetch_page(Fetch { max: 2, ..group_fetch("g") });
     assert_eq!(broker.fetch_page(Fetch { max: 2, ..group_fetch("g") }), page, "fetching commits nothing");
-    assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
     assert_eq!(broker.fetch_page(group_fetch("g")).values, ["c"]);
     assert_eq!(broker.fetch_page(group_fetch("other")).values, ["a", "b", "c"]);
     assert_eq!(broker.fetch_page(group_fetch("")).values, ["a", "b", "c"]);
@@ -29,42 +29,44 @@ fn group_resumes_from_its_own_committed_position() {
     let member = Fetch { cursor: Some(start.clone()), member: name("m"), ..group_fetch("g") };
     assert_eq!(broker.fetch_page(member).values, ["c"]);
     // A commit may move the position backwards.
-    assert_eq!(broker.call(commit("t", "g", &start)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &start)), Reply::DONE);
     assert_eq!(broker.fetch_page(group_fetch("g")).values, ["b", "c"]);
 }
 
 #[test]
 fn invalid_commits_are_refused() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(create("other")), Reply::Created);
+    assert_eq!(broker.call(create("other")), Reply::DONE);
     let cursor = broker.fetch_page(fetch("t")).cursor;
     let foreign = broker.fetch_page(fetch("other")).cursor;
     let of_missing_topic = broker.fetch_page(fetch("unknown")).cursor;
     let commit_for = |group: Option<Bytes>| {
-        Request::Commit(Commit { topic: name("t"), group, cursor: Some(cursor.clone()) })
+        Request::Wire(wire::Request::Commit(Commit { topic: name("t"), group, cursor: Some(cursor.clone()) }))
     };
     assert_eq!(broker.call_as(NO_PERMISSIONS, commit_for(name("g"))), failed(Reason::PermissionDenied));
     assert_eq!(broker.call(commit_for(None)), failed(Reason::InvalidGroup));
     assert_eq!(broker.call(commit_for(Some(vec![b'g'; 256].into()))), failed(Reason::InvalidGroup));
-    assert_eq!(broker.call(commit_for(Some(vec![b'g'; 255].into()))), Reply::Committed);
-    assert_eq!(broker.call(commit_for(name(""))), Reply::Committed);
+    assert_eq!(broker.call(commit_for(Some(vec![b'g'; 255].into()))), Reply::DONE);
+    assert_eq!(broker.call(commit_for(name(""))), Reply::DONE);
     assert_eq!(broker.call(commit("unknown", "g", &cursor)), failed(Reason::NoSuchTopic));
     assert_eq!(broker.call(commit("t", "g", &foreign)), failed(Reason::InvalidCursor));
     assert_eq!(broker.call(commit("t", "g", &Bytes::from_static(b"garbage"))), failed(Reason::InvalidCursor));
     assert_eq!(
         broker.call(commit("t", "g", &of_missing_topic)),
-        Reply::Committed,
+        Reply::DONE,
         "no positions, nothing to change"
     );
-    let null = |topic| Request::Commit(Commit { topic: name(topic), group: name("g"), cursor: None });
-    assert_eq!(broker.call(null("t")), Reply::Committed);
+    let null = |topic| {
+        Request::Wire(wire::Request::Commit(Commit { topic: name(topic), group: name("g"), cursor: None }))
+    };
+    assert_eq!(broker.call(null("t")), Reply::DONE);
     assert_eq!(broker.call(null("unknown")), failed(Reason::NoSuchTopic));
 }
 
 #[test]
 fn commits_wait_for_a_shared_fsync() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let cursor = broker.fetch_page(fetch("t")).cursor;
     let ids: Vec<_> = (0..500).map(|_| broker.send(commit("t", "g", &cursor))).collect();
     assert!(broker.replies.is_empty());
@@ -74,7 +76,7 @@ fn commits_wait_for_a_shared_fsync() {
         broker.step(Event::Disk(Volume::Raft, completion));
     }
     for id in ids {
-        assert_eq!(broker.reply(id), Some(Reply::Committed));
+        assert_eq!(broker.reply(id), Some(Reply::DONE));
     }
     assert!(jobs <= 4, "{jobs} jobs for 500 commits");
 }
@@ -85,15 +87,15 @@ fn group_limit_rejects_only_new_groups() {
     let cursor = broker.fetch_page(fetch("t")).cursor;
     let commit_for = |n: usize, cursor: &Bytes| {
         let group = Some(Bytes::from(n.to_string()));
-        Request::Commit(Commit { topic: name("t"), group, cursor: Some(cursor.clone()) })
+        Request::Wire(wire::Request::Commit(Commit { topic: name("t"), group, cursor: Some(cursor.clone()) }))
     };
     let ids: Vec<_> =
         (0..limits::GROUPS_PER_TOPIC_MAX).map(|n| broker.send(commit_for(n, &cursor))).collect();
     broker.run_to_idle();
     assert_eq!(broker.replies.len(), ids.len());
-    assert!(broker.replies.drain(..).all(|(_, reply)| reply == Reply::Committed));
+    assert!(broker.replies.drain(..).all(|(_, reply)| reply == Reply::DONE));
     assert_eq!(broker.call(commit_for(usize::MAX, &cursor)), failed(Reason::TooManyGroups));
-    assert_eq!(broker.call(commit_for(0, &cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit_for(0, &cursor)), Reply::DONE);
 }
 
 #[test]
@@ -105,7 +107,7 @@ fn metadata_log_failure_fails_the_commit() {
     assert_eq!(broker.call(commit("t", "g", &cursor)), failed(Reason::Unavailable));
     broker.raft.fail_writes = None;
     broker.restart();
-    assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::DONE);
 }
 
 /// Divides the cursor's first position into `parts` spans with alternating offsets.
@@ -126,7 +128,7 @@ fn divided(cursor: &Bytes, parts: u64) -> types::cursor::Cursor {
 fn positions_finer_than_the_ranges_are_refused() {
     let mut broker = TestBroker::with_topic();
     let start = broker.fetch_page(fetch("t")).cursor;
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let mut one_piece = divided(&start, 16);
     one_piece.positions.truncate(1);
     for forged in [divided(&start, 2).encode(), divided(&start, 16).encode(), one_piece.encode()] {
@@ -143,7 +145,7 @@ fn positions_finer_than_the_ranges_are_refused() {
     broker.call(split(0));
     broker.call(merge(1, 2));
     broker.restart();
-    assert_eq!(broker.call(commit("t", "g", &divided(&start, 2).encode())), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &divided(&start, 2).encode())), Reply::DONE);
     assert_eq!(broker.call(commit("t", "g", &divided(&start, 4).encode())), failed(Reason::InvalidCursor));
 }
 
@@ -151,21 +153,25 @@ fn positions_finer_than_the_ranges_are_refused() {
 fn inventing_group_names_leaves_room_for_other_users_and_topics() {
     const BUDGET: usize = 128 * 1024;
     let mut broker = TestBroker::with(|config| config.position_bytes_max = BUDGET);
-    assert_eq!((broker.call(create("t")), broker.call(create("other"))), (Reply::Created, Reply::Created));
+    assert_eq!((broker.call(create("t")), broker.call(create("other"))), (Reply::DONE, Reply::DONE));
     let (cursor, other) = (broker.fetch_page(fetch("t")).cursor, broker.fetch_page(fetch("other")).cursor);
     let consumer = Permissions { consume: true, ..NO_PERMISSIONS };
     let mut invent = |number: usize| {
         let group = Some(format!("g{number}").into());
         broker.call_as(
             consumer,
-            Request::Commit(Commit { topic: name("t"), group, cursor: Some(cursor.clone()) }),
+            Request::Wire(wire::Request::Commit(Commit {
+                topic: name("t"),
+                group,
+                cursor: Some(cursor.clone()),
+            })),
         )
     };
-    let created = (0..1000).filter(|number| invent(*number) == Reply::Committed).count();
+    let created = (0..1000).filter(|number| invent(*number) == Reply::DONE).count();
     assert!((100..200).contains(&created), "{created}");
     assert_eq!(invent(1000), failed(Reason::TooManyGroups));
-    assert_eq!(invent(0), Reply::Committed, "an existing group keeps working");
+    assert_eq!(invent(0), Reply::DONE, "an existing group keeps working");
     assert!(broker.node.ctx.meta.position_bytes() < BUDGET / 2);
-    assert_eq!(broker.call(commit("t", "another-team", &cursor)), Reply::Committed);
-    assert_eq!(broker.call_as(consumer, commit("other", "g", &other)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "another-team", &cursor)), Reply::DONE);
+    assert_eq!(broker.call_as(consumer, commit("other", "g", &other)), Reply::DONE);
 }

@@ -3,7 +3,6 @@
 use types::Offset;
 
 use super::*;
-use crate::api::event::ClusterRequest;
 use wire::request::Subject;
 
 /// Bytes of a batch of two records of one byte each.
@@ -11,12 +10,12 @@ const BATCH: usize = 72 + 2 * 18;
 
 /// A topic with a sealed segment of five two-record batches, and one record in the next segment.
 fn broker_with_sealed_segment() -> TestBroker {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     for pair in ["ab", "cd", "ef", "gh", "ij"] {
-        assert_eq!(broker.call(produce("t", &[&pair[..1], &pair[1..]])), Reply::Stored(2));
+        assert_eq!(broker.call(produce("t", &[&pair[..1], &pair[1..]])), produced(2));
     }
     broker.restart();
-    assert_eq!(broker.call(produce("t", &["k"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["k"])), produced(1));
     broker.restart();
     broker.log_events.clear();
     broker
@@ -69,7 +68,7 @@ fn readers_skip_a_corrupt_batch_in_the_only_replica() {
         // A second reader gets the same records, and the skip is not logged again.
         assert_eq!(broker.read_concatenated(), "abcdghijk");
         assert_eq!(broker.skipped_offsets(), [(4, 6)]);
-        assert_eq!(broker.call(produce("t", &["l"])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &["l"])), produced(1));
         assert_eq!(broker.read_concatenated(), "abcdghijkl");
     }
 }
@@ -125,8 +124,8 @@ fn group_reads_and_commits_past_corruption() {
         cursor = page.cursor;
     }
     assert_eq!(values.concat(), "abefghijk");
-    assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::Committed);
-    assert_eq!(broker.call(produce("t", &["l"])), Reply::Stored(1));
+    assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["l"])), produced(1));
     assert_eq!(broker.fetch_page(group_fetch()).values, ["l"]);
 }
 
@@ -146,8 +145,7 @@ fn explain_range_lists_the_damaged_offsets() {
     broker.corrupt_batch(2, 80);
     assert_eq!(broker.read_concatenated(), "abcdghijk");
     let subject = Subject::Range { topic: name("t"), range: 0 };
-    let Reply::Explained(explanation) = broker.call(Request::Cluster(ClusterRequest::Explain(subject)))
-    else {
+    let Reply::Ok(Payload::Explanation(explanation)) = broker.call(wire::Request::Explain(subject)) else {
         panic!("expected an explanation")
     };
     let fact = explanation.facts.iter().find(|(name, _)| name == "damaged").unwrap();

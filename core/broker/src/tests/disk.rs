@@ -1,9 +1,36 @@
 //! An in-memory disk that never loses data and fails on demand.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 use storage::disk::{Completion, Entry, Error, ErrorKind, FileId, Job, Name, Output, Path, Step};
+
+/// Where a node keeps its segments. A test needs `OnDisk` to inject disk faults, to look at files, or to act
+/// while a store request is in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Backend {
+    InMemory,
+    OnDisk,
+}
+
+/// The segment store's disk. Using it without [`Backend::OnDisk`] panics, so no test can pass vacuously.
+#[derive(Clone, Debug)]
+pub(super) struct LogDisk(pub(super) Option<Disk>);
+
+impl Deref for LogDisk {
+    type Target = Disk;
+
+    fn deref(&self) -> &Disk {
+        self.0.as_ref().expect("the test runs OnDisk")
+    }
+}
+
+impl DerefMut for LogDisk {
+    fn deref_mut(&mut self) -> &mut Disk {
+        self.0.as_mut().expect("the test runs OnDisk")
+    }
+}
 
 /// One data directory.
 #[derive(Clone, Debug, Default)]

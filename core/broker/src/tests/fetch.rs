@@ -14,11 +14,11 @@ fn long_poll(request: Fetch, wait_ms: u32) -> Request {
 fn pagination_spans_batches_and_segments() {
     // A segment holds about three batches.
     let mut broker = TestBroker::with(|config| config.segment_bytes = 300);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let values: Vec<String> = (0..60).map(|n| format!("value-{n}")).collect();
     for batch in values.chunks(3) {
         let batch: Vec<&str> = batch.iter().map(String::as_str).collect();
-        assert_eq!(broker.call(produce("t", &batch)), Reply::Stored(3));
+        assert_eq!(broker.call(produce("t", &batch)), Reply::Ok(Payload::Stored(3)));
     }
     for max in [1, 2, 3, 7, 1000] {
         let mut read = Vec::new();
@@ -37,7 +37,7 @@ fn page_size_defaults_to_100_records() {
     let mut broker = TestBroker::with_topic();
     let values: Vec<String> = (0..250).map(|n| n.to_string()).collect();
     let borrowed: Vec<&str> = values.iter().map(String::as_str).collect();
-    assert_eq!(broker.call(produce("t", &borrowed)), Reply::Stored(250));
+    assert_eq!(broker.call(produce("t", &borrowed)), Reply::Ok(Payload::Stored(250)));
     let page = broker.fetch_page(fetch("t"));
     assert_eq!(page.values, values[..100]);
     let page = broker.fetch_page(Fetch { max: u32::MAX, ..fetch_from("t", &page.cursor) });
@@ -47,9 +47,12 @@ fn page_size_defaults_to_100_records() {
 #[test]
 fn a_response_stays_below_the_frame_limit_but_never_empty() {
     let mut broker = TestBroker::with(|config| config.frame_bytes_max = 1300);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let (small, large) = ("s".repeat(300), "l".repeat(1000));
-    assert_eq!(broker.call(produce("t", &[&small, &small, &small, &large, &small])), Reply::Stored(5));
+    assert_eq!(
+        broker.call(produce("t", &[&small, &small, &small, &large, &small])),
+        Reply::Ok(Payload::Stored(5))
+    );
     let mut lengths = Vec::new();
     let mut page = broker.fetch_page(fetch("t"));
     while !page.values.is_empty() {
@@ -62,7 +65,7 @@ fn a_response_stays_below_the_frame_limit_but_never_empty() {
 #[test]
 fn permissions_and_cursors_are_checked() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(create("other")), Reply::Created);
+    assert_eq!(broker.call(create("other")), Reply::DONE);
     let producer = Permissions { produce: true, ..NO_PERMISSIONS };
     let request = || Request::Fetch(fetch("t"));
     assert_eq!(broker.call_as(producer, request()), failed(Reason::PermissionDenied));
@@ -87,21 +90,21 @@ fn an_unknown_topic_reads_as_empty_and_its_cursor_starts_the_later_topic() {
     let page = broker.fetch_page(fetch("t"));
     assert_eq!(page.values, [""; 0]);
     assert_eq!(broker.fetch_page(fetch_from("t", &page.cursor)), page);
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Ok(Payload::Stored(1)));
     assert_eq!(broker.fetch_page(fetch_from("t", &page.cursor)).values, ["a"]);
 }
 
 #[test]
 fn a_long_poll_wakes_on_a_record_and_not_before_it_is_durable() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let id = broker.send(long_poll(fetch("t"), 5000));
     broker.run_to_idle();
     assert_eq!(broker.reply(id), None);
     let stored = broker.send(produce("t", &["a"]));
     assert_eq!(broker.reply(id), None);
     broker.run_to_idle();
-    assert_eq!(broker.reply(stored), Some(Reply::Stored(1)));
+    assert_eq!(broker.reply(stored), Some(Reply::Ok(Payload::Stored(1))));
     let Some(Reply::Fetched(fetched)) = broker.reply(id) else {
         panic!("the long poll should have completed")
     };
@@ -111,7 +114,7 @@ fn a_long_poll_wakes_on_a_record_and_not_before_it_is_durable() {
 #[test]
 fn long_poll_times_out_with_a_cursor() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Ok(Payload::Stored(1)));
     let cursor = broker.fetch_page(fetch("t")).cursor;
     let id = broker.send(long_poll(fetch_from("t", &cursor), 5000));
     broker.advance(Duration::from_millis(4999));
@@ -129,12 +132,12 @@ fn long_poll_times_out_with_a_cursor() {
 
 #[test]
 fn a_consumer_may_wait_for_its_topic() {
-    let mut broker = TestBroker::new();
+    let mut broker = TestBroker::new_on(OnDisk, |_| {});
     let id = broker.send(long_poll(fetch("t"), 5000));
     let never = broker.send(long_poll(fetch("no/name"), 5000));
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     assert_eq!(broker.reply(id), None, "the topic exists but is empty, so the fetch keeps waiting");
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Ok(Payload::Stored(1)));
     let Some(Reply::Fetched(fetched)) = broker.reply(id) else {
         panic!("the long poll should have completed")
     };
@@ -146,18 +149,18 @@ fn a_consumer_may_wait_for_its_topic() {
 
 #[test]
 fn closing_the_connection_cancels_its_long_poll() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let id = broker.send(long_poll(fetch("t"), 5000));
     broker.step(Event::Disconnected(id.connection));
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Ok(Payload::Stored(1)));
     broker.advance(Duration::from_secs(10));
     assert_eq!(broker.reply(id), None);
 }
 
 #[test]
 fn long_poll_over_the_limit_returns_immediately() {
-    let mut broker = TestBroker::with(|config| config.long_polls_max = 1);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.long_polls_max = 1);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let first = broker.send(long_poll(fetch("t"), 5000));
     let second = broker.send(long_poll(fetch("t"), 5000));
     let third = broker.send(long_poll(fetch("unknown"), 5000));
@@ -168,8 +171,8 @@ fn long_poll_over_the_limit_returns_immediately() {
 
 #[test]
 fn fetches_of_the_same_offset_share_one_read() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Ok(Payload::Stored(1)));
     // The restart empties the cache, so every read needs a disk job.
     broker.restart();
     let ids: Vec<_> = (0..50).map(|_| broker.send(Request::Fetch(fetch("t")))).collect();
@@ -186,8 +189,8 @@ fn fetches_of_the_same_offset_share_one_read() {
 
 #[test]
 fn a_failed_read_is_never_the_end_of_the_data() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Ok(Payload::Stored(1)));
     broker.restart();
     broker.log.fail_reads = Some(ErrorKind::Io);
     assert_eq!(broker.call(Request::Fetch(fetch("t"))), failed(Reason::Storage));
@@ -199,16 +202,16 @@ fn a_failed_read_is_never_the_end_of_the_data() {
 #[test]
 fn full_store_queue_is_reported_as_overloaded() {
     // Regression (simulator): this was reported as a disk failure.
-    let mut broker = TestBroker::with(|config| {
+    let mut broker = TestBroker::new_on(OnDisk, |config| {
         config.store.open_replicas_max = 1;
         config.store.queue_max = 1;
         config.store.tail_cache_bytes = 0;
     });
     let values = ["a", "b", "c", "d"];
     for topic in ["t", "u"] {
-        assert_eq!(broker.call(create(topic)), Reply::Created);
+        assert_eq!(broker.call(create(topic)), Reply::DONE);
         for value in values {
-            assert_eq!(broker.call(produce(topic, &[value])), Reply::Stored(1));
+            assert_eq!(broker.call(produce(topic, &[value])), Reply::Ok(Payload::Stored(1)));
         }
     }
     let mut cursors = vec![None];
@@ -237,10 +240,10 @@ fn fetch_continues_across_a_concurrent_seal() {
     // Sealing the old segment must not fail the fetch, whatever the timing of its reads.
     let mut served = 0;
     for jobs in 0..40 {
-        let mut broker = TestBroker::with(|config| config.store.open_replicas_max = 1);
+        let mut broker = TestBroker::new_on(OnDisk, |config| config.store.open_replicas_max = 1);
         for topic in ["t", "u"] {
-            assert_eq!(broker.call(create(topic)), Reply::Created);
-            assert_eq!(broker.call(produce(topic, &["a"])), Reply::Stored(1));
+            assert_eq!(broker.call(create(topic)), Reply::DONE);
+            assert_eq!(broker.call(produce(topic, &["a"])), Reply::Ok(Payload::Stored(1)));
         }
         let cursor = broker.fetch_page(fetch("t")).cursor;
         broker.restart_and_run_jobs(jobs);
@@ -250,7 +253,7 @@ fn fetch_continues_across_a_concurrent_seal() {
         broker.run_to_idle();
         broker.log.hold_reads = false;
         broker.run_to_idle();
-        if broker.reply(produced) == Some(Reply::Stored(1)) {
+        if broker.reply(produced) == Some(Reply::Ok(Payload::Stored(1))) {
             served += 1;
             let reply = broker.reply(id);
             assert!(matches!(reply, Some(Reply::Fetched(_))), "after {jobs} jobs: {reply:?}");
@@ -267,8 +270,8 @@ fn fetch_continues_across_a_concurrent_seal() {
 fn full_batch_keeps_its_checksum_and_a_slice_has_none() {
     let mut broker = TestBroker::with(|_| {});
     let value = "x".repeat(10_000);
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &[&value, &value])), Reply::Stored(2));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &[&value, &value])), Reply::Ok(Payload::Stored(2)));
     for (max, is_full_batch) in [(2, true), (1, false)] {
         let Reply::Fetched(fetched) = broker.call(Request::Fetch(Fetch { max, ..fetch("t") })) else {
             panic!("expected a fetch reply")

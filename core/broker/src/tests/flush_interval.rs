@@ -5,19 +5,19 @@ use storage::store::{self, Interval};
 use types::{Epoch, Offset};
 
 use super::*;
-use crate::node::StoreWaiter;
+use crate::runtime::tags::write::{WriteIo, WriteStep};
 
 const PERIOD: Duration = Duration::from_millis(5);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// A node that has just flushed a record of the topic `t`.
 fn just_flushed(configure: impl FnOnce(&mut Config)) -> TestBroker {
-    let mut broker = TestBroker::with(|config| {
+    let mut broker = TestBroker::new_on(OnDisk, |config| {
         config.store.interval = Some(Interval { period: PERIOD, records_max: 4 });
         configure(config);
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &["first"])), Reply::Stored(1));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["first"])), produced(1));
     broker
 }
 
@@ -39,7 +39,7 @@ fn appends_wait_for_the_end_of_the_interval_and_share_one_job() {
     broker.step(Event::Timer);
     assert_eq!((broker.log.jobs.len(), broker.reply(first)), (1, None));
     broker.run_to_idle();
-    assert_eq!([broker.reply(first), broker.reply(second)], [Some(Reply::Stored(1)), Some(Reply::Stored(1))]);
+    assert_eq!([broker.reply(first), broker.reply(second)], [Some(produced(1)), Some(produced(1))]);
     send_delayed(&mut broker, &["c"]);
 }
 
@@ -47,7 +47,7 @@ fn appends_wait_for_the_end_of_the_interval_and_share_one_job() {
 fn append_after_an_idle_interval_flushes_immediately() {
     let mut broker = just_flushed(|_| {});
     broker.advance(PERIOD);
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
 }
 
 #[test]
@@ -55,8 +55,8 @@ fn record_or_byte_threshold_flushes_early_and_resets() {
     let mut broker = just_flushed(|config| config.store.flush_bytes = 1000);
     for (enough, count) in [(&["b", "c"][..], 2), (&[&"b".repeat(1000)[..]], 1)] {
         let early = send_delayed(&mut broker, &["a", "a"]);
-        assert_eq!(broker.call(produce("t", enough)), Reply::Stored(count));
-        assert_eq!(broker.reply(early), Some(Reply::Stored(2)));
+        assert_eq!(broker.call(produce("t", enough)), produced(count));
+        assert_eq!(broker.reply(early), Some(produced(2)));
     }
 }
 
@@ -66,32 +66,32 @@ fn backlog_of_several_flushes_waits_only_one_interval() {
     let mut broker =
         just_flushed(|config| (config.store.open_replicas_max, config.store.journal_bytes) = (7, 0));
     for topic in ["u", "v"] {
-        assert_eq!(broker.call(create(topic)), Reply::Created);
+        assert_eq!(broker.call(create(topic)), Reply::DONE);
         broker.advance(PERIOD);
-        assert_eq!(broker.call(produce(topic, &["first"])), Reply::Stored(1));
+        assert_eq!(broker.call(produce(topic, &["first"])), produced(1));
     }
     let ids = ["t", "u", "v"].map(|topic| broker.send(produce(topic, &["a"])));
     assert!(broker.log.jobs.is_empty());
     broker.advance(PERIOD);
-    assert!(ids.into_iter().all(|id| broker.reply(id) == Some(Reply::Stored(1))));
+    assert!(ids.into_iter().all(|id| broker.reply(id) == Some(produced(1))));
 }
 
 #[test]
 fn a_removal_does_not_wait_for_the_interval() {
     let mut broker = just_flushed(|_| {});
     send_delayed(&mut broker, &["a"]);
-    let segment = broker.node.ctx.store().replicas().next().unwrap().0;
-    broker.node.remove_replica(segment);
+    let segment = broker.node.ctx.replicas.store().replicas().next().unwrap().0;
+    broker.node.ctx.emit(crate::runtime::InternalEvent::ReplicaUnused(segment));
     broker.step(Event::Timer);
     broker.run_to_idle();
-    assert_eq!(broker.node.ctx.local_replica(segment), None);
+    assert_eq!(broker.node.ctx.replicas.local(segment), None);
 }
 
 #[test]
 fn backfill_at_a_later_epoch_skips_the_interval() {
     for (epoch, jobs) in [(Epoch(1), 0), (Epoch(2), 1)] {
         let mut broker = just_flushed(|_| {});
-        let segment = broker.node.ctx.store().replicas().next().unwrap().0;
+        let segment = broker.node.ctx.replicas.store().replicas().next().unwrap().0;
         let header = Header {
             flags: Flags::compressed(types::Compression::None),
             payload_len: 1,
@@ -103,7 +103,7 @@ fn backfill_at_a_later_epoch_skips_the_interval() {
             payload_crc: 0,
         };
         let batches = vec![Batch { header, payload: Bytes::from_static(b"x") }];
-        let waiter = StoreWaiter::Append { segment, from: Offset(1), end: Offset(2) };
+        let waiter = WriteIo(segment, WriteStep::Append { from: Offset(1), end: Offset(2) });
         broker.node.ctx.submit_to_store(waiter, store::Request::Append { segment, epoch, batches });
         broker.step(Event::Timer);
         assert_eq!(broker.log.jobs.len(), jobs);
@@ -112,14 +112,14 @@ fn backfill_at_a_later_epoch_skips_the_interval() {
 
 #[test]
 fn produce_over_the_waiting_record_limit_is_refused() {
-    let mut broker = TestBroker::with(|config| config.records_in_flight_max = Some(3));
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.records_in_flight_max = Some(3));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     // A request may exceed the limit if nothing else is waiting.
-    assert_eq!(broker.call(produce("t", &["a"; 4])), Reply::Stored(4));
+    assert_eq!(broker.call(produce("t", &["a"; 4])), produced(4));
     for _ in 0..2 {
         let ids = [2, 2, 1].map(|count| broker.send(produce("t", &vec!["a"; count])));
         broker.run_to_idle();
-        let expected = [Reply::Stored(2), Reply::Failed(Reason::Overloaded), Reply::Stored(1)];
+        let expected = [produced(2), Reply::Failed(Reason::Overloaded), produced(1)];
         assert_eq!(ids.map(|id| broker.reply(id).unwrap()), expected);
     }
 }

@@ -4,9 +4,9 @@ use super::*;
 
 fn four_ranges() -> TestBroker {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
-    assert_eq!(broker.call(split(1)), Reply::Split { left: 3, right: 4 });
-    assert_eq!(broker.call(split(2)), Reply::Split { left: 5, right: 6 });
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
+    assert_eq!(broker.call(split(1)), Reply::Ok(Payload::Split { left: 3, right: 4 }));
+    assert_eq!(broker.call(split(2)), Reply::Ok(Payload::Split { left: 5, right: 6 }));
     broker
 }
 
@@ -14,7 +14,10 @@ fn produce_many(broker: &mut TestBroker, from: usize, count: usize) {
     let keys: Vec<(String, String)> =
         (from..from + count).map(|n| (format!("k{n}"), n.to_string())).collect();
     let records: Vec<(&str, &str)> = keys.iter().map(|(key, value)| (&**key, &**value)).collect();
-    assert_eq!(broker.call(produce_keyed("t", &records)), Reply::Stored(u32::try_from(count).unwrap()));
+    assert_eq!(
+        broker.call(produce_keyed("t", &records)),
+        Reply::Ok(Payload::Stored(u32::try_from(count).unwrap()))
+    );
 }
 
 fn as_member(member_id: &'static str) -> Fetch {
@@ -33,11 +36,11 @@ fn members_receive_disjoint_records() {
     all.sort_by_key(|value| value.parse::<usize>().unwrap());
     assert_eq!(all, (0..100).map(|n| n.to_string()).collect::<Vec<_>>());
     for page in [&a, &b] {
-        assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::Committed);
+        assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
     }
     assert_eq!(broker.fetch_page(as_member("a")).values, [""; 0]);
     // When one member leaves, the other resumes all ranges from their committed positions.
-    assert_eq!(broker.call(Request::LeaveGroup(member("g", "b"))), Reply::LeftGroup);
+    assert_eq!(broker.call(leave("b")), Reply::DONE);
     produce_many(&mut broker, 100, 50);
     assert_eq!(broker.fetch_page(as_member("a")).values.len(), 50);
 }
@@ -53,14 +56,14 @@ fn stale_cursor_does_not_commit_reassigned_ranges() {
     broker.fetch_page(as_member("a"));
     let b = broker.fetch_page(as_member("b"));
     assert!(!b.values.is_empty());
-    assert_eq!(broker.call(commit("t", "g", &everything.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &everything.cursor)), Reply::DONE);
     assert_eq!(broker.fetch_page(as_member("a")).values, [""; 0], "ranges that a kept are committed");
     assert_eq!(
         broker.fetch_page(as_member("b")).values,
         b.values,
         "ranges reassigned to b are not committed"
     );
-    assert_eq!(broker.call(commit("t", "g", &b.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &b.cursor)), Reply::DONE);
     assert_eq!(broker.fetch_page(as_member("b")).values, [""; 0]);
 }
 
@@ -92,7 +95,7 @@ fn long_polling_member_takes_over_from_a_leaving_one() {
     let waiting = broker.send(Request::Fetch(Fetch { wait_ms: 9000, ..as_member("b") }));
     broker.run_to_idle();
     assert_eq!(broker.reply(waiting), None);
-    assert_eq!(broker.call(Request::LeaveGroup(member("g", "a"))), Reply::LeftGroup);
+    assert_eq!(broker.call(leave("a")), Reply::DONE);
     let Some(Reply::Fetched(fetched)) = broker.reply(waiting) else { panic!("still waiting") };
     assert_eq!(Page::decode(fetched).values.len() + b.values.len(), 60);
 }
@@ -145,13 +148,17 @@ fn members_keep_their_positions_across_splits_and_merges() {
             0 => {
                 assert_eq!(
                     broker.call(split(3)),
-                    if round == 0 { Reply::Split { left: 7, right: 8 } } else { failed(Reason::Sealed) }
+                    if round == 0 {
+                        Reply::Ok(Payload::Split { left: 7, right: 8 })
+                    } else {
+                        failed(Reason::Sealed)
+                    }
                 );
             }
             1 => {
                 let reply = broker.call(merge(next, next + 1));
-                if let Reply::Merged { child } = reply {
-                    let Reply::Split { left, .. } = broker.call(split(child)) else { panic!() };
+                if let Reply::Ok(Payload::Merged(child)) = reply {
+                    let Reply::Ok(Payload::Split { left, .. }) = broker.call(split(child)) else { panic!() };
                     next = left;
                 }
             }
@@ -160,7 +167,7 @@ fn members_keep_their_positions_across_splits_and_merges() {
         for member_id in ["a", "b", "c"] {
             let page = broker.fetch_page(Fetch { max: 9, ..as_member(member_id) });
             received.extend(page.values);
-            assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::Committed);
+            assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
         }
     }
     // Until all three members have rejoined, two of them may receive the same record.
@@ -175,8 +182,7 @@ fn members_keep_their_positions_across_splits_and_merges() {
     numbers.sort_unstable();
     numbers.dedup();
     assert_eq!(numbers, (0..240).collect::<Vec<_>>(), "nothing is skipped");
-    let group =
-        broker.call(Request::Admin(AdminRequest::DescribeGroup { topic: name("t"), group: name("g") }));
-    let Reply::Group(info) = group else { panic!("{group:?}") };
+    let group = broker.call(wire::Request::DescribeGroup { topic: name("t"), group: name("g") });
+    let Reply::Ok(Payload::Group(info)) = group else { panic!("{group:?}") };
     assert_eq!((info.members.len(), info.lag), (3, 0));
 }

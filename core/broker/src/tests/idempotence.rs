@@ -4,6 +4,7 @@ use types::{ProducerEpoch, ProducerId, ProducerSequence, limits};
 
 use super::ranges::low_and_high_keys;
 use super::*;
+use crate::runtime::tags::write::{WriteIo, WriteStep};
 
 /// A test producer and the sequence template for its requests.
 #[derive(Clone, Copy)]
@@ -13,9 +14,12 @@ pub(super) struct Producer {
 
 impl Producer {
     pub(super) fn new(broker: &mut TestBroker) -> Self {
-        let Reply::Producer { id, now } = broker.call(Request::NewProducer { topic: name("t") }) else {
+        let Reply::Ok(Payload::Producer { id, now_ms }) =
+            broker.call(wire::Request::NewProducer { topic: name("t") })
+        else {
             panic!("expected a producer id");
         };
+        let (id, now) = (types::ProducerId(id), WallTime(now_ms));
         let (epoch, first, acked_below, created_at) = (ProducerEpoch(0), 0, 0, now);
         Self {
             sequence: ProducerSequence {
@@ -56,55 +60,52 @@ fn producer_ids_are_unique_and_require_permission() {
     let (a, b) = (Producer::new(&mut broker), Producer::new(&mut broker));
     assert!(a.sequence.producer != b.sequence.producer && a.sequence.producer != ProducerId(0));
     assert_eq!(a.sequence.first_sent_at, broker.wall);
-    let request = |topic| Request::NewProducer { topic: name(topic) };
+    let request = |topic| Request::Wire(wire::Request::NewProducer { topic: name(topic) });
     assert_eq!(broker.call_as(NO_PERMISSIONS, request("t")), failed(Reason::PermissionDenied));
     assert_eq!(broker.call(request("unknown")), failed(Reason::NoSuchTopic));
 }
 
 #[test]
 fn duplicate_waits_for_the_original_and_gets_the_same_reply() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let producer = Producer::new(&mut broker);
-    assert_eq!(broker.call(producer.send(0, &["a", "b"])), Reply::Stored(2));
-    assert_eq!(broker.call(producer.send(0, &["a", "b"])), Reply::Stored(2));
+    assert_eq!(broker.call(producer.send(0, &["a", "b"])), produced(2));
+    assert_eq!(broker.call(producer.send(0, &["a", "b"])), produced(2));
     let first = broker.send(producer.send(2, &["c"]));
     let duplicate = broker.send(producer.send(2, &["c"]));
     assert_eq!((broker.reply(first), broker.reply(duplicate)), (None, None));
     broker.run_to_idle();
-    assert_eq!(
-        (broker.reply(first), broker.reply(duplicate)),
-        (Some(Reply::Stored(1)), Some(Reply::Stored(1)))
-    );
+    assert_eq!((broker.reply(first), broker.reply(duplicate)), (Some(produced(1)), Some(produced(1))));
     assert_eq!(all_values(&mut broker), ["a", "b", "c"]);
 }
 
 #[test]
 fn producer_state_survives_a_restart() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let producer = Producer::new(&mut broker);
     for (at, value) in ["a", "b", "c"].into_iter().enumerate() {
-        assert_eq!(broker.call(producer.send(u32::try_from(at).unwrap(), &[value])), Reply::Stored(1));
+        assert_eq!(broker.call(producer.send(u32::try_from(at).unwrap(), &[value])), produced(1));
     }
     // The record is stored, but its reply is lost in the crash.
     broker.send(producer.send(3, &["d"]));
     broker.run_jobs(1);
     broker.restart();
     for (at, value) in ["a", "b", "c", "d", "e"].into_iter().enumerate() {
-        assert_eq!(broker.call(producer.send(u32::try_from(at).unwrap(), &[value])), Reply::Stored(1));
+        assert_eq!(broker.call(producer.send(u32::try_from(at).unwrap(), &[value])), produced(1));
     }
     assert_eq!(all_values(&mut broker), ["a", "b", "c", "d", "e"]);
 }
 
 #[test]
 fn producer_state_survives_segment_rolls_and_restarts() {
-    let mut broker = TestBroker::with(|config| config.segment_bytes = 300);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 300);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let producer = Producer::new(&mut broker);
     let values: Vec<String> = (0..30).map(|n| format!("v{n:02}")).collect();
     for round in 0..3 {
         for (at, value) in values.iter().enumerate() {
             let first = u32::try_from(at).unwrap();
-            assert_eq!(broker.call(producer.send(first, &[value])), Reply::Stored(1), "{round} {value}");
+            assert_eq!(broker.call(producer.send(first, &[value])), produced(1), "{round} {value}");
         }
         broker.restart();
     }
@@ -119,28 +120,28 @@ fn retries_across_splits_and_merges_are_stored_once() {
         let mut broker = TestBroker::with_topic();
         let producer = Producer::new(&mut broker);
         let mixed = |first| producer.request(first, produce_keyed("t", &records));
-        assert_eq!(broker.call(mixed(0)), Reply::Stored(3));
-        assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
-        assert_eq!(broker.call(mixed(0)), Reply::Stored(3), "both children detect the duplicate");
-        assert_eq!(broker.call(mixed(3)), Reply::Stored(3));
+        assert_eq!(broker.call(mixed(0)), produced(3));
+        assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
+        assert_eq!(broker.call(mixed(0)), produced(3), "both children detect the duplicate");
+        assert_eq!(broker.call(mixed(3)), produced(3));
         // Store only one sub-batch of a request, then merge the two ranges.
         let half = producer.request(6, produce_keyed("t", &[(&low, "half")]));
-        assert_eq!(broker.call(half), Reply::Stored(1));
+        assert_eq!(broker.call(half), produced(1));
         if restarts {
             broker.restart();
         }
-        assert_eq!(broker.call(merge(1, 2)), Reply::Merged { child: 3 });
+        assert_eq!(broker.call(merge(1, 2)), Reply::Ok(Payload::Merged(3)));
         let full = || producer.request(6, produce_keyed("t", &[(&low, "half"), (&high, "other")]));
-        assert_eq!(broker.call(full()), Reply::Stored(2), "the missing sub-batch is appended");
-        assert_eq!(broker.call(full()), Reply::Stored(2));
-        assert_eq!(broker.call(mixed(0)), Reply::Stored(3));
-        assert_eq!(broker.call(mixed(3)), Reply::Stored(3));
+        assert_eq!(broker.call(full()), produced(2), "the missing sub-batch is appended");
+        assert_eq!(broker.call(full()), produced(2));
+        assert_eq!(broker.call(mixed(0)), produced(3));
+        assert_eq!(broker.call(mixed(3)), produced(3));
         if restarts {
             broker.restart();
         }
-        assert_eq!(broker.call(split(3)), Reply::Split { left: 4, right: 5 });
+        assert_eq!(broker.call(split(3)), Reply::Ok(Payload::Split { left: 4, right: 5 }));
         for request in [full(), mixed(0), mixed(3), full()] {
-            assert!(matches!(broker.call(request), Reply::Stored(2 | 3)));
+            assert!(matches!(broker.call(request), Reply::Ok(Payload::Stored(2 | 3))));
         }
         assert_eq!(all_values(&mut broker), ["a", "a", "b", "b", "c", "c", "half", "other"]);
     }
@@ -152,27 +153,27 @@ fn request_whose_ranges_merge_is_stored_completely_or_refused() {
     let (low, high) = low_and_high_keys();
     let mut broker = TestBroker::with_topic();
     let producer = Producer::new(&mut broker);
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     let merged = broker.send(merge(1, 2));
     let mixed = || producer.request(0, produce_keyed("t", &[(&low, "a"), (&high, "b")]));
     let pending = broker.send(mixed());
     broker.run_to_idle();
-    assert_eq!(broker.reply(merged), Some(Reply::Merged { child: 3 }));
+    assert_eq!(broker.reply(merged), Some(Reply::Ok(Payload::Merged(3))));
     assert_eq!(broker.reply(pending), Some(failed(Reason::Unavailable)));
-    assert_eq!(broker.call(mixed()), Reply::Stored(2), "the retry is one batch");
+    assert_eq!(broker.call(mixed()), produced(2), "the retry is one batch");
     assert_eq!(all_values(&mut broker), ["a", "b"]);
 }
 
 #[test]
 fn keyless_retries_go_to_the_same_range() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     let producer = Producer::new(&mut broker);
     let values: Vec<String> = (0..20).map(|n| format!("v{n:02}")).collect();
     for change in [merge(1, 2), split(3), merge(4, 5)] {
         for (at, value) in values.iter().enumerate() {
             let first = u32::try_from(at).unwrap();
-            assert_eq!(broker.call(producer.send(first, &[value])), Reply::Stored(1));
+            assert_eq!(broker.call(producer.send(first, &[value])), produced(1));
         }
         broker.call(change);
     }
@@ -181,9 +182,9 @@ fn keyless_retries_go_to_the_same_range() {
 
 #[test]
 fn failed_append_is_not_treated_as_stored() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let producer = Producer::new(&mut broker);
-    assert_eq!(broker.call(producer.send(0, &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(producer.send(0, &["a"])), produced(1));
     broker.log.fail_writes = Some(ErrorKind::Full);
     let (first, duplicate) = (broker.send(producer.send(1, &["b"])), broker.send(producer.send(1, &["b"])));
     broker.run_to_idle();
@@ -195,21 +196,35 @@ fn failed_append_is_not_treated_as_stored() {
     );
     broker.log.fail_writes = None;
     broker.advance(Duration::from_secs(2));
-    assert_eq!(broker.call(producer.send(1, &["b"])), Reply::Stored(1));
-    assert_eq!(broker.call(producer.send(1, &["b"])), Reply::Stored(1));
+    assert_eq!(broker.call(producer.send(1, &["b"])), produced(1));
+    assert_eq!(broker.call(producer.send(1, &["b"])), produced(1));
+    assert_eq!(all_values(&mut broker), ["a", "b"]);
+}
+
+#[test]
+fn new_producer_is_accepted_while_the_clock_is_behind_a_forgotten_request() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    let forgotten = Producer::new(&mut broker);
+    assert_eq!(broker.call(forgotten.send(0, &["a"])), produced(1));
+    broker.wall.0 += 2 * limits::PRODUCER_IDLE_MS;
+    broker.advance(Duration::from_secs(10));
+    broker.wall = WallTime(forgotten.sequence.first_sent_at.0 - 100);
+    assert_eq!(broker.call(forgotten.send(0, &["a"])), failed(Reason::ProducerForgotten));
+    let producer = Producer::new(&mut broker);
+    assert_eq!(broker.call(producer.send(0, &["b"])), produced(1));
     assert_eq!(all_values(&mut broker), ["a", "b"]);
 }
 
 #[test]
 fn forgotten_and_fenced_sequences_are_refused_and_new_ones_accepted() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let producer = Producer::new(&mut broker);
-    assert_eq!(broker.call(producer.send(0, &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(producer.send(0, &["a"])), produced(1));
     let advanced = Producer { sequence: ProducerSequence { resolved_below: 1, ..producer.sequence } };
-    assert_eq!(broker.call(advanced.send(1, &["b"])), Reply::Stored(1));
+    assert_eq!(broker.call(advanced.send(1, &["b"])), produced(1));
     assert_eq!(broker.call(producer.send(0, &["a"])), failed(Reason::ProducerForgotten));
     let next_epoch = Producer { sequence: ProducerSequence { epoch: ProducerEpoch(1), ..producer.sequence } };
-    assert_eq!(broker.call(next_epoch.send(0, &["c"])), Reply::Stored(1));
+    assert_eq!(broker.call(next_epoch.send(0, &["c"])), produced(1));
     assert_eq!(broker.call(producer.send(2, &["d"])), failed(Reason::ProducerFenced));
 
     // Stay idle until all producer state expires.
@@ -218,7 +233,7 @@ fn forgotten_and_fenced_sequences_are_refused_and_new_ones_accepted() {
     assert_eq!(broker.call(next_epoch.send(0, &["c"])), failed(Reason::ProducerForgotten));
     let recent =
         Producer { sequence: ProducerSequence { first_sent_at: broker.wall, ..next_epoch.sequence } };
-    assert_eq!(broker.call(recent.send(1, &["e"])), Reply::Stored(1));
+    assert_eq!(broker.call(recent.send(1, &["e"])), produced(1));
     let ahead = WallTime(broker.wall.0 + limits::PRODUCER_CLOCK_SKEW_MS + 1);
     let from_future = Producer { sequence: ProducerSequence { first_sent_at: ahead, ..next_epoch.sequence } };
     assert_eq!(
@@ -235,25 +250,25 @@ fn forgotten_and_fenced_sequences_are_refused_and_new_ones_accepted() {
 
 #[test]
 fn retry_into_expired_history_is_refused() {
-    let mut broker = TestBroker::with(|config| config.segment_bytes = 200);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 200);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let producer = Producer::new(&mut broker);
     for at in 0..10 {
-        assert_eq!(broker.call(producer.send(at, &["value"])), Reply::Stored(1));
+        assert_eq!(broker.call(producer.send(at, &["value"])), produced(1));
     }
-    let topic = broker.node.topic(&Bytes::from_static(b"t")).unwrap();
+    let topic = broker.node.ctx.meta.topic(&Bytes::from_static(b"t")).unwrap();
     let oldest: Vec<_> =
         broker.node.ctx.meta.state_for(topic).segments().map(|(segment, _)| segment).take(3).collect();
     broker.restart();
     for segment in oldest {
         broker.apply_command(&Command::DeleteSegment { segment });
     }
-    assert_eq!(broker.call(producer.send(9, &["value"])), Reply::Stored(1), "still retained");
+    assert_eq!(broker.call(producer.send(9, &["value"])), produced(1), "still retained");
     assert_eq!(broker.call(producer.send(0, &["value"])), failed(Reason::ProducerForgotten));
     let recent = Producer {
         sequence: ProducerSequence { first_sent_at: WallTime(broker.wall.0 + 1), ..producer.sequence },
     };
-    assert_eq!(broker.call(recent.send(10, &["new"])), Reply::Stored(1));
+    assert_eq!(broker.call(recent.send(10, &["new"])), produced(1));
 }
 
 /// A replica may not yet be truncated to its segment's sealed end. Regression (simulator): a retry of a batch
@@ -262,9 +277,9 @@ fn retry_into_expired_history_is_refused() {
 fn frames_past_the_sealed_end_do_not_count_as_stored() {
     use storage::format::batch::{Batch, Flags, Header, Producer as FrameProducer};
 
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let producer = Producer::new(&mut broker);
-    assert_eq!(broker.call(producer.send(0, &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(producer.send(0, &["a"])), produced(1));
     broker.restart();
     broker.log.hold_reads = true;
     let request_id = broker.send(producer.send(1, &["b"]));
@@ -283,35 +298,35 @@ fn frames_past_the_sealed_end_do_not_count_as_stored() {
         },
         payload: Bytes::from_static(b"x"),
     };
-    let read = crate::replica::ReplicaResponse::Store(storage::store::Reply::Read(vec![frame(0), frame(1)]));
-    let topic = broker.node.topic(&Bytes::from_static(b"t")).unwrap();
-    let range = types::RangeId { topic, seq: types::RangeSeq(0) };
-    broker.node.on_recovery_read(NodeId(1), range, 1, read);
+    let read = crate::runtime::ReplicaResponse::Store(storage::store::Reply::Read(vec![frame(0), frame(1)]));
+    let segment = types::SegmentId { range: broker.root_range(), seq: types::SegmentSeq(0) };
+    let tag = WriteIo(segment, WriteStep::RecoverProducers);
+    broker.node.writer.on_replica(&mut broker.node.ctx, NodeId(1), tag, read);
     broker.log.hold_reads = false;
     broker.step(Event::Timer);
     broker.run_to_idle();
-    assert_eq!(broker.reply(request_id), Some(Reply::Stored(1)));
+    assert_eq!(broker.reply(request_id), Some(produced(1)));
     assert_eq!(all_values(&mut broker), ["a", "b"]);
 }
 
 #[test]
 fn request_is_refused_until_its_predecessor_is_stored() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let producer = Producer::new(&mut broker);
     let dependent = Producer { sequence: ProducerSequence { after: Some(0), ..producer.sequence } };
     assert_eq!(broker.call(dependent.send(1, &["b"])), failed(Reason::OutOfOrder));
-    assert_eq!(broker.call(producer.send(0, &["a"])), Reply::Stored(1));
-    assert_eq!(broker.call(dependent.send(1, &["b"])), Reply::Stored(1));
+    assert_eq!(broker.call(producer.send(0, &["a"])), produced(1));
+    assert_eq!(broker.call(dependent.send(1, &["b"])), produced(1));
     assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b"]);
 }
 
 #[test]
 fn expiry_horizon_survives_segment_deletion_and_restart() {
-    let mut broker = TestBroker::with(|config| config.segment_bytes = 1);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 1);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let producer = Producer::new(&mut broker);
-    assert_eq!(broker.call(producer.send(0, &["a"])), Reply::Stored(1));
-    let topic = broker.node.topic(&Bytes::from_static(b"t")).unwrap();
+    assert_eq!(broker.call(producer.send(0, &["a"])), produced(1));
+    let topic = broker.node.ctx.meta.topic(&Bytes::from_static(b"t")).unwrap();
     let (segment, _) = broker.node.ctx.meta.state_for(topic).segments().next().unwrap();
     broker.apply_command(&Command::DeleteSegment { segment });
     broker.wall.0 -= 100;
@@ -321,13 +336,13 @@ fn expiry_horizon_survives_segment_deletion_and_restart() {
 
 #[test]
 fn sequence_numbers_of_a_deleted_topic_do_not_apply_to_its_successor() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let producer = Producer::new(&mut broker);
-    assert_eq!(broker.call(producer.send(0, &["old"])), Reply::Stored(1));
-    assert_eq!(broker.call(Request::Admin(AdminRequest::DeleteTopic { topic: name("t") })), Reply::Done);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(producer.send(0, &["old"])), produced(1));
+    assert_eq!(broker.call(wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     for _ in 0..2 {
-        assert_eq!(broker.call(producer.send(0, &["new"])), Reply::Stored(1));
+        assert_eq!(broker.call(producer.send(0, &["new"])), produced(1));
     }
     assert_eq!(all_values(&mut broker), ["new"]);
 }

@@ -5,23 +5,22 @@ use wire::request::Subject;
 use wire::response::{Explanation, GroupLag, RangeLag};
 
 use super::*;
-use crate::api::event::ClusterRequest;
 
 pub(super) fn lag_request(group: &'static str) -> Request {
-    Request::Admin(AdminRequest::GroupLag { topic: name("t"), group: name(group), from_range: 0, max: 0 })
+    Request::Wire(wire::Request::GroupLag { topic: name("t"), group: name(group), from_range: 0, max: 0 })
 }
 
 impl TestBroker {
     fn group_lag(&mut self, group: &'static str) -> GroupLag {
         let reply = self.call(lag_request(group));
-        let Reply::GroupLag(lag) = reply else { panic!("{reply:?}") };
-        *lag
+        let Reply::Ok(Payload::GroupLag(lag)) = reply else { panic!("{reply:?}") };
+        lag
     }
 
     fn explain_group(&mut self, group: &'static str) -> Explanation {
         let subject = Subject::Group { topic: name("t"), group: name(group) };
-        let reply = self.call(Request::Cluster(ClusterRequest::Explain(subject)));
-        let Reply::Explained(explanation) = reply else { panic!("{reply:?}") };
+        let reply = self.call(wire::Request::Explain(subject));
+        let Reply::Ok(Payload::Explanation(explanation)) = reply else { panic!("{reply:?}") };
         *explanation
     }
 
@@ -33,7 +32,7 @@ impl TestBroker {
     fn fetch_and_commit(&mut self, group: &'static str, member: Option<&'static str>, max: u32) -> usize {
         let member = member.and_then(name);
         let page = self.fetch_page(Fetch { group: name(group), member, max, ..fetch("t") });
-        assert_eq!(self.call(commit("t", group, &page.cursor)), Reply::Committed);
+        assert_eq!(self.call(commit("t", group, &page.cursor)), Reply::DONE);
         page.values.len()
     }
 }
@@ -49,7 +48,7 @@ fn produce_numbered(broker: &mut TestBroker, numbers: std::ops::Range<usize>) {
         let records: Vec<(&str, &str)> = chunk.iter().map(|(key, value)| (&**key, &**value)).collect();
         assert_eq!(
             broker.call(produce_keyed("t", &records)),
-            Reply::Stored(u32::try_from(records.len()).unwrap())
+            Reply::Ok(Payload::Stored(u32::try_from(records.len()).unwrap()))
         );
     }
 }
@@ -58,7 +57,7 @@ fn produce_numbered(broker: &mut TestBroker, numbers: std::ops::Range<usize>) {
 fn lag_reports_the_age_of_the_oldest_unread_record() {
     let mut broker = TestBroker::with_topic();
     for value in ["0", "1", "2"] {
-        assert_eq!(broker.call(produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &[value])), produced(1));
         broker.advance_both_clocks(1000);
     }
     let lag = broker.group_lag("g");
@@ -82,7 +81,7 @@ fn lag_reports_the_age_of_the_oldest_unread_record() {
 fn lag_is_exact_across_a_split() {
     let mut broker = TestBroker::with_topic();
     produce_numbered(&mut broker, 0..100);
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     produce_numbered(&mut broker, 100..150);
     let all = broker.group_lag("g");
     assert_eq!((all.records, all.exact), (150, true));
@@ -101,18 +100,14 @@ fn lag_is_exact_across_a_split() {
         assert_eq!(lag.ranges.iter().map(|range| range.records).sum::<u64>(), lag.records);
         assert_eq!(lag.oldest_ms.is_some(), lag.records > 0);
     }
-    assert_eq!(broker.call(merge(1, 2)), Reply::Merged { child: 3 });
+    assert_eq!(broker.call(merge(1, 2)), Reply::Ok(Payload::Merged(3)));
     produce_numbered(&mut broker, 150..160);
     let lag = broker.group_lag("g");
     assert_eq!((lag.records, lag.exact), (10, true));
     // `from_range` filters the ranges.
-    let reply = broker.call(Request::Admin(AdminRequest::GroupLag {
-        topic: name("t"),
-        group: name("g"),
-        from_range: 3,
-        max: 0,
-    }));
-    let Reply::GroupLag(lag) = reply else { panic!("{reply:?}") };
+    let reply =
+        broker.call(wire::Request::GroupLag { topic: name("t"), group: name("g"), from_range: 3, max: 0 });
+    let Reply::Ok(Payload::GroupLag(lag)) = reply else { panic!("{reply:?}") };
     assert_eq!(lag.ranges.iter().map(|range| (range.range, range.records)).collect::<Vec<_>>(), [(3, 10)]);
 }
 
@@ -122,8 +117,8 @@ fn lag_reports_retention_headroom() {
         config.retention.age_ms_max = Some(3_600_000);
         config.segment_age = Some(Duration::from_secs(60));
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &["0", "1"])), Reply::Stored(2));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["0", "1"])), produced(2));
     assert_eq!(broker.group_lag("g").retention_headroom_ms, Some(3_600_000), "it could be sealed now");
     broker.advance_both_clocks(120_000);
     let headroom = broker.group_lag("g").retention_headroom_ms.unwrap();
@@ -135,8 +130,8 @@ fn lag_reports_retention_headroom() {
 #[test]
 fn metrics_name_the_most_lagging_groups_and_aggregate_the_rest() {
     let mut broker = TestBroker::with(|config| config.lag.groups_max = 2);
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &["0", "1", "2", "3", "4", "5"])), Reply::Stored(6));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["0", "1", "2", "3", "4", "5"])), produced(6));
     for (group, max) in [("one", 5), ("two", 4), ("three", 3), ("none", 6)] {
         assert_eq!(broker.fetch_and_commit(group, None, max), max as usize);
     }
@@ -165,9 +160,9 @@ fn group_slower_than_retention_is_falling_behind() {
         config.retention.age_ms_max = Some(100_000);
         config.segment_age = Some(Duration::from_secs(30));
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     for _ in 0..20 {
-        assert_eq!(broker.call(produce("t", &["x"; 50])), Reply::Stored(50));
+        assert_eq!(broker.call(produce("t", &["x"; 50])), produced(50));
     }
     let mut read = 0;
     for _ in 0..60 {
@@ -186,7 +181,7 @@ fn group_slower_than_retention_is_falling_behind() {
 #[test]
 fn explain_describes_pending_long_polls() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["0"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["0"])), produced(1));
     broker.fetch_and_commit("g", Some("m"), 10);
     let waiting = Fetch { group: name("g"), member: name("m"), wait_ms: 20_000, ..fetch("t") };
     let id = broker.send(Request::Fetch(waiting));
@@ -199,7 +194,7 @@ fn explain_describes_pending_long_polls() {
         ["m: 1 ranges, long poll or stream open on node for 3000 ms, last delivery 3000 ms ago"]
     );
     // A new record completes the long poll.
-    assert_eq!(broker.call(produce("t", &["1"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["1"])), produced(1));
     assert!(broker.reply(id).is_some());
     let explanation = broker.explain_group("g");
     assert_eq!(facts(&explanation, "pending_fetch"), [""; 0]);
@@ -210,9 +205,9 @@ fn explain_describes_pending_long_polls() {
 #[test]
 fn deleting_a_topic_drops_its_lag_state() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     broker.group_lag("g");
-    assert_eq!(broker.node.lags.cached_append_times(), 1);
-    assert_eq!(broker.call(Request::Admin(AdminRequest::DeleteTopic { topic: name("t") })), Reply::Done);
-    assert_eq!(broker.node.lags.cached_append_times(), 0);
+    assert_eq!(broker.node.groups.cached_append_times(), 1);
+    assert_eq!(broker.call(wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
+    assert_eq!(broker.node.groups.cached_append_times(), 0);
 }

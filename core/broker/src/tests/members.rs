@@ -1,9 +1,10 @@
 //! Long polls and streams of consumer group members. Each request gets exactly one reply, or none if its
 //! connection closed.
 
+use crate::api::request::Subscribe;
+
 use super::regressions::two_members;
 use super::*;
-use crate::api::event::{StreamAck, Subscribe};
 
 impl TestBroker {
     /// Sends a request on the given connection and runs the disks.
@@ -44,12 +45,8 @@ fn long_poll(member_id: &'static str) -> Request {
     Request::Fetch(Fetch { group: name("g"), member: name(member_id), wait_ms: 9000, ..fetch("t") })
 }
 
-fn leave(member_id: &'static str) -> Request {
-    Request::LeaveGroup(member("g", member_id))
-}
-
 fn delete() -> Request {
-    Request::Admin(AdminRequest::DeleteTopic { topic: name("t") })
+    Request::Wire(wire::Request::DeleteTopic { topic: name("t") })
 }
 
 fn subscribe(member_id: &'static str) -> Request {
@@ -58,8 +55,8 @@ fn subscribe(member_id: &'static str) -> Request {
 
 /// Sets up a member fetch that is blocked on reading the topic's only record from disk.
 fn fetch_blocked_on_disk() -> (TestBroker, RequestId) {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["0"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["0"])), produced(1));
     broker.restart();
     broker.log.hold_reads = true;
     let id = broker.send_on(1, long_poll("m"));
@@ -76,7 +73,7 @@ impl TestBroker {
 
 #[test]
 fn member_can_long_poll_on_two_connections() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let (first, second) = (broker.send_on(1, long_poll("m")), broker.send_on(2, long_poll("m")));
     assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (2, 1));
     broker.send_on(3, produce("t", &["0"]));
@@ -88,7 +85,7 @@ fn member_can_long_poll_on_two_connections() {
 
 #[test]
 fn closing_a_connection_cancels_only_its_own_long_poll() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let (first, second) = (broker.send_on(1, long_poll("m")), broker.send_on(2, long_poll("m")));
     broker.close_connection(1);
     assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (1, 1));
@@ -106,7 +103,7 @@ fn leaving_completes_long_polls_without_rejoining() {
         }
         let (first, second) = (broker.send_on(1, long_poll("m")), broker.send_on(2, long_poll("m")));
         let left = broker.send_on(3, leave("m"));
-        assert_eq!(broker.reply(left), Some(Reply::LeftGroup));
+        assert_eq!(broker.reply(left), Some(Reply::DONE));
         assert_eq!(broker.only_page(first).values, [""; 0]);
         assert_eq!(broker.only_page(second).values, [""; 0]);
         assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (others.into(), others.into()));
@@ -115,12 +112,12 @@ fn leaving_completes_long_polls_without_rejoining() {
 
 #[test]
 fn long_poll_survives_topic_recreation() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let id = broker.send_on(1, long_poll("m"));
     let deleted = broker.send_on(2, delete());
-    assert_eq!(broker.reply(deleted), Some(Reply::Done));
+    assert_eq!(broker.reply(deleted), Some(Reply::DONE));
     assert_eq!((broker.has_reply(id), broker.members()), (false, 0));
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     assert_eq!((broker.has_reply(id), broker.members()), (false, 1));
     broker.send_on(3, produce("t", &["new"]));
     assert_eq!(broker.only_page(id).values, ["new"]);
@@ -172,14 +169,14 @@ fn topic_deleted_during_a_read_gives_one_reply() {
 /// member, and the new stream never got an assignment.
 #[test]
 fn resubscribed_member_survives_the_old_connection_closing() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     broker.send_on(9, long_poll("other"));
     broker.send_on(1, subscribe("m"));
     broker.send_on(2, subscribe("m"));
     broker.close_connection(1);
     assert_eq!(broker.members(), 2);
     let left = broker.send_on(9, leave("other"));
-    assert_eq!(broker.reply(left), Some(Reply::LeftGroup));
+    assert_eq!(broker.reply(left), Some(Reply::DONE));
     broker.send_on(3, produce("t", &["0"]));
     assert_eq!(broker.pushes.len(), 1);
     broker.close_connection(2);
@@ -189,12 +186,12 @@ fn resubscribed_member_survives_the_old_connection_closing() {
 /// An explicit leave does not remove a member that has an open stream.
 #[test]
 fn a_member_stays_as_long_as_its_stream_is_open() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     broker.send_on(1, subscribe("m"));
     broker.send_on(9, long_poll("other"));
     for request in [leave("m"), leave("other")] {
         let left = broker.send_on(2, request);
-        assert_eq!(broker.reply(left), Some(Reply::LeftGroup));
+        assert_eq!(broker.reply(left), Some(Reply::DONE));
     }
     assert_eq!(broker.members(), 1);
     broker.advance(Duration::from_secs(60));
@@ -205,15 +202,15 @@ fn a_member_stays_as_long_as_its_stream_is_open() {
 #[test]
 fn in_flight_ack_gets_one_reply_after_delete_or_leave() {
     for interruption in [delete(), leave("m")] {
-        let mut broker = TestBroker::with_topic();
+        let mut broker = TestBroker::with_topic_on(OnDisk);
         broker.send_on(1, subscribe("m"));
         broker.send_on(2, produce("t", &["0"]));
         let cursor = Page::decode(broker.pushes.remove(0).1).cursor;
-        let ack = StreamAck { consumer: member("g", "m"), cursor: Some(cursor), count: 1 };
+        let ack = stream_ack(member("g", "m"), Some(cursor), 1);
         broker.last_request += 1;
         let id = RequestId { connection: ConnectionId(1), number: broker.last_request };
         let session = broker.session(&user_with(Permissions { admin: true, ..Permissions::default() }));
-        broker.step(Event::Request { id, session, request: Request::StreamAck(ack) });
+        broker.step(Event::Request { id, session, request: ack });
         assert!(!broker.has_reply(id), "the commit is in flight");
         broker.send_on(3, interruption);
         assert_eq!(broker.replies.iter().filter(|(reply_id, _)| *reply_id == id).count(), 1);

@@ -1,15 +1,17 @@
-//! Misbehaving consumers: how the broker handles and explains each case. The table is in `docs/developers/consumer-groups.md`.
+//! Misbehaving consumers: how the broker handles and explains each case. The table is in
+//! `docs/developers/consumer-groups.md`.
+
+use crate::api::request::Subscribe;
 
 use wire::request::{ResetGroup, Subject};
 
 use super::*;
-use crate::api::event::{ClusterRequest, StreamAck, Subscribe};
 
 /// A topic with six single-record batches.
 fn broker_with_six_records() -> TestBroker {
     let mut broker = TestBroker::with_topic();
     for value in ["0", "1", "2", "3", "4", "5"] {
-        assert_eq!(broker.call(produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &[value])), produced(1));
     }
     broker
 }
@@ -21,24 +23,24 @@ fn as_member(member_id: &'static str) -> Fetch {
 impl TestBroker {
     fn group_cause(&mut self) -> String {
         let subject = Subject::Group { topic: name("t"), group: name("g") };
-        let reply = self.call(Request::Cluster(ClusterRequest::Explain(subject)));
-        let Reply::Explained(explanation) = reply else { panic!("{reply:?}") };
+        let reply = self.call(wire::Request::Explain(subject));
+        let Reply::Ok(Payload::Explanation(explanation)) = reply else { panic!("{reply:?}") };
         String::from_utf8_lossy(&explanation.cause).into_owned()
     }
 
     fn lag(&mut self) -> u64 {
-        let describe = Request::Admin(AdminRequest::DescribeGroup { topic: name("t"), group: name("g") });
-        let Reply::Group(info) = self.call(describe) else { panic!("no group") };
+        let describe = Request::Wire(wire::Request::DescribeGroup { topic: name("t"), group: name("g") });
+        let Reply::Ok(Payload::Group(info)) = self.call(describe) else { panic!("no group") };
         info.lag
     }
 
     fn reset_group(&mut self, reset: ResetGroup) -> Reply {
-        self.call(Request::Admin(AdminRequest::ResetGroup(reset)))
+        self.call(wire::Request::ResetGroup(reset))
     }
 
     fn cursor_at(&mut self, at_ms: u64) -> Bytes {
-        let reply = self.call(Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms }));
-        let Reply::Cursor(cursor) = reply else { panic!("{reply:?}") };
+        let reply = self.call(wire::Request::SeekTime { topic: name("t"), at_ms });
+        let Reply::Ok(Payload::Cursor(cursor)) = reply else { panic!("{reply:?}") };
         cursor
     }
 }
@@ -88,10 +90,10 @@ fn an_acknowledgement_without_reading_counts_as_read() {
     broker.step(Event::Pushed { stream });
     let (end, membership) = (broker.cursor_at(u64::MAX), member("g", "m"));
     // Acknowledge more than was pushed. This empties the window and moves the group to the end.
-    let ack = StreamAck { consumer: membership, cursor: Some(end), count: 1000 };
+    let ack = stream_ack(membership, Some(end), 1000);
     let id = RequestId { connection: stream.connection, number: u64::MAX };
     let session = broker.session(&user_with(Permissions { admin: true, ..Permissions::default() }));
-    broker.step(Event::Request { id, session, request: Request::StreamAck(ack) });
+    broker.step(Event::Request { id, session, request: ack });
     broker.run_to_idle();
     assert_eq!(broker.lag(), 0);
     assert_eq!(broker.group_cause(), "caught_up");
@@ -117,9 +119,9 @@ fn committing_an_older_cursor_rewinds_the_group() {
     let mut broker = broker_with_six_records();
     let beginning = broker.fetch_page(Fetch { group: name("g"), max: 2, ..fetch("t") });
     let later = broker.fetch_page(Fetch { cursor: Some(beginning.cursor.clone()), ..fetch("t") });
-    assert_eq!(broker.call(commit("t", "g", &later.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &later.cursor)), Reply::DONE);
     assert_eq!(broker.lag(), 0);
-    assert_eq!(broker.call(commit("t", "g", &beginning.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &beginning.cursor)), Reply::DONE);
     assert_eq!(broker.lag(), 4);
     assert_eq!(broker.fetch_page(Fetch { group: name("g"), ..fetch("t") }).values, ["2", "3", "4", "5"]);
 }
@@ -133,10 +135,10 @@ fn commit_of_a_reassigned_range_is_ignored() {
     broker.advance(Duration::from_secs(41));
     let other_page = broker.fetch_page(Fetch { max: 2, ..as_member("other") });
     assert_eq!(other_page.values, ["0", "1"]);
-    assert_eq!(broker.call(commit("t", "g", &other_page.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &other_page.cursor)), Reply::DONE);
     assert_eq!(
         broker.call(commit("t", "g", &everything.cursor)),
-        Reply::Committed,
+        Reply::DONE,
         "the stale commit succeeds but has no effect"
     );
     assert_eq!((broker.lag(), broker.group_cause().as_str()), (4, "reading"));
@@ -147,9 +149,9 @@ fn commit_of_a_reassigned_range_is_ignored() {
 fn commit_after_a_split_and_merge_keeps_its_position() {
     let mut broker = broker_with_six_records();
     let page = broker.fetch_page(Fetch { max: 4, ..as_member("m") });
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
-    assert_eq!(broker.call(merge(1, 2)), Reply::Merged { child: 3 });
-    assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::Committed);
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
+    assert_eq!(broker.call(merge(1, 2)), Reply::Ok(Payload::Merged(3)));
+    assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
     assert_eq!((broker.lag(), broker.group_cause().as_str()), (2, "reading"));
     assert_eq!(broker.fetch_page(as_member("m")).values, ["4", "5"]);
 }
@@ -159,27 +161,27 @@ fn group_resets_to_start_end_or_another_group() {
     let mut broker = broker_with_six_records();
     let (start, end) = (broker.cursor_at(0), broker.cursor_at(u64::MAX));
     assert_eq!(broker.reset_group(reset_to(Some(end.clone()), None)), failed(Reason::NoSuchGroup));
-    let create = || Request::Admin(AdminRequest::CreateGroup(reset_to(Some(start.clone()), None)));
-    assert_eq!(broker.call(create()), Reply::GroupReset { lag_before: 6, lag_after: 6 });
+    let create = || Request::Wire(wire::Request::CreateGroup(reset_to(Some(start.clone()), None)));
+    assert_eq!(broker.call(create()), Reply::Ok(Payload::GroupReset { lag_before: 6, lag_after: 6 }));
     assert_eq!(broker.call(create()), failed(Reason::AlreadyExists));
     let dry = ResetGroup { dry_run: true, ..reset_to(Some(end.clone()), None) };
-    assert_eq!(broker.reset_group(dry), Reply::GroupReset { lag_before: 6, lag_after: 0 });
+    assert_eq!(broker.reset_group(dry), Reply::Ok(Payload::GroupReset { lag_before: 6, lag_after: 0 }));
     assert_eq!(broker.lag(), 6, "nothing has changed");
     assert_eq!(
         broker.reset_group(reset_to(Some(end), None)),
-        Reply::GroupReset { lag_before: 6, lag_after: 0 }
+        Reply::Ok(Payload::GroupReset { lag_before: 6, lag_after: 0 })
     );
     assert_eq!((broker.lag(), broker.group_cause()), (0, "caught_up".to_owned()));
     let two = broker.fetch_page(Fetch { group: name("like"), max: 2, ..fetch("t") });
-    assert_eq!(broker.call(commit("t", "like", &two.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "like", &two.cursor)), Reply::DONE);
     assert_eq!(
         broker.reset_group(reset_to(None, name("like"))),
-        Reply::GroupReset { lag_before: 0, lag_after: 4 }
+        Reply::Ok(Payload::GroupReset { lag_before: 0, lag_after: 4 })
     );
     assert_eq!(broker.fetch_page(Fetch { group: name("g"), ..fetch("t") }).values, ["2", "3", "4", "5"]);
     assert_eq!(
         broker.reset_group(reset_to(Some(start), None)),
-        Reply::GroupReset { lag_before: 4, lag_after: 6 }
+        Reply::Ok(Payload::GroupReset { lag_before: 4, lag_after: 6 })
     );
     assert_eq!(broker.reset_group(reset_to(None, name("nobody"))), failed(Reason::NoSuchGroup));
     assert_eq!(broker.reset_group(reset_to(None, None)), failed(Reason::InvalidCursor));
@@ -196,18 +198,19 @@ fn active_group_is_reset_only_by_force_and_never_deleted() {
         "issued to a member"
     );
     assert_eq!(broker.reset_group(reset_to(Some(end.clone()), None)), failed(Reason::GroupActive));
-    let delete = || Request::Admin(AdminRequest::DeleteGroup { topic: name("t"), group: name("g") });
+    let delete =
+        || Request::Wire(wire::Request::DeleteGroup { topic: name("t"), group: name("g"), force: false });
     assert_eq!(broker.call(delete()), failed(Reason::GroupActive));
 
     let forced = ResetGroup { force: true, ..reset_to(Some(end), None) };
-    assert_eq!(broker.reset_group(forced), Reply::GroupReset { lag_before: 6, lag_after: 0 });
+    assert_eq!(broker.reset_group(forced), Reply::Ok(Payload::GroupReset { lag_before: 6, lag_after: 0 }));
     assert_eq!(
         broker.fetch_page(as_member("m")).values,
         [""; 0],
         "the member resumes from the reset position"
     );
-    assert_eq!(broker.call(Request::LeaveGroup(member("g", "m"))), Reply::LeftGroup);
-    assert_eq!(broker.call(delete()), Reply::Done);
+    assert_eq!(broker.call(leave("m")), Reply::DONE);
+    assert_eq!(broker.call(delete()), Reply::DONE);
     assert_eq!(broker.call(delete()), failed(Reason::NoSuchGroup));
     assert_eq!(broker.group_cause(), "unknown_group");
     assert_eq!(broker.call_as(NO_PERMISSIONS, delete()), failed(Reason::PermissionDenied));

@@ -30,29 +30,33 @@ mod streams;
 mod users;
 mod version_mismatch;
 
+use std::any::Any;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use metadata::vnode::Command;
 use storage::disk::ErrorKind;
+use storage::store::MemoryStore;
 use types::record::{Record, RecordScanner};
 use types::{Instant, NodeId, WallTime};
-use wire::Reason;
+use wire::request::{Commit, StreamAck};
+use wire::{Payload, Reason};
 
-use crate::api::event::{
-    AdminRequest, Commit, ConnectionId, Event, Fetch, FetchFormat, Membership, Produce, Request, RequestId,
-    Volume,
-};
+use crate::api::event::{ConnectionId, Event, RequestId, Volume};
+use crate::api::request::{Fetch, FetchFormat, Membership, Produce, Request};
+use crate::runtime::tags::maintenance::MaintenanceIo;
+use crate::runtime::tags::write::WriteProposal;
 use crate::{
     Action, Actions, Config, Fetched, LogEvent, Node, Permissions, Reply, SeedUser, Session, StopReason,
 };
-use disk::Disk;
+use disk::Backend::{self, InMemory, OnDisk};
+use disk::{Disk, LogDisk};
 
 /// A node, its disks and its recorded outputs.
 struct TestBroker {
     node: Node,
     config: Config,
-    log: Disk,
+    log: LogDisk,
     raft: Disk,
     now: Instant,
     wall: WallTime,
@@ -79,14 +83,18 @@ impl TestBroker {
     }
 
     fn with(configure: impl FnOnce(&mut Config)) -> Self {
-        let broker = Self::started(configure);
+        Self::new_on(InMemory, configure)
+    }
+
+    fn new_on(backend: Backend, configure: impl FnOnce(&mut Config)) -> Self {
+        let broker = Self::started(backend, configure);
         assert!(broker.ready, "{:?}", broker.stop);
         assert!(broker.outgoing.is_empty(), "a single node sent peer messages: {:?}", broker.outgoing);
         broker
     }
 
     /// Starts a node without requiring it to become ready.
-    fn started(configure: impl FnOnce(&mut Config)) -> Self {
+    fn started(backend: Backend, configure: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::new(NodeId(1), 7);
         config.seed_users = test_users().collect();
         // Preallocating a megabyte per file would only slow the tests.
@@ -94,9 +102,12 @@ impl TestBroker {
         config.raft_log.file_bytes = 1024 * 1024;
         configure(&mut config);
         let mut broker = Self {
-            node: Node::new(config.clone()),
+            node: match backend {
+                InMemory => Node::with_store(config.clone(), Box::<MemoryStore>::default()),
+                OnDisk => Node::new(config.clone()),
+            },
             config,
-            log: Disk::default(),
+            log: LogDisk((backend == OnDisk).then(Disk::default)),
             raft: Disk::default(),
             now: Instant(1_000_000),
             wall: WallTime(1_700_000_000_000),
@@ -121,9 +132,17 @@ impl TestBroker {
 
     /// A ready node with a topic `t`.
     fn with_topic() -> Self {
-        let mut broker = Self::new();
-        assert_eq!(broker.call(create("t")), Reply::Created);
+        Self::with_topic_on(InMemory)
+    }
+
+    fn with_topic_on(backend: Backend) -> Self {
+        let mut broker = Self::new_on(backend, |_| {});
+        assert_eq!(broker.call(create("t")), Reply::DONE);
         broker
+    }
+
+    fn backend(&self) -> Backend {
+        if self.log.0.is_some() { OnDisk } else { InMemory }
     }
 
     /// Restarts the node on the same disks. In-flight jobs and replies are lost.
@@ -134,10 +153,13 @@ impl TestBroker {
 
     /// Restarts the node and runs at most `jobs` disk jobs.
     fn restart_and_run_jobs(&mut self, jobs: usize) {
-        self.log.crash();
+        self.log.0.iter_mut().for_each(Disk::crash);
         self.raft.crash();
         self.config.seed += 1;
-        self.node = Node::new(self.config.clone());
+        self.node = match (self.node.ctx.replicas.store() as &dyn Any).downcast_ref::<MemoryStore>() {
+            Some(store) => Node::with_store(self.config.clone(), Box::new(store.clone())),
+            None => Node::new(self.config.clone()),
+        };
         self.replies.clear();
         self.ready = false;
         self.step(Event::Start);
@@ -148,7 +170,8 @@ impl TestBroker {
     fn run_jobs(&mut self, mut jobs: usize) -> usize {
         while jobs > 0 {
             let raft = self.raft.run_one().map(|done| Event::Disk(Volume::Raft, done));
-            let next = raft.or_else(|| self.log.run_one().map(|done| Event::Disk(Volume::Log, done)));
+            let next =
+                raft.or_else(|| self.log.0.as_mut()?.run_one().map(|done| Event::Disk(Volume::Log, done)));
             let Some(event) = next else { break };
             jobs -= 1;
             self.step(event);
@@ -157,7 +180,9 @@ impl TestBroker {
     }
 
     fn step(&mut self, event: Event) {
-        let mut actions = Actions::new();
+        // Tests edit the configuration of running nodes.
+        self.node.ctx.meta.reload_defaults(&self.node.ctx.rt.config);
+        let mut actions = std::mem::take(&mut self.node.ctx.rt.out);
         self.node.step(self.now, Event::WallClock(self.wall), &mut actions);
         self.node.step(self.now, event, &mut actions);
         self.node.flush(&mut actions);
@@ -197,7 +222,7 @@ impl TestBroker {
         loop {
             if let Some(completion) = self.raft.run_one() {
                 self.step(Event::Disk(Volume::Raft, completion));
-            } else if let Some(completion) = self.log.run_one() {
+            } else if let Some(completion) = self.log.0.as_mut().and_then(Disk::run_one) {
                 self.step(Event::Disk(Volume::Log, completion));
             } else {
                 return;
@@ -240,11 +265,12 @@ impl TestBroker {
 
     /// A session at the user's current revision, or an invalid one if the node does not know the user yet.
     fn session(&self, user: &str) -> Session {
-        self.node.ctx.session_of(user).unwrap_or(Session { user: user.into(), revision: 0, uses_role: false })
+        let revision = self.node.ctx.meta.cluster().user(user).map_or(0, |user| user.revision.0);
+        Session { user: user.into(), revision, uses_role: false }
     }
 
-    fn send(&mut self, request: Request) -> RequestId {
-        self.send_as(Permissions { admin: true, ..Permissions::default() }, request)
+    fn send(&mut self, request: impl Into<Request>) -> RequestId {
+        self.send_as(Permissions { admin: true, ..Permissions::default() }, request.into())
     }
 
     /// Takes the reply to `id`, if it has arrived.
@@ -254,8 +280,8 @@ impl TestBroker {
     }
 
     /// Sends a request as an admin, runs the disks and returns the reply.
-    fn call(&mut self, request: Request) -> Reply {
-        let id = self.send(request);
+    fn call(&mut self, request: impl Into<Request>) -> Reply {
+        let id = self.send(request.into());
         self.run_to_idle();
         self.reply(id).expect("the reply arrives once the disks are idle")
     }
@@ -277,17 +303,30 @@ impl TestBroker {
 
     /// Commits a metadata command directly, without a client request.
     fn apply_command(&mut self, command: &Command) {
-        self.node.ctx.propose_untracked(command);
-        let actions = std::mem::take(&mut self.node.ctx.out);
+        let ctx = &mut self.node.ctx;
+        ctx.meta.propose_bytes(&mut ctx.rt, crate::metadata::FIRST_VNODE, None, &command.encode());
+        let actions = std::mem::take(&mut self.node.ctx.rt.out);
         self.perform(actions);
         self.run_to_idle();
+    }
+
+    /// The first range of the topic `t`.
+    fn root_range(&self) -> types::RangeId {
+        let (topic, _) = self.node.ctx.meta.topic_by_name(&types::TopicName::new(b"t").unwrap()).unwrap();
+        types::RangeId { topic, seq: types::RangeSeq(0) }
+    }
+
+    /// Tells the writer that its registration succeeded, whatever the metadata says.
+    fn report_registered(&mut self, segment: types::SegmentId) {
+        let tag = WriteProposal::Register { segment, base: types::Offset::ZERO };
+        self.node.writer.on_proposal(&mut self.node.ctx, tag, Ok(metadata::vnode::Reply::SegmentRegistered));
+        self.step(Event::Timer);
     }
 
     /// Quarantines a replica, as the store would after a failure.
     fn quarantine(&mut self, segment: types::SegmentId, reason: storage::store::FailReason) {
         let quarantine = storage::store::Request::Quarantine { segment, reason };
-        let no_waiter = crate::node::StoreWaiter::Repair { step: u64::MAX, bulk: false };
-        self.node.ctx.submit_to_store(no_waiter, quarantine);
+        self.node.ctx.submit_to_store(MaintenanceIo::Quarantine(segment), quarantine);
         self.step(Event::Timer);
         self.run_to_idle();
     }
@@ -337,6 +376,10 @@ fn user_with(Permissions { admin, produce, consume }: Permissions) -> String {
     format!("admin-{admin}-produce-{produce}-consume-{consume}")
 }
 
+fn produced(count: u32) -> Reply {
+    Payload::Stored(count).into()
+}
+
 fn failed(reason: Reason) -> Reply {
     Reply::Failed(reason)
 }
@@ -346,7 +389,7 @@ fn name(text: &'static str) -> Option<Bytes> {
 }
 
 fn create(topic: &'static str) -> Request {
-    Request::CreateTopic { topic: name(topic), keyspace_bits: 16 }
+    Request::Wire(wire::Request::CreateTopic { topic: name(topic), keyspace_bits: 16 })
 }
 
 fn produce(topic: &'static str, values: &[&str]) -> Request {
@@ -388,11 +431,19 @@ fn produce_keyed(topic: &'static str, records: &[(&str, &str)]) -> Request {
 }
 
 fn split(range: u64) -> Request {
-    Request::Admin(AdminRequest::SplitRange { topic: name("t"), range })
+    Request::Wire(wire::Request::SplitRange { topic: name("t"), range })
 }
 
 fn merge(a: u64, b: u64) -> Request {
-    Request::Admin(AdminRequest::MergeRanges { topic: name("t"), a, b })
+    Request::Wire(wire::Request::MergeRanges { topic: name("t"), a, b })
+}
+
+fn leave(member: &'static str) -> Request {
+    wire::Request::LeaveGroup { topic: name("t"), group: name("g"), member: name(member) }.into()
+}
+
+fn stream_ack(Membership { topic, group, member }: Membership, cursor: Option<Bytes>, count: u32) -> Request {
+    wire::Request::StreamAck(StreamAck { topic, group, member, cursor, count }).into()
 }
 
 fn member(group: &'static str, member: &'static str) -> Membership {
@@ -413,7 +464,11 @@ fn fetch(topic: &'static str) -> Fetch {
 }
 
 fn commit(topic: &'static str, group: &'static str, cursor: &Bytes) -> Request {
-    Request::Commit(Commit { topic: name(topic), group: name(group), cursor: Some(cursor.clone()) })
+    Request::Wire(wire::Request::Commit(Commit {
+        topic: name(topic),
+        group: name(group),
+        cursor: Some(cursor.clone()),
+    }))
 }
 
 const NO_PERMISSIONS: Permissions = Permissions { admin: false, produce: false, consume: false };

@@ -4,7 +4,7 @@ use super::*;
 use crate::OrphanPolicy;
 
 fn delete(topic: &'static str) -> Request {
-    Request::Admin(AdminRequest::DeleteTopic { topic: name(topic) })
+    Request::Wire(wire::Request::DeleteTopic { topic: name(topic) })
 }
 
 impl TestBroker {
@@ -24,18 +24,18 @@ impl TestBroker {
 
 /// Deletes topic `t` and crashes before its replica is removed. Topic `u` remains.
 fn broker_with_orphan(configure: impl FnOnce(&mut Config)) -> TestBroker {
-    let mut broker = TestBroker::with(|config| {
+    let mut broker = TestBroker::new_on(OnDisk, |config| {
         config.orphan_sweep.passes_min = 1;
         config.orphan_sweep.min_age = Duration::ZERO;
         configure(config);
     });
     for topic in ["t", "u"] {
-        assert_eq!(broker.call(create(topic)), Reply::Created);
-        assert_eq!(broker.call(produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(broker.call(create(topic)), Reply::DONE);
+        assert_eq!(broker.call(produce(topic, &["a"])), produced(1));
     }
     let deleted = broker.send(delete("t"));
     broker.run_raft_disk();
-    assert_eq!(broker.reply(deleted), Some(Reply::Done));
+    assert_eq!(broker.reply(deleted), Some(Reply::DONE));
     assert_eq!(broker.replica_dirs(), 2);
     broker.log_events.clear();
     broker.restart();
@@ -69,8 +69,8 @@ fn known_mode_keeps_replicas_of_unknown_topics() {
     let mut broker = broker_with_orphan(|config| config.orphans = OrphanPolicy::Known);
     assert_eq!((broker.orphan_reports(), broker.replica_dirs()), (vec![(1, true)], 1));
     let older = broker.raft.clone();
-    assert_eq!(broker.call(create("later")), Reply::Created);
-    assert_eq!(broker.call(produce("later", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(create("later")), Reply::DONE);
+    assert_eq!(broker.call(produce("later", &["a"])), produced(1));
     let newer = std::mem::replace(&mut broker.raft, older);
     broker.log_events.clear();
     broker.restart();
@@ -84,12 +84,12 @@ fn known_mode_keeps_replicas_of_unknown_topics() {
 
 #[test]
 fn orphan_of_an_expired_segment_is_removed() {
-    let mut broker = TestBroker::with(|config| {
+    let mut broker = TestBroker::new_on(OnDisk, |config| {
         (config.segment_bytes, config.orphans, config.retention.bytes_max) =
             (1, OrphanPolicy::Known, Some(1));
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let before = broker.log.clone();
     broker.advance(Duration::from_secs(600));
     assert_eq!(broker.replica_dirs(), 0);
@@ -103,10 +103,10 @@ fn orphan_of_an_expired_segment_is_removed() {
 /// While the replica was missing, its segment was sealed as empty and dropped from the metadata.
 #[test]
 fn restored_replica_is_kept() {
-    let mut broker = TestBroker::with(|config| config.orphans = OrphanPolicy::Known);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.orphans = OrphanPolicy::Known);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let without = broker.log.clone();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let with = std::mem::replace(&mut broker.log, without);
     broker.restart();
     broker.log = with;
@@ -142,10 +142,11 @@ fn orphan_is_removed_only_after_the_grace_period() {
 
 #[test]
 fn scan_is_incremental_and_complete() {
-    let mut broker = TestBroker::with(|config| (config.segment_bytes, config.scan_batch_max) = (1, 2));
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker =
+        TestBroker::new_on(OnDisk, |config| (config.segment_bytes, config.scan_batch_max) = (1, 2));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     for _ in 0..9 {
-        assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     }
     broker.send(delete("t"));
     broker.run_raft_disk();
@@ -176,10 +177,10 @@ fn nothing_is_removed_without_a_read_barrier() {
 
 #[test]
 fn failed_removal_is_retried_and_logged_once() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     broker.log.fail_removals = true;
-    assert_eq!(broker.call(delete("t")), Reply::Done);
+    assert_eq!(broker.call(delete("t")), Reply::DONE);
     broker.advance(Duration::from_millis(500));
     let logged = |broker: &TestBroker| {
         broker.log_events.iter().filter(|n| matches!(n, LogEvent::ReplicaDeleteFailed { .. })).count()
@@ -194,11 +195,11 @@ fn failed_removal_is_retried_and_logged_once() {
 /// An operator restored an old Raft directory. Records that it does not list were still acknowledged.
 #[test]
 fn stale_metadata_aborts_startup_and_removes_nothing() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let older = broker.raft.clone();
-    assert_eq!(broker.call(create("later")), Reply::Created);
+    assert_eq!(broker.call(create("later")), Reply::DONE);
     for topic in ["t", "later"] {
-        assert_eq!(broker.call(produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(broker.call(produce(topic, &["a"])), produced(1));
     }
     let newer = std::mem::replace(&mut broker.raft, older);
     for _ in 0..2 {
@@ -217,14 +218,14 @@ fn stale_metadata_aborts_startup_and_removes_nothing() {
 
 /// Two segments with records, and metadata that knows the second only as prepared.
 fn restore_stale_metadata(idle_time: Duration) -> TestBroker {
-    let mut broker = TestBroker::with(|config| {
+    let mut broker = TestBroker::new_on(OnDisk, |config| {
         (config.segment_bytes, config.prepare_segments, config.orphans) = (1000, true, OrphanPolicy::Known);
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &[&"a".repeat(800)])), Reply::Stored(1));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &[&"a".repeat(800)])), produced(1));
     let older = broker.raft.clone();
     for value in ["b".repeat(400), "c".to_owned()] {
-        assert_eq!(broker.call(produce("t", &[&value])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &[&value])), produced(1));
     }
     broker.advance(idle_time);
     broker.raft = older;
@@ -251,11 +252,11 @@ fn prepared_segment_with_uncheckpointed_records_is_logged_and_kept() {
 
 #[test]
 fn replica_with_corrupt_meta_is_kept() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let deleted = broker.send(delete("t"));
     broker.run_raft_disk();
-    assert_eq!(broker.reply(deleted), Some(Reply::Done));
+    assert_eq!(broker.reply(deleted), Some(Reply::DONE));
     broker.log.flip("copy.meta", 9);
     broker.restart();
     broker.advance(Duration::from_secs(5));
@@ -266,16 +267,16 @@ fn replica_with_corrupt_meta_is_kept() {
 /// Deleting a large topic must not flood the store.
 #[test]
 fn a_large_topic_is_removed_a_few_replicas_at_a_time() {
-    let mut broker = TestBroker::with(|config| config.segment_bytes = 1);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 1);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     for _ in 0..200 {
-        assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     }
     let replicas = broker.replica_dirs();
     assert!(replicas >= 200);
     let deleted = broker.send(delete("t"));
     broker.run_raft_disk();
-    assert_eq!(broker.reply(deleted), Some(Reply::Done));
+    assert_eq!(broker.reply(deleted), Some(Reply::DONE));
     assert!(broker.log.jobs.len() <= 64, "{} jobs at once", broker.log.jobs.len());
     broker.run_to_idle();
     assert_eq!(broker.replica_dirs(), 0);
@@ -286,9 +287,10 @@ fn deletion_that_is_known_only_from_a_snapshot_removes_the_replicas() {
     let mut broker =
         broker_with_orphan(|config| (config.orphans, config.snapshot_entries) = (OrphanPolicy::Off, 4));
     let cursor = broker.fetch_page(fetch("u")).cursor;
-    (0..50).for_each(|_| assert_eq!(broker.call(commit("u", "g", &cursor)), Reply::Committed));
+    (0..50).for_each(|_| assert_eq!(broker.call(commit("u", "g", &cursor)), Reply::DONE));
     broker.config.orphans = OrphanPolicy::Known;
-    let topics: Vec<_> = broker.node.ctx.store().replicas().map(|(segment, _)| segment.range.topic).collect();
+    let topics: Vec<_> =
+        broker.node.ctx.replicas.store().replicas().map(|(segment, _)| segment.range.topic).collect();
     broker.restart();
     assert!(
         topics.iter().any(|topic| broker.node.ctx.meta.owner_of(*topic).is_none()),

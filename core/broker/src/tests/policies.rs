@@ -1,29 +1,25 @@
 //! Storage policies: defining, binding, validation, permissions and effective settings.
 
+use crate::api::policy::{EffectiveSetting, SettingSource, TopicPolicy};
+
 use metadata::cluster::{Policy, Setting};
 
 use super::*;
-use crate::api::action::{EffectiveSetting, SettingSource, TopicPolicy};
-use crate::api::event::PolicyRequest;
-
-fn policies(request: PolicyRequest) -> Request {
-    Request::Policies(request)
-}
 
 pub(super) fn define(policy_name: &'static str, policy: Policy) -> Request {
-    policies(PolicyRequest::Define { name: name(policy_name).unwrap(), policy })
+    Request::DefinePolicy { name: name(policy_name).unwrap(), policy }
 }
 
 pub(super) fn bind(topic: &'static str, policy_name: Option<&'static str>) -> Request {
-    policies(PolicyRequest::Bind { topic: name(topic), name: policy_name.and_then(name) })
+    Request::Wire(wire::Request::BindTopicPolicy { topic: name(topic), name: policy_name.and_then(name) })
 }
 
 fn delete(policy_name: &'static str, force: bool) -> Request {
-    policies(PolicyRequest::Delete { name: name(policy_name).unwrap(), force })
+    Request::Wire(wire::Request::DeletePolicy { name: name(policy_name), force })
 }
 
 fn get(broker: &mut TestBroker, topic: &'static str) -> TopicPolicy {
-    match broker.call(policies(PolicyRequest::Get { topic: name(topic) })) {
+    match broker.call(wire::Request::GetPolicy { topic: name(topic) }) {
         Reply::Policy(policy) => *policy,
         reply => panic!("{reply:?}"),
     }
@@ -39,7 +35,7 @@ fn bound_policy_determines_the_effective_settings() {
         config.retention.bytes_max = Some(7);
         config.placement.spread_by = Some("zone".into());
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let plain = get(&mut broker, "t");
     assert_eq!((plain.name, plain.is_defined), (None, false));
     assert_eq!(plain.age_ms_max, effective(None, SettingSource::Default));
@@ -55,8 +51,8 @@ fn bound_policy_determines_the_effective_settings() {
         spread_by: Setting::Value("rack".into()),
         ..Policy::default()
     };
-    assert_eq!(broker.call(define("p", policy.clone())), Reply::Done);
-    assert_eq!(broker.call(bind("t", Some("p"))), Reply::Done);
+    assert_eq!(broker.call(define("p", policy.clone())), Reply::DONE);
+    assert_eq!(broker.call(bind("t", Some("p"))), Reply::DONE);
     broker.restart();
     let bound = get(&mut broker, "t");
     assert_eq!((bound.name.as_deref(), bound.is_defined), (Some("p"), true));
@@ -65,7 +61,7 @@ fn bound_policy_determines_the_effective_settings() {
     assert_eq!(bound.unread_age_ms_max, effective(None, SettingSource::Default));
     assert_eq!(bound.spread_by, effective(Some("rack".into()), SettingSource::Policy));
     assert_eq!(
-        broker.call(policies(PolicyRequest::List)),
+        broker.call(wire::Request::ListPolicies),
         Reply::Policies(vec![crate::ListedPolicy {
             name: "p".to_owned(),
             policy,
@@ -75,19 +71,19 @@ fn bound_policy_determines_the_effective_settings() {
 
     assert_eq!(broker.call(delete("q", true)), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(delete("p", false)), failed(Reason::PolicyInUse));
-    assert_eq!(broker.call(delete("p", true)), Reply::Done);
+    assert_eq!(broker.call(delete("p", true)), Reply::DONE);
     broker.advance(Duration::from_secs(900));
     let cluster = broker.node.ctx.meta.cluster();
     assert_eq!(metadata::cluster::Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
     assert_eq!(get(&mut broker, "t").age_ms_max, bound.age_ms_max, "a bound topic keeps its limits");
-    assert_eq!(broker.call(policies(PolicyRequest::List)), Reply::Policies(Vec::new()));
+    assert_eq!(broker.call(wire::Request::ListPolicies), Reply::Policies(Vec::new()));
     assert_eq!(broker.call(bind("t", Some("p"))), failed(Reason::NoSuchPolicy));
-    assert_eq!(broker.call(bind("t", None)), Reply::Done);
+    assert_eq!(broker.call(bind("t", None)), Reply::DONE);
     assert_eq!(get(&mut broker, "t").bytes_max, effective(Some(7), SettingSource::Default));
     broker.advance(Duration::from_secs(900));
     assert_eq!(broker.node.ctx.meta.cluster().policy("p"), None, "the unused definition is purged");
-    assert_eq!(broker.call(define("p", Policy::default())), Reply::Done);
-    assert_eq!(broker.call(delete("p", false)), Reply::Done, "no topic is bound to it");
+    assert_eq!(broker.call(define("p", Policy::default())), Reply::DONE);
+    assert_eq!(broker.call(delete("p", false)), Reply::DONE, "no topic is bound to it");
 }
 
 #[test]
@@ -103,13 +99,13 @@ fn invalid_or_unauthorized_requests_propose_nothing() {
         define("p", Policy::default()),
         delete("p", true),
         bind("t", None),
-        policies(PolicyRequest::Get { topic: name("t") }),
-        policies(PolicyRequest::List),
+        Request::Wire(wire::Request::GetPolicy { topic: name("t") }),
+        Request::Wire(wire::Request::ListPolicies),
     ] {
         assert_eq!(broker.call_as(NO_PERMISSIONS, request), failed(Reason::PermissionDenied));
     }
     assert_eq!(broker.node.ctx.meta.cluster().applied(), before);
-    assert_eq!(broker.call(policies(PolicyRequest::List)), Reply::Policies(Vec::new()));
+    assert_eq!(broker.call(wire::Request::ListPolicies), Reply::Policies(Vec::new()));
 }
 
 #[test]
@@ -122,10 +118,10 @@ fn bind_that_races_a_delete_keeps_the_policy_in_effect() {
     };
     let policy =
         Policy { topic_bytes_max: Setting::Value(5), placement: placement.into(), ..Policy::default() };
-    assert_eq!(broker.call(define("p", policy)), Reply::Done);
+    assert_eq!(broker.call(define("p", policy)), Reply::DONE);
     let requests = [broker.send(delete("p", false)), broker.send(bind("t", Some("p")))];
     broker.run_to_idle();
-    assert_eq!(requests.map(|id| broker.reply(id)), [Some(Reply::Done), Some(Reply::Done)]);
+    assert_eq!(requests.map(|id| broker.reply(id)), [Some(Reply::DONE), Some(Reply::DONE)]);
     broker.restart();
     broker.advance(Duration::from_secs(900));
     assert_eq!(get(&mut broker, "t").topic_bytes_max, effective(Some(5), SettingSource::Policy));

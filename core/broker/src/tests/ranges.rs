@@ -1,11 +1,13 @@
 //! Splits, merges, topic seals and deletes, and their effect on pending requests.
 
+use wire::response::TopicInfo;
+
 use super::*;
 
 /// A topic with two active ranges, 1 and 2.
-fn two_ranges() -> TestBroker {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+fn two_ranges(backend: Backend) -> TestBroker {
+    let mut broker = TestBroker::with_topic_on(backend);
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     broker
 }
 
@@ -21,16 +23,17 @@ pub(super) fn low_and_high_keys() -> (String, String) {
 
 #[test]
 fn produce_across_two_ranges_gets_one_reply() {
-    let mut broker = two_ranges();
+    let mut broker = two_ranges(InMemory);
     let (low, high) = low_and_high_keys();
     let records = [(&*low, "a"), (&*high, "b"), (&*low, "c")];
-    assert_eq!(broker.call(produce_keyed("t", &records)), Reply::Stored(3));
+    assert_eq!(broker.call(produce_keyed("t", &records)), produced(3));
     let mut values = broker.fetch_page(fetch("t")).values;
     values.sort();
     assert_eq!(values, ["a", "b", "c"]);
-    let described =
-        broker.call(Request::Admin(AdminRequest::DescribeTopic { topic: name("t"), from_range: 0, max: 0 }));
-    let Reply::Topic(summary, ranges, false) = described else { panic!("{described:?}") };
+    let described = broker.call(wire::Request::DescribeTopic { topic: name("t"), from_range: 0, max: 0 });
+    let Reply::Ok(Payload::Topic(TopicInfo { summary, ranges, more: false })) = described else {
+        panic!("{described:?}")
+    };
     assert_eq!((summary.ranges, summary.active_ranges), (3, 2));
     assert_eq!(ranges.iter().map(|range| range.records).collect::<Vec<_>>(), [0, 2, 1]);
     assert_eq!(ranges[1].parents, [0]);
@@ -38,19 +41,19 @@ fn produce_across_two_ranges_gets_one_reply() {
 
 #[test]
 fn produces_pending_on_a_split_go_to_the_children_in_order() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let (low, high) = low_and_high_keys();
-    assert_eq!(broker.call(produce_keyed("t", &[(&low, "0")])), Reply::Stored(1));
+    assert_eq!(broker.call(produce_keyed("t", &[(&low, "0")])), produced(1));
     // Send a produce, the split and another produce before either disk runs.
     let first = broker.send(produce_keyed("t", &[(&low, "1"), (&high, "1")]));
     let split_id = broker.send(split(0));
     let second = broker.send(produce_keyed("t", &[(&high, "2"), (&low, "2")]));
     broker.run_to_idle();
-    assert_eq!(broker.reply(first), Some(Reply::Stored(2)));
-    assert_eq!(broker.reply(split_id), Some(Reply::Split { left: 1, right: 2 }));
-    assert_eq!(broker.reply(second), Some(Reply::Stored(2)));
+    assert_eq!(broker.reply(first), Some(produced(2)));
+    assert_eq!(broker.reply(split_id), Some(Reply::Ok(Payload::Split { left: 1, right: 2 })));
+    assert_eq!(broker.reply(second), Some(produced(2)));
     let third = broker.call(produce_keyed("t", &[(&low, "3"), (&high, "3")]));
-    assert_eq!(third, Reply::Stored(2));
+    assert_eq!(third, produced(2));
     let page = broker.fetch_page(fetch("t"));
     let mut values = page.values;
     values[3..].sort_unstable();
@@ -70,11 +73,11 @@ fn long_poll_follows_splits_and_merges() {
     let long_poll =
         broker.send(Request::Fetch(Fetch { cursor: Some(page.cursor), wait_ms: 9000, ..fetch("t") }));
     broker.run_to_idle();
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
-    assert_eq!(broker.call(merge(2, 1)), Reply::Merged { child: 3 });
-    assert_eq!(broker.call(split(3)), Reply::Split { left: 4, right: 5 });
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
+    assert_eq!(broker.call(merge(2, 1)), Reply::Ok(Payload::Merged(3)));
+    assert_eq!(broker.call(split(3)), Reply::Ok(Payload::Split { left: 4, right: 5 }));
     assert_eq!(broker.reply(long_poll), None);
-    assert_eq!(broker.call(produce_keyed("t", &[(&high, "1")])), Reply::Stored(1));
+    assert_eq!(broker.call(produce_keyed("t", &[(&high, "1")])), produced(1));
     let Some(Reply::Fetched(fetched)) = broker.reply(long_poll) else { panic!() };
     let page = Page::decode(fetched);
     assert_eq!(page.values, ["1"]);
@@ -85,49 +88,42 @@ fn long_poll_follows_splits_and_merges() {
 
 #[test]
 fn sealed_topic_is_read_only() {
-    let mut broker = two_ranges();
+    let mut broker = two_ranges(OnDisk);
     // One record per range, so that both have a segment.
     broker.call(produce("t", &["a"]));
     broker.call(produce("t", &["b"]));
     let late = broker.send(produce("t", &["b"]));
-    let sealed = broker.send(Request::Admin(AdminRequest::SealTopic { topic: name("t") }));
+    let sealed = broker.send(wire::Request::SealTopic { topic: name("t") });
     broker.run_to_idle();
-    assert_eq!(broker.reply(late), Some(Reply::Stored(1)));
-    assert_eq!(broker.reply(sealed), Some(Reply::Done));
+    assert_eq!(broker.reply(late), Some(produced(1)));
+    assert_eq!(broker.reply(sealed), Some(Reply::DONE));
     assert_eq!(broker.call(produce("t", &["c"])), failed(Reason::Unroutable));
     assert_eq!(broker.fetch_page(fetch("t")).values.len(), 3);
     broker.restart();
     assert_eq!(broker.fetch_page(fetch("t")).values.len(), 3);
-    assert_eq!(
-        broker.call(Request::Admin(AdminRequest::SealTopic { topic: name("t") })),
-        Reply::Done,
-        "repeated"
-    );
-    assert_eq!(
-        broker.call(Request::Admin(AdminRequest::SealTopic { topic: name("u") })),
-        failed(Reason::NoSuchTopic)
-    );
+    assert_eq!(broker.call(wire::Request::SealTopic { topic: name("t") }), Reply::DONE, "repeated");
+    assert_eq!(broker.call(wire::Request::SealTopic { topic: name("u") }), failed(Reason::NoSuchTopic));
 }
 
 #[test]
 fn recreated_topic_shares_nothing_with_the_deleted_one() {
-    let mut broker = two_ranges();
+    let mut broker = two_ranges(OnDisk);
     broker.call(produce("t", &["old"]));
     let page = broker.fetch_page(fetch("t"));
-    assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
     let in_flight = broker.send(produce("t", &["lost"]));
     let long_poll =
         broker.send(Request::Fetch(Fetch { cursor: Some(page.cursor.clone()), wait_ms: 9000, ..fetch("t") }));
-    let deleted = broker.send(Request::Admin(AdminRequest::DeleteTopic { topic: name("t") }));
+    let deleted = broker.send(wire::Request::DeleteTopic { topic: name("t") });
     broker.run_to_idle();
-    assert_eq!(broker.reply(deleted), Some(Reply::Done));
+    assert_eq!(broker.reply(deleted), Some(Reply::DONE));
     assert!(broker.reply(in_flight).is_some(), "the produce gets a reply either way");
     assert!(broker.reply(long_poll).is_some());
     assert_eq!(broker.call(produce("t", &["x"])), failed(Reason::NoSuchTopic));
     assert_eq!(broker.node.gauges().produces_in_flight, (0, 0));
     assert_eq!((broker.node.gauges().ranges, broker.node.gauges().open_segments), (0, 0));
     assert!(!broker.log.has_file("copy.meta"), "every replica was removed");
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     assert_eq!(broker.fetch_page(fetch("t")).values, [""; 0]);
     let old = Fetch { cursor: Some(page.cursor), ..fetch("t") };
     assert_eq!(broker.call(Request::Fetch(old)), failed(Reason::InvalidCursor));
@@ -138,15 +134,15 @@ fn recreated_topic_shares_nothing_with_the_deleted_one() {
 #[test]
 fn split_resumes_after_a_crash() {
     for jobs in 0..40 {
-        let mut broker = TestBroker::with_topic();
+        let mut broker = TestBroker::with_topic_on(OnDisk);
         let (low, high) = low_and_high_keys();
-        assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), Reply::Stored(2));
+        assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), produced(2));
         broker.send(split(0));
         let later = broker.send(produce_keyed("t", &[(&low, "1"), (&high, "1")]));
         broker.run_jobs(jobs);
-        let stored = broker.reply(later) == Some(Reply::Stored(2));
+        let stored = broker.reply(later) == Some(produced(2));
         broker.restart();
-        assert_eq!(broker.call(produce_keyed("t", &[(&low, "2"), (&high, "2")])), Reply::Stored(2), "{jobs}");
+        assert_eq!(broker.call(produce_keyed("t", &[(&low, "2"), (&high, "2")])), produced(2), "{jobs}");
         let values = broker.fetch_page(fetch("t")).values;
         let count = |value: &str| values.iter().filter(|v| *v == value).count();
         assert_eq!((count("0"), count("2")), (2, 2), "{jobs}: {values:?}");
@@ -163,16 +159,16 @@ fn a_cursor_at_a_time_finds_the_first_record_of_every_key_at_or_after_it() {
         broker.wall = WallTime(broker.wall.0 + 1000);
         at.push(broker.wall.0);
         let value = n.to_string();
-        assert_eq!(broker.call(produce_keyed("t", &[(&low, &value), (&high, &value)])), Reply::Stored(2));
+        assert_eq!(broker.call(produce_keyed("t", &[(&low, &value), (&high, &value)])), produced(2));
         match n {
-            1 => assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 }),
-            3 => assert_eq!(broker.call(merge(1, 2)), Reply::Merged { child: 3 }),
+            1 => assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 })),
+            3 => assert_eq!(broker.call(merge(1, 2)), Reply::Ok(Payload::Merged(3))),
             _ => {}
         }
     }
     let mut seek = |at_ms| {
-        let reply = broker.call(Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms }));
-        let Reply::Cursor(cursor) = reply else { panic!("{reply:?}") };
+        let reply = broker.call(wire::Request::SeekTime { topic: name("t"), at_ms });
+        let Reply::Ok(Payload::Cursor(cursor)) = reply else { panic!("{reply:?}") };
         broker.fetch_page(Fetch { cursor: Some(cursor), ..fetch("t") }).values.len()
     };
     assert_eq!((seek(0), seek(u64::MAX)), (12, 0));
@@ -185,14 +181,13 @@ fn a_cursor_at_a_time_finds_the_first_record_of_every_key_at_or_after_it() {
 #[test]
 fn split_seals_a_parent_segment_learned_from_a_snapshot() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     // Act as if the segment's registration had arrived in a snapshot.
-    let topic = broker.node.topic(&Bytes::from("t")).unwrap();
-    let range = broker.node.ranges.get_mut(&types::RangeId { topic, seq: types::RangeSeq(0) }).unwrap();
-    range.state = crate::write::range_writer::WriterState::Idle;
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    let range = broker.root_range();
+    broker.node.writer.forget_open_segment(&mut broker.node.ctx, range);
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     let (low, high) = low_and_high_keys();
-    assert_eq!(broker.call(produce_keyed("t", &[(&low, "b"), (&high, "c")])), Reply::Stored(2));
+    assert_eq!(broker.call(produce_keyed("t", &[(&low, "b"), (&high, "c")])), produced(2));
     let mut values = broker.fetch_page(fetch("t")).values;
     values[1..].sort();
     assert_eq!(values, ["a", "b", "c"]);

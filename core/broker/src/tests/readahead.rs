@@ -7,16 +7,16 @@ const KEYS: u64 = 300;
 
 /// A topic of 16 ranges with two batches in each.
 fn broker_with_16_ranges(configure: impl FnOnce(&mut Config)) -> TestBroker {
-    let mut broker = TestBroker::with(configure);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker = TestBroker::new_on(OnDisk, configure);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     for range in 0..15 {
-        assert!(matches!(broker.call(split(range)), Reply::Split { .. }));
+        assert!(matches!(broker.call(split(range)), Reply::Ok(Payload::Split { .. })));
     }
     for round in 0..2 {
         let records: Vec<(String, String)> =
             (0..KEYS).map(|key| (format!("k{key}"), format!("k{key} {round}"))).collect();
         let records: Vec<(&str, &str)> = records.iter().map(|(key, value)| (&**key, &**value)).collect();
-        assert!(matches!(broker.call(produce_keyed("t", &records)), Reply::Stored(_)));
+        assert!(matches!(broker.call(produce_keyed("t", &records)), Reply::Ok(Payload::Stored(_))));
     }
     broker
 }

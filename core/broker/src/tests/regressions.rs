@@ -1,11 +1,12 @@
 //! Minimal reproductions of bugs that the simulator found. Each test's comment describes the original bug.
 
+use crate::api::request::Subscribe;
+
 use types::cursor::{Cursor, SpanPosition};
 use types::{KeySpan, Offset, RangeSeq};
 
 use super::ranges::low_and_high_keys;
 use super::*;
-use crate::api::event::{StreamAck, Subscribe};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -32,8 +33,8 @@ impl TestBroker {
     }
 
     fn seek_time(&mut self, at_ms: u64) -> Bytes {
-        match self.call(Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms })) {
-            Reply::Cursor(cursor) => cursor,
+        match self.call(wire::Request::SeekTime { topic: name("t"), at_ms }) {
+            Reply::Ok(Payload::Cursor(cursor)) => cursor,
             reply => panic!("{reply:?}"),
         }
     }
@@ -44,13 +45,13 @@ impl TestBroker {
 fn broker_with_merged_range() -> (TestBroker, Bytes) {
     let mut broker = TestBroker::with_topic();
     let (low, high) = low_and_high_keys();
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
-    assert_eq!(broker.call(produce_keyed("t", &[(&high, "early")])), Reply::Stored(1));
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
+    assert_eq!(broker.call(produce_keyed("t", &[(&high, "early")])), produced(1));
     let at = broker.tick_wall_clock();
-    assert_eq!(broker.call(produce_keyed("t", &[(&low, "late")])), Reply::Stored(1));
-    assert_eq!(broker.call(merge(1, 2)), Reply::Merged { child: 3 });
+    assert_eq!(broker.call(produce_keyed("t", &[(&low, "late")])), produced(1));
+    assert_eq!(broker.call(merge(1, 2)), Reply::Ok(Payload::Merged(3)));
     broker.tick_wall_clock();
-    assert_eq!(broker.call(produce_keyed("t", &[(&low, "last"), (&high, "last")])), Reply::Stored(2));
+    assert_eq!(broker.call(produce_keyed("t", &[(&low, "last"), (&high, "last")])), produced(2));
     let cursor = broker.seek_time(at);
     (broker, cursor)
 }
@@ -81,10 +82,9 @@ fn lag_counts_every_span_of_a_position() {
     // The high span has read the merged range, and the low span has not started its parent.
     let positions = vec![half(0, 1 << 15, 1, 0), half(1 << 15, 1 << 16, 3, 2)];
     let cursor = Cursor { topic, member: None, positions }.encode();
-    assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::Committed);
-    let group =
-        broker.call(Request::Admin(AdminRequest::DescribeGroup { topic: name("t"), group: name("g") }));
-    let Reply::Group(info) = group else { panic!("{group:?}") };
+    assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::DONE);
+    let group = broker.call(wire::Request::DescribeGroup { topic: name("t"), group: name("g") });
+    let Reply::Ok(Payload::Group(info)) = group else { panic!("{group:?}") };
     assert!(info.lag >= 2 && !info.lag_exact, "{info:?}");
     assert_eq!(broker.fetch_page(Fetch { group: name("g"), ..fetch("t") }).values, ["late", "last"]);
 }
@@ -93,39 +93,39 @@ fn lag_counts_every_span_of_a_position() {
 /// seal that never came.
 #[test]
 fn failed_segment_create_does_not_block_split_children() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     broker.log.fail_creates_matching = Some("r0-s0");
     let waiting = broker.send(produce("t", &["a"]));
     let split_id = broker.send(split(0));
     broker.run_to_idle();
-    assert_eq!(broker.reply(split_id), Some(Reply::Split { left: 1, right: 2 }));
+    assert_eq!(broker.reply(split_id), Some(Reply::Ok(Payload::Split { left: 1, right: 2 })));
     assert!(broker.reply(waiting).is_some(), "the produce gets a reply either way");
     broker.log.fail_creates_matching = None;
     broker.advance(Duration::from_secs(10));
-    assert_eq!(broker.call(produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["b"])), produced(1));
     assert_eq!(broker.node.gauges().blocked_ranges, 0);
 }
 
 /// INV-52: a parent whose segment cannot be sealed blocks no other range of the topic.
 #[test]
 fn unsealable_parent_blocks_only_its_own_keys() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let (low, high) = low_and_high_keys();
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
-    assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), Reply::Stored(2));
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
+    assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), produced(2));
     broker.log.fail_creates_matching = Some("r1-s0/copy.meta");
-    assert_eq!(broker.call(split(1)), Reply::Split { left: 3, right: 4 });
+    assert_eq!(broker.call(split(1)), Reply::Ok(Payload::Split { left: 3, right: 4 }));
     for _ in 0..3 {
         // The volume counts as full only until the other range's next write succeeds.
         let reply = broker.call(produce_keyed("t", &[(&low, "1")]));
         assert!(matches!(reply, Reply::Failed(Reason::StorageFull | Reason::Storage)), "{reply:?}");
-        assert_eq!(broker.call(produce_keyed("t", &[(&high, "1")])), Reply::Stored(1));
+        assert_eq!(broker.call(produce_keyed("t", &[(&high, "1")])), produced(1));
         let page = broker.fetch_page(fetch("t"));
         assert!(page.values.contains(&"0".to_owned()), "{page:?}");
     }
     broker.log.fail_creates_matching = None;
     broker.advance(Duration::from_secs(10));
-    assert_eq!(broker.call(produce_keyed("t", &[(&low, "2"), (&high, "2")])), Reply::Stored(2));
+    assert_eq!(broker.call(produce_keyed("t", &[(&low, "2"), (&high, "2")])), produced(2));
     assert_eq!(broker.fetch_page(fetch("t")).values.len(), 7);
 }
 
@@ -133,10 +133,10 @@ fn unsealable_parent_blocks_only_its_own_keys() {
 /// had stepped back, a key's timestamps went out of order and seeks returned wrong results.
 #[test]
 fn child_timestamps_never_precede_the_parents() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let (low, high) = low_and_high_keys();
     for _ in 0..3 {
-        assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), Reply::Stored(2));
+        assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), produced(2));
         broker.tick_wall_clock();
     }
     broker.wall = WallTime(broker.wall.0 - HOUR_MS);
@@ -147,8 +147,8 @@ fn child_timestamps_never_precede_the_parents() {
     let split_id = broker.send(split(0));
     let later = broker.send(produce_keyed("t", &[(&low, "1"), (&high, "1")]));
     broker.run_to_idle();
-    assert_eq!(broker.reply(split_id), Some(Reply::Split { left: 1, right: 2 }));
-    assert_eq!(broker.reply(later), Some(Reply::Stored(2)));
+    assert_eq!(broker.reply(split_id), Some(Reply::Ok(Payload::Split { left: 1, right: 2 })));
+    assert_eq!(broker.reply(later), Some(produced(2)));
     let times = broker.append_times();
     assert!(times.is_sorted(), "{times:?}");
 }
@@ -156,16 +156,16 @@ fn child_timestamps_never_precede_the_parents() {
 /// Timestamps also went backwards when a segment was registered under a stepped-back clock and never written.
 #[test]
 fn registered_but_unused_segment_does_not_rewind_timestamps() {
-    let mut broker = TestBroker::with(|config| config.segment_bytes = 1);
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 1);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     broker.wall = WallTime(broker.wall.0 - HOUR_MS);
     broker.send(produce("t", &["lost"]));
     broker.run_raft_disk();
     broker.restart();
-    assert_eq!(broker.call(produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["b"])), produced(1));
     broker.restart();
-    assert_eq!(broker.call(produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["c"])), produced(1));
     let times = broker.append_times();
     assert!(times.is_sorted() && times.len() == 3, "{times:?}");
 }
@@ -201,10 +201,7 @@ fn stream_on_an_invalid_topic_name_accepts_acks() {
             notices: false,
         }));
         assert_eq!(broker.reply(stream), Some(Reply::Subscribed));
-        assert_eq!(
-            broker.call(Request::StreamAck(StreamAck { consumer: membership, cursor: None, count: 0 })),
-            Reply::Acked
-        );
+        assert_eq!(broker.call(stream_ack(membership, None, 0)), Reply::Acked);
     }
 }
 
@@ -222,7 +219,7 @@ fn generation_is_never_reused() {
             latest = latest.max(tag.generation.0);
         }
         for member_id in ["a", "b", "c"] {
-            assert_eq!(broker.call(Request::LeaveGroup(member("g", member_id))), Reply::LeftGroup);
+            assert_eq!(broker.call(leave(member_id)), Reply::DONE);
         }
     }
 }
@@ -230,10 +227,10 @@ fn generation_is_never_reused() {
 /// Sets up two members. One has no records, but must scan its parent range on disk to find that out. Returns
 /// that member's in-flight fetch and the other member's name.
 pub(super) fn two_members() -> (TestBroker, RequestId, &'static str) {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let (_, high) = low_and_high_keys();
-    assert_eq!(broker.call(produce_keyed("t", &[(&high, "0")])), Reply::Stored(1));
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    assert_eq!(broker.call(produce_keyed("t", &[(&high, "0")])), produced(1));
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     // Empty the cache.
     broker.restart();
     let has_high = |broker: &mut TestBroker, member_id| {
@@ -248,7 +245,7 @@ pub(super) fn two_members() -> (TestBroker, RequestId, &'static str) {
     let low =
         names.into_iter().find(|member_id| *member_id != high && !has_high(&mut broker, member_id)).unwrap();
     for member_id in names.into_iter().filter(|member_id| *member_id != low && *member_id != high) {
-        broker.call(Request::LeaveGroup(member("g", member_id)));
+        broker.call(leave(member_id));
     }
     let request = Fetch { group: name("g"), member: name(low), wait_ms: 9000, ..fetch("t") };
     let waiting = broker.send(Request::Fetch(request));
@@ -260,9 +257,9 @@ pub(super) fn two_members() -> (TestBroker, RequestId, &'static str) {
 #[test]
 fn member_rechecks_its_assignment_before_long_polling() {
     let (mut broker, waiting, other) = two_members();
-    let left = broker.send(Request::LeaveGroup(member("g", other)));
+    let left = broker.send(leave(other));
     broker.run_to_idle();
-    assert_eq!(broker.reply(left), Some(Reply::LeftGroup));
+    assert_eq!(broker.reply(left), Some(Reply::DONE));
     let Some(Reply::Fetched(fetched)) = broker.reply(waiting) else {
         panic!("still long-polling although records are available")
     };
@@ -285,19 +282,19 @@ fn fetch_of_a_closed_connection_does_not_long_poll() {
 /// waited for the other, which had not been advanced when its segment was sealed.
 #[test]
 fn reader_leaves_a_parent_range_when_its_segment_is_sealed() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let (low, high) = low_and_high_keys();
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
-    assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), Reply::Stored(2));
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
+    assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), produced(2));
     let page = broker.fetch_page(fetch("t"));
     assert_eq!(page.values, ["0", "0"]);
     let long_poll =
         broker.send(Request::Fetch(Fetch { cursor: Some(page.cursor), wait_ms: 9000, ..fetch("t") }));
     for (request, expected) in [
-        (split(1), Reply::Split { left: 3, right: 4 }),
-        (merge(3, 4), Reply::Merged { child: 5 }),
-        (merge(5, 2), Reply::Merged { child: 6 }),
-        (split(6), Reply::Split { left: 7, right: 8 }),
+        (split(1), Reply::Ok(Payload::Split { left: 3, right: 4 })),
+        (merge(3, 4), Reply::Ok(Payload::Merged(5))),
+        (merge(5, 2), Reply::Ok(Payload::Merged(6))),
+        (split(6), Reply::Ok(Payload::Split { left: 7, right: 8 })),
     ] {
         let request_id = broker.send(request);
         broker.run_raft_disk();
@@ -305,7 +302,7 @@ fn reader_leaves_a_parent_range_when_its_segment_is_sealed() {
     }
     broker.run_to_idle();
     assert_eq!(broker.reply(long_poll), None);
-    assert_eq!(broker.call(produce_keyed("t", &[(&high, "1")])), Reply::Stored(1));
+    assert_eq!(broker.call(produce_keyed("t", &[(&high, "1")])), produced(1));
     let Some(Reply::Fetched(fetched)) = broker.reply(long_poll) else {
         panic!("still long-polling although records are available")
     };
@@ -315,19 +312,19 @@ fn reader_leaves_a_parent_range_when_its_segment_is_sealed() {
 /// A seek by time was clamped to the start of a segment whose end was not known yet.
 #[test]
 fn seek_by_time_works_on_a_segment_left_open_by_a_crash() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["earlier"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["earlier"])), produced(1));
     broker.wall = WallTime(broker.wall.0 + 1_000);
     let at_ms = broker.wall.0;
     broker.step(Event::Timer);
-    assert_eq!(broker.call(produce("t", &["later"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["later"])), produced(1));
     // Each iteration seeks at a later stage of sealing the segment.
     for jobs in 0..40 {
         broker.restart_and_run_jobs(jobs);
-        let id = broker.send(Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms }));
+        let id = broker.send(wire::Request::SeekTime { topic: name("t"), at_ms });
         broker.run_to_idle();
         match broker.reply(id).expect("the reply arrives once the disks are idle") {
-            Reply::Cursor(cursor) => {
+            Reply::Ok(Payload::Cursor(cursor)) => {
                 let page = broker.fetch_page(Fetch { cursor: Some(cursor), ..fetch("t") });
                 assert_eq!(page.values, ["later"], "after {jobs} jobs");
             }
@@ -336,17 +333,30 @@ fn seek_by_time_works_on_a_segment_left_open_by_a_crash() {
     }
 }
 
-/// A registration result arrived after its segment was sealed and deleted. The segment was opened as if it had
-/// one replica, and acknowledged writes without a quorum.
+/// A registration result arrived after its segment was sealed and deleted. The segment was opened as if it
+/// had one replica, and acknowledged writes without a quorum.
 #[test]
 fn late_registration_does_not_open_a_deleted_segment() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let request = broker.send(produce("t", &["a"]));
-    let range = *broker.node.ranges.keys().next().unwrap();
+    let range = broker.root_range();
     let segment = types::SegmentId { range, seq: types::SegmentSeq(7) };
-    let registered = crate::metadata::RegisteredSegment { segment, base: Offset::ZERO };
-    broker.node.on_segment_registered(range, Ok(registered));
-    let actions = std::mem::take(&mut broker.node.ctx.out);
-    broker.perform(actions);
+    broker.report_registered(segment);
     assert_eq!(broker.reply(request), Some(failed(Reason::Unavailable)));
+}
+
+/// A replayed deletion closes the writer of a topic that has been restored since. Its successor must ignore
+/// the replies that are still due.
+#[test]
+fn append_of_a_closed_writer_is_ignored_by_its_successor() {
+    use crate::runtime::InternalEvent::{SegmentRegistered, TopicDeleted};
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    let (request, range) = (broker.send(produce("t", &["b"])), broker.root_range());
+    broker.node.ctx.emit(TopicDeleted { topic: range.topic, name: None, segments: Some(Vec::new()) });
+    broker.node.ctx.emit(SegmentRegistered(types::SegmentId { range, seq: types::SegmentSeq(0) }));
+    broker.step(Event::Timer);
+    assert_eq!(broker.reply(request), Some(failed(Reason::NoSuchTopic)));
+    assert_eq!(broker.call(produce("t", &["c"])), produced(1));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b", "c"]);
 }

@@ -12,13 +12,13 @@ use crate::cluster_clock::{ClockStatus, History, Step};
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// A broker that puts every record in its own segment.
-fn new_broker(configure: impl FnOnce(&mut Config)) -> TestBroker {
-    let mut broker = TestBroker::with(|config| {
+fn new_broker(backend: Backend, configure: impl FnOnce(&mut Config)) -> TestBroker {
+    let mut broker = TestBroker::new_on(backend, |config| {
         config.segment_bytes = 1;
         config.scrub.interval = None;
         configure(config);
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     broker
 }
 
@@ -32,7 +32,7 @@ impl TestBroker {
     fn produce_records(&mut self, count: usize) {
         for number in 0..count {
             let value: &'static str = ["a", "b", "c", "d", "e", "f", "g", "h"][number % 8];
-            assert_eq!(self.call(produce("t", &[value])), Reply::Stored(1));
+            assert_eq!(self.call(produce("t", &[value])), produced(1));
         }
     }
 
@@ -84,14 +84,14 @@ impl TestBroker {
     }
 
     fn bind(&mut self, policy: Option<&'static str>) {
-        let topic = self.node.topic(&Bytes::from_static(b"t")).unwrap();
+        let topic = self.node.ctx.meta.topic(&Bytes::from_static(b"t")).unwrap();
         self.apply_command(&Command::BindTopicPolicy { topic, policy: policy.map(Bytes::from) });
     }
 
     fn define(&mut self, name: &'static str, policy: Policy) {
         let command = metadata::cluster::Command::DefinePolicy { name: Bytes::from(name), policy };
-        self.node.ctx.propose_cluster(&command, crate::node::cluster_events::Continuation::ExpireLockouts);
-        let actions = std::mem::take(&mut self.node.ctx.out);
+        self.node.ctx.propose_cluster(&command, crate::runtime::tags::ClusterProposal::Ignore);
+        let actions = std::mem::take(&mut self.node.ctx.rt.out);
         self.perform(actions);
         self.run_to_idle();
     }
@@ -99,7 +99,7 @@ impl TestBroker {
 
 #[test]
 fn old_segments_and_their_replicas_are_deleted() {
-    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(300_000));
+    let mut broker = new_broker(OnDisk, |config| config.retention.age_ms_max = Some(300_000));
     broker.produce_records(3);
     broker.age(4 * MINUTE);
     broker.produce_records(2);
@@ -115,7 +115,7 @@ fn old_segments_and_their_replicas_are_deleted() {
 
 #[test]
 fn clock_jump_does_not_age_segments() {
-    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(300_000));
+    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(300_000));
     broker.produce_records(3);
     let step_ms = 30 * 86_400_000;
     broker.step(Event::Clock(ClockStatus::default()));
@@ -132,7 +132,7 @@ fn clock_jump_does_not_age_segments() {
 #[test]
 fn clock_hold_stops_age_limits_but_not_size_limits() {
     for (bytes_max, expired) in [(None, 0), (Some(0), 3)] {
-        let mut broker = new_broker(|config| {
+        let mut broker = new_broker(InMemory, |config| {
             config.retention.age_ms_max = Some(0);
             config.retention.bytes_max = bytes_max;
         });
@@ -146,8 +146,8 @@ fn clock_hold_stops_age_limits_but_not_size_limits() {
 #[test]
 fn active_segment_never_expires() {
     let mut broker = TestBroker::with(|config| config.retention.age_ms_max = Some(0));
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     broker.age(60 * MINUTE);
     assert_eq!((broker.expired(), broker.fetch_page(fetch("t")).values), (0, vec!["a".to_owned()]));
 }
@@ -156,26 +156,26 @@ fn active_segment_never_expires() {
 /// unread age limit.
 #[test]
 fn consumed_segments_expire_before_unread_ones() {
-    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(300_000));
+    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(300_000));
     let policy = Policy {
         read_age_ms_max: Setting::Value(0),
         unread_age_ms_max: Setting::Value(900_000),
         ..Policy::default()
     };
-    assert_eq!(broker.call(policies::define("read", policy)), Reply::Done);
-    assert_eq!(broker.call(policies::bind("t", Some("read"))), Reply::Done);
+    assert_eq!(broker.call(policies::define("read", policy)), Reply::DONE);
+    assert_eq!(broker.call(policies::bind("t", Some("read"))), Reply::DONE);
     broker.produce_records(4);
     broker.age(6 * MINUTE);
     assert_eq!(broker.expired(), 0, "unread segments have a longer limit");
     let two = broker.fetch_page(Fetch { max: 2, ..fetch("t") }).cursor;
     let three = broker.fetch_page(Fetch { max: 3, ..fetch("t") }).cursor;
-    assert_eq!(broker.call(commit("t", "fast", &three)), Reply::Committed);
-    assert_eq!(broker.call(commit("t", "slow", &two)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "fast", &three)), Reply::DONE);
+    assert_eq!(broker.call(commit("t", "slow", &two)), Reply::DONE);
     broker.age(2 * MINUTE);
     assert_eq!((broker.expired(), broker.segment_count()), (2, 2), "both groups have consumed two segments");
     let slow = Fetch { group: name("slow"), ..fetch("t") };
     assert_eq!(broker.fetch_page(slow).values, ["c", "d"]);
-    assert_eq!(broker.call(commit("t", "slow", &three)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "slow", &three)), Reply::DONE);
     broker.age(2 * MINUTE);
     assert_eq!((broker.expired(), broker.segment_count()), (3, 1));
     broker.age(7 * MINUTE);
@@ -184,7 +184,7 @@ fn consumed_segments_expire_before_unread_ones() {
 
 #[test]
 fn size_limit_expires_the_oldest_segments() {
-    let mut broker = new_broker(|_| {});
+    let mut broker = new_broker(InMemory, |_| {});
     broker.produce_records(6);
     broker.age(2 * MINUTE);
     assert_eq!(broker.expired(), 0, "without a bound nothing expires");
@@ -210,7 +210,7 @@ fn size_limit_expires_the_oldest_segments() {
 
 #[test]
 fn policy_overrides_defaults_and_an_undefined_one_keeps_everything() {
-    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(60_000));
+    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(60_000));
     broker.define("keep", Policy { age_ms_max: Setting::Off, ..Policy::default() });
     broker.bind(Some("keep"));
     broker.produce_records(2);
@@ -234,7 +234,7 @@ fn policy_overrides_defaults_and_an_undefined_one_keeps_everything() {
 
 #[test]
 fn undefined_policy_has_its_own_age_limit() {
-    let mut broker = new_broker(|config| config.retention.unresolved_age_ms_max = Some(600_000));
+    let mut broker = new_broker(InMemory, |config| config.retention.unresolved_age_ms_max = Some(600_000));
     broker.bind(Some("missing"));
     broker.produce_records(2);
     broker.age(9 * MINUTE);
@@ -246,7 +246,7 @@ fn undefined_policy_has_its_own_age_limit() {
 /// Ages follow the wall clock, so a backwards step delays expiry by the same amount.
 #[test]
 fn a_clock_that_steps_back_expires_nothing() {
-    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(120_000));
+    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(120_000));
     broker.produce_records(2);
     broker.wall.0 -= 3_600_000;
     broker.age(50 * MINUTE);
@@ -257,7 +257,7 @@ fn a_clock_that_steps_back_expires_nothing() {
 
 #[test]
 fn failed_expiry_keeps_the_replicas_and_is_retried() {
-    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(0));
+    let mut broker = new_broker(OnDisk, |config| config.retention.age_ms_max = Some(0));
     broker.produce_records(2);
     broker.raft.fail_writes = Some(ErrorKind::Full);
     broker.age(3 * MINUTE);
@@ -271,10 +271,10 @@ fn failed_expiry_keeps_the_replicas_and_is_retried() {
 /// Each skip is counted once, however often the fetch is repeated.
 #[test]
 fn expired_position_resets_to_earliest_and_is_counted_once() {
-    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(120_000));
+    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(120_000));
     broker.produce_records(3);
     let lagging = broker.fetch_page(Fetch { max: 1, ..fetch("t") });
-    assert_eq!(broker.call(commit("t", "slow", &lagging.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "slow", &lagging.cursor)), Reply::DONE);
     broker.age(5 * MINUTE);
     broker.produce_records(1);
     for _ in 0..3 {
@@ -297,28 +297,52 @@ fn expired_position_resets_to_earliest_and_is_counted_once() {
 /// A group must get past a split parent even when all its segments have expired.
 #[test]
 fn group_reaches_the_end_of_a_fully_expired_range() {
-    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(120_000));
+    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(120_000));
     broker.produce_records(4);
-    assert!(matches!(broker.call(split(0)), Reply::Split { .. }));
+    assert!(matches!(broker.call(split(0)), Reply::Ok(Payload::Split { .. })));
     broker.age(10 * MINUTE);
     assert_eq!(broker.segment_count(), 0);
     let page = broker.fetch_page(Fetch { group: name("late"), ..fetch("t") });
     assert_eq!(page.values, [""; 0]);
     assert_eq!(broker.skips(), [(4, Some("late".to_owned()), SkipOrigin::Start, true)]);
-    assert_eq!(broker.call(commit("t", "late", &page.cursor)), Reply::Committed);
-    let topic = broker.node.topic(&Bytes::from_static(b"t")).unwrap();
+    assert_eq!(broker.call(commit("t", "late", &page.cursor)), Reply::DONE);
+    let topic = broker.node.ctx.meta.topic(&Bytes::from_static(b"t")).unwrap();
     let group = GroupName::new(b"late").unwrap();
-    assert_eq!(broker.node.group_info(&crate::groups::GroupKey { topic, group }).lag, 0);
+    assert_eq!(
+        broker
+            .node
+            .groups
+            .group_info(
+                &broker.node.ctx,
+                &broker.node.writer,
+                &broker.node.reader,
+                &crate::groups::GroupKey { topic, group }
+            )
+            .lag,
+        0
+    );
     let unknown_group = GroupName::new(b"nobody").unwrap();
-    assert_eq!(broker.node.group_info(&crate::groups::GroupKey { topic, group: unknown_group }).lag, 0);
+    assert_eq!(
+        broker
+            .node
+            .groups
+            .group_info(
+                &broker.node.ctx,
+                &broker.node.writer,
+                &broker.node.reader,
+                &crate::groups::GroupKey { topic, group: unknown_group }
+            )
+            .lag,
+        0
+    );
 }
 
 #[test]
 fn requests_do_not_advance_the_retention_sweep() {
-    let mut broker = new_broker(|config| config.retention.interval = MINUTE);
+    let mut broker = new_broker(InMemory, |config| config.retention.interval = MINUTE);
     for number in 0..600 {
         let topic = Some(Bytes::from(format!("idle-{number}")));
-        assert_eq!(broker.call(Request::CreateTopic { topic, keyspace_bits: 0 }), Reply::Created);
+        assert_eq!(broker.call(wire::Request::CreateTopic { topic, keyspace_bits: 0 }), Reply::DONE);
     }
     let swept = |broker: &TestBroker| {
         broker
@@ -335,8 +359,9 @@ fn requests_do_not_advance_the_retention_sweep() {
 
 #[test]
 fn record_of_a_quiet_topic_goes_within_a_quarter_more_than_its_limit() {
-    let mut broker =
-        new_broker(|config| (config.segment_bytes, config.segment_age) = (1 << 20, Some(10_080 * MINUTE)));
+    let mut broker = new_broker(InMemory, |config| {
+        (config.segment_bytes, config.segment_age) = (1 << 20, Some(10_080 * MINUTE))
+    });
     broker.produce_records(1);
     broker.define("hour", Policy { age_ms_max: Setting::Value(3_600_000), ..Policy::default() });
     broker.bind(Some("hour"));
@@ -349,7 +374,7 @@ fn record_of_a_quiet_topic_goes_within_a_quarter_more_than_its_limit() {
 /// Produces a record of about 1,100 stored bytes, whose value starts with `number`.
 fn produce_large(broker: &mut TestBroker, topic: &'static str, number: usize) {
     let request = produce_keyed(topic, &[(&number.to_string(), &format!("{number:<1000}"))]);
-    assert_eq!(broker.call(request), Reply::Stored(1));
+    assert_eq!(broker.call(request), produced(1));
     broker.age(Duration::from_secs(6));
 }
 
@@ -359,7 +384,7 @@ fn retained(broker: &mut TestBroker, topic: &'static str) -> BTreeSet<usize> {
 
 #[test]
 fn topic_budget_does_not_grow_with_splits() {
-    let mut broker = new_broker(|config| {
+    let mut broker = new_broker(InMemory, |config| {
         (config.segment_bytes, config.segment_age, config.scan_batch_max) = (1 << 20, Some(600 * MINUTE), 2);
         config.retention.topic_bytes_max = Some(3600);
     });
@@ -375,10 +400,10 @@ fn topic_budget_does_not_grow_with_splits() {
 
 #[test]
 fn node_budget_keeps_the_newest_records_and_spares_unlimited_topics() {
-    let mut broker = new_broker(|config| config.retention.node_bytes_max = Some(3600));
+    let mut broker = new_broker(InMemory, |config| config.retention.node_bytes_max = Some(3600));
     broker.define("keep", Policy { bytes_max: Setting::Off, ..Policy::default() });
     broker.bind(Some("keep"));
-    assert_eq!((broker.call(create("u")), broker.call(create("v"))), (Reply::Created, Reply::Created));
+    assert_eq!((broker.call(create("u")), broker.call(create("v"))), (Reply::DONE, Reply::DONE));
     (0..9).for_each(|number| produce_large(&mut broker, ["t", "u", "v"][number % 3], number));
     broker.age(2 * MINUTE);
     assert_eq!(
@@ -389,11 +414,11 @@ fn node_budget_keeps_the_newest_records_and_spares_unlimited_topics() {
 
 #[test]
 fn only_readers_with_a_position_are_told_of_expired_records() {
-    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(1000));
+    let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(1000));
     broker.produce_records(5);
     let cursor = broker.fetch_page(Fetch { max: 2, ..fetch("t") }).cursor;
-    assert_eq!(broker.call(commit("t", "old", &cursor)), Reply::Committed);
-    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    assert_eq!(broker.call(commit("t", "old", &cursor)), Reply::DONE);
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     broker.produce_records(4);
     broker.age(5 * MINUTE);
     for (group, expired) in [("old", 7), ("new", 0)] {
@@ -408,18 +433,18 @@ fn only_readers_with_a_position_are_told_of_expired_records() {
         Fetch { cursor: Some(cursor), wait_ms: 9000, format: crate::FetchFormat::Compressed, ..fetch("t") };
     let Reply::Fetched(page) = broker.call(Request::Fetch(poll.clone())) else { panic!("no page") };
     assert_eq!((page.count, page.notices.expired), (0, 7));
-    assert_eq!(broker.call(Request::Admin(AdminRequest::DeleteTopic { topic: name("t") })), Reply::Done);
+    assert_eq!(broker.call(wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
     assert_eq!(broker.call(Request::Fetch(poll)), failed(Reason::NoSuchTopic));
 }
 
 #[test]
 fn burst_above_the_topic_budget_keeps_its_newest_records() {
-    let mut broker = new_broker(|config| {
+    let mut broker = new_broker(InMemory, |config| {
         (config.segment_bytes, config.segment_age) = (1 << 20, Some(600 * MINUTE));
         config.retention.topic_bytes_max = Some(40_000);
     });
     for number in 0..100 {
-        assert_eq!(broker.call(produce_keyed("t", &[("k", &format!("{number:<1000}"))])), Reply::Stored(1));
+        assert_eq!(broker.call(produce_keyed("t", &[("k", &format!("{number:<1000}"))])), produced(1));
     }
     (0..3).for_each(|_| broker.age(MINUTE));
     let kept = retained(&mut broker, "t");

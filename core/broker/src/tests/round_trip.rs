@@ -43,7 +43,7 @@ fn encode<'a>(records: impl IntoIterator<Item = &'a Record>) -> Bytes {
 /// A broker that has stored `requests`. With `restarted`, its cache is empty.
 fn stored(requests: &[Vec<Record>], segment_bytes: u64, restarted: bool) -> TestBroker {
     let mut broker = TestBroker::with(|config| config.segment_bytes = segment_bytes);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     for request in requests {
         let (records, count) = (encode(request), u32::try_from(request.len()).unwrap());
         let crc = crc32fast::hash(&records);
@@ -55,7 +55,7 @@ fn stored(requests: &[Vec<Record>], segment_bytes: u64, restarted: bool) -> Test
             crc,
             sequence: None,
         });
-        assert_eq!(broker.call(produce), Reply::Stored(count));
+        assert_eq!(broker.call(produce), produced(count));
     }
     if restarted {
         broker.restart();

@@ -9,7 +9,7 @@ use crate::metadata::salvage::Catalog;
 #[test]
 fn snapshots_and_log_files_stand_in_for_each_other() {
     let mut broker = TestBroker::with(|config| config.snapshot_entries = 10);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     for range in 0..12 {
         broker.call(produce("t", &["a", "b"]));
         broker.call(super::split(range));

@@ -8,14 +8,14 @@ use crate::api::maintenance_config::{LogEvent as MaintenanceEvent, ScrubResult};
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// A broker with `segments` single-record segments.
-fn new_broker(segments: usize, configure: impl FnOnce(&mut Config)) -> TestBroker {
-    let mut broker = TestBroker::with(|config| {
+fn new_broker(backend: Backend, segments: usize, configure: impl FnOnce(&mut Config)) -> TestBroker {
+    let mut broker = TestBroker::new_on(backend, |config| {
         config.segment_bytes = 1;
         configure(config);
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     for _ in 0..segments {
-        assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     }
     broker
 }
@@ -45,7 +45,7 @@ impl TestBroker {
 
 #[test]
 fn sealed_replicas_are_scrubbed_round_robin() {
-    let mut broker = new_broker(3, |_| {});
+    let mut broker = new_broker(InMemory, 3, |_| {});
     broker.advance(6 * MINUTE);
     let verified = broker.verified();
     let seqs: Vec<u64> = verified.iter().map(|(segment, _)| segment.seq.0).collect();
@@ -55,45 +55,62 @@ fn sealed_replicas_are_scrubbed_round_robin() {
 
 #[test]
 fn scrub_is_rate_limited_and_can_be_disabled() {
-    let mut slow = new_broker(8, |config| {
+    let mut slow = new_broker(InMemory, 8, |config| {
         config.scrub.replicas_per_pass = 100;
         config.scrub.bytes_per_second = 1;
     });
     slow.advance(3 * MINUTE);
     let count = slow.verified().len();
     assert!((1..=3).contains(&count), "{count} replicas of about 100 bytes in two minutes");
-    let mut off = new_broker(3, |config| config.scrub.interval = None);
+    let mut off = new_broker(InMemory, 3, |config| config.scrub.interval = None);
     off.advance(60 * MINUTE);
     assert_eq!(off.verified(), []);
 }
 
 #[test]
 fn damage_is_counted_each_pass_logged_once_and_kept() {
-    let mut broker = new_broker(2, |_| {});
+    let mut broker = new_broker(OnDisk, 2, |_| {});
     broker.log.flip(".log", 20);
     broker.advance(5 * MINUTE);
     let results: Vec<ScrubResult> = broker.verified().into_iter().map(|(_, result)| result).collect();
     use ScrubResult::{Unrepairable, Verified};
     assert_eq!(results, [Unrepairable, Verified, Unrepairable, Verified, Unrepairable]);
-    assert_eq!((broker.damaged(), broker.node.scrub.damaged().count()), (1, 1));
+    assert_eq!((broker.damaged(), broker.node.maintenance.scrubber().damaged().count()), (1, 1));
     assert_eq!(broker.stored_replicas(), 2);
+}
+
+/// A leftover finding would take a rebuilt replica out of service.
+#[test]
+fn finding_is_dropped_with_its_replica() {
+    let mut broker = new_broker(OnDisk, 1, |_| {});
+    broker.log.flip(".log", 20);
+    broker.advance(MINUTE);
+    let segment = broker.node.maintenance.scrubber().damaged().next().unwrap();
+    broker
+        .node
+        .ctx
+        .submit_to_store(MaintenanceIo::Quarantine(segment), storage::store::Request::Delete { segment });
+    broker.step(Event::Timer);
+    broker.run_to_idle();
+    assert_eq!(broker.node.maintenance.scrubber().damaged().next(), None);
 }
 
 /// Intact checksums are not enough: whole records may be missing at the end.
 #[test]
 fn replica_size_must_match_the_metadata() {
-    let mut broker = new_broker(2, |_| {});
-    let (segment, _) = broker.node.ctx.store().replicas().next().unwrap();
+    let mut broker = new_broker(InMemory, 2, |_| {});
+    let (segment, _) = broker.node.ctx.replicas.store().replicas().next().unwrap();
     let report = |records, bytes| Ok(storage::store::Report { records, bytes, damage: None });
     let segment_meta = broker.node.ctx.meta.state_for(segment.range.topic).segment(segment).unwrap();
     let bytes = segment_meta.sealed_bytes();
+    let (scrubber, ctx) = (broker.node.maintenance.scrubber_mut(), &mut broker.node.ctx);
     for (records, bytes) in [(0, 0), (1, bytes - 1), (2, bytes)] {
-        broker.node.on_scrub_completed(segment, report(records, bytes));
-        assert!(broker.node.scrub.finding(segment).is_some(), "{records} records in {bytes}");
+        scrubber.on_verified(ctx, segment, report(records, bytes));
+        assert!(scrubber.damaged().eq([segment]), "{records} records in {bytes}");
     }
-    broker.node.on_scrub_completed(segment, report(1, bytes));
-    assert_eq!(broker.node.scrub.finding(segment), None);
-    let actions = std::mem::take(&mut broker.node.ctx.out);
+    scrubber.on_verified(ctx, segment, report(1, bytes));
+    assert_eq!(scrubber.damaged().next(), None);
+    let actions = std::mem::take(&mut broker.node.ctx.rt.out);
     broker.perform(actions);
     let results: Vec<ScrubResult> = broker.verified().into_iter().map(|(_, result)| result).collect();
     use ScrubResult::{Repaired, Unrepairable};
@@ -103,7 +120,7 @@ fn replica_size_must_match_the_metadata() {
 
 #[test]
 fn failed_read_triggers_an_immediate_scrub() {
-    let mut broker = new_broker(3, |config| {
+    let mut broker = new_broker(OnDisk, 3, |config| {
         config.scrub.interval = None;
         config.store.tail_cache_bytes = 0;
     });

@@ -17,12 +17,12 @@ fn sealed(broker: &TestBroker) -> Vec<(u64, SealCause)> {
 
 #[test]
 fn full_segment_is_sealed_after_the_batch_that_filled_it() {
-    let mut broker = TestBroker::with(|config| config.segment_bytes = 400);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 400);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let ids: Vec<_> = (0..10).map(|_| broker.send(produce("t", &["0123456789"; 3]))).collect();
     broker.run_to_idle();
     for id in ids {
-        assert_eq!(broker.reply(id), Some(Reply::Stored(3)));
+        assert_eq!(broker.reply(id), Some(produced(3)));
     }
     // 72 + 3 * 27 bytes a batch: three of them pass 400 bytes.
     assert_eq!(sealed(&broker), [(9, SealCause::Size), (18, SealCause::Size), (27, SealCause::Size)]);
@@ -32,12 +32,12 @@ fn full_segment_is_sealed_after_the_batch_that_filled_it() {
 #[test]
 fn restart_seals_the_active_segment_and_opens_a_new_one() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a", "b"])), Reply::Stored(2));
+    assert_eq!(broker.call(produce("t", &["a", "b"])), produced(2));
     broker.restart();
     assert!(broker.ready);
     assert_eq!(sealed(&broker), [(2, SealCause::Restart)]);
     assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b"]);
-    assert_eq!(broker.call(produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["c"])), produced(1));
     assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b", "c"]);
     broker.restart();
     broker.restart();
@@ -60,15 +60,14 @@ fn crash_after_any_job_loses_no_acked_record() {
 /// Returns the number of produce requests acknowledged before the first crash.
 fn crash_twice_and_check(first_jobs: usize, second_jobs: usize) -> usize {
     let case = format!("{first_jobs} jobs, then {second_jobs}");
-    let mut broker = TestBroker::with(|config| config.segment_bytes = 300);
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 300);
     let mut sent = vec![(broker.send(create("t")), "")];
     let mut budget = broker.run_jobs(first_jobs);
     for value in ["a", "b", "c", "d", "e", "f", "g", "h"] {
         sent.push((broker.send(produce("t", &[value, value])), value));
         budget = broker.run_jobs(budget);
     }
-    let stored =
-        |broker: &mut TestBroker, id| broker.reply(id).is_some_and(|reply| reply == Reply::Stored(2));
+    let stored = |broker: &mut TestBroker, id| broker.reply(id).is_some_and(|reply| reply == produced(2));
     let acknowledged: Vec<&str> =
         sent.iter().filter(|(id, _)| stored(&mut broker, *id)).map(|(_, value)| *value).collect();
     broker.restart_and_run_jobs(second_jobs);
@@ -84,7 +83,7 @@ fn crash_twice_and_check(first_jobs: usize, second_jobs: usize) -> usize {
 
 #[test]
 fn a_registered_segment_without_a_replica_is_no_loss() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let id = broker.send(produce("t", &["a"]));
     // The registration becomes durable, but the replica is never created.
     while let Some(completion) = broker.raft.run_one() {
@@ -94,15 +93,15 @@ fn a_registered_segment_without_a_replica_is_no_loss() {
     broker.restart();
     assert!(broker.log_events.iter().any(|log_event| matches!(log_event, LogEvent::SegmentMissing { .. })));
     assert_eq!(broker.fetch_page(fetch("t")).values, [""; 0]);
-    assert_eq!(broker.call(produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["b"])), produced(1));
     assert_eq!(broker.fetch_page(fetch("t")).values, ["b"]);
 }
 
 #[test]
 fn range_continues_after_its_only_replica_is_corrupted() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     for value in ["a", "b", "c"] {
-        assert_eq!(broker.call(produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &[value])), produced(1));
     }
     // Let the replica checkpoint its durable end, so that the damage cannot look like a torn tail.
     broker.advance(Duration::from_secs(3));
@@ -121,7 +120,7 @@ fn range_continues_after_its_only_replica_is_corrupted() {
     let [(end, resumes_at)] = lost(&broker)[..] else { panic!("{:?}", broker.log_events) };
     assert_eq!((end, resumes_at), (1, 2));
     // Readers get the intact records and skip the gap, which is logged once. The range stays writable.
-    assert_eq!(broker.call(produce("t", &["d"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["d"])), produced(1));
     let page = broker.fetch_page(Fetch { max: 1, ..fetch("t") });
     assert_eq!(page.values, ["a"]);
     let skips = |broker: &TestBroker| {
@@ -148,15 +147,15 @@ fn range_continues_after_its_only_replica_is_corrupted() {
         "the corrupt replica is kept"
     );
     // Other topics are unaffected.
-    assert_eq!(broker.call(create("u")), Reply::Created);
-    assert_eq!(broker.call(produce("u", &["x"])), Reply::Stored(1));
+    assert_eq!(broker.call(create("u")), Reply::DONE);
+    assert_eq!(broker.call(produce("u", &["x"])), produced(1));
 }
 
 #[test]
 fn corrupt_batch_is_restored_from_the_tail_cache() {
-    let mut broker = TestBroker::with_topic();
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     for value in ["a", "b", "c"] {
-        assert_eq!(broker.call(produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &[value])), produced(1));
     }
     broker.advance(Duration::from_secs(3));
     let (segment, ..) = broker.node.ctx.meta.active_segments().next().unwrap();
@@ -169,7 +168,7 @@ fn corrupt_batch_is_restored_from_the_tail_cache() {
         "the produce hit the quarantined replica"
     );
     broker.run_to_idle();
-    assert_eq!(broker.call(produce("t", &["e"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["e"])), produced(1));
     broker.advance(Duration::from_secs(1));
     let gap = broker.log_events.iter().find_map(|log_event| match log_event {
         LogEvent::RecordsLost { end, resumes_at, .. } => Some((end.0, resumes_at.0)),
@@ -184,7 +183,7 @@ fn corrupt_batch_is_restored_from_the_tail_cache() {
 #[test]
 fn quarantined_but_intact_replica_blocks_its_range() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let (segment, ..) = broker.node.ctx.meta.active_segments().next().unwrap();
     broker.quarantine(segment, store::FailReason::Eio);
     broker.restart();
@@ -200,7 +199,7 @@ fn quarantined_but_intact_replica_blocks_its_range() {
 #[test]
 fn replicas_without_metadata_abort_startup() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     // Try an empty Raft directory, and then the leftovers of a failed start.
     let raft = std::mem::take(&mut broker.raft);
     for start in 1..=3 {
@@ -221,18 +220,22 @@ fn replicas_without_metadata_abort_startup() {
 #[test]
 fn metadata_survives_its_snapshots() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let cursor = broker.fetch_page(fetch("t")).cursor;
     // Write about 60 kB of entries per round, enough to compact the log.
     let group = |n: usize| Some(Bytes::from(format!("{n:0>200}")));
     for round in 0..100 {
         for n in 0..250 {
             let group = group(round * 250 + n);
-            broker.send(Request::Commit(Commit { topic: name("t"), group, cursor: Some(cursor.clone()) }));
+            broker.send(wire::Request::Commit(Commit {
+                topic: name("t"),
+                group,
+                cursor: Some(cursor.clone()),
+            }));
         }
         broker.run_to_idle();
     }
-    assert!(broker.replies.iter().all(|(_, reply)| *reply == Reply::Committed));
+    assert!(broker.replies.iter().all(|(_, reply)| *reply == Reply::DONE));
     assert!(broker.raft.has_file(".snap"), "the log was compacted");
     broker.restart();
     assert!(broker.ready, "{:?}", broker.stop);
@@ -266,7 +269,7 @@ fn requests_are_refused_until_recovery_completes() {
 #[test]
 fn segment_registered_by_an_earlier_process_is_sealed() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     broker.restart();
     broker.run_to_idle();
     let (segment, start) = {
@@ -283,6 +286,6 @@ fn segment_registered_by_an_earlier_process_is_sealed() {
         opened_at: broker.wall,
     }));
     broker.run_to_idle();
-    assert_eq!(broker.call(produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["b"])), produced(1));
     assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b"]);
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use wire::response::TopicInfo;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -48,16 +50,19 @@ struct World {
 impl World {
     fn new() -> Self {
         let mut broker = TestBroker::with(|config| config.segment_bytes = 400);
-        let create = Request::CreateTopic { topic: name("t"), keyspace_bits: 4 };
-        assert_eq!(broker.call(create), Reply::Created);
+        let create = Request::Wire(wire::Request::CreateTopic { topic: name("t"), keyspace_bits: 4 });
+        assert_eq!(broker.call(create), Reply::DONE);
         Self { broker, produced: Vec::new(), readers: Default::default() }
     }
 
     /// The active ranges as `(range, key start, key end)`, in key order.
     fn active(&mut self) -> Vec<(u64, u64, u64)> {
-        let request = AdminRequest::DescribeTopic { topic: name("t"), from_range: 0, max: 1000 };
-        let Reply::Topic(_, ranges, false) = self.broker.call(Request::Admin(request)) else { panic!() };
-        let active = ranges.into_iter().filter(|range| range.state == crate::RangeState::Active);
+        let request = wire::Request::DescribeTopic { topic: name("t"), from_range: 0, max: 1000 };
+        let Reply::Ok(Payload::Topic(TopicInfo { ranges, more: false, .. })) = self.broker.call(request)
+        else {
+            panic!()
+        };
+        let active = ranges.into_iter().filter(|range| range.state == wire::response::RangeState::Active);
         let mut active: Vec<_> = active.map(|range| (range.key_start, range.key_end, range.range)).collect();
         active.sort_unstable();
         active.into_iter().map(|(start, end, range)| (range, start, end)).collect()
@@ -83,7 +88,7 @@ impl World {
             crc,
             sequence: None,
         }));
-        assert_eq!(reply, Reply::Stored(count));
+        assert_eq!(reply, produced(count));
     }
 
     /// Fetches one page and returns its size. Readers 0 and 1 use cursors; reader 2 is a group that commits
@@ -95,7 +100,7 @@ impl World {
         };
         let page = self.broker.fetch_page(request);
         if reader == 2 {
-            assert_eq!(self.broker.call(commit("t", "g", &page.cursor)), Reply::Committed);
+            assert_eq!(self.broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
         }
         let count = page.values.len();
         self.readers[reader].cursor = Some(page.cursor);
@@ -112,7 +117,7 @@ impl World {
                 let reply = self.broker.call(split(range));
                 match end - start {
                     1 => assert_eq!(reply, failed(Reason::CannotSplit)),
-                    _ => assert!(matches!(reply, Reply::Split { .. }), "{reply:?}"),
+                    _ => assert!(matches!(reply, Reply::Ok(Payload::Split { .. })), "{reply:?}"),
                 }
             }
             Step::Merge(nth) => {
@@ -123,7 +128,7 @@ impl World {
                     active.iter().find(|(_, other, end)| *other == start ^ size && end - other == size);
                 if let Some((buddy, ..)) = buddy {
                     let reply = self.broker.call(merge(range, *buddy));
-                    assert!(matches!(reply, Reply::Merged { .. }), "{reply:?}");
+                    assert!(matches!(reply, Reply::Ok(Payload::Merged(_))), "{reply:?}");
                 }
             }
             Step::Read { reader, max } => {

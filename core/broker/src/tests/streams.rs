@@ -1,7 +1,8 @@
 //! Push streams: credit, flow control, acknowledgements and termination.
 
+use crate::api::request::Subscribe;
+
 use super::*;
-use crate::api::event::{StreamAck, Subscribe};
 
 impl TestBroker {
     fn subscribe(&mut self, membership: Membership, window: u32, max: u32) -> RequestId {
@@ -22,7 +23,7 @@ impl TestBroker {
     }
 
     fn ack(&mut self, membership: Membership, cursor: Option<&Bytes>, count: u32) -> Reply {
-        self.call(Request::StreamAck(StreamAck { consumer: membership, cursor: cursor.cloned(), count }))
+        self.call(stream_ack(membership, cursor.cloned(), count))
     }
 }
 
@@ -73,10 +74,10 @@ fn invalid_ack_returns_no_credit() {
 fn a_stream_waits_for_its_topic_and_ends_with_it() {
     let mut broker = TestBroker::new();
     let stream = broker.subscribe(without_member(), 0, 0);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     broker.call(produce("t", &["0"]));
     assert_eq!(broker.take_push().unwrap().values, ["0"]);
-    assert_eq!(broker.call(Request::Admin(AdminRequest::DeleteTopic { topic: name("t") })), Reply::Done);
+    assert_eq!(broker.call(wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
     assert_eq!(broker.ended_streams, [(stream, Reason::NoSuchTopic)]);
     assert_eq!(broker.node.gauges().streams, 0);
     let denied = broker.call_as(
@@ -115,10 +116,10 @@ fn stream_crosses_splits_and_merges_without_gaps_or_duplicates() {
         let records: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, &*value)).collect();
         broker.call(produce_keyed("t", &records));
         expected.extend(std::iter::repeat_n(round.to_string(), 8));
-        let Reply::Split { left, right } = broker.call(split(parent)) else { panic!() };
+        let Reply::Ok(Payload::Split { left, right }) = broker.call(split(parent)) else { panic!() };
         broker.call(produce_keyed("t", &records));
         expected.extend(std::iter::repeat_n(round.to_string(), 8));
-        let Reply::Merged { child } = broker.call(merge(left, right)) else { panic!() };
+        let Reply::Ok(Payload::Merged(child)) = broker.call(merge(left, right)) else { panic!() };
         parent = child;
         while let Some(page) = broker.take_push() {
             received.extend(page.values);

@@ -1,14 +1,15 @@
 //! Users, permissions, ACLs and login.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 
 use storage::raft_log::{self, RaftLog};
 use types::VnodeId;
+use wire::request::Acl;
+use wire::response::{Grant, GroupNames, User, UserPage};
 
 use super::*;
-use crate::api::event::{AclGrant, Login, UserRequest};
-use crate::{Credentials, LockoutRules, UserInfo};
+use crate::api::request::{Login, NewPassword};
+use crate::{Credentials, LockoutRules};
 
 const ADDRESS: &str = "192.0.2.7";
 const PRODUCER: Permissions = Permissions { admin: false, produce: true, consume: false };
@@ -19,39 +20,42 @@ fn text(text: &'static str) -> Bytes {
 }
 
 fn create_user(user: &'static str, permissions: Permissions) -> Request {
-    Request::Users(UserRequest::Create { username: text(user), hash: "$first$".into(), permissions })
+    Request::SetPassword {
+        change: NewPassword::Create { username: text(user), permissions },
+        hash: "$first$".into(),
+    }
 }
 
 fn change_password(user: &'static str) -> Request {
-    Request::Users(UserRequest::ChangePassword { username: text(user), hash: "$second$".into() })
+    Request::SetPassword { change: NewPassword::Change { username: text(user) }, hash: "$second$".into() }
 }
 
 fn delete_user(user: &'static str) -> Request {
-    Request::Users(UserRequest::Delete { username: text(user) })
+    Request::Wire(wire::Request::DeleteUser { username: name(user) })
 }
 
 fn set_role(user: &'static str, role: Option<&'static str>) -> Request {
-    Request::Users(UserRequest::SetRole { username: text(user), role: role.map(text) })
+    Request::Wire(wire::Request::SetRole { username: name(user), role: role.map(text) })
 }
 
 fn page(after: Option<&'static str>, max: u32) -> Request {
-    Request::Users(UserRequest::ListPage { after: after.map(text), max })
+    Request::Wire(wire::Request::ListUsersPage { after: after.map(text), max })
 }
 
-fn acl_grant(user: &'static str, operation: &'static str, pattern: &'static str) -> AclGrant {
-    AclGrant { username: text(user), operation: text(operation), pattern: text(pattern) }
+fn acl_grant(user: &'static str, operation: &'static str, pattern: &'static str) -> Acl {
+    Acl { username: name(user), operation: name(operation), pattern: name(pattern) }
 }
 
 fn grant(user: &'static str, operation: &'static str, pattern: &'static str) -> Request {
-    Request::Users(UserRequest::Grant(acl_grant(user, operation, pattern)))
+    Request::Wire(wire::Request::GrantAcl(acl_grant(user, operation, pattern)))
 }
 
 fn revoke(user: &'static str, operation: &'static str, pattern: &'static str) -> Request {
-    Request::Users(UserRequest::Revoke(acl_grant(user, operation, pattern)))
+    Request::Wire(wire::Request::RevokeAcl(acl_grant(user, operation, pattern)))
 }
 
 fn list_grants(user: &'static str) -> Request {
-    Request::Users(UserRequest::ListGrants { username: text(user) })
+    Request::Wire(wire::Request::ListAcls { username: name(user) })
 }
 
 impl TestBroker {
@@ -95,11 +99,11 @@ fn seed_users_are_created_once() {
     assert_eq!(broker.seeded, [""; 0]);
     // Seeding never overwrites an existing user's password.
     let user: &'static str = "admin-true-produce-false-consume-false";
-    assert_eq!(broker.call(change_password(user)), Reply::Done);
+    assert_eq!(broker.call(change_password(user)), Reply::DONE);
     broker.config.seed_users[0].hash = "$third$".into();
     assert_eq!(
         broker.call_in_session(&broker.session(user), delete_user(user_with(NO_PERMISSIONS).leak())),
-        Reply::Done
+        Reply::DONE
     );
     broker.restart();
     assert_eq!(broker.seeded, [user_with(NO_PERMISSIONS)], "only the deleted user is seeded again");
@@ -108,7 +112,7 @@ fn seed_users_are_created_once() {
 
 #[test]
 fn node_is_ready_only_after_seeding_users() {
-    let mut broker = TestBroker::new();
+    let mut broker = TestBroker::new_on(OnDisk, |_| {});
     broker.config.seed_users.push(SeedUser {
         name: "late".into(),
         hash: "$late$".into(),
@@ -117,7 +121,7 @@ fn node_is_ready_only_after_seeding_users() {
     broker.restart_and_run_jobs(0);
     // The node must not be ready before the new user is durable.
     while !broker.raft.jobs.is_empty() || !broker.log.jobs.is_empty() {
-        assert!(!broker.ready || broker.node.ctx.session_of("late").is_some());
+        assert!(!broker.ready || broker.node.ctx.meta.cluster().user("late").is_some());
         assert_eq!(broker.run_jobs(1), 0);
     }
     assert!(broker.ready);
@@ -144,44 +148,44 @@ fn only_administrators_see_and_change_users() {
     let mut broker = TestBroker::new();
     let non_admin = Permissions { admin: false, produce: true, consume: true };
     let requests = [
-        Request::Users(UserRequest::CheckAdmin),
+        Request::CheckAdmin,
         create_user("ann", NO_PERMISSIONS),
         delete_user("ann"),
         change_password("ann"),
-        Request::Users(UserRequest::List),
-        Request::Users(UserRequest::ListRoles),
+        Request::Wire(wire::Request::ListUsers),
+        Request::Wire(wire::Request::ListUsersV2),
         page(None, 0),
         set_role("ann", Some("viewer")),
         grant("ann", "produce", "*"),
         revoke("ann", "produce", "*"),
         list_grants("ann"),
-        Request::Users(UserRequest::Unlock { username: text("ann"), address: None }),
+        Request::Wire(wire::Request::UnlockUser { username: name("ann"), address: None }),
     ];
     for request in requests {
         assert_eq!(broker.call_as(non_admin, request), failed(Reason::PermissionDenied));
     }
-    assert_eq!(broker.call(Request::Users(UserRequest::CheckAdmin)), Reply::Done);
+    assert_eq!(broker.call(Request::CheckAdmin), Reply::DONE);
 }
 
 #[test]
 fn users_are_created_listed_and_deleted() {
     let mut broker = TestBroker::new();
-    let seeded = match broker.call(Request::Users(UserRequest::List)) {
-        Reply::Users(users) => users,
+    let seeded = match broker.call(wire::Request::ListUsers) {
+        Reply::Ok(Payload::Users(users)) => users,
         reply => panic!("{reply:?}"),
     };
-    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::Done);
+    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::DONE);
     assert_eq!(broker.call(create_user("ann", PRODUCER)), failed(Reason::UserExists));
     assert_eq!(broker.call(create_user("a n", PRODUCER)), failed(Reason::InvalidUsername));
     assert_eq!(broker.call(change_password("bob")), failed(Reason::UserNotFound));
-    let ann = UserInfo { name: "ann".into(), permissions: PRODUCER, role: None };
+    let ann = User { username: name("ann"), permissions: vec![name("produce")] };
     let expected: Vec<_> = seeded.iter().cloned().chain([ann]).collect();
     broker.restart();
-    assert_eq!(broker.call(Request::Users(UserRequest::List)), Reply::Users(expected));
+    assert_eq!(broker.call(wire::Request::ListUsers), Reply::Ok(Payload::Users(expected)));
     for _ in 0..2 {
-        assert_eq!(broker.call(delete_user("ann")), Reply::Done);
+        assert_eq!(broker.call(delete_user("ann")), Reply::DONE);
     }
-    assert_eq!(broker.call(Request::Users(UserRequest::List)), Reply::Users(seeded));
+    assert_eq!(broker.call(wire::Request::ListUsers), Reply::Ok(Payload::Users(seeded)));
 }
 
 /// Changing another user's password does not renew the caller's session.
@@ -189,45 +193,37 @@ fn users_are_created_listed_and_deleted() {
 fn changing_own_password_renews_the_current_session() {
     let mut broker = TestBroker::new();
     let admin = Permissions { admin: true, ..NO_PERMISSIONS };
-    assert_eq!(broker.call(create_user("root", admin)), Reply::Done);
+    assert_eq!(broker.call(create_user("root", admin)), Reply::DONE);
     let before = broker.session("root");
-    assert_eq!(broker.call_in_session(&before, change_password("root")), Reply::Done);
+    assert_eq!(broker.call_in_session(&before, change_password("root")), Reply::DONE);
     let after = broker.session("root");
     assert_eq!(broker.renewed, [(ConnectionId(1), after.clone())]);
     assert_eq!(broker.revoked, [("root".to_owned(), after.revision)], "other sessions are revoked");
-    assert_eq!(
-        broker.call_in_session(&before, Request::Users(UserRequest::CheckAdmin)),
-        failed(Reason::PermissionDenied)
-    );
-    assert_eq!(broker.call_in_session(&after, Request::Users(UserRequest::CheckAdmin)), Reply::Done);
-    assert_eq!(broker.call(change_password("root")), Reply::Done);
+    assert_eq!(broker.call_in_session(&before, Request::CheckAdmin), failed(Reason::PermissionDenied));
+    assert_eq!(broker.call_in_session(&after, Request::CheckAdmin), Reply::DONE);
+    assert_eq!(broker.call(change_password("root")), Reply::DONE);
     assert_eq!(broker.renewed.len(), 1, "another user made this change");
 }
 
 #[test]
 fn viewer_role_reads_only_metadata_and_only_over_http() {
     let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(create_user("ann", NO_PERMISSIONS)), Reply::Done);
+    assert_eq!(broker.call(create_user("ann", NO_PERMISSIONS)), Reply::DONE);
     let ann = broker.session("ann");
     let (on_client_port, ann) = (ann.clone(), Session { uses_role: true, ..ann });
-    let monitor = || Request::Policies(crate::PolicyRequest::List);
+    let monitor = || Request::Wire(wire::Request::ListPolicies);
     assert_eq!(broker.call_in_session(&ann, monitor()), failed(Reason::PermissionDenied));
     assert_eq!(broker.call(set_role("ann", Some("owner"))), failed(Reason::InvalidRole));
     assert_eq!(broker.call(set_role("bob", Some("viewer"))), failed(Reason::UserNotFound));
-    assert_eq!(broker.call(set_role("ann", Some("viewer"))), Reply::Done);
+    assert_eq!(broker.call(set_role("ann", Some("viewer"))), Reply::DONE);
     assert_eq!(broker.call_in_session(&ann, monitor()), Reply::Policies(Vec::new()));
     assert_eq!(broker.call_in_session(&on_client_port, monitor()), failed(Reason::PermissionDenied));
-    assert_eq!(
-        broker.call_in_session(&ann, Request::Users(UserRequest::CheckAdmin)),
-        failed(Reason::PermissionDenied)
-    );
+    assert_eq!(broker.call_in_session(&ann, Request::CheckAdmin), failed(Reason::PermissionDenied));
     assert_eq!(broker.call_in_session(&ann, produce("t", &["a"])), failed(Reason::PermissionDenied));
-    let Reply::UsersAndRoles(users) = broker.call(Request::Users(UserRequest::ListRoles)) else {
-        panic!("users")
-    };
-    let roles: Vec<_> = users.iter().filter_map(|user| user.role.map(|role| (&*user.name, role))).collect();
-    assert_eq!(roles, [("ann", crate::Role::Viewer)]);
-    assert_eq!(broker.call(set_role("ann", None)), Reply::Done);
+    let Reply::Ok(Payload::UsersV2(users)) = broker.call(wire::Request::ListUsersV2) else { panic!("users") };
+    let roles: Vec<_> = users.into_iter().filter_map(|user| user.username.zip(user.role)).collect();
+    assert_eq!(roles, [(text("ann"), text("viewer"))]);
+    assert_eq!(broker.call(set_role("ann", None)), Reply::DONE);
     assert_eq!(broker.call_in_session(&ann, monitor()), failed(Reason::PermissionDenied));
 }
 
@@ -235,10 +231,12 @@ fn viewer_role_reads_only_metadata_and_only_over_http() {
 fn user_list_is_paginated_and_bounded_by_the_frame_size() {
     let mut broker = TestBroker::with(|config| config.frame_bytes_max = 1024);
     for user in ["ann", "bob", "cid"] {
-        assert_eq!(broker.call(create_user(user, PRODUCER)), Reply::Done);
+        assert_eq!(broker.call(create_user(user, PRODUCER)), Reply::DONE);
     }
     let names = |reply: Reply| match reply {
-        Reply::UserPage(users, more) => (users.iter().map(|user| user.name.to_string()).collect(), more),
+        Reply::Ok(Payload::UserPage(UserPage { users, more })) => {
+            (users.into_iter().map(|user| user.username.unwrap().escape_ascii().to_string()).collect(), more)
+        }
         reply => panic!("{reply:?}"),
     };
     let (all, more): (Vec<String>, bool) = names(broker.call(page(None, 0)));
@@ -253,10 +251,10 @@ fn user_list_is_paginated_and_bounded_by_the_frame_size() {
     // Add enough maximum-length names to overflow a frame.
     let long = |n: usize| -> &'static str { format!("z{n:0>127}").leak() };
     for n in 0..8 {
-        assert_eq!(broker.call(create_user(long(n), PRODUCER)), Reply::Done);
+        assert_eq!(broker.call(create_user(long(n), PRODUCER)), Reply::DONE);
     }
-    for list in [UserRequest::List, UserRequest::ListRoles] {
-        assert_eq!(broker.call(Request::Users(list)), failed(Reason::Unsupported));
+    for list in [wire::Request::ListUsers, wire::Request::ListUsersV2] {
+        assert_eq!(broker.call(list), failed(Reason::Unsupported));
     }
     let (mut seen, mut more) = (Vec::new(), true);
     while more {
@@ -268,7 +266,7 @@ fn user_list_is_paginated_and_bounded_by_the_frame_size() {
     }
     assert!(seen.len() == 19 && seen.is_sorted());
     for n in 0..8 {
-        assert_eq!(broker.call(grant("ann", "produce", long(n))), Reply::Done);
+        assert_eq!(broker.call(grant("ann", "produce", long(n))), Reply::DONE);
     }
     assert_eq!(broker.call(list_grants("ann")), failed(Reason::Unsupported));
 }
@@ -277,30 +275,30 @@ fn user_list_is_paginated_and_bounded_by_the_frame_size() {
 fn password_change_or_user_deletion_revokes_sessions() {
     let mut broker = TestBroker::with_topic();
     let user = || create_user("ann", PRODUCER);
-    assert_eq!(broker.call(user()), Reply::Done);
+    assert_eq!(broker.call(user()), Reply::DONE);
     let first = broker.session("ann");
-    assert_eq!(broker.call_in_session(&first, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call_in_session(&first, produce("t", &["a"])), produced(1));
     assert_eq!(broker.call_in_session(&first, Request::Fetch(fetch("t"))), failed(Reason::PermissionDenied));
 
-    assert_eq!(broker.call(change_password("ann")), Reply::Done);
+    assert_eq!(broker.call(change_password("ann")), Reply::DONE);
     let second = broker.session("ann");
     assert!(second.revision > first.revision);
     assert_eq!(broker.revoked, [("ann".to_owned(), second.revision)]);
     assert_eq!(broker.call_in_session(&first, produce("t", &["b"])), failed(Reason::PermissionDenied));
-    assert_eq!(broker.call_in_session(&second, produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(broker.call_in_session(&second, produce("t", &["b"])), produced(1));
 
     broker.revoked.clear();
-    assert_eq!(broker.call(delete_user("ann")), Reply::Done);
+    assert_eq!(broker.call(delete_user("ann")), Reply::DONE);
     let revoked_below = broker.revoked[0].1;
     assert!(revoked_below > second.revision);
     assert_eq!(broker.call_in_session(&second, produce("t", &["c"])), failed(Reason::PermissionDenied));
-    assert_eq!(broker.call(user()), Reply::Done);
+    assert_eq!(broker.call(user()), Reply::DONE);
     let third = broker.session("ann");
     assert!(third.revision >= revoked_below, "sessions of the recreated user are valid");
     for old in [&first, &second] {
         assert_eq!(broker.call_in_session(old, produce("t", &["c"])), failed(Reason::PermissionDenied));
     }
-    assert_eq!(broker.call_in_session(&third, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(broker.call_in_session(&third, produce("t", &["c"])), produced(1));
     // Replaying the log does not repeat the revocations.
     broker.revoked.clear();
     broker.restart();
@@ -314,31 +312,33 @@ fn acl_change_applies_to_the_next_request() {
     assert_eq!(try_produce(&mut broker, "t"), failed(Reason::PermissionDenied));
     let user: &'static str = user_with(NO_PERMISSIONS).leak();
     for _ in 0..2 {
-        assert_eq!(broker.call(grant(user, "produce", "t")), Reply::Done);
+        assert_eq!(broker.call(grant(user, "produce", "t")), Reply::DONE);
     }
-    assert_eq!(try_produce(&mut broker, "t"), Reply::Stored(1));
+    assert_eq!(try_produce(&mut broker, "t"), produced(1));
     assert_eq!(try_produce(&mut broker, "t2"), failed(Reason::PermissionDenied));
     assert_eq!(broker.call_as(NO_PERMISSIONS, Request::Fetch(fetch("t"))), failed(Reason::PermissionDenied));
-    assert_eq!(broker.call(grant(user, "consume", "t*")), Reply::Done);
+    assert_eq!(broker.call(grant(user, "consume", "t*")), Reply::DONE);
     broker.restart();
     assert!(matches!(broker.call_as(NO_PERMISSIONS, Request::Fetch(fetch("t2"))), Reply::Fetched(_)));
-    let grants = vec![("produce", "t".to_owned()), ("consume", "t*".to_owned())];
-    assert_eq!(broker.call(list_grants(user)), Reply::AclGrants(grants));
-    assert_eq!(broker.call(revoke(user, "produce", "t")), Reply::Done);
+    let grants = [("produce", "t"), ("consume", "t*")]
+        .map(|(operation, pattern)| Grant { operation: name(operation), pattern: name(pattern) })
+        .to_vec();
+    assert_eq!(broker.call(list_grants(user)), Reply::Ok(Payload::Grants(grants)));
+    assert_eq!(broker.call(revoke(user, "produce", "t")), Reply::DONE);
     assert_eq!(try_produce(&mut broker, "t"), failed(Reason::PermissionDenied));
-    assert_eq!(broker.call(list_grants("unknown")), Reply::AclGrants(Vec::new()));
+    assert_eq!(broker.call(list_grants("unknown")), Reply::Ok(Payload::Grants(Vec::new())));
     assert_eq!(broker.call(grant(user, "Produce", "t")), failed(Reason::InvalidOperation));
     assert_eq!(broker.call(grant(user, "produce", "a*b")), failed(Reason::InvalidAcl));
 }
 
 #[test]
 fn group_grant_excludes_other_users_from_every_operation() {
-    use crate::{AdminRequest as Admin, Subscribe};
+    use crate::Subscribe;
     let mut broker = TestBroker::with_topic();
     let consumer = Permissions { consume: true, ..NO_PERMISSIONS };
     broker.call(produce("t", &["a"]));
     let cursor = broker.fetch_page(fetch("t")).cursor;
-    assert_eq!(broker.call(commit("t", "own", &cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "own", &cursor)), Reply::DONE);
     let reset = |group, cursor, source_group| {
         let reset = wire::request::ResetGroup {
             topic: name("t"),
@@ -348,19 +348,19 @@ fn group_grant_excludes_other_users_from_every_operation() {
             force: true,
             dry_run: false,
         };
-        Request::Admin(Admin::ResetGroup(reset))
+        Request::Wire(wire::Request::ResetGroup(reset))
     };
     let requests = [
         Request::Fetch(Fetch { group: name("g"), ..fetch("t") }),
         Request::Fetch(Fetch { group: name("g"), member: name("m"), ..fetch("t") }),
         commit("t", "g", &cursor),
         Request::Subscribe(Subscribe { consumer: member("g", "m"), window: 0, max: 0, notices: false }),
-        Request::LeaveGroup(member("g", "m")),
-        Request::Admin(Admin::DescribeGroup { topic: name("t"), group: name("g") }),
-        Request::Admin(Admin::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 }),
+        leave("m"),
+        Request::Wire(wire::Request::DescribeGroup { topic: name("t"), group: name("g") }),
+        Request::Wire(wire::Request::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 }),
         reset("own", None, name("g")),
         reset("g", Some(cursor.clone()), None),
-        Request::Admin(Admin::DeleteGroup { topic: name("t"), group: name("g") }),
+        Request::Wire(wire::Request::DeleteGroup { topic: name("t"), group: name("g"), force: false }),
     ];
     let allow_first = |broker: &mut TestBroker, count| {
         for (index, request) in requests.iter().enumerate() {
@@ -379,11 +379,14 @@ fn group_grant_excludes_other_users_from_every_operation() {
     allow_first(&mut broker, 8);
     broker.call(grant("ann", "group", "g*"));
     allow_first(&mut broker, 0);
-    let list = Request::Admin(Admin::ListGroups { topic: name("t"), after: None, max: 0 });
-    assert_eq!(broker.call_as(consumer, list), Reply::Groups(vec![text("own")], false));
+    let list = Request::Wire(wire::Request::ListGroups { topic: name("t"), after: None, max: 0 });
+    assert_eq!(
+        broker.call_as(consumer, list),
+        Reply::Ok(Payload::Groups(GroupNames { names: vec![text("own")], more: false }))
+    );
     broker.call(grant(user, "group", "g"));
     allow_first(&mut broker, requests.len());
-    broker.node.ctx.config.group_acl_strict = true;
+    broker.node.ctx.rt.config.group_acl_strict = true;
     assert_eq!(broker.call_as(consumer, commit("t", "other", &cursor)), failed(Reason::PermissionDenied));
 }
 
@@ -398,13 +401,13 @@ fn stored_group_name_stays_usable_until_it_is_deleted() {
         topic: cursor.topic,
         group: text(OLD),
         positions: cursor.positions,
-        at: broker.node.ctx.wall,
+        at: broker.node.ctx.rt.wall,
     };
     broker.apply_command(&Command::CommitPositions { commits: vec![stored] });
     broker.restart();
-    assert_eq!(broker.call(commit("t", OLD, &token)), Reply::Committed);
-    let delete = crate::AdminRequest::DeleteGroup { topic: name("t"), group: name(OLD) };
-    assert_eq!(broker.call(Request::Admin(delete)), Reply::Done);
+    assert_eq!(broker.call(commit("t", OLD, &token)), Reply::DONE);
+    let delete = wire::Request::DeleteGroup { topic: name("t"), group: name(OLD), force: false };
+    assert_eq!(broker.call(delete), Reply::DONE);
     assert_eq!(broker.call(commit("t", OLD, &token)), failed(Reason::InvalidGroup));
     let join = Fetch { group: name("g"), member: name(OLD), ..fetch("t") };
     assert_eq!(broker.call(Request::Fetch(join)), failed(Reason::InvalidGroup));
@@ -413,17 +416,17 @@ fn stored_group_name_stays_usable_until_it_is_deleted() {
 #[test]
 fn strict_mode_requires_acl_grants() {
     let mut broker = TestBroker::with(|config| config.acl_strict = true);
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     assert_eq!(broker.call_as(PRODUCER, produce("t", &["a"])), failed(Reason::PermissionDenied));
-    assert_eq!(broker.call(grant(user_with(PRODUCER).leak(), "produce", "*")), Reply::Done);
-    assert_eq!(broker.call_as(PRODUCER, produce("t", &["a"])), Reply::Stored(1));
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1), "an administrator needs none");
+    assert_eq!(broker.call(grant(user_with(PRODUCER).leak(), "produce", "*")), Reply::DONE);
+    assert_eq!(broker.call_as(PRODUCER, produce("t", &["a"])), produced(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1), "an administrator needs none");
 }
 
 #[test]
 fn correct_password_opens_a_session() {
     let mut broker = TestBroker::new();
-    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::Done);
+    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::DONE);
     let credentials = broker.credentials("ann");
     assert_eq!((credentials.hash.as_deref(), credentials.locked), (Some("$first$"), false));
     assert!(!format!("{credentials:?}").contains("first"));
@@ -433,7 +436,7 @@ fn correct_password_opens_a_session() {
         assert_eq!(broker.succeed_login(user), failed(Reason::InvalidCredentials));
     }
     // The password changed after it was verified.
-    assert_eq!(broker.call(change_password("ann")), Reply::Done);
+    assert_eq!(broker.call(change_password("ann")), Reply::DONE);
     let revision = credentials.revision;
     let late = Login::Succeeded { username: text("ann"), address: ADDRESS.into(), revision };
     assert_eq!(broker.login(late), failed(Reason::InvalidCredentials));
@@ -445,7 +448,7 @@ fn failures_lock_by_address_and_across_restarts() {
     for user in ["bob", "ann"] {
         for _ in 0..5 {
             assert!(!broker.credentials(user).locked);
-            assert_eq!(broker.fail_login(user), Reply::Done);
+            assert_eq!(broker.fail_login(user), Reply::DONE);
         }
     }
     let locked = |log_event: &LogEvent| matches!(log_event, LogEvent::AccountLocked { failures: 5, .. });
@@ -457,14 +460,14 @@ fn failures_lock_by_address_and_across_restarts() {
     assert!(matches!(broker.login(elsewhere), Reply::Credentials(Credentials { locked: false, .. })));
     broker.advance_ms(5 * MINUTE);
     assert!(!broker.credentials("bob").locked);
-    assert_eq!(broker.fail_login("bob"), Reply::Done);
+    assert_eq!(broker.fail_login("bob"), Reply::DONE);
     assert!(broker.credentials("bob").locked, "the count stayed");
 }
 
 #[test]
 fn guessing_in_parallel_gains_nothing() {
     let mut broker = TestBroker::new();
-    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::Done);
+    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::DONE);
     // All attempts passed the lockout check before the first failure was counted.
     let revision = broker.credentials("ann").revision;
     let ids: Vec<RequestId> = (0..8)
@@ -478,7 +481,7 @@ fn guessing_in_parallel_gains_nothing() {
     assert!(ids.iter().all(|id| broker.reply(*id).is_none()), "a failure is counted before it is answered");
     broker.run_to_idle();
     let replies: Vec<_> = ids.iter().map(|id| broker.reply(*id).unwrap()).collect();
-    assert_eq!(replies[..5], vec![Reply::Done; 5]);
+    assert_eq!(replies[..5], vec![Reply::DONE; 5]);
     assert_eq!(replies[5..], vec![failed(Reason::AccountLocked); 3]);
     let correct = Login::Succeeded { username: text("ann"), address: ADDRESS.into(), revision };
     assert_eq!(broker.login(correct), failed(Reason::AccountLocked));
@@ -487,7 +490,7 @@ fn guessing_in_parallel_gains_nothing() {
 #[test]
 fn successful_login_or_unlock_resets_the_failure_count() {
     let mut broker = TestBroker::new();
-    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::Done);
+    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::DONE);
     for _ in 0..4 {
         broker.fail_login("ann");
     }
@@ -498,12 +501,12 @@ fn successful_login_or_unlock_resets_the_failure_count() {
     assert!(!broker.credentials("ann").locked);
     broker.fail_login("ann");
     assert!(broker.credentials("ann").locked);
-    let unlock = |address: Option<&str>| {
-        Request::Users(UserRequest::Unlock { username: text("ann"), address: address.map(Arc::from) })
+    let unlock = |address: Option<&'static str>| {
+        Request::Wire(wire::Request::UnlockUser { username: name("ann"), address: address.map(text) })
     };
-    assert_eq!(broker.call(unlock(Some("192.0.2.8"))), Reply::Unlocked(0));
+    assert_eq!(broker.call(unlock(Some("192.0.2.8"))), Reply::Ok(Payload::Unlocked(0)));
     assert!(broker.credentials("ann").locked);
-    assert_eq!(broker.call(unlock(None)), Reply::Unlocked(1));
+    assert_eq!(broker.call(unlock(None)), Reply::Ok(Payload::Unlocked(1)));
     assert!(!broker.credentials("ann").locked);
 }
 
@@ -530,11 +533,11 @@ fn failure_counts_expire() {
 fn users_survive_a_raft_snapshot() {
     let mut broker = TestBroker::with(|config| config.snapshot_entries = 10);
     for _ in 0..30 {
-        assert_eq!(broker.call(grant("ann", "produce", "a")), Reply::Done);
-        assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::Done);
-        assert_eq!(broker.call(delete_user("ann")), Reply::Done);
+        assert_eq!(broker.call(grant("ann", "produce", "a")), Reply::DONE);
+        assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::DONE);
+        assert_eq!(broker.call(delete_user("ann")), Reply::DONE);
     }
-    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::Done);
+    assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::DONE);
     assert!(broker.raft.has_file(".snap"), "the log was compacted");
     let before = broker.node.ctx.meta.cluster().clone();
     broker.seeded.clear();
@@ -558,13 +561,13 @@ fn raft_log_failure_fails_user_changes() {
         "an uncounted failure is not reported as a wrong password"
     );
     // Existing sessions keep working.
-    assert_eq!(broker.call(Request::Users(UserRequest::CheckAdmin)), Reply::Done);
+    assert_eq!(broker.call(Request::CheckAdmin), Reply::DONE);
 }
 
 #[test]
 fn missing_cluster_group_is_recreated() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     forget_group(&mut broker, crate::metadata::CLUSTER);
     broker.seeded.clear();
     broker.restart();
@@ -575,8 +578,8 @@ fn missing_cluster_group_is_recreated() {
 
 #[test]
 fn surviving_cluster_group_does_not_mask_a_lost_vnode() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     forget_group(&mut broker, crate::metadata::FIRST_VNODE);
     for _ in 0..2 {
         broker.stop = None;

@@ -1,9 +1,10 @@
 //! The metadata is upgraded to a version that this build does not support.
 
+use crate::api::request::Subscribe;
+
 use metadata::machine::Version;
 
 use super::*;
-use crate::api::event::Subscribe;
 
 fn upgrade() -> Command {
     Command::Upgrade { to: Version(Version::BUILD.0 + 1) }
@@ -11,8 +12,8 @@ fn upgrade() -> Command {
 
 #[test]
 fn unsupported_version_suspends_the_node_and_logs_once() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let cursor = broker.fetch_page(fetch("t")).cursor;
     let waiting = broker.send(Request::Fetch(Fetch { cursor: Some(cursor), wait_ms: 9000, ..fetch("t") }));
     let membership = Membership { topic: name("t"), group: name("g"), member: None };
@@ -45,8 +46,8 @@ fn unsupported_version_suspends_the_node_and_logs_once() {
 
 #[test]
 fn startup_on_an_unsupported_version_suspends_and_changes_nothing() {
-    let mut broker = TestBroker::with_topic();
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     broker.apply_command(&upgrade());
     let replicas = broker.log.dirs().len();
     for _ in 0..2 {

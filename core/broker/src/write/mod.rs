@@ -1,22 +1,203 @@
 //! The write path, from a produce request to its acknowledgement.
 //!
-//! 1. [`produce`] authorizes the request and applies admission control.
+//! 1. [`produce`] authorizes the request, and [`admission`] counts it against the in-flight limits.
 //! 2. [`partitioner`] splits its records by key into one sub-batch per range.
 //! 3. [`forwarder`] sends a sub-batch to the range's primary if that is another node.
-//! 4. [`range_writer`] assigns offsets and appends to the active segment; [`idempotence`] filters duplicates.
-//! 5. [`replication`] sends the batch to the followers and commits it once a quorum has fsynced it.
-//!
-//! [`sealer`] seals a full or failed segment, and [`replica_placement`] chooses the nodes for the next one.
+//! 4. [`range_writer`] assigns offsets, replicates the batch and reports it once a quorum has fsynced it.
+//! 5. [`admission`] replies when the last sub-batch has completed.
 
-pub(crate) mod data_loss;
-pub(crate) mod forwarder;
-pub(crate) mod idempotence;
-pub(crate) mod partitioner;
-pub(crate) mod prepared_segment;
-pub mod produce;
-pub(crate) mod range_writer;
+mod admission;
+mod error;
+mod forwarder;
+mod partitioner;
+pub(crate) mod placement;
+mod produce;
+mod range_writer;
 pub(crate) mod records;
-pub(crate) mod replica_placement;
-pub(crate) mod replication;
-pub(crate) mod sealer;
-pub(crate) mod time_rewind;
+
+use std::ops::{Range, RangeInclusive};
+
+use peer::Message;
+use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, TopicId, WallTime};
+
+use crate::api::action::SealCause;
+use crate::api::config::Config;
+use crate::api::event::RpcId;
+use crate::api::stats::{Gauges, QuorumStats};
+use crate::context::Context;
+use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteRpc, WriteTimer};
+use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
+
+pub(crate) use error::Error;
+pub(crate) use range_writer::{
+    Gaps, InFlightAppend, Meter, OpenSegment, PrimaryLocation, RangeWriter, Rate, ReplicaSet, SealStep,
+    Sealer, WriterState, ended_before, log_data_loss, replica_records_max,
+};
+
+#[derive(Debug)]
+pub(crate) struct Writer {
+    admission: admission::Admission,
+    partitioner: partitioner::Partitioner,
+    forwarders: forwarder::Forwarders,
+    ranges: range_writer::Ranges,
+}
+
+impl Writer {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            admission: admission::Admission::new(config.records_in_flight_max),
+            partitioner: Default::default(),
+            forwarders: Default::default(),
+            ranges: Default::default(),
+        }
+    }
+
+    pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        match event {
+            InternalEvent::MetadataAdvanced | InternalEvent::PeerConnection { .. } => {
+                self.forwarders.retry_soon(&mut ctx.rt);
+            }
+            InternalEvent::TopicDeleted { topic, .. } => self.partitioner.forget(*topic),
+            _ => {}
+        }
+        self.ranges.on_event(ctx, event);
+        self.drain(ctx);
+    }
+
+    pub(crate) fn on_timer(&mut self, ctx: &mut Context, timer: WriteTimer) {
+        if timer == WriteTimer::Forward {
+            for id in self.forwarders.expire(ctx, &mut self.admission) {
+                self.drive_forwarder(ctx, id);
+            }
+            // Flush before the other timers run, because one of them may fence the target.
+            self.flush(ctx);
+        } else if !ctx.rt.is_suspended() {
+            self.ranges.on_timer(ctx, timer);
+        }
+        self.drain(ctx);
+    }
+
+    pub(crate) fn on_rpc(
+        &mut self,
+        ctx: &mut Context,
+        rpc: RpcId,
+        WriteRpc(id): WriteRpc,
+        response: Option<Message>,
+    ) {
+        self.forwarders.on_response(ctx, &mut self.admission, id, rpc, response);
+        self.drive_forwarder(ctx, id);
+        self.drain(ctx);
+    }
+
+    pub(crate) fn on_replica(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        tag: WriteIo,
+        response: ReplicaResponse,
+    ) {
+        self.ranges.on_replica(ctx, node, tag, response);
+        self.drain(ctx);
+    }
+
+    pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: WriteProposal, result: VnodeResult) {
+        self.ranges.on_proposal(ctx, tag, result.err().map(Into::into));
+        self.drain(ctx);
+    }
+
+    /// Sends the sub-batches forwarded during this batch of events.
+    pub(crate) fn flush(&mut self, ctx: &mut Context) {
+        self.forwarders.flush(&mut ctx.rt);
+    }
+
+    /// Seals open segments whose local replica is quarantined, without waiting for an append to fail.
+    pub(crate) fn seal_quarantined_segments(&mut self, ctx: &mut Context) {
+        self.ranges.seal_quarantined(ctx);
+        self.drain(ctx);
+    }
+
+    pub(crate) fn roll_active_segment(&mut self, ctx: &mut Context, id: RangeId, cause: SealCause) {
+        self.ranges.roll(ctx, id, cause);
+        self.drain(ctx);
+    }
+
+    /// Unblocks everything that was waiting for `segment` to be sealed, including a local seal in progress.
+    pub(crate) fn on_seal_observed(&mut self, ctx: &mut Context, segment: SegmentId) {
+        self.on_event(ctx, &InternalEvent::SegmentSealed(segment));
+    }
+
+    /// The load meters of the ranges that have an open segment.
+    pub(crate) fn open_meters(&mut self) -> impl Iterator<Item = (RangeId, &mut Meter)> {
+        self.ranges.open_meters()
+    }
+}
+
+/// Queries.
+impl Writer {
+    pub(crate) fn range(&self, id: RangeId) -> Option<&RangeWriter> {
+        self.ranges.get(id)
+    }
+
+    /// The ranges that this node has appended to or must seal a segment of.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (RangeId, &RangeWriter)> {
+        self.ranges.iter()
+    }
+
+    pub(crate) fn range_ids(&self) -> impl Iterator<Item = RangeId> {
+        self.ranges().map(|(id, _)| id)
+    }
+
+    pub(crate) fn primary_of(&self, ctx: &Context, id: RangeId) -> PrimaryLocation {
+        self.ranges.primary_of(ctx, id)
+    }
+
+    pub(crate) fn committed_end(&self, id: RangeId) -> Option<Offset> {
+        self.range(id)?.committed_end()
+    }
+
+    /// The high watermark, if the range's segment is open.
+    pub(crate) fn open_end(&self, id: RangeId) -> Option<Offset> {
+        Some(self.range(id)?.open()?.committed_end)
+    }
+
+    /// Offsets that were acknowledged on the followers' fsyncs, and that the local primary cannot read yet.
+    pub(crate) fn unpublished(&self, id: RangeId) -> Option<Range<Offset>> {
+        let range = self.range(id)?;
+        let offsets = range.committed_end()?..range.replica_set.as_ref()?.primary.committed()?;
+        (!offsets.is_empty()).then_some(offsets)
+    }
+
+    pub(crate) fn is_stopped(&self, id: RangeId) -> bool {
+        self.range(id).is_some_and(|range| matches!(range.state, WriterState::Stopped))
+    }
+
+    pub(crate) fn is_registering(&self, id: RangeId) -> bool {
+        self.range(id).is_some_and(|range| matches!(range.state, WriterState::Registering))
+    }
+
+    pub(crate) fn open_meter(&self, id: RangeId) -> Option<&Meter> {
+        self.range(id).filter(|range| range.open().is_some()).map(|range| &range.meter)
+    }
+
+    pub(crate) fn append_time_floor(&self, ctx: &Context, id: RangeId) -> WallTime {
+        self.ranges.append_time_floor(ctx, id)
+    }
+
+    pub(crate) fn queue_depths(&self, id: RangeId) -> Option<(usize, usize)> {
+        self.forwarders.queue_depths(id)
+    }
+
+    pub(crate) fn quorum_totals(&self) -> QuorumStats {
+        self.ranges.quorum_totals()
+    }
+
+    /// The write path's gauges. The others are zero.
+    pub(crate) fn gauges(&self) -> Gauges {
+        Gauges { produces_in_flight: self.admission.in_flight(), ..self.ranges.gauges() }
+    }
+}
+
+/// Every possible range id of a topic.
+fn topic_ranges(topic: TopicId) -> RangeInclusive<RangeId> {
+    RangeId { topic, seq: RangeSeq(0) }..=RangeId { topic, seq: RangeSeq(u64::MAX) }
+}

@@ -13,38 +13,45 @@ use metadata::vnode::Vnode;
 use types::record::RecordScanner;
 use types::{KeySpan, Position, ProducerSequence, RangeId, TopicId};
 
-use crate::metadata::lookup::RouteError;
-use crate::mutants::Mutant;
-use crate::node::Node;
-use crate::write::records::Records;
+use super::Error;
+use super::records::Records;
 
 /// The records of one request that go to one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SubBatch {
-    pub(crate) range: RangeId,
-    pub(crate) records: Records,
+pub(super) struct SubBatch {
+    pub(super) range: RangeId,
+    pub(super) records: Records,
 }
 
-impl Node {
+#[derive(Debug, Default)]
+pub(super) struct Partitioner {
+    /// Per-topic round-robin position for records without a key.
+    keyless_rotation: BTreeMap<TopicId, u64>,
+}
+
+impl Partitioner {
+    pub(super) fn forget(&mut self, topic: TopicId) {
+        self.keyless_rotation.remove(&topic);
+    }
+
     /// Splits a request's records into one sub-batch per range.
-    pub(crate) fn partition_records(
+    pub(super) fn partition_records(
         &mut self,
+        vnode: &Vnode,
         topic: TopicId,
         records: Records,
-    ) -> Result<Vec<SubBatch>, RouteError> {
-        let vnode = self.ctx.meta.state_for(topic);
+    ) -> Result<Vec<SubBatch>, Error> {
         if let Some(range) = vnode.only_active_range_of(topic) {
             return Ok(vec![SubBatch { range, records }]);
         }
         if vnode.active_ranges_of(topic).next().is_none() {
             // The topic may have been deleted while the request was queued.
             let exists = vnode.topic(topic).is_some();
-            return Err(if exists { RouteError::NoActiveRange } else { RouteError::NoSuchTopic });
+            return Err(if exists { Error::Unroutable } else { Error::NoSuchTopic });
         }
         let rotation = self.keyless_rotation.get(&topic).copied().unwrap_or(0);
-        let mut partitioner = Partitioner::new(vnode, topic, rotation)?;
-        partitioner.sequence =
-            records.sequence.filter(|_| !self.ctx.config.has_mutant(Mutant::KeylessRoundRobin));
+        let mut partitioner = Partitioning::new(vnode, topic, rotation)?;
+        partitioner.sequence = records.sequence;
         let sub_batches = partitioner.partition(records)?;
         let rotation = partitioner.rotation;
         self.keyless_rotation.insert(topic, rotation);
@@ -56,22 +63,23 @@ impl Node {
     /// Deduplication assumes that a frame holds all of its request's records for that range. Idempotent
     /// records may therefore move only to ranges contained in `original`. After a merge, another sub-batch of
     /// the same request could reach the same range and be mistaken for a duplicate.
-    pub(crate) fn repartition_records(
+    pub(super) fn repartition_records(
         &mut self,
+        vnode: &Vnode,
         original: RangeId,
         records: Records,
-    ) -> Result<Vec<SubBatch>, RouteError> {
-        let is_idempotent = records.sequence.is_some() && !self.ctx.config.has_mutant(Mutant::JoinSubBatches);
-        let sub_batches = self.partition_records(original.topic, records)?;
+    ) -> Result<Vec<SubBatch>, Error> {
+        let is_idempotent = records.sequence.is_some();
+        let sub_batches = self.partition_records(vnode, original.topic, records)?;
         if is_idempotent {
-            let vnode = self.ctx.meta.state_for(original.topic);
             let span = vnode.range(original).map(|range| range.span);
             let lies_within = |sub_batch: &SubBatch| {
                 let inner = vnode.range(sub_batch.range).map(|range| range.span);
                 span.zip(inner).is_some_and(|(span, inner)| span.covers(inner))
             };
             if !sub_batches.iter().all(lies_within) {
-                return Err(RouteError::Merged);
+                // The client retries, and the request is then partitioned from scratch.
+                return Err(Error::Unavailable);
             }
         }
         Ok(sub_batches)
@@ -79,7 +87,7 @@ impl Node {
 }
 
 /// The state for partitioning one request.
-struct Partitioner<'a> {
+struct Partitioning<'a> {
     vnode: &'a Vnode,
     topic: TopicId,
     metadata: &'a metadata::vnode::Topic,
@@ -102,20 +110,20 @@ struct Slot {
     count: u32,
 }
 
-impl<'a> Partitioner<'a> {
-    fn new(vnode: &'a Vnode, topic: TopicId, rotation: u64) -> Result<Self, RouteError> {
-        let metadata = vnode.topic(topic).ok_or(RouteError::NoSuchTopic)?;
+impl<'a> Partitioning<'a> {
+    fn new(vnode: &'a Vnode, topic: TopicId, rotation: u64) -> Result<Self, Error> {
+        let metadata = vnode.topic(topic).ok_or(Error::NoSuchTopic)?;
         let (slots, by_start) = (Vec::new(), BTreeMap::new());
         Ok(Self { vnode, topic, metadata, slots, by_start, keyless: None, rotation, sequence: None })
     }
 
-    fn partition(&mut self, batch: Records) -> Result<Vec<SubBatch>, RouteError> {
-        let records = &batch.decompressed().map_err(|_| RouteError::NoActiveRange)?;
+    fn partition(&mut self, batch: Records) -> Result<Vec<SubBatch>, Error> {
+        let records = &batch.decompressed().map_err(|_| Error::Unroutable)?;
         let mut assignments = Vec::with_capacity(batch.count as usize);
         let mut last = 0;
         for span in RecordScanner::new(records) {
             // The server has validated the records. One that still fails to parse cannot be routed.
-            let span = span.map_err(|_| RouteError::NoActiveRange)?;
+            let span = span.map_err(|_| Error::Unroutable)?;
             last = match span.key {
                 Some(key) => self.keyed_slot(key, last)?,
                 None => self.keyless_slot()?,
@@ -140,7 +148,7 @@ impl<'a> Partitioner<'a> {
     }
 
     /// The slot for `key`. Checks `last`, the previous record's slot, first.
-    fn keyed_slot(&mut self, key: &[u8], last: usize) -> Result<usize, RouteError> {
+    fn keyed_slot(&mut self, key: &[u8], last: usize) -> Result<usize, Error> {
         let position = self.metadata.keyspace.position(self.metadata.key_hash, key);
         if self.slots.get(last).is_some_and(|slot| slot.span.contains(position)) {
             return Ok(last);
@@ -150,7 +158,7 @@ impl<'a> Partitioner<'a> {
 
     /// The slot for all keyless records of this request. Ranges are used round-robin, except that an
     /// idempotent request derives its range from the producer sequence.
-    fn keyless_slot(&mut self) -> Result<usize, RouteError> {
+    fn keyless_slot(&mut self) -> Result<usize, Error> {
         if let Some(slot) = self.keyless {
             return Ok(slot);
         }
@@ -167,13 +175,12 @@ impl<'a> Partitioner<'a> {
         Ok(slot)
     }
 
-    fn slot(&mut self, position: Position) -> Result<usize, RouteError> {
+    fn slot(&mut self, position: Position) -> Result<usize, Error> {
         let before = self.by_start.range(..=u64::from(position.0)).next_back();
         if let Some((_, &slot)) = before.filter(|(_, slot)| self.slots[**slot].span.contains(position)) {
             return Ok(slot);
         }
-        let (range, found) =
-            self.vnode.active_range_at(self.topic, position).ok_or(RouteError::NoActiveRange)?;
+        let (range, found) = self.vnode.active_range_at(self.topic, position).ok_or(Error::Unroutable)?;
         self.by_start.insert(found.span.start(), self.slots.len());
         self.slots.push(Slot { range, span: found.span, bytes: 0, count: 0 });
         Ok(self.slots.len() - 1)

@@ -6,7 +6,10 @@
 use bytes::Bytes;
 use types::{Compression, ProducerSequence, limits};
 
-use crate::read::batch_slice::MalformedBatch;
+/// Stored records that pass their checksum but cannot be decompressed or parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("batch contents do not match the batch header")]
+pub(crate) struct MalformedBatch;
 
 /// The records of one request or sub-batch.
 #[derive(Clone, Debug, PartialEq, Eq)]

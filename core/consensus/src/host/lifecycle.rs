@@ -12,8 +12,6 @@ use super::messaging::Departed;
 use super::persistence::LogRequest;
 use super::{Host, Slot, Stage};
 use crate::action::{Action, Stop};
-#[cfg(feature = "mutants")]
-use crate::mutants::Mutant;
 use crate::registry::{Registration, Registry, ReplicaState};
 
 /// The reserved group id under which the registry is stored in the log.
@@ -57,10 +55,6 @@ impl Host {
             return;
         }
         self.reset_slot(group, replica);
-        #[cfg(feature = "mutants")]
-        if self.has_mutant(Mutant::ClearBeforeRegister) {
-            return self.clear_old_data(group);
-        }
         self.write_registration(group, Registration { replica, state: ReplicaState::Joining });
     }
 
@@ -76,8 +70,6 @@ impl Host {
     pub(super) fn leave(&mut self, group: VnodeId, replica: ReplicaId) {
         let Some(slot) = self.slots.get(&group) else { return };
         let is_target = slot.replica == replica;
-        #[cfg(feature = "mutants")]
-        let is_target = is_target || self.has_mutant(Mutant::ForgetAnyReplica);
         if !is_target || matches!(slot.stage, Stage::Preparing) {
             return;
         }
@@ -143,10 +135,6 @@ impl Host {
     }
 
     fn clear_old_data(&mut self, group: VnodeId) {
-        #[cfg(feature = "mutants")]
-        if self.has_mutant(Mutant::KeepOldState) {
-            return self.on_old_data_cleared(group);
-        }
         let id = self.track_request(LogRequest::Clear(group, self.incarnation(group)));
         self.log.forget(id, group, &mut self.log_actions);
         self.drain_log_actions();

@@ -21,8 +21,6 @@ use storage::store::RequestId;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use crate::action::Action;
-#[cfg(feature = "mutants")]
-use crate::mutants::Mutant;
 use crate::registry::Registry;
 use messaging::Departed;
 use persistence::LogRequest;
@@ -46,8 +44,6 @@ pub struct Config {
     /// A group takes a snapshot after applying this many entries.
     pub snapshot_entries: u64,
     pub log: raft_log::Config,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Mutant>,
 }
 
 impl Config {
@@ -63,8 +59,6 @@ impl Config {
             snapshot_bytes: defaults.snapshot_bytes,
             snapshot_entries: defaults.snapshot_entries,
             log: raft_log::Config { seed, ..raft_log::Config::default() },
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 }

@@ -8,8 +8,6 @@ use types::{RaftIndex, VnodeId};
 
 use super::{Host, LoadedReplica, QueuedAction, Stage};
 use crate::action::{Action, Stop};
-#[cfg(feature = "mutants")]
-use crate::mutants::Mutant;
 
 /// Why a log request was made. The `u64` is the incarnation of the group's slot.
 #[derive(Clone, Copy, Debug)]
@@ -116,10 +114,6 @@ impl Host {
             }),
         };
         let id = self.track_request(LogRequest::Persist(group, incarnation, persist.id));
-        #[cfg(feature = "mutants")]
-        if self.has_mutant(Mutant::PersistEarly) {
-            self.step(group, raft::Event::Persisted(persist.id));
-        }
         self.log.append(id, group, append, &mut self.log_actions);
         self.drain_log_actions();
     }
@@ -183,10 +177,6 @@ impl Host {
     }
 
     fn on_persisted(&mut self, group: VnodeId, id: PersistId) {
-        #[cfg(feature = "mutants")]
-        if self.has_mutant(Mutant::PersistEarly) {
-            return;
-        }
         self.step(group, raft::Event::Persisted(id));
     }
 
@@ -267,13 +257,6 @@ impl Host {
         let is_blank = recovered.is_blank();
         slot.stage = Stage::Loaded(Box::new(LoadedReplica { initial_members, recovered }));
         self.emit(Action::ReplicaLoaded { group, state, is_blank });
-    }
-}
-
-#[cfg(feature = "mutants")]
-impl Host {
-    pub(super) fn has_mutant(&self, mutant: Mutant) -> bool {
-        self.config.mutant == Some(mutant)
     }
 }
 

@@ -13,8 +13,6 @@ use crate::address::Address;
 use crate::engine::engine;
 use crate::event::{Action, Status};
 use crate::incarnation::{CEILING_MAX, next_ceiling};
-#[cfg(feature = "mutants")]
-use crate::mutants::Mutant;
 
 /// How long a dead member that was removed from the cluster is remembered. By then no stale gossip can
 /// resurrect it.
@@ -66,10 +64,6 @@ impl Membership {
         incarnation: Incarnation,
         out: &mut Vec<Action>,
     ) {
-        #[cfg(feature = "mutants")]
-        if self.config.has_mutant(Mutant::NeverRejoin) {
-            return;
-        }
         if incarnation > CEILING_MAX || self.phase != Phase::Running {
             return;
         }

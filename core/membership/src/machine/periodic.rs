@@ -8,8 +8,6 @@ use super::member::MemberEntry;
 use crate::address::Address;
 use crate::engine::Identity;
 use crate::event::{Action, Status};
-#[cfg(feature = "mutants")]
-use crate::mutants::Mutant;
 use crate::packet::ANY_NODE;
 
 /// Dead members contacted per discovery round.
@@ -74,10 +72,6 @@ impl Membership {
         let is_stable = !is_alone && !is_joining && missing_info.is_empty();
         self.next_discovery_at =
             Some(now.plus(if is_stable { tuning.reconnect_interval } else { tuning.join_interval }));
-        #[cfg(feature = "mutants")]
-        if self.config.has_mutant(Mutant::ContactSeedsOnce) && is_alone {
-            self.next_discovery_at = None;
-        }
         for seed in self.unconnected_seeds() {
             let wildcard = Identity { node: ANY_NODE, incarnation: types::Incarnation::ZERO, address: seed };
             self.with_engine(now, |engine, output| engine.announce(wildcard, output), out);
@@ -128,10 +122,6 @@ impl Membership {
 
     /// Picks the next dead members to contact, round-robin.
     fn next_dead_members(&mut self) -> Vec<Identity> {
-        #[cfg(feature = "mutants")]
-        if self.config.has_mutant(Mutant::NeverContactDead) {
-            return Vec::new();
-        }
         let dead = |from: Option<NodeId>, until: Option<NodeId>| {
             self.members
                 .iter()

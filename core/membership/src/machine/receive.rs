@@ -14,8 +14,6 @@ use crate::address::Address;
 use crate::digest::MemberInfo;
 use crate::engine::Identity;
 use crate::event::{Action, Status};
-#[cfg(feature = "mutants")]
-use crate::mutants::Mutant;
 use crate::packet::{Conflict, EngineMessage, Envelope, Packet, PacketError};
 
 /// How long packets from a member's previous incarnation may still arrive after it moved to a new address.
@@ -36,11 +34,7 @@ impl Membership {
         if self.phase != Phase::Running {
             return;
         }
-        #[cfg(feature = "mutants")]
-        let skip_mac = self.config.has_mutant(Mutant::AcceptAnyKey);
-        #[cfg(not(feature = "mutants"))]
-        let skip_mac = false;
-        match self.codec.decode(bytes, skip_mac) {
+        match self.codec.decode(bytes) {
             Ok(Packet::Gossip(envelope)) => self.receive_gossip(now, envelope, out),
             Ok(Packet::Conflict(conflict)) => self.receive_conflict(now, &conflict, out),
             Err(PacketError::Foreign) => self.counters.foreign += 1,
@@ -114,10 +108,7 @@ impl Membership {
     /// Returns `false` for a replayed packet. Packets from unknown senders always pass.
     fn check_replay(&mut self, source: &Identity, sequence: u64) -> bool {
         let Some(entry) = self.members.get_mut(&source.node) else { return true };
-        let is_new = entry.window.accept(source.incarnation.0, sequence);
-        #[cfg(feature = "mutants")]
-        let is_new = is_new || self.config.has_mutant(Mutant::AcceptReplays);
-        is_new
+        entry.window.accept(source.incarnation.0, sequence)
     }
 
     /// Returns whether the sender's identity is valid. If not, sends it a conflict packet.
@@ -141,10 +132,6 @@ impl Membership {
     }
 
     fn classify_claim(&self, claimant: &Identity) -> Claim {
-        #[cfg(feature = "mutants")]
-        if self.config.has_mutant(Mutant::AcceptStaleIncarnation) {
-            return Claim::Valid;
-        }
         let Some(entry) = self.members.get(&claimant.node) else { return Claim::Valid };
         let is_same_address = entry.identity.address == claimant.address;
         if claimant.incarnation > entry.identity.incarnation {

@@ -125,8 +125,8 @@ impl PacketCodec {
         bytes.freeze()
     }
 
-    /// Verifies the cluster id and the MAC, then decodes the packet. Only mutants and tests set `skip_mac`.
-    pub(crate) fn decode(&self, bytes: Bytes, skip_mac: bool) -> Result<Packet, PacketError> {
+    /// Verifies the cluster id and the MAC, then decodes the packet.
+    pub(crate) fn decode(&self, bytes: Bytes) -> Result<Packet, PacketError> {
         if bytes.len() > limits::MEMBER_PACKET_BYTES_MAX || bytes.len() < 20 + MAC_BYTES {
             return Err(PacketError::Foreign);
         }
@@ -139,7 +139,7 @@ impl PacketCodec {
         if reader.u128()? != self.control_plane {
             return Err(PacketError::ControlPlane);
         }
-        if !skip_mac && self.key.mac(signed).verify_truncated_left(mac).is_err() {
+        if self.key.mac(signed).verify_truncated_left(mac).is_err() {
             return Err(PacketError::Mac);
         }
         match kind {

@@ -1,6 +1,5 @@
 //! Round-trip and golden-byte tests for packets.
 
-use bytes::Bytes;
 use foca::{Header, Member, Message, State};
 use proptest::prelude::*;
 use types::{Incarnation, NodeId};
@@ -67,12 +66,18 @@ proptest! {
     #[test]
     fn envelope_round_trips(sequence in any::<u64>(), suspected in any::<Option<u16>>(), engine in proptest::collection::vec(any::<u8>(), 0..900), infos in proptest::collection::vec(info(), 0..4)) {
         let packet = Packet::Gossip(Envelope { sequence, suspected, engine: engine.into(), infos });
-        prop_assert_eq!(codec().decode(codec().encode(&packet), false), Ok(packet));
+        prop_assert_eq!(codec().decode(codec().encode(&packet)), Ok(packet));
     }
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-        let _ = codec().decode(Bytes::from(bytes.clone()), true);
+        // Sign the bytes, so that they get past the header and the MAC.
+        for kind in [1, 2] {
+            let mut packet = [b"ML\x01", &[kind][..], &9u128.to_be_bytes(), &bytes].concat();
+            let mac = codec().key.mac(&packet).finalize().into_bytes();
+            packet.extend_from_slice(&mac[..MAC_BYTES]);
+            prop_assert_ne!(codec().decode(packet.into()), Err(PacketError::Mac));
+        }
         let _ = EngineMessage::decode(bytes.into(), &identity(1));
     }
 }
@@ -104,7 +109,7 @@ fn conflict_packet_matches_golden_bytes() {
         \0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\x03a:1";
     assert_eq!(bytes[..bytes.len() - MAC_BYTES], expected[..]);
     assert_eq!(hex(&bytes[bytes.len() - MAC_BYTES..]), "9a602797c684a3e66d89c422779bc404");
-    assert_eq!(codec().decode(bytes, false), Ok(Packet::Conflict(conflict)));
+    assert_eq!(codec().decode(bytes), Ok(Packet::Conflict(conflict)));
 }
 
 #[test]
@@ -135,7 +140,7 @@ fn gossip_packet_matches_golden_bytes() {
         "000000000000000100000000000000020000000000000003000000040000000000000005",
     ];
     assert_eq!(hex(&bytes[20..bytes.len() - MAC_BYTES]), expected.concat());
-    assert_eq!(codec().decode(bytes, false), Ok(packet));
+    assert_eq!(codec().decode(bytes), Ok(packet));
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -29,8 +29,6 @@ pub(super) fn config(node: u128, addr: &str, incarnation: u64) -> Config {
         control_plane: CONTROL_PLANE,
         key: key(),
         tuning: Tuning::default(),
-        #[cfg(feature = "mutants")]
-        mutant: None,
     }
 }
 

@@ -8,47 +8,30 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use types::codec::Codec;
 use types::{TopicName, limits};
 
 use super::{Cluster, Grant, Refusal, Reply, UserName};
 
 /// The operation that a grant allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum Operation {
     /// Create the topic and append records.
-    Produce,
+    Produce = 1,
     /// Read records and commit positions.
-    Consume,
+    Consume = 2,
     /// Use, reset and delete a consumer group. The pattern matches group names, on every topic.
-    Group,
-}
-
-impl Operation {
-    pub(super) fn to_byte(self) -> u8 {
-        match self {
-            Self::Produce => 1,
-            Self::Consume => 2,
-            Self::Group => 3,
-        }
-    }
-
-    pub(super) fn from_byte(byte: u8) -> Option<Self> {
-        match byte {
-            1 => Some(Self::Produce),
-            2 => Some(Self::Consume),
-            3 => Some(Self::Group),
-            _ => None,
-        }
-    }
+    Group = 3,
 }
 
 /// The topics or consumer groups that a grant applies to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
+#[repr(u8)]
 pub enum Pattern {
     /// One name.
-    Exact(Arc<str>),
+    Exact(Arc<str>) = 1,
     /// Every name with this prefix, which may be empty. Contains only characters that are valid in a name.
-    Prefix(Arc<str>),
+    Prefix(Arc<str>) = 2,
 }
 
 /// A pattern that no valid name can match.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use types::codec::Codec;
 use types::{Incarnation, NodeId, limits};
 
 use super::text::text;
@@ -23,7 +24,7 @@ text! {
 }
 
 /// Arguments of [`Command::EnableFlag`](super::Command::EnableFlag).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct EnableFlag {
     /// The unvalidated flag name.
     pub flag: Bytes,
@@ -32,7 +33,7 @@ pub struct EnableFlag {
 }
 
 /// The feature flags that one incarnation of a node advertised.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct NodeCapabilities {
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -40,8 +41,9 @@ pub struct NodeCapabilities {
 }
 
 /// The feature flag table.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct Flags {
+    #[codec(len = ..=limits::FLAGS_MAX)]
     pub(super) enabled: BTreeSet<FlagName>,
 }
 

@@ -9,6 +9,7 @@
 //!   acquires the lease.
 //! - Renewal times strictly increase even if wall clocks step back, so `(fence, time)` identifies a renewal.
 
+use types::codec::Codec;
 use types::{FenceToken, NodeId, WallTime};
 
 use super::{Cluster, Refusal, Reply};
@@ -17,7 +18,8 @@ use super::{Cluster, Refusal, Reply};
 const RENEWED_AT_MAX: u64 = 1 << 62;
 
 /// The replicated state of the lease.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+#[codec(valid = Self::is_valid)]
 pub struct Lease {
     /// `None` if the lease was released or never acquired.
     pub holder: Option<NodeId>,
@@ -43,10 +45,15 @@ impl Lease {
             self.holder = None;
         }
     }
+
+    fn is_valid(&self) -> bool {
+        // Issued tokens start at 1, and the next holder needs a higher one.
+        (self.holder.is_none() || self.fence > FenceToken::ZERO) && self.fence < FenceToken(u64::MAX)
+    }
 }
 
 /// Uniquely identifies one renewal of the lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub struct Renewal {
     pub fence: FenceToken,
     /// The value of [`Lease::renewed_at`] after the renewal.
@@ -54,7 +61,7 @@ pub struct Renewal {
 }
 
 /// Arguments of [`Command::AcquireLease`](super::Command::AcquireLease).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct AcquireLease {
     /// The node that acquires or renews the lease.
     pub candidate: NodeId,

@@ -15,6 +15,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use types::codec::Codec;
 use types::{RaftIndex, WallTime, limits};
 
 use super::{Attempt, Cluster, Refusal, Reply, UserName};
@@ -25,6 +26,8 @@ const MULTIPLIERS: [u64; 5] = [1, 3, 9, 24, 72];
 /// A client address as text: 1 to 64 printable bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address(Arc<str>);
+
+types::encode_as!(Address => blob, |address| address.0.as_bytes(), |bytes| Self::new(&bytes));
 
 impl Address {
     /// Returns `None` if the address is invalid.
@@ -50,7 +53,7 @@ impl fmt::Display for Address {
 }
 
 /// The lockout configuration, carried in every `RecordFailure` command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct LockoutRules {
     /// The number of failures that triggers a lock.
     pub attempts_max: NonZeroU32,
@@ -74,7 +77,7 @@ impl LockoutRules {
 }
 
 /// The failed-login state of one user at one address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct Lockout {
     /// Number of failures.
     pub count: u32,

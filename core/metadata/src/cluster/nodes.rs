@@ -3,7 +3,8 @@
 //! Liveness is not replicated, and each Raft group tracks its own voters.
 //!
 //! ```text
-//! (unknown) ── add ──▶ joining ──── first registration ───▶ active ◀── undrain ── draining ── remove ──▶ removed
+//! (unknown) ── add ──▶ joining ──── first registration ───▶ active ◀── undrain ── draining ── remove ──▶
+//! removed
 //!                         │                                   └────── drain ──────▶ ▲
 //!                         └──────────────────────── drain ──────────────────────────┘
 //! ```
@@ -19,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use types::codec::Codec;
 use types::{Incarnation, NodeId, limits};
 
 use super::text::text;
@@ -50,22 +52,23 @@ text! {
 }
 
 /// The node table's revision. Increases whenever a node is added, removed or changes state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct NodesRevision(pub u64);
 
 /// A node's membership state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum NodeState {
     /// Added, but the node has not registered itself yet.
-    Joining,
+    Joining = 1,
     /// A full member.
-    Active,
+    Active = 2,
     /// Receives no new replicas, and its existing ones are being moved elsewhere.
-    Draining,
+    Draining = 3,
 }
 
 /// A row of the node table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[codec(valid = Self::is_valid)]
 pub struct Node {
     /// Human-readable and unique among current nodes.
     pub name: NodeName,
@@ -74,16 +77,24 @@ pub struct Node {
     /// The address for clients; `None` until the node registers one.
     pub client: Option<NodeAddress>,
     /// Placement attributes, such as the rack.
+    #[codec(len = ..=limits::NODE_ATTRIBUTES_MAX)]
     pub attributes: BTreeMap<Arc<str>, Arc<str>>,
     /// The feature flags that the node's build supports.
+    #[codec(len = ..=limits::FLAGS_MAX)]
     pub flags: BTreeSet<FlagName>,
     pub state: NodeState,
     /// The incarnation of the latest registration; 0 before the first.
     pub incarnation: Incarnation,
 }
 
+impl Node {
+    fn is_valid(&self) -> bool {
+        self.attributes.iter().all(|(key, value)| parse_attribute(key.as_bytes(), value.as_bytes()).is_some())
+    }
+}
+
 /// Arguments of [`Command::AddNode`](super::Command::AddNode).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct AddNode {
     /// Generated with the node's data directory. Must never have been added before.
     pub node: NodeId,
@@ -96,7 +107,7 @@ pub struct AddNode {
 }
 
 /// Arguments of [`Command::SetNode`](super::Command::SetNode).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct SetNode {
     pub node: NodeId,
     /// Must be at least the recorded incarnation.
@@ -112,7 +123,7 @@ pub struct SetNode {
 }
 
 /// Arguments of the drain, undrain and remove commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct ChangeNode {
     pub node: NodeId,
     /// The revision that the proposer read.
@@ -120,10 +131,13 @@ pub struct ChangeNode {
 }
 
 /// The node table.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+#[codec(valid = Self::is_valid)]
 pub(super) struct Nodes {
     pub(super) revision: NodesRevision,
+    #[codec(len = ..=limits::NODES_MAX)]
     pub(super) by_id: BTreeMap<NodeId, Node>,
+    #[codec(len = ..=limits::NODES_REMOVED_MAX)]
     pub(super) removed: BTreeSet<NodeId>,
 }
 
@@ -158,6 +172,11 @@ impl Nodes {
     fn bump_revision(&mut self) -> Reply {
         self.revision = NodesRevision(self.revision.0.saturating_add(1));
         Reply::NodesChanged(self.revision)
+    }
+
+    fn is_valid(&self) -> bool {
+        let mut names = BTreeSet::new();
+        self.by_id.iter().all(|(id, node)| names.insert(&node.name) && !self.removed.contains(id))
     }
 }
 
@@ -276,11 +295,11 @@ pub(super) fn parse_attributes(pairs: &[(Bytes, Bytes)]) -> Option<BTreeMap<Arc<
     if pairs.len() > limits::NODE_ATTRIBUTES_MAX {
         return None;
     }
-    let pair = |(key, value): &(Bytes, Bytes)| {
-        let value = std::str::from_utf8(value).ok()?;
-        let is_valid =
-            value.len() <= limits::NODE_ATTRIBUTE_BYTES_MAX && !value.chars().any(char::is_control);
-        is_valid.then_some((policy::parse_name(key)?.into(), value.into()))
-    };
-    pairs.iter().map(pair).collect()
+    pairs.iter().map(|(key, value)| parse_attribute(key, value)).collect()
+}
+
+fn parse_attribute(key: &[u8], value: &[u8]) -> Option<(Arc<str>, Arc<str>)> {
+    let value = std::str::from_utf8(value).ok()?;
+    let is_valid = value.len() <= limits::NODE_ATTRIBUTE_BYTES_MAX && !value.chars().any(char::is_control);
+    is_valid.then_some((policy::parse_name(key)?.into(), value.into()))
 }

@@ -4,49 +4,24 @@
 //! the other. Deletion therefore has two phases: a *retired* policy is hidden and takes no new bindings, but
 //! still applies to its topics, and is *purged* once it has none.
 
-use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
+use types::codec::{self, Codec, Reader, Writer};
 use types::selector::Selector;
 use types::{RaftIndex, limits};
 
+use super::text::text;
 use super::{Cluster, Refusal, Reply};
 
-/// A policy's name: 1 to 128 bytes of UTF-8 without control characters.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PolicyName(Arc<str>);
-
-/// The text is not a valid policy name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a policy name must have 1 to {} bytes and no control characters", limits::POLICY_NAME_BYTES_MAX)]
-pub struct InvalidPolicyName;
-
-impl PolicyName {
-    /// Validates an untrusted name.
-    pub fn new(name: &[u8]) -> Result<Self, InvalidPolicyName> {
-        let name = parse_name(name).ok_or(InvalidPolicyName)?;
-        Ok(Self(name.into()))
-    }
-
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl Borrow<str> for PolicyName {
-    fn borrow(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for PolicyName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
+text! {
+    /// A policy's name: 1 to 128 bytes of UTF-8 without control characters.
+    PolicyName,
+    InvalidPolicyName(
+        "a policy name must have 1 to {} bytes and no control characters", limits::POLICY_NAME_BYTES_MAX
+    ),
+    |name| parse_name(name.as_bytes()).is_some()
 }
 
 /// Validates a policy name or attribute key.
@@ -57,15 +32,16 @@ pub(super) fn parse_name(bytes: &[u8]) -> Option<&str> {
 }
 
 /// One setting of a policy.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum Setting<T> {
     /// Use the cluster's default.
     #[default]
-    Inherit,
+    Inherit = 0,
     /// Disable the rule.
-    Off,
+    Off = 1,
     /// An explicit value. Zero is a real limit and does not mean unlimited.
-    Value(T),
+    Value(T) = 2,
 }
 
 impl<T> Setting<T> {
@@ -93,18 +69,18 @@ impl<T> Setting<T> {
 }
 
 /// Where a topic's replicas go.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Constraints {
     /// The replication factor. It cannot be off.
     pub replicas: Setting<u8>,
-    /// The hard constraint: only matching nodes receive replicas.
-    pub require: Setting<Selector>,
-    /// The soft constraint: nodes that match more terms are used first.
-    pub prefer: Setting<Selector>,
     /// The number of failure domains that a segment should span.
     pub min_domains: Setting<u8>,
     /// The largest difference between a segment's replica counts in any two domains.
     pub max_skew: Setting<u8>,
+    /// The hard constraint: only matching nodes receive replicas.
+    pub require: Setting<Selector>,
+    /// The soft constraint: nodes that match more terms are used first.
+    pub prefer: Setting<Selector>,
     /// Whether `min_domains` and `max_skew` are hard.
     pub strict_domains: Setting<bool>,
 }
@@ -124,7 +100,7 @@ impl Constraints {
 }
 
 /// The settings for the topics bound to a policy.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Policy {
     /// Delete sealed segments older than this.
     pub age_ms_max: Setting<u64>,
@@ -141,7 +117,9 @@ pub struct Policy {
     /// Whether ranges are split and merged automatically by load. `Off` means false.
     pub auto_split: Setting<bool>,
     /// Delete a topic's oldest sealed segments while all its ranges together are larger than this.
+    #[codec(absent = Setting::Inherit)]
     pub topic_bytes_max: Setting<u64>,
+    #[codec(absent = Box::default())]
     pub placement: Box<Constraints>,
 }
 
@@ -215,6 +193,17 @@ impl Policy {
     #[must_use]
     pub fn is_extended(&self) -> bool {
         self.has_constraints() || self.topic_bytes_max != Setting::Inherit
+    }
+
+    /// Writes the settings that machine version 2 added, which the derived encoding omits.
+    pub(super) fn encode_extension(&self, out: &mut impl Writer) {
+        self.topic_bytes_max.encode_to(out);
+        self.placement.encode_to(out);
+    }
+
+    pub(super) fn decode_extension(&mut self, reader: &mut Reader) -> codec::Result<()> {
+        (self.topic_bytes_max, self.placement) = reader.read()?;
+        Ok(())
     }
 
     /// Whether auto split is enabled, given the cluster's default.

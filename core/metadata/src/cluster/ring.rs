@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use types::codec::Codec;
 use types::{FenceToken, NodeId, Ring, VnodeId, limits, ring};
 
 use super::{Cluster, Refusal, Reply};
@@ -79,7 +80,7 @@ impl Topology {
 }
 
 /// Arguments of [`Command::ChangeRing`](super::Command::ChangeRing).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct ChangeRing {
     /// The topology version that the proposer read.
     pub expected: u64,
@@ -89,18 +90,19 @@ pub struct ChangeRing {
 }
 
 /// An update to the topology.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum RingAction {
     /// Begin adding a vnode at `token`, with `nodes` as members. The state machine allocates its id.
-    BeginSplit { token: u32, nodes: Vec<NodeId> },
+    BeginSplit { token: u32, nodes: Vec<NodeId> } = 1,
     /// Begin removing a vnode.
-    BeginMerge { vnode: VnodeId },
+    BeginMerge { vnode: VnodeId } = 2,
     /// Complete the pending change and switch to the new ring.
-    Commit,
+    Commit = 3,
     /// Discard the pending change and keep the old ring.
-    Abort,
+    Abort = 4,
     /// Set a vnode's member list.
-    SetPlacement { vnode: VnodeId, nodes: Vec<NodeId> },
+    SetPlacement { vnode: VnodeId, nodes: Vec<NodeId> } = 5,
 }
 
 impl Cluster {

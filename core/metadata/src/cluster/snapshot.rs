@@ -9,24 +9,25 @@
 //! grants   = count:u32 row*                           sorted by user, operation, pattern
 //! lockouts = count:u32 row*                           sorted by user, address
 //! policies = count:u32 row* extension*                sorted by name
+//! ring     = seeded:u8  then, if seeded:  version:u64  next_vnode:u64
+//!            count:u32 (vnode:u64  token:u32  members)*     sorted by vnode
+//!            change:u8  [start_version:u64  arguments]      change is 0 if none is pending
 //! ```
 //!
-//! The `control` module describes the remaining sections. Format 1 lacks them and decodes with those tables
-//! empty.
+//! Rows, and the node, lease and flag sections, are encoded as their types declare. Format 1 ends after the
+//! policies and decodes with the other tables empty.
 //!
 //! Each section has its own format number, so tables can evolve independently. All sections are required, in
 //! tag order. Derived indexes are not stored and are rebuilt on decoding.
 
-mod control;
+use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use types::codec::{self, Reader, Writer};
-use types::{RaftIndex, WallTime, limits};
+use types::codec::{self, Codec, Reader, Writer};
+use types::{RaftIndex, Ring, limits};
 
-use super::command::{self, put_hash, put_policy};
 use super::{
-    Address, Cluster, Lockout, Pattern, PolicyName, Role, User, UserName, UserRevision, acl, lockout, policy,
-    users,
+    Cluster, Intent, Lockout, Pattern, Policy, PolicyName, RingChange, Topology, acl, lockout, policy, users,
 };
 use crate::machine::Version;
 
@@ -45,12 +46,6 @@ const LEASE: u8 = 7;
 const FLAGS: u8 = 8;
 /// The current format of every section.
 const SECTION_FORMAT: u8 = 1;
-
-/// Minimum encoded row sizes.
-const USER_BYTES_MIN: usize = 4 + 1 + 4 + 1 + 8 + 1 + 1 + 8 + 8;
-const GRANT_BYTES_MIN: usize = 4 + 1 + 1 + 4 + 1;
-const LOCKOUT_BYTES_MIN: usize = 4 + 1 + 4 + 1 + 4 + 1 + 8 + 8;
-const POLICY_BYTES_MIN: usize = 4 + 1 + 5;
 
 /// Why a snapshot could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,14 +75,14 @@ impl Cluster {
         out.put_u8(FORMAT);
         out.put_u16(self.version.0);
         out.put_u64(self.applied.0);
-        put_section(&mut out, USERS, |out| put_users(out, &self.users));
+        put_section(&mut out, USERS, |out| self.users.encode_to(out));
         put_section(&mut out, GRANTS, |out| put_grants(out, &self.grants));
         put_section(&mut out, LOCKOUTS, |out| put_lockouts(out, &self.lockouts));
         put_section(&mut out, POLICIES, |out| put_policies(out, &self.policies));
-        put_section(&mut out, NODES, |out| control::put_nodes(out, &self.nodes));
-        put_section(&mut out, RING, |out| control::put_ring(out, self.topology.as_ref()));
-        put_section(&mut out, LEASE, |out| control::put_lease(out, &self.lease));
-        put_section(&mut out, FLAGS, |out| control::put_flags(out, &self.flags.enabled));
+        put_section(&mut out, NODES, |out| self.nodes.encode_to(out));
+        put_section(&mut out, RING, |out| self.topology.encode_to(out));
+        put_section(&mut out, LEASE, |out| self.lease.encode_to(out));
+        put_section(&mut out, FLAGS, |out| self.flags.encode_to(out));
         out.freeze()
     }
 
@@ -119,10 +114,10 @@ impl Cluster {
         state.lockouts = read_section(&mut reader, LOCKOUTS, |reader| lockouts(reader, state.applied))?;
         state.policies = read_section(&mut reader, POLICIES, policies)?;
         if format > FORMAT_V1 {
-            state.nodes = read_section(&mut reader, NODES, control::nodes)?;
-            state.topology = read_section(&mut reader, RING, control::ring)?;
-            state.lease = read_section(&mut reader, LEASE, control::lease)?;
-            state.flags = read_section(&mut reader, FLAGS, control::flags)?;
+            state.nodes = read_section(&mut reader, NODES, |reader| Ok(reader.read()?))?;
+            state.topology = read_section(&mut reader, RING, |reader| Ok(reader.read()?))?;
+            state.lease = read_section(&mut reader, LEASE, |reader| Ok(reader.read()?))?;
+            state.flags = read_section(&mut reader, FLAGS, |reader| Ok(reader.read()?))?;
         }
         reader.finish()?;
         Ok(state)
@@ -151,64 +146,13 @@ fn read_section<T>(
     if format > SECTION_FORMAT {
         return Err(Error::UnsupportedSection { tag, format });
     }
-    let mut section = Reader::new(reader.blob()?);
-    let table = rows(&mut section)?;
-    section.finish()?;
-    Ok(table)
-}
-
-/// Rejects duplicate or unsorted rows, so that each state has one encoding.
-struct Ascending<K>(Option<K>);
-
-impl<K: Ord> Ascending<K> {
-    fn check(&mut self, key: K) -> Result<(), Error> {
-        if self.0.as_ref().is_some_and(|last| *last >= key) {
-            return Err(Error::Inconsistent("rows are out of order"));
-        }
-        self.0 = Some(key);
-        Ok(())
-    }
-}
-
-fn row_count(reader: &mut Reader, bytes_min: usize, max: usize) -> Result<usize, Error> {
-    let count = reader.count(bytes_min)?;
-    if count <= max { Ok(count) } else { Err(Error::Inconsistent("too many rows")) }
-}
-
-fn user_name(reader: &mut Reader) -> Result<UserName, Error> {
-    UserName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("invalid user name"))
-}
-
-fn put_users(out: &mut BytesMut, users: &users::Users) {
-    out.put_u64(users.next_revision.0);
-    out.put_count(users.len());
-    for (name, user) in users.iter() {
-        out.put_blob(name.as_str().as_bytes());
-        put_hash(out, &user.hash);
-        out.put_u64(user.revision.0);
-        out.put_u8(user.permissions.bits());
-        out.put_u8(Role::to_byte(user.role));
-        out.put_u64(user.created_at.0);
-        out.put_u64(user.updated_at.0);
-    }
+    Reader::read_all(reader.blob()?, rows)
 }
 
 fn users(reader: &mut Reader) -> Result<users::Users, Error> {
-    let mut table = users::Users::default();
-    table.next_revision = UserRevision(reader.u64()?);
-    let mut order = Ascending(None);
-    for _ in 0..row_count(reader, USER_BYTES_MIN, limits::USERS_MAX)? {
-        let name = user_name(reader)?;
-        order.check(name.clone())?;
-        let hash = command::hash(reader)?;
-        let revision = UserRevision(reader.u64()?);
-        let permissions = command::permissions(reader)?;
-        let role = command::role(reader)?;
-        let (created_at, updated_at) = (command::wall_time(reader)?, command::wall_time(reader)?);
-        if revision >= table.next_revision {
-            return Err(Error::Inconsistent("user revision has not been issued"));
-        }
-        table.insert(name, User { hash, revision, permissions, role, created_at, updated_at });
+    let table: users::Users = reader.read()?;
+    if table.iter().any(|(_, user)| user.revision >= table.next_revision) {
+        return Err(Error::Inconsistent("user revision has not been issued"));
     }
     Ok(table)
 }
@@ -217,30 +161,21 @@ fn put_grants(out: &mut BytesMut, grants: &acl::Grants) {
     out.put_count(grants.len());
     for user in grants.users() {
         for (operation, pattern) in grants.for_user(user.as_str()) {
-            out.put_blob(user.as_str().as_bytes());
-            out.put_u8(operation.to_byte());
-            match pattern {
-                Pattern::Exact(name) => {
-                    out.put_u8(1);
-                    out.put_blob(name.as_bytes());
-                }
-                Pattern::Prefix(prefix) => {
-                    out.put_u8(2);
-                    out.put_blob(prefix.as_bytes());
-                }
-            }
+            user.encode_to(out);
+            operation.encode_to(out);
+            pattern.encode_to(out);
         }
     }
 }
 
 fn grants(reader: &mut Reader) -> Result<acl::Grants, Error> {
     let mut table = acl::Grants::default();
-    let mut order = Ascending(None);
-    for _ in 0..row_count(reader, GRANT_BYTES_MIN, limits::GRANTS_MAX)? {
-        let user = user_name(reader)?;
-        let operation = command::operation(reader)?;
-        let pattern = pattern(reader, operation)?;
-        order.check((user.clone(), operation, pattern.clone()))?;
+    reader.check_len(..=limits::GRANTS_MAX, "the number of grants")?;
+    for row in reader.rows()? {
+        let ((user, operation, pattern), ()): ((_, _, Pattern), _) = row?;
+        if Pattern::new(operation, pattern.to_string().as_bytes()).as_ref() != Ok(&pattern) {
+            return Err(Error::Inconsistent("invalid pattern"));
+        }
         if !table.insert(user, operation, pattern) {
             return Err(Error::Inconsistent("too many grants for one user"));
         }
@@ -248,53 +183,18 @@ fn grants(reader: &mut Reader) -> Result<acl::Grants, Error> {
     Ok(table)
 }
 
-fn pattern(reader: &mut Reader, operation: acl::Operation) -> Result<Pattern, Error> {
-    let exact = match reader.u8()? {
-        1 => true,
-        2 => false,
-        _ => return Err(Error::Inconsistent("unknown pattern kind")),
-    };
-    let name = reader.blob()?;
-    let text = if exact { name } else { [&name[..], b"*"].concat().into() };
-    let pattern = Pattern::new(operation, &text).map_err(|_| Error::Inconsistent("invalid pattern"))?;
-    if matches!(pattern, Pattern::Exact(_)) == exact {
-        Ok(pattern)
-    } else {
-        Err(Error::Inconsistent("pattern does not match its kind"))
-    }
-}
-
 fn put_lockouts(out: &mut BytesMut, lockouts: &lockout::Lockouts) {
-    out.put_count(lockouts.len());
-    for (user, address, lockout) in lockouts.iter() {
-        out.put_blob(user.as_str().as_bytes());
-        out.put_blob(address.as_str().as_bytes());
-        out.put_u32(lockout.count);
-        match lockout.locked_until {
-            None => out.put_u8(0),
-            Some(until) => {
-                out.put_u8(1);
-                out.put_u64(until.0);
-            }
-        }
-        out.put_u64(lockout.expires_at.0);
-        out.put_u64(lockout.last_failure_index.0);
-    }
+    let rows = lockouts.iter().map(|(user, address, lockout)| ((user.clone(), address.clone()), lockout));
+    out.put_rows(lockouts.len(), rows);
 }
 
 fn lockouts(reader: &mut Reader, applied: RaftIndex) -> Result<lockout::Lockouts, Error> {
     let mut table = lockout::Lockouts::default();
-    let mut order = Ascending(None);
-    for _ in 0..row_count(reader, LOCKOUT_BYTES_MIN, limits::LOCKOUTS_MAX)? {
-        let user = user_name(reader)?;
-        let address = Address::new(&reader.blob()?).ok_or(Error::Inconsistent("invalid address"))?;
-        order.check((user.clone(), address.clone()))?;
-        let count = reader.u32()?;
-        let locked_until = if reader.bool()? { Some(WallTime(reader.u64()?)) } else { None };
-        let (expires_at, last_failure_index) = (command::wall_time(reader)?, RaftIndex(reader.u64()?));
-        let lockout = Lockout { count, locked_until, expires_at, last_failure_index };
+    reader.check_len(..=limits::LOCKOUTS_MAX, "the number of lockouts")?;
+    for row in reader.rows()? {
+        let ((user, address), lockout): (_, Lockout) = row?;
         // Future failures are keyed by their log index, so indexes above `applied` must be unused.
-        if last_failure_index > applied || !table.insert(user, address, lockout) {
+        if lockout.last_failure_index > applied || !table.insert(user, address, lockout) {
             return Err(Error::Inconsistent("lockout has a duplicate or future log index"));
         }
     }
@@ -302,46 +202,88 @@ fn lockouts(reader: &mut Reader, applied: RaftIndex) -> Result<lockout::Lockouts
 }
 
 fn put_policies(out: &mut BytesMut, policies: &policy::Policies) {
-    out.put_count(policies.len());
-    for (name, policy) in policies.iter() {
-        out.put_blob(name.as_str().as_bytes());
-        put_policy(out, policy);
-    }
+    out.put_rows(policies.len(), policies.iter().map(|(name, policy)| (name.clone(), policy)));
     // Only machine version 2 has extensions, so older builds can read the snapshot until it is finalized.
     for (name, policy) in policies.iter() {
         let retired_at = policies.retired.get(name);
         if policy.is_extended() || retired_at.is_some() {
-            out.put_blob(name.as_str().as_bytes());
-            out.put_u64(retired_at.map_or(0, |index| index.0));
-            command::put_policy_extension(out, policy);
+            name.encode_to(out);
+            retired_at.unwrap_or(&RaftIndex::ZERO).encode_to(out);
+            policy.encode_extension(out);
         }
     }
 }
 
 fn policies(reader: &mut Reader) -> Result<policy::Policies, Error> {
     let mut table = policy::Policies::default();
-    let mut order = Ascending(None);
-    for _ in 0..row_count(reader, POLICY_BYTES_MIN, limits::POLICIES_MAX)? {
-        let name =
-            PolicyName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("invalid policy name"))?;
-        order.check(name.clone())?;
-        let policy = command::policy(reader)?;
+    reader.check_len(..=limits::POLICIES_MAX, "the number of policies")?;
+    for row in reader.rows()? {
+        let (name, policy): (_, Policy) = row?;
         if !policy.is_valid() {
             return Err(Error::Inconsistent("invalid policy"));
         }
         table.insert(name, policy);
     }
-    let (mut order, invalid) = (Ascending(None), Error::Inconsistent("invalid policy extension"));
+    let (mut last, invalid) = (None, Error::Inconsistent("invalid policy extension"));
     while reader.remaining() > 0 {
-        let name = PolicyName::new(&reader.blob()?).map_err(|_| invalid)?;
-        order.check(name.clone())?;
-        let retired_at = Some(RaftIndex(reader.u64()?)).filter(|index| index.0 > 0);
-        let policy = command::extend_policy(reader, table.get(name.as_str()).ok_or(invalid)?.clone())?;
-        if !policy.is_valid() || (!policy.is_extended() && retired_at.is_none()) {
+        let name: PolicyName = reader.read()?;
+        let retired_at = Some(reader.read()?).filter(|index| *index > RaftIndex::ZERO);
+        let mut policy = table.get(name.as_str()).ok_or(invalid)?.clone();
+        policy.decode_extension(reader)?;
+        let is_sorted = last.replace(name.clone()).is_none_or(|last| last < name);
+        if !is_sorted || !policy.is_valid() || (!policy.is_extended() && retired_at.is_none()) {
             return Err(invalid);
         }
         table.insert(name.clone(), policy);
         table.retired.extend(retired_at.map(|index| (name, index)));
     }
     Ok(table)
+}
+
+impl Codec for Topology {
+    const BYTES_MIN: usize = <(u64, u64, u32)>::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        (self.version, self.next_vnode).encode_to(out);
+        out.put_rows(
+            self.ring.len(),
+            self.ring.iter().map(|(vnode, token)| ((vnode, token), &self.placements[&vnode])),
+        );
+        match &self.pending {
+            None => 0_u8.encode_to(out),
+            Some(Intent { start_version, change: RingChange::Split { vnode, token, nodes } }) => {
+                (1_u8, *start_version, (*vnode, *token)).encode_to(out);
+                nodes.encode_to(out);
+            }
+            Some(Intent { start_version, change: RingChange::Merge { vnode } }) => {
+                (2_u8, *start_version, *vnode).encode_to(out);
+            }
+        }
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let (version, next_vnode) = reader.read()?;
+        let (mut ring, mut placements) = (Ring::default(), BTreeMap::new());
+        reader.check_len(..=limits::VNODES_MAX, "the number of vnodes")?;
+        for row in reader.rows()? {
+            let (vnode, (token, members)) = row?;
+            codec::ensure(ring.add(vnode, token).is_ok(), "a duplicate vnode token")?;
+            placements.insert(vnode, members);
+        }
+        let pending = match reader.u8()? {
+            0 => None,
+            1 => {
+                let (start_version, (vnode, token, nodes)) = reader.read()?;
+                Some(Intent { start_version, change: RingChange::Split { vnode, token, nodes } })
+            }
+            2 => {
+                let (start_version, vnode) = reader.read()?;
+                Some(Intent { start_version, change: RingChange::Merge { vnode } })
+            }
+            _ => return Err(codec::Error::Invalid("a ring change")),
+        };
+        let topology = Self { version, ring, placements, pending, next_vnode };
+        codec::ensure(topology.is_consistent(), "the ring")?;
+        Ok(topology)
+    }
 }

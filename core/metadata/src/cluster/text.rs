@@ -3,14 +3,14 @@
 /// Defines a newtype over `Arc<str>` from a type name, an error type with its message, and a validation
 /// predicate.
 macro_rules! text {
-    ($(#[$doc:meta])* $name:ident, $(#[$error_doc:meta])* $error:ident($message:literal), $is_good:expr) => {
+    ($(#[$doc:meta])* $name:ident, $(#[$error_doc:meta])* $error:ident($($message:tt)+), $is_good:expr) => {
         $(#[$doc])*
-        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name(std::sync::Arc<str>);
 
         $(#[$error_doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-        #[error($message)]
+        #[error($($message)+)]
         pub struct $error;
 
         impl $name {
@@ -26,6 +26,8 @@ macro_rules! text {
                 &self.0
             }
         }
+
+        types::encode_as!($name => blob, |text| text.0.as_bytes(), |bytes| Self::new(&bytes).ok());
 
         impl std::borrow::Borrow<str> for $name {
             fn borrow(&self) -> &str {

@@ -3,61 +3,33 @@
 //! A revision identifies one password of one user. Revisions come from a global counter, so a recreated user
 //! has a higher revision than any session of the deleted one.
 
-use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use types::codec::{self, Codec, Format, Reader, Writer};
 use types::{WallTime, limits};
 
+use super::text::text;
 use super::{Cluster, CreateUser, Refusal, Reply};
 
-/// A user's name: 1 to 128 bytes of `A-Z a-z 0-9 . _ @ : / + -`, compared byte for byte.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct UserName(Arc<str>);
-
-/// The text is not a valid user name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "a user name must have 1 to {} characters from A-Z a-z 0-9 . _ @ : / + -",
-    limits::USER_NAME_BYTES_MAX
-)]
-pub struct InvalidUserName;
+text! {
+    /// A user's name: 1 to 128 bytes of `A-Z a-z 0-9 . _ @ : / + -`, compared byte for byte.
+    UserName,
+    InvalidUserName(
+        "a user name must have 1 to {} characters from A-Z a-z 0-9 . _ @ : / + -", limits::USER_NAME_BYTES_MAX
+    ),
+    |name| (1..=limits::USER_NAME_BYTES_MAX).contains(&name.len())
+        && name.as_bytes().iter().all(types::name::is_allowed_byte)
+}
 
 impl UserName {
-    /// Validates an untrusted name.
-    pub fn new(name: &[u8]) -> Result<Self, InvalidUserName> {
-        let well_formed = !name.is_empty() && name.len() <= limits::USER_NAME_BYTES_MAX;
-        if !well_formed || !name.iter().all(types::name::is_allowed_byte) {
-            return Err(InvalidUserName);
-        }
-        let name = std::str::from_utf8(name).map_err(|_| InvalidUserName)?;
-        Ok(Self(name.into()))
-    }
-
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
     /// The name as a shared string, without copying.
     #[must_use]
     pub fn shared(&self) -> Arc<str> {
         Arc::clone(&self.0)
-    }
-}
-
-impl Borrow<str> for UserName {
-    fn borrow(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for UserName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 
@@ -97,6 +69,8 @@ impl PasswordHash {
     }
 }
 
+types::encode_as!(PasswordHash => blob, |hash| hash.0.as_bytes(), |bytes| Self::new(&bytes).ok());
+
 impl fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PasswordHash(..)")
@@ -114,6 +88,8 @@ pub struct Permissions {
     pub consume: bool,
 }
 
+types::encode_as!(Permissions => u8, |permissions| permissions.bits(), Self::from_bits);
+
 impl Permissions {
     pub(super) fn bits(self) -> u8 {
         u8::from(self.admin) | u8::from(self.produce) << 1 | u8::from(self.consume) << 2
@@ -126,44 +102,37 @@ impl Permissions {
 }
 
 /// A user's role on the operator endpoints. Each role includes the ones before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum Role {
     /// Read-only access.
-    Viewer,
+    Viewer = 1,
     /// Bind policies and run cluster operations.
-    Operator,
+    Operator = 2,
     /// Manage users, ACLs and roles.
-    Admin,
+    Admin = 3,
 }
 
-impl Role {
-    /// Encodes `None` as 0.
-    pub(super) fn to_byte(role: Option<Self>) -> u8 {
-        match role {
-            None => 0,
-            Some(Self::Viewer) => 1,
-            Some(Self::Operator) => 2,
-            Some(Self::Admin) => 3,
-        }
+/// A role's tag, or 0 for none.
+pub(super) struct OptionalRole;
+
+impl Format<Option<Role>> for OptionalRole {
+    const BYTES_MIN: usize = Role::BYTES_MIN;
+
+    fn encode_to(role: &Option<Role>, out: &mut impl Writer) {
+        role.map_or(0, |role| role as u8).encode_to(out);
     }
 
-    pub(super) fn from_byte(byte: u8) -> Option<Option<Self>> {
-        match byte {
-            0 => Some(None),
-            1 => Some(Some(Self::Viewer)),
-            2 => Some(Some(Self::Operator)),
-            3 => Some(Some(Self::Admin)),
-            _ => None,
-        }
+    fn decode_from(reader: &mut Reader) -> codec::Result<Option<Role>> {
+        if reader.rest().starts_with(&[0]) { reader.u8().map(|_| None) } else { reader.read().map(Some) }
     }
 }
 
 /// Identifies one password of one user. Revisions increase and are never reused.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct UserRevision(pub u64);
 
 /// A row of the user table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct User {
     pub hash: PasswordHash,
     /// Changes with the password.
@@ -171,6 +140,7 @@ pub struct User {
     /// Permissions on all topics.
     pub permissions: Permissions,
     /// The operator role, if any.
+    #[codec(with = OptionalRole)]
     pub role: Option<Role>,
     /// The proposer's clock.
     pub created_at: WallTime,
@@ -179,10 +149,11 @@ pub struct User {
 }
 
 /// The user table and the revision counter.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct Users {
-    by_name: BTreeMap<UserName, User>,
     pub(super) next_revision: UserRevision,
+    #[codec(len = ..=limits::USERS_MAX)]
+    by_name: BTreeMap<UserName, User>,
 }
 
 impl Users {

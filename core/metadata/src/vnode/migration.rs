@@ -12,6 +12,7 @@
 //!
 //! Extracted and deleted topics leave no tombstone, because topic ids are never reused.
 
+use types::codec::Codec;
 use types::{FenceToken, TopicId, limits};
 
 use super::ownership::RingView;
@@ -22,11 +23,11 @@ use super::{Ownership, Refusal, Reply, Topic, Vnode};
 const INSERT_OVERHEAD_BYTES: usize = 64;
 
 /// Identifies one migration of topics between vnodes. Chosen by the initiator and never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct MigrationId(pub u128);
 
 /// Arguments of the `BeginMigration`, `EndMigration` and `ExtractTopic` commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct Migration {
     pub topic: TopicId,
     pub id: MigrationId,

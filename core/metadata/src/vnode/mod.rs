@@ -29,7 +29,6 @@
 //!   names.
 
 mod command;
-mod fields;
 mod migration;
 mod overlay;
 mod overview;

@@ -7,21 +7,23 @@
 //! regardless of ownership. A caller that knows the name should check [`Vnode::owns`] before trusting that
 //! refusal.
 
+use types::codec::Codec;
 use types::keyspace::KeyHash;
 use types::{FenceToken, TokenRange, TopicName};
 
 use super::{Refusal, Reply, Vnode};
 
 /// The part of the hash ring that a vnode owns. Topics are placed by the hash of their name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum Ownership {
     /// The entire ring. This is the initial value, until a `SetOwnership` command changes it.
     #[default]
-    All,
+    All = 0,
     /// One token range.
-    Tokens(TokenRange),
+    Tokens(TokenRange) = 1,
     /// The vnode is joining the ring or has left it.
-    Nothing,
+    Nothing = 2,
 }
 
 impl Ownership {
@@ -37,7 +39,7 @@ impl Ownership {
 }
 
 /// Arguments of [`Command::SetOwnership`](super::Command::SetOwnership).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct SetOwnership {
     /// The ring version that the ownership is derived from. Must be at least the recorded one.
     pub ring_version: u64,
@@ -50,7 +52,7 @@ pub struct SetOwnership {
 }
 
 /// A vnode's view of the ring.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct RingView {
     pub(super) ring_version: u64,
     pub(super) ownership: Ownership,

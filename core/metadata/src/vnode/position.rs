@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use types::codec::Codec;
 use types::{GroupName, RangeId, TopicId, WallTime, limits};
 
 use super::overlay::overlay;
@@ -21,7 +22,7 @@ use super::tables::Tables;
 use super::{Refusal, Reply, SpanPosition};
 
 /// A commit by one consumer group on one topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Commit {
     pub topic: TopicId,
     /// The unvalidated group name.
@@ -33,7 +34,7 @@ pub struct Commit {
 }
 
 /// Arguments of [`Command::ExpireGroup`](super::Command::ExpireGroup).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct ExpireGroup {
     pub topic: TopicId,
     pub group: Bytes,
@@ -42,12 +43,12 @@ pub struct ExpireGroup {
 }
 
 /// A consumer group's committed positions on one topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct GroupPositions {
-    /// At least one, in canonical form.
-    pub(super) positions: Vec<SpanPosition>,
     /// The highest timestamp of any commit.
     pub(super) committed_at: WallTime,
+    /// At least one, in canonical form.
+    pub(super) positions: Vec<SpanPosition>,
 }
 
 /// The size of a set of committed positions.

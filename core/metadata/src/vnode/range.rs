@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use types::codec::Codec;
 use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime};
 
 /// A contiguous slice of a topic's keyspace with its own ordered log. The closest Kafka term is a partition.
@@ -34,23 +35,24 @@ pub struct Range {
 
 /// A segment registered in advance. It has no start offset and accepts no writes until its predecessor is
 /// sealed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Prepared {
     /// The highest segment number allocated in the range.
     pub seq: SegmentSeq,
     /// The first replica is the predecessor's primary.
+    #[codec(valid = super::segment::is_valid_replica_set)]
     pub replicas: Vec<NodeId>,
 }
 
 /// A range's lifecycle state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub enum RangeState {
     /// Accepts writes.
-    Active,
+    Active = 1,
     /// A leaf that is read-only because its topic is sealed.
-    Sealed,
+    Sealed = 2,
     /// Read-only because it was split or merged. It has children.
-    Replaced,
+    Replaced = 3,
 }
 
 impl Range {

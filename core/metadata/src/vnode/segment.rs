@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use types::codec::Codec;
 use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 use super::range::{Prepared, Range, RangeState};
@@ -13,7 +14,7 @@ use super::{Refusal, Removed, Reply};
 pub const REPLICAS_MAX: usize = 255;
 
 /// A contiguous sequence of records in one range.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Segment {
     /// Offset of its first record.
     pub start: Offset,
@@ -34,7 +35,7 @@ pub enum SegmentState {
 }
 
 /// The values recorded when a segment is sealed. They never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct Sealed {
     /// Number of records.
     pub length: u64,
@@ -42,13 +43,14 @@ pub struct Sealed {
     pub byte_size: u64,
     /// The number of offsets after the end that may have been acknowledged but are lost, because the only
     /// replica was corrupt. The next segment starts after them.
+    #[codec(absent = 0)]
     pub lost: u64,
     /// The seal time, by the proposer's clock.
     pub at: WallTime,
 }
 
 /// Arguments of [`Command::RegisterSegment`](super::Command::RegisterSegment).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct RegisterSegment {
     /// Must have the range's `next_segment_seq`.
     pub segment: SegmentId,
@@ -61,23 +63,24 @@ pub struct RegisterSegment {
 }
 
 /// Arguments of [`Command::SealSegment`](super::Command::SealSegment).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct SealSegment {
     pub segment: SegmentId,
     /// Number of records.
     pub length: u64,
     /// Total size of the segment's frames.
     pub byte_size: u64,
-    /// See [`Sealed::lost`].
-    pub lost: u64,
     /// The proposer's clock, for retention.
     pub sealed_at: WallTime,
     /// Whether the prepared successor becomes active. If false, it is discarded.
     pub activate_prepared: bool,
+    /// See [`Sealed::lost`].
+    #[codec(trailing)]
+    pub lost: u64,
 }
 
 /// Arguments of [`Command::PrepareSegment`](super::Command::PrepareSegment).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct PrepareSegment {
     /// Must have the range's `next_segment_seq`.
     pub segment: SegmentId,
@@ -86,7 +89,7 @@ pub struct PrepareSegment {
 }
 
 /// Arguments of [`Command::SetSegmentReplicas`](super::Command::SetSegmentReplicas).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct SetSegmentReplicas {
     /// Must be sealed.
     pub segment: SegmentId,

@@ -10,20 +10,15 @@
 //! The storage layer's checksum detects disk corruption. This decoder checks logical consistency, so that no
 //! later command runs on invalid state.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use types::codec::{self, Reader, Writer};
-use types::{FenceToken, RaftIndex};
+use bytes::{Bytes, BytesMut};
+use types::codec::{self, Codec, Reader};
 
-use super::ownership::RingView;
 use super::tables::Tables;
-use super::{Export, Vnode, fields};
+use super::{Export, Vnode};
 use crate::machine::Version;
 
 const MAGIC: [u8; 3] = *b"MVN";
 const FORMAT: u8 = 1;
-/// Encoded size of a migration fence: topic id and migration id.
-const MIGRATING_BYTES: usize = 32;
-const TOMBSTONE_BYTES: usize = 24;
 
 /// Why a snapshot or export could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,24 +42,12 @@ impl Vnode {
     pub fn encode_snapshot(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.extend_from_slice(&MAGIC);
-        out.put_u8(FORMAT);
-        out.put_u16(self.version.0);
-        out.put_u64(self.applied.0);
-        out.put_u64(self.ring_view.ring_version);
-        fields::put_ownership(&mut out, self.ring_view.ownership);
-        out.put_u64(self.lease.0);
-        out.put_count(self.migrating.len());
-        for (topic, id) in &self.migrating {
-            out.put_u128(topic.0);
-            out.put_u128(id.0);
-        }
+        (FORMAT, self.version, self.applied).encode_to(&mut out);
+        (self.ring_view, self.lease).encode_to(&mut out);
+        self.migrating.encode_to(&mut out);
         self.tables.encode(&mut out);
         if self.version >= Version(2) {
-            out.put_count(self.tombstones.len());
-        }
-        for (topic, index) in &self.tombstones {
-            out.put_u128(topic.0);
-            out.put_u64(index.0);
+            self.tombstones.encode_to(&mut out);
         }
         out.freeze()
     }
@@ -90,24 +73,11 @@ impl Vnode {
             return Err(Error::UnsupportedVersion(version));
         }
         let mut state = Self::new(version);
-        state.applied = RaftIndex(reader.u64()?);
-        let ring_version = reader.u64()?;
-        state.ring_view = RingView { ring_version, ownership: fields::ownership(&mut reader)? };
-        state.lease = FenceToken(reader.u64()?);
-        let mut order = Ascending::default();
-        for _ in 0..reader.count(MIGRATING_BYTES)? {
-            let topic = fields::topic_id(&mut reader)?;
-            order.check(topic)?;
-            state.migrating.insert(topic, fields::migration_id(&mut reader)?);
-        }
+        (state.applied, state.ring_view, state.lease) = reader.read()?;
+        state.migrating = reader.read()?;
         state.tables = Tables::decode(&mut reader)?;
         if version >= Version(2) {
-            let mut order = Ascending::default();
-            for _ in 0..reader.count(TOMBSTONE_BYTES)? {
-                let topic = fields::topic_id(&mut reader)?;
-                order.check(topic)?;
-                state.tombstones.insert(topic, RaftIndex(reader.u64()?));
-            }
+            state.tombstones = reader.read()?;
         }
         reader.finish()?;
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
@@ -128,31 +98,10 @@ impl Export {
 
     /// Decodes and validates an export.
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
-        let mut reader = Reader::new(bytes);
-        let tables = Tables::decode(&mut reader)?;
-        reader.finish()?;
+        let tables = Reader::read_all(bytes, Tables::decode)?;
         if tables.topics.len() != 1 {
             return Err(Error::Inconsistent("export must contain exactly one topic"));
         }
         Ok(Self { tables })
-    }
-}
-
-/// Rejects duplicate or unsorted rows, so that each state has one encoding.
-pub(super) struct Ascending<K>(Option<K>);
-
-impl<K> Default for Ascending<K> {
-    fn default() -> Self {
-        Self(None)
-    }
-}
-
-impl<K: Ord> Ascending<K> {
-    pub(super) fn check(&mut self, key: K) -> Result<(), Error> {
-        if self.0.as_ref().is_some_and(|last| *last >= key) {
-            return Err(Error::Inconsistent("rows are out of order"));
-        }
-        self.0 = Some(key);
-        Ok(())
     }
 }

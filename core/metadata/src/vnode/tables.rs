@@ -11,15 +11,15 @@
 
 use bytes::BytesMut;
 use types::codec::{Reader, Writer};
-use types::{RangeId, SegmentId, TopicId};
+use types::{RangeId, SegmentId, TopicId, limits};
 
 use super::overlay::is_canonical;
-use super::position::Positions;
+use super::position::{GroupPositions, Positions};
 use super::range::{Prepared, RangeState, Ranges};
-use super::segment::Segments;
-use super::snapshot::{Ascending, Error};
+use super::segment::{Segments, is_valid_replica_set};
+use super::snapshot::Error;
 use super::topic::{TopicState, Topics};
-use super::{Range, Removed, rows};
+use super::{Range, Removed, Sealed, Segment, SegmentState};
 
 /// The rows of a set of topics, with their indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,22 +80,11 @@ impl Tables {
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_count(self.topics.len());
-        for (id, topic) in self.topics.iter() {
-            rows::put_topic(out, id, topic);
-        }
-        out.put_count(self.ranges.len());
-        for (id, range) in self.ranges.iter() {
-            rows::put_range(out, id, range);
-        }
-        out.put_count(self.segments.len());
-        for (id, segment) in self.segments.iter() {
-            rows::put_segment(out, id, segment);
-        }
-        out.put_count(self.positions.iter().count());
-        for (topic, group, committed) in self.positions.iter() {
-            rows::put_position(out, topic, group, committed);
-        }
+        out.put_rows(self.topics.len(), self.topics.iter());
+        out.put_rows(self.ranges.len(), self.ranges.iter());
+        out.put_rows(self.segments.len(), self.segments.iter());
+        let positions = self.positions.iter().map(|(topic, group, row)| ((topic, group.clone()), row));
+        out.put_rows(self.positions.iter().count(), positions);
     }
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
@@ -108,10 +97,8 @@ impl Tables {
     }
 
     fn decode_topics(&mut self, reader: &mut Reader) -> Result<(), Error> {
-        let mut order = Ascending::default();
-        for _ in 0..reader.count(rows::TOPIC_BYTES_MIN)? {
-            let (id, topic) = rows::topic(reader)?;
-            order.check(id)?;
+        for row in reader.rows()? {
+            let (id, topic) = row?;
             if !self.topics.insert(id, topic) {
                 return Err(Error::Inconsistent("duplicate topic name"));
             }
@@ -120,10 +107,8 @@ impl Tables {
     }
 
     fn decode_ranges(&mut self, reader: &mut Reader) -> Result<(), Error> {
-        let mut order = Ascending::default();
-        for _ in 0..reader.count(rows::RANGE_BYTES_MIN)? {
-            let (id, range) = rows::range(reader)?;
-            order.check(id)?;
+        for row in reader.rows()? {
+            let (id, range) = row?;
             self.check_range(id, &range)?;
             self.ranges.insert(id, range);
         }
@@ -186,11 +171,14 @@ impl Tables {
     }
 
     fn decode_segments(&mut self, reader: &mut Reader) -> Result<(), Error> {
-        let mut order = Ascending::default();
         let mut last: Option<(RangeId, Option<types::Offset>)> = None;
-        for _ in 0..reader.count(rows::SEGMENT_BYTES_MIN)? {
-            let (id, segment) = rows::segment(reader)?;
-            order.check(id)?;
+        for row in reader.rows()? {
+            let (id, segment): (SegmentId, Segment) = row?;
+            let overflows = matches!(segment.state, SegmentState::Sealed(Sealed { length, lost, .. })
+                if segment.start.checked_add(length).and_then(|end| end.checked_add(lost)).is_none());
+            if overflows || !is_valid_replica_set(&segment.replicas) {
+                return Err(Error::Inconsistent("invalid segment extent or replica set"));
+            }
             let range = self.ranges.get(id.range).ok_or(Error::Inconsistent("a segment has no range"))?;
             let contiguous = match last {
                 Some((range, end)) if range == id.range => end == Some(segment.start),
@@ -226,10 +214,11 @@ impl Tables {
     }
 
     fn decode_positions(&mut self, reader: &mut Reader) -> Result<(), Error> {
-        let mut order = Ascending::default();
-        for _ in 0..reader.count(rows::POSITION_BYTES_MIN)? {
-            let (topic, group, committed) = rows::position(reader)?;
-            order.check((topic, group.clone()))?;
+        for row in reader.rows()? {
+            let ((topic, group), committed): (_, GroupPositions) = row?;
+            if !(1..=limits::CURSOR_POSITIONS_MAX).contains(&committed.positions.len()) {
+                return Err(Error::Inconsistent("group has no positions or too many"));
+            }
             if !self.are_valid_positions(topic, &committed.positions) || !is_canonical(&committed.positions) {
                 return Err(Error::Inconsistent("a position does not fit its topic"));
             }

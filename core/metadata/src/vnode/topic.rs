@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use types::codec::Codec;
 use types::keyspace::KeyHash;
 use types::{Keyspace, RangeId, RangeSeq, TopicId, TopicName, limits};
 
@@ -13,7 +14,7 @@ use super::{MigrationId, Refusal, Reply};
 use crate::cluster::PolicyName;
 
 /// A row of the topic table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Topic {
     /// Unique among the topics that exist.
     pub name: TopicName,
@@ -31,7 +32,7 @@ pub struct Topic {
 }
 
 /// Arguments of [`Command::CreateTopic`](super::Command::CreateTopic).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct CreateTopic {
     /// The unvalidated topic name.
     pub name: Bytes,
@@ -44,12 +45,12 @@ pub struct CreateTopic {
 }
 
 /// Whether a topic accepts writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub enum TopicState {
     /// Its leaf ranges are active.
-    Active,
+    Active = 1,
     /// Permanently read-only.
-    Sealed,
+    Sealed = 2,
 }
 
 /// The topic table, with an index by name.

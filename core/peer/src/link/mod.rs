@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use types::{ControlPlaneId, Instant, NodeId, limits};
+use types::{ControlPlaneId, Instant, NodeId, VectoredBuf, limits};
 
 pub use calls::CallId;
 pub use inbox::WindowPermit;
@@ -28,7 +28,6 @@ use crate::auth::{Role, Trust};
 use crate::hello::{Peer, PeerIdentity};
 use crate::message::{Category, Kind, Message, kind};
 use crate::refusal::Refusal;
-use crate::rope::Rope;
 use crate::stream::StreamId;
 use frame::{CONNECTION_STREAM, ConnectionFrame, Frame};
 use handshake::{Handshake, Step};
@@ -150,7 +149,7 @@ pub struct Link {
     advertised_features: u64,
     state: State,
     incoming: BytesMut,
-    out: Rope,
+    out: VectoredBuf,
     inbox: Inbox,
     outbox: Outbox,
     outgoing_calls: calls::Outgoing,
@@ -187,7 +186,7 @@ impl Link {
         let advertised_cluster = setup.identity.control_plane;
         let advertised_features = setup.identity.features;
         let (handshake, hello) = Handshake::start(setup, role, expected_peer, deadline);
-        let mut out = Rope::new();
+        let mut out = VectoredBuf::new();
         if let Some(hello) = hello {
             hello.encode(out.fields());
         }
@@ -230,7 +229,7 @@ impl Link {
 
     /// The bytes to send. Advance the buffer by what was written, then call this again. Only a little is
     /// framed in advance, so that urgent messages do not queue behind bulk data.
-    pub fn outgoing(&mut self) -> &mut Rope {
+    pub fn outgoing(&mut self) -> &mut VectoredBuf {
         match self.state {
             State::Handshake(_) | State::Failed(_) => {}
             State::Up => self.fill_output(),
@@ -239,7 +238,7 @@ impl Link {
     }
 
     /// Borrows the outgoing and incoming buffers together.
-    pub fn buffers(&mut self) -> (&mut Rope, &mut BytesMut) {
+    pub fn buffers(&mut self) -> (&mut VectoredBuf, &mut BytesMut) {
         self.outgoing();
         (&mut self.out, &mut self.incoming)
     }
@@ -320,7 +319,7 @@ impl Link {
             State::Handshake(_) | State::Failed(_) => return Err(SendError::NotConnected),
             State::Up => {}
         }
-        let mut bytes = Rope::new();
+        let mut bytes = VectoredBuf::new();
         message.encode(&mut bytes);
         if bytes.remaining() > stream.class().message_bytes_max() {
             return Err(SendError::TooLarge);

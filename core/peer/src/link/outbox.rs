@@ -10,10 +10,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use bytes::{Buf, BufMut};
-use types::limits;
+use types::{VectoredBuf, limits};
 
 use super::frame::{self, CONTINUATION, HEADER_BYTES, MESSAGE_HEADER_BYTES};
-use crate::rope::Rope;
 use crate::stream::{Class, StreamId};
 
 /// Fixed window cost per message, which bounds the number of small messages in flight.
@@ -29,14 +28,14 @@ pub(super) fn window_cost(bytes: usize) -> u64 {
 struct QueuedMessage {
     kind: u16,
     call: u32,
-    bytes: Rope,
+    bytes: VectoredBuf,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     messages: VecDeque<QueuedMessage>,
     /// The unsent remainder of the message in progress.
-    partial: Option<Rope>,
+    partial: Option<VectoredBuf>,
     /// Window cost of started messages that the peer has not credited yet.
     in_flight: u64,
 }
@@ -69,7 +68,7 @@ impl Outbox {
     }
 
     /// Queues a message on its stream. Returns `false` if the outbox is full.
-    pub(super) fn push(&mut self, stream: StreamId, kind: u16, call: u32, bytes: Rope) -> bool {
+    pub(super) fn push(&mut self, stream: StreamId, kind: u16, call: u32, bytes: VectoredBuf) -> bool {
         let size = bytes.remaining() + MESSAGE_OVERHEAD as usize;
         if self.bytes + size > self.bytes_max.unwrap_or(limits::PEER_QUEUE_BYTES_MAX) {
             return false;
@@ -87,7 +86,7 @@ impl Outbox {
     }
 
     /// Appends frames until `out` reaches `PEER_OUT_BYTES` or no stream is ready.
-    pub(super) fn fill(&mut self, out: &mut Rope) {
+    pub(super) fn fill(&mut self, out: &mut VectoredBuf) {
         while out.remaining() < limits::PEER_OUT_BYTES {
             let Some(stream) = self.next_stream() else { return };
             self.put_frame(stream, out);
@@ -118,7 +117,7 @@ impl Outbox {
         ready.next().map(|(stream, _)| *stream)
     }
 
-    fn put_frame(&mut self, stream: StreamId, out: &mut Rope) {
+    fn put_frame(&mut self, stream: StreamId, out: &mut VectoredBuf) {
         let queue = self.queues.get_mut(&stream).expect("a scheduled stream has a queue");
         let (mut rest, capacity, kind) = match queue.partial.take() {
             Some(rest) => (rest, limits::PEER_CHUNK_BYTES, CONTINUATION),
@@ -154,8 +153,8 @@ mod tests {
 
     use super::*;
 
-    fn rope(bytes: usize) -> Rope {
-        let mut rope = Rope::new();
+    fn rope(bytes: usize) -> VectoredBuf {
+        let mut rope = VectoredBuf::new();
         rope.push_shared(Bytes::from(vec![1; bytes]));
         rope
     }
@@ -166,9 +165,9 @@ mod tests {
 
     /// Fills one output buffer and returns the stream of each frame.
     fn order(outbox: &mut Outbox) -> Vec<StreamId> {
-        let mut out = Rope::new();
+        let mut out = VectoredBuf::new();
         outbox.fill(&mut out);
-        let mut bytes = BytesMut::from(&out.into_bytes()[..]);
+        let mut bytes = BytesMut::from(&out.copy_to_bytes(out.remaining())[..]);
         let mut order = Vec::new();
         while let Some(frame) = frame::take(&mut bytes, limits::PEER_CHUNK_BYTES).unwrap() {
             order.push(StreamId::from_number(frame.stream).unwrap());

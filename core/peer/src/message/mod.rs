@@ -3,86 +3,87 @@
 //! This module defines each message, its kind number and its default stream. Raft messages, commands and
 //! client requests are carried as opaque slices. Framing, calls and flow control are in `link`.
 
-mod codec;
 pub mod group;
 pub(crate) mod kind;
 pub mod load;
 pub mod primary;
 pub mod replica;
 
-use std::collections::BTreeMap;
+use bytes::Bytes;
+use types::codec::{self, Codec, Length, Variants};
+use types::{FenceToken, Instant, NodeId, RaftIndex, Term, VectoredBuf, VnodeId, WallTime, limits};
 
-use bytes::{Buf as _, Bytes};
-use types::{ControlPlaneId, FenceToken, Incarnation, Instant, NodeId, RaftIndex, Term, VnodeId, WallTime};
+pub use kind::Category;
 
-pub use kind::{Category, Kind};
-
-use crate::rope::Rope;
 use crate::stream::{Class, StreamId};
 
-/// A node-to-node message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A node-to-node message. The discriminant is its kind number; 0x1003 is reserved.
+#[derive(Clone, Debug, PartialEq, Eq, Variants)]
+#[codec(kind = Kind)]
+#[repr(u16)]
 pub enum Message {
     /// A non-empty, ordered batch of Raft messages for any Raft groups.
     ///
     /// Single-group batches (log entries) stay in order per group. Multi-group batches (heartbeats) use a
     /// separate stream, so neither kind blocks the other.
-    Raft(Vec<RaftGroupMessage>),
+    Raft(#[codec(len = 1..=limits::PEER_BATCH_MESSAGES_MAX)] Vec<RaftGroupMessage>) = 0x1001,
     /// A large Raft message that fits the bulk streams' size limit.
-    RaftBulk(RaftGroupMessage),
-    /// The sender's attributes. Sent when the connection comes up and after every change.
-    Attributes(Attributes),
+    RaftBulk(RaftGroupMessage) = 0x1002,
     /// A client request, forwarded to a node that can serve it.
-    Forward(Forward),
-    ForwardReply(ForwardReply),
+    Forward(Forward) = 0x2001,
+    ForwardReply(ForwardReply) = 0x3001,
     /// Long-polls for the entries that a vnode has applied.
-    Observe(Observe),
-    ObserveReply(ObserveReply),
+    Observe(Observe) = 0x2002,
+    ObserveReply(ObserveReply) = 0x3002,
     /// Proposes a command to a vnode's leader.
-    Propose(Propose),
-    ProposeReply(ProposeReply),
+    Propose(Propose) = 0x2003,
+    ProposeReply(ProposeReply) = 0x3003,
     /// Asks a vnode's leader for the index that a linearizable read must wait for.
     ReadIndex {
         vnode: VnodeId,
-    },
-    ReadIndexReply(ReadIndexReply),
+    } = 0x2004,
+    ReadIndexReply(ReadIndexReply) = 0x3004,
     /// A request to a segment replica on the receiver.
-    Replica(replica::ReplicaRequest),
-    ReplicaReply(replica::Reply),
+    Replica(replica::ReplicaRequest) = 0x2005,
+    ReplicaReply(replica::Reply) = 0x3005,
     /// Asks the primary of a range to append records.
-    Append(primary::Append),
-    AppendReply(primary::AppendReply),
+    Append(primary::Append) = 0x2006,
+    AppendReply(primary::AppendReply) = 0x3006,
     /// Long-polls a range's primary for the high watermark.
-    Watermark(primary::WatermarkRequest),
-    WatermarkReply(primary::WatermarkReply),
+    Watermark(primary::WatermarkRequest) = 0x2007,
+    WatermarkReply(primary::WatermarkReply) = 0x3007,
     /// Notifies a node that its members of a consumer group must refresh their assignments.
-    AssignmentChanged(group::AssignmentChanged),
+    AssignmentChanged(group::AssignmentChanged) = 0x1004,
     /// A non-empty batch of heartbeats for consumer groups that the receiver coordinates.
-    MemberHeartbeats(Vec<group::MemberHeartbeat>),
+    MemberHeartbeats(
+        #[codec(len = 1..=limits::HEARTBEAT_MEMBERS_MAX, with = group::WithClaims)]
+        Vec<group::MemberHeartbeat>,
+    ) = 0x2008,
     /// One status per heartbeat, in the same order.
-    MemberHeartbeatReply(Vec<group::MemberStatus>),
+    MemberHeartbeatReply(#[codec(len = ..=limits::HEARTBEAT_MEMBERS_MAX)] Vec<group::MemberStatus>) = 0x3008,
     /// Asks a consumer group's coordinator to commit a member's positions.
-    MemberCommit(group::MemberCommit),
-    CommitReply(group::CommitReply),
+    MemberCommit(group::MemberCommit) = 0x2009,
+    CommitReply(group::CommitReply) = 0x3009,
     /// Asks a consumer group's coordinator for the member list.
-    Members(group::GroupKey),
-    MembersReply(group::MembersReply),
+    Members(group::GroupKey) = 0x200a,
+    MembersReply(group::MembersReply) = 0x300a,
     /// Asks whether consumers on the receiver use a group without being its members.
-    Readers(group::GroupKey),
-    ReadersReply(bool),
+    Readers(group::GroupKey) = 0x200b,
+    ReadersReply(bool) = 0x300b,
     /// A non-empty batch of load reports for ranges whose vnode the receiver leads.
-    Loads(Vec<load::Load>),
+    Loads(#[codec(len = 1..=limits::LOADS_PER_MESSAGE_MAX)] Vec<load::Load>) = 0x1005,
     /// Asks for a [`ClockSample`]. Carries the sender's monotonic time, which the receiver only echoes.
-    ClockProbe(Instant),
-    ClockSample(ClockSample),
-    Heartbeat(Heartbeat),
-    TraceParent(primary::TraceParent),
+    ClockProbe(Instant) = 0x1006,
+    ClockSample(ClockSample) = 0x1007,
+    Heartbeat(Heartbeat) = 0x100c,
+    TraceParent(primary::TraceParent) = 0x1010,
     /// A packet of the failure detector. Nodes with TLS send it here instead of over UDP.
-    Gossip(Bytes),
+    Gossip(#[codec(len = ..=limits::MEMBER_PACKET_BYTES_MAX)] Bytes) = 0x1011,
 }
 
 /// Shows that the sender's core runs, and reports its storage. Sent on connect, on change and every second.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+#[codec(valid = Self::is_valid)]
 pub struct Heartbeat {
     /// The sender ignores all other messages, and must be treated as dead.
     pub withdrawn: bool,
@@ -100,10 +101,14 @@ impl Heartbeat {
     /// The hello feature bit of a node that sends heartbeats.
     pub const FEATURE: u64 = 1;
     pub const FAULT_BYTES_MAX: usize = 4096;
+
+    fn is_valid(&self) -> bool {
+        self.fault.as_ref().is_none_or(|fault| fault.len() <= Self::FAULT_BYTES_MAX)
+    }
 }
 
 /// A node's clocks, sent in answer to [`Message::ClockProbe`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct ClockSample {
     /// Echoed from the probe, to measure the round trip.
     pub probed_at: Instant,
@@ -114,39 +119,20 @@ pub struct ClockSample {
 }
 
 /// An encoded Raft message and the Raft group it belongs to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct RaftGroupMessage {
     pub vnode: VnodeId,
+    #[codec(len = ..=limits::RAFT_MESSAGE_BYTES_MAX)]
     pub message: Bytes,
 }
 
-/// What a node advertises about itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attributes {
-    /// The node's current cluster, if it has joined one.
-    pub control_plane: Option<ControlPlaneId>,
-    /// Attributes from a lower incarnation are stale.
-    pub incarnation: Incarnation,
-    /// Printable ASCII.
-    pub name: String,
-    /// Peer address, as `host:port`.
-    pub address: String,
-    /// Placement attributes.
-    pub attributes: BTreeMap<Bytes, Bytes>,
-    /// The feature flags that the node's build supports, sorted.
-    pub capabilities: Vec<Bytes>,
-    /// The newest ring version the node knows.
-    pub ring_version: u64,
-    /// The vnodes that the node leads, with their terms.
-    pub led_vnodes: BTreeMap<VnodeId, Term>,
-}
-
 /// A forwarded client request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Forward {
     /// The client's session on the forwarding node. Requests of one session stay in order.
     pub session: u64,
     /// The session's user; empty if there is none.
+    #[codec(len = ..=limits::USER_NAME_BYTES_MAX)]
     pub user: Bytes,
     /// The user and ACL revision that the sender authorized against. A lagging receiver catches up first.
     pub revision: u64,
@@ -154,21 +140,23 @@ pub struct Forward {
 }
 
 /// The outcome of a forwarded request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum ForwardReply {
     /// The encoded response for the client.
-    Response(Bytes),
+    Response(Bytes) = 0,
     /// Not executed: the receiver does not serve this request.
     NotServed {
         /// The node that does, if known.
         hint: Option<NodeId>,
-    },
+    } = 1,
     /// Not executed: the receiver is overloaded.
-    Overloaded,
+    Overloaded = 2,
 }
 
 /// A long poll for a vnode's applied entries. A non-member observes a Raft group by repeating this request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[codec(valid = Self::is_valid)]
 pub struct Observe {
     pub vnode: VnodeId,
     /// The first entry the observer has not applied.
@@ -179,95 +167,124 @@ pub struct Observe {
     pub wait_ms: u32,
 }
 
+impl Observe {
+    fn is_valid(&self) -> bool {
+        self.from.is_bounded() && self.snapshot_progress.is_none_or(|(index, _)| index.is_bounded())
+    }
+}
+
 /// The reply to [`Observe`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+#[codec(valid = Self::is_valid)]
 pub enum ObserveReply {
     /// Contiguous entries from the requested index, each with its term. Empty if the long poll timed out.
-    Entries(Vec<(Term, Bytes)>),
+    Entries(#[codec(len = ..=limits::PEER_BATCH_MESSAGES_MAX)] Vec<(Term, Bytes)>) = 0,
     /// A snapshot chunk, sent when the requested entries are no longer retained. Chunks arrive in order and
     /// without gaps.
     SnapshotChunk {
         /// The last entry included in the snapshot.
+        #[codec(valid = RaftIndex::is_bounded)]
         index: RaftIndex,
         /// Size of the whole snapshot, in bytes.
         total: u64,
         /// Byte offset of this chunk. The chunk ends at or before `total`.
         offset: u64,
         bytes: Bytes,
-    },
+    } = 1,
     /// The receiver has no replica of the vnode.
     NotHosted {
         /// The vnode's leader, if known.
         hint: Option<NodeId>,
-    },
+    } = 2,
     /// The receiver has too many observers.
-    Overloaded,
+    Overloaded = 3,
+}
+
+impl ObserveReply {
+    fn is_valid(&self) -> bool {
+        let Self::SnapshotChunk { total, offset, bytes, .. } = self else { return true };
+        *total <= limits::RAFT_SNAPSHOT_BYTES_MAX as u64
+            && offset.checked_add(bytes.len() as u64).is_some_and(|end| end <= *total)
+    }
 }
 
 /// A command for the leader of a vnode.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Propose {
     pub vnode: VnodeId,
     /// The proposer's lease token. The command is refused if a newer lease was granted.
     pub fence: Option<FenceToken>,
+    #[codec(len = ..=limits::RAFT_COMMAND_BYTES_MAX)]
     pub command: Bytes,
 }
 
 /// The outcome of a proposal.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum ProposeReply {
     /// Committed and applied.
     Applied {
         /// The command's log index.
+        #[codec(valid = RaftIndex::is_bounded)]
         index: RaftIndex,
         /// The state machine's encoded reply.
         reply: Bytes,
-    },
+    } = 0,
     /// Not proposed: the receiver is not the leader.
     NotLeader {
         /// The leader, if known.
         hint: Option<NodeId>,
-    },
+    } = 1,
     /// The outcome is unknown: the command may have been applied, or may still be.
-    Unknown,
+    Unknown = 2,
     /// Not proposed.
-    Refused(ProposeRefusal),
+    Refused(ProposeRefusal) = 3,
 }
 
 /// Why a node refused a proposal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub enum ProposeRefusal {
     /// The receiver has no replica of the vnode.
-    NoVnode,
-    Overloaded,
+    NoVnode = 0,
+    Overloaded = 1,
     /// A newer lease was granted.
-    Fenced,
+    Fenced = 2,
     /// The command exceeds the size limit.
-    TooLarge,
+    TooLarge = 3,
 }
 
 /// The reply to [`Message::ReadIndex`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum ReadIndexReply {
     /// The reader must apply up to this index, inclusive.
-    Ready(RaftIndex),
+    Ready(#[codec(valid = RaftIndex::is_bounded)] RaftIndex) = 0,
     /// The receiver is not the leader.
     NotLeader {
         /// The leader, if known.
         hint: Option<NodeId>,
-    },
+    } = 1,
     /// Too many reads are pending, or no quorum responded.
-    Overloaded,
+    Overloaded = 2,
 }
 
 impl Message {
+    /// Encodes the message body, without its kind. Opaque slices are shared, not copied.
+    pub fn encode(&self, out: &mut VectoredBuf) {
+        self.encode_fields(out);
+    }
+
+    /// Decodes a message body of `kind` and rejects trailing bytes.
+    pub fn decode(kind: Kind, bytes: Bytes) -> codec::Result<Self> {
+        Self::decode_fields(kind, bytes)
+    }
+
     /// Whether the encoded message is within its default stream's size limit. Oversized messages are never
     /// sent, so senders must ensure this.
     #[must_use]
     pub fn fits_stream(&self) -> bool {
-        let mut bytes = Rope::new();
-        self.encode(&mut bytes);
-        bytes.remaining() <= self.stream().class().message_bytes_max()
+        Length::of(|out| self.encode_fields(out)) <= self.stream().class().message_bytes_max()
     }
 
     /// The message's default stream. Replies use their request's stream instead.
@@ -278,16 +295,12 @@ impl Message {
             Self::Raft(batch) => match batch.as_slice() {
                 // Lane 0 is reserved for multi-group batches, which are small.
                 [first, rest @ ..] if rest.iter().all(|other| other.vnode == first.vnode) => {
-                    let lanes = u64::from(types::limits::PEER_LANES_MAX) - 1;
+                    let lanes = u64::from(limits::PEER_LANES_MAX) - 1;
                     StreamId::for_key(Class::Control, 1 + first.vnode.0 % lanes)
                 }
                 _ => StreamId::for_key(Class::Control, 0),
             },
-            Self::Attributes(_)
-            | Self::ClockProbe(_)
-            | Self::ClockSample(_)
-            | Self::Heartbeat(_)
-            | Self::Gossip(_) => {
+            Self::ClockProbe(_) | Self::ClockSample(_) | Self::Heartbeat(_) | Self::Gossip(_) => {
                 StreamId::for_key(Class::Control, 0)
             }
             Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),
@@ -295,26 +308,16 @@ impl Message {
             Self::Observe(observe) => StreamId::for_key(Class::Bulk, observe.vnode.0),
             Self::Propose(propose) => request_stream(propose.vnode),
             Self::ReadIndex { vnode } => request_stream(*vnode),
-            Self::Replica(request) => StreamId::for_key(if request.bulk { Class::Bulk } else { Class::Request }, request.lane()),
+            Self::Replica(request) => {
+                StreamId::for_key(if request.bulk { Class::Bulk } else { Class::Request }, request.lane())
+            }
             Self::Append(append) => StreamId::for_key(Class::Request, primary::lane(append.range)),
             Self::TraceParent(parent) => StreamId::for_key(Class::Request, primary::lane(parent.range)),
-            Self::Watermark(request) => StreamId::for_key(Class::Request, primary::lane(request.segment.range)),
-            Self::ForwardReply(_)
-            | Self::ObserveReply(_)
-            | Self::ProposeReply(_)
-            | Self::ReadIndexReply(_)
-            | Self::ReplicaReply(_)
-            | Self::AppendReply(_)
-            | Self::WatermarkReply(_)
+            Self::Watermark(request) => {
+                StreamId::for_key(Class::Request, primary::lane(request.segment.range))
+            }
             // Consumer group messages share one stream, so that joins and leaves stay in order.
-            | Self::AssignmentChanged(_)
-            | Self::MemberHeartbeats(_)
-            | Self::MemberHeartbeatReply(_)
-            | Self::MemberCommit(_)
-            | Self::CommitReply(_)
-            | Self::Members(_)
-            | Self::MembersReply(_) | Self::Readers(_) | Self::ReadersReply(_)
-            | Self::Loads(_) => StreamId::for_key(Class::Request, 0),
+            _ => StreamId::for_key(Class::Request, 0),
         }
     }
 }

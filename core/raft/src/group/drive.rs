@@ -45,8 +45,6 @@ impl Group {
             // A leader need not wait for its own entries to be durable. Its term must be, though, and is not
             // yet if it was elected by its own vote alone.
             let after_persist = self.persists.durable().term < Term(message.term);
-            #[cfg(feature = "mutants")]
-            let after_persist = after_persist && !self.config.has_mutant(crate::mutants::Mutant::LeadEarly);
             self.send(message, after_persist, out);
         }
         for message in ready.take_persisted_messages() {
@@ -58,8 +56,6 @@ impl Group {
         let committed = ready.take_committed_entries();
         self.engine.advance_append_async(ready);
         let is_done = !must_persist && self.persists.attach_ready(ready_number);
-        #[cfg(feature = "mutants")]
-        let is_done = is_done || self.config.has_mutant(crate::mutants::Mutant::CountUnpersisted);
         if is_done {
             self.engine.on_persist_ready(ready_number);
         }
@@ -78,8 +74,6 @@ impl Group {
     /// The current hard state, which may not be durable yet.
     pub(super) fn hard_state(&self) -> HardState {
         let hard = self.engine.raft.hard_state();
-        #[cfg(feature = "mutants")]
-        let hard = self.mutate_hard_state(hard);
         let voted_for = (hard.vote != NO_REPLICA).then(|| NodeId(hard.vote.into()));
         HardState { term: Term(hard.term), voted_for, commit: RaftIndex(hard.commit) }
     }
@@ -92,8 +86,6 @@ impl Group {
         let Some(node) = self.node_of(to) else { return };
         let Some(message) = message_from_engine(&message, self.me) else { return };
         let send = Action::Send { to: node, message };
-        #[cfg(feature = "mutants")]
-        let after_persist = after_persist && !self.config.has_mutant(crate::mutants::Mutant::SendEarly);
         if after_persist {
             self.persists.send_after(send, out);
         } else {

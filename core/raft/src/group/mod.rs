@@ -35,8 +35,6 @@ use types::{NodeId, RaftIndex, Term, limits, quorum};
 use crate::engine::{Engine, StateRole};
 use crate::event::{Action, Entry, EntryId, Event, HardState, ProposalId, Refusal, Role, SnapshotMark};
 use crate::members::{Member, MemberRole, Members, ReplicaId};
-#[cfg(feature = "mutants")]
-use crate::mutants::Mutant;
 use election::Election;
 use persist_queue::PersistQueue;
 use reads::Reads;
@@ -66,9 +64,6 @@ pub struct Config {
     pub snapshot_entries: u64,
     /// Snapshot bytes per message, from 1 to [`types::limits::RAFT_SNAPSHOT_CHUNK_BYTES`].
     pub snapshot_chunk_bytes: usize,
-    /// The deliberately injected bug, if any.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Mutant>,
 }
 
 impl Config {
@@ -91,14 +86,7 @@ impl Config {
             snapshot_bytes: 8 * 1024 * 1024,
             snapshot_entries: 10_000,
             snapshot_chunk_bytes: limits::RAFT_SNAPSHOT_CHUNK_BYTES,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
-    }
-
-    #[cfg(feature = "mutants")]
-    pub(crate) fn has_mutant(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
     }
 }
 
@@ -314,11 +302,6 @@ impl Group {
             && self.persists.durable().commit >= self.members_since;
         let committed_count = self.peers().filter(has_committed).count() + usize::from(self_committed);
         has_left && self.is_ready() && committed_count >= quorum::ack_count(self.members.voters().count())
-    }
-
-    #[cfg(feature = "mutants")]
-    pub(crate) fn config(&self) -> &Config {
-        &self.config
     }
 
     fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {

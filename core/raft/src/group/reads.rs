@@ -80,13 +80,6 @@ impl Group {
         reads.rounds += 1;
         std::mem::swap(&mut reads.waiting, &mut reads.in_flight);
         let context = reads.rounds.to_be_bytes();
-        #[cfg(feature = "mutants")]
-        if self.config.has_mutant(crate::mutants::Mutant::ReadWithoutQuorum) {
-            let index = self.commit();
-            self.reads.on_confirmed(&context, index);
-            self.engine.raft.ping();
-            return true;
-        }
         self.engine.read_index(context.to_vec());
         true
     }

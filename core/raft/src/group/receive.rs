@@ -86,12 +86,6 @@ impl Group {
 
     fn check(&self, message: &Message) -> Validation {
         let Message { from, to, term, body } = message;
-        #[cfg(feature = "mutants")]
-        let to = if self.config.has_mutant(crate::mutants::Mutant::IgnoreIncarnation) {
-            &self.me.replica
-        } else {
-            to
-        };
         // The message may be for a previous replica on this node.
         if *to != self.me.replica || from.replica == self.me.replica {
             return Validation::Drop;

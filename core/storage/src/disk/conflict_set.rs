@@ -1,7 +1,7 @@
 //! Computes the files and directories a job touches. Jobs with disjoint sets may run concurrently or be
 //! reordered.
 //!
-//! Every disk implementation uses this module for the concurrency and bypass rules of the contract.
+//! The scheduler uses this module for the concurrency and bypass rules of the contract.
 
 use std::collections::BTreeSet;
 

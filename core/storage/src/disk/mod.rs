@@ -2,10 +2,10 @@
 //!
 //! A [`Job`] is a list of steps that run in order until one fails. Each job produces one [`Completion`].
 //! There is one `Disk` per data directory. The real disk, the simulated disk and all callers share the
-//! contract below, which the `conformance` suite checks.
+//! contract below, which the `conformance` suite checks. Both disks run the same [`scheduler`].
 //!
 //! **Ordering.** Jobs take effect and complete in submission order, with the exceptions below. A read-only
-//! job ([`Step::is_read_only`]) is unordered: it runs concurrently with other jobs at any time between
+//! job ([`Job::is_read_only`]) is unordered: it runs concurrently with other jobs at any time between
 //! submission and completion, and sees the full effect of every previously *completed* job. A file may be
 //! read only after the job that opened it has completed.
 //!
@@ -42,6 +42,7 @@
 mod conflict_set;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+pub mod scheduler;
 
 use std::fmt;
 use std::sync::Arc;
@@ -127,6 +128,14 @@ pub struct Job {
     pub steps: Vec<Step>,
 }
 
+impl Job {
+    /// Whether the job modifies nothing, which exempts it from ordering.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.steps.iter().all(Step::is_read_only)
+    }
+}
+
 /// A single disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -187,24 +196,10 @@ pub enum Step {
 }
 
 impl Step {
-    /// Whether the step modifies nothing. A job made only of such steps is exempt from ordering.
+    /// Whether the step modifies nothing.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        match self {
-            Self::Read { .. } | Self::List(_) => true,
-            Self::CreateDir(_)
-            | Self::RemoveDir(_)
-            | Self::SyncDir(_)
-            | Self::Open { .. }
-            | Self::Create { .. }
-            | Self::Close(_)
-            | Self::Write { .. }
-            | Self::Zero { .. }
-            | Self::Sync(_)
-            | Self::Truncate { .. }
-            | Self::Rename { .. }
-            | Self::Remove(_) => false,
-        }
+        matches!(self, Self::Read { .. } | Self::List(_))
     }
 }
 

@@ -127,11 +127,7 @@ impl RaftLog {
         let waiters = records.into_iter().filter_map(|record| record.waiter).collect();
         self.flush = Some(Flush { waiters, end, retentions, is_mark });
         let write = Step::Write { file, at, data: vec![data.freeze()] };
-        let mut steps = vec![write];
-        if !self.skips_sync() {
-            steps.push(Step::Sync(file));
-        }
-        self.submit(Task::Flush, steps, out);
+        self.submit(Task::Flush, vec![write, Step::Sync(file)], out);
     }
 
     /// Assigns all accepted changes to the file `sequence`, and returns what their groups need afterwards.
@@ -192,16 +188,5 @@ impl RaftLog {
         self.remove_oldest(out);
         self.retry_preallocation(false, out);
         self.flush(out);
-    }
-
-    #[cfg(feature = "mutants")]
-    fn skips_sync(&self) -> bool {
-        self.config.mutants.skip_sync
-    }
-
-    #[cfg(not(feature = "mutants"))]
-    #[allow(clippy::unused_self)]
-    fn skips_sync(&self) -> bool {
-        false
     }
 }

@@ -55,8 +55,6 @@ use types::{RaftIndex, Term, VnodeId};
 
 pub use fresh::fresh_directory;
 pub use recovery::salvage::{SalvagedGroup, SalvagedLog};
-#[cfg(feature = "mutants")]
-pub use request::Mutants;
 pub use request::{
     Action, Append, Config, Entry, Error, Gauges, GroupView, HardState, LogEvent, Reply, SnapshotMark,
     StartError, Status,

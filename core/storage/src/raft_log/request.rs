@@ -19,35 +19,12 @@ pub struct Config {
     pub compact_bytes_max: usize,
     /// Seeds the salts of new log files. Must be freshly generated for each process.
     pub seed: u64,
-    #[cfg(feature = "mutants")]
-    pub mutants: Mutants,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self {
-            file_bytes: 16 * 1024 * 1024,
-            files_max: 4,
-            compact_bytes_max: 1024 * 1024,
-            seed: 0,
-            #[cfg(feature = "mutants")]
-            mutants: Mutants::default(),
-        }
+        Self { file_bytes: 16 * 1024 * 1024, files_max: 4, compact_bytes_max: 1024 * 1024, seed: 0 }
     }
-}
-
-/// Deliberately injected bugs that the simulator must detect.
-#[cfg(feature = "mutants")]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mutants {
-    /// Flushes are acknowledged without an fsync.
-    pub skip_sync: bool,
-    /// Recovery treats the first bad record as a torn tail, wherever it is.
-    pub truncate_at_first_bad: bool,
-    /// A snapshot is recorded before its directory entry is durable.
-    pub skip_snapshot_dir_sync: bool,
-    /// Recovery appends over a torn tail without zeroing it first.
-    pub skip_zeroing: bool,
 }
 
 /// A Raft log entry.

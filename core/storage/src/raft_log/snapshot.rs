@@ -79,7 +79,6 @@ impl RaftLog {
 
     /// Writes the next chunk. The job for the last chunk also renames the file.
     fn write_next_chunk(&mut self, group: VnodeId, mut steps: Vec<Step>, out: &mut Vec<Action>) {
-        let skips_dir_sync = self.skips_snapshot_dir_sync();
         let Some(save) = self.snapshots.saves.get_mut(&group) else { return };
         let end = save.data.len().min(save.at + limits::SCAN_WINDOW_BYTES);
         let chunk = save.data.slice(save.at..end);
@@ -93,10 +92,8 @@ impl RaftLog {
             let (from, to) =
                 (names::temp_snapshot(group, save.mark.index), names::snapshot(group, save.mark.index));
             steps.extend([Step::Close(save.file), Step::Rename { from, to }]);
-            if !skips_dir_sync {
-                save.dir_sync_step = Some(steps.len());
-                steps.push(Step::SyncDir(None));
-            }
+            save.dir_sync_step = Some(steps.len());
+            steps.push(Step::SyncDir(None));
         }
         self.submit(Task::Save(group), steps, out);
     }
@@ -257,16 +254,5 @@ impl RaftLog {
             out.push(Action::LogEvent(LogEvent::GroupDamaged { group, detail }));
         }
         Reply::Failed(Error::Damaged)
-    }
-
-    #[cfg(feature = "mutants")]
-    fn skips_snapshot_dir_sync(&self) -> bool {
-        self.config.mutants.skip_snapshot_dir_sync
-    }
-
-    #[cfg(not(feature = "mutants"))]
-    #[allow(clippy::unused_self)]
-    fn skips_snapshot_dir_sync(&self) -> bool {
-        false
     }
 }

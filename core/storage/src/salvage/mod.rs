@@ -26,7 +26,7 @@ pub struct Journal(JournalContents);
 impl Journal {
     /// Parses both files. `load` returns a file's content, which is empty if the file is missing.
     pub fn parse(load: impl FnMut(Path) -> Bytes) -> Self {
-        Self(JournalContents::read([0, 1].map(journal::Journal::path).map(load), false))
+        Self(JournalContents::read([0, 1].map(journal::Journal::path).map(load)))
     }
 
     /// Whether fsynced frames of unknown replicas are lost.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use types::limits;
 
 use super::Interval;
-use crate::mutants::Mutant;
 
 /// Limits and tuning for one store. The defaults come from [`types::limits`].
 #[derive(Clone, Debug)]
@@ -53,9 +52,6 @@ pub struct Config {
     pub journal_replicas_min: usize,
     /// A replica with more than this to write bypasses the journal and gets its own write and fsync.
     pub journal_write_bytes_max: u64,
-    #[cfg(feature = "mutants")]
-    /// The deliberately injected bug, if any.
-    pub mutant: Option<Mutant>,
 }
 
 impl Default for Config {
@@ -81,23 +77,6 @@ impl Default for Config {
             journal_bytes: limits::JOURNAL_BYTES,
             journal_replicas_min: limits::JOURNAL_REPLICAS_MIN,
             journal_write_bytes_max: limits::JOURNAL_WRITE_BYTES_MAX,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
-    }
-}
-
-impl Config {
-    /// Whether this mutant is enabled.
-    #[cfg(feature = "mutants")]
-    pub(crate) fn has_mutant(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
-    }
-
-    /// Mutants are compiled out of this build.
-    #[cfg(not(feature = "mutants"))]
-    #[expect(clippy::unused_self, reason = "keeps the signature identical in both builds")]
-    pub(crate) fn has_mutant(&self, _: Mutant) -> bool {
-        false
     }
 }

@@ -17,7 +17,6 @@ use super::journal::{Journal, JournalRecord, State};
 use super::shared_state::{JobOwner, SharedState};
 use crate::disk::{self, Output, Step};
 use crate::format::journal::HEADER_BYTES;
-use crate::mutants::Mutant;
 
 /// One flush group may use at most `open_replicas_max / OPEN_FILES_DIVISOR` files.
 const OPEN_FILES_DIVISOR: usize = 4;
@@ -160,9 +159,8 @@ impl Store {
                 records.push(JournalRecord { segment, nonce, position, boundary, data });
             }
         }
-        let sync = !self.shared.config.has_mutant(Mutant::SkipSync);
         let salt = self.shared.new_salt();
-        let (steps, journal_end, file_index) = self.shared.journal.write(&records, sync, salt);
+        let (steps, journal_end, file_index) = self.shared.journal.write(&records, salt);
         for record in &records {
             if let Some(replica) = self.replicas.get_mut(&record.segment) {
                 replica.set_journaled(file_index, record.boundary);

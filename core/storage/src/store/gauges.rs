@@ -1,6 +1,5 @@
 //! Store metrics for operators. No store logic depends on them.
 
-use super::replica::Replica;
 use super::{DamageClass, State, Status, Store};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,14 +75,7 @@ impl DamageCounts {
 }
 
 impl Store {
-    #[must_use]
-    pub fn totals(&self) -> Totals {
-        self.shared.totals
-    }
-
-    /// Current gauges. Takes time linear in the number of replicas and performs no I/O.
-    #[must_use]
-    pub fn gauges(&self) -> Gauges {
+    pub(super) fn sample_gauges(&self) -> Gauges {
         let shared = &self.shared;
         let mut gauges = Gauges {
             replicas: self.replicas.len(),
@@ -97,14 +89,17 @@ impl Store {
             preallocated_files: shared.prealloc.ready.len(),
             ..Gauges::default()
         };
-        self.replicas.values().for_each(|replica| gauges.add(replica));
+        self.replicas.values().for_each(|replica| {
+            gauges.count(replica.status());
+            replica.add_to_gauges(&mut gauges);
+        });
         gauges
     }
 }
 
 impl Gauges {
-    fn add(&mut self, replica: &Replica) {
-        match replica.status() {
+    pub(super) fn count(&mut self, status: Status) {
+        match status {
             Status::Present(extent) => match extent.state {
                 State::Active => self.active += 1,
                 State::Sealed => {}
@@ -114,6 +109,5 @@ impl Gauges {
             Status::MetaPending | Status::Unreadable => self.unreadable += 1,
             Status::Creating | Status::Deleting => {}
         }
-        replica.add_to_gauges(self);
     }
 }

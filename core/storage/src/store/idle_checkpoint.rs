@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use types::{Instant, SegmentId, limits};
 
+use super::Store;
 use super::shared_state::SharedState;
-use super::{Action, Store};
 
 /// Maximum checkpoints per tick.
 const PER_TICK: usize = 32;
@@ -41,11 +41,10 @@ impl SharedState {
 impl Store {
     /// Checkpoints without waiting for idleness, so that corruption of the last flush while the node is down
     /// is not mistaken for a torn write.
-    pub fn checkpoint_for_shutdown(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn checkpoint_now(&mut self) {
         for segment in self.shared.needs_checkpoint.keys().copied().take(AT_SHUTDOWN).collect::<Vec<_>>() {
             self.with_replica(segment, |replica, shared| replica.checkpoint(shared));
         }
-        self.finish_step(out);
     }
 
     /// Selects the replicas that are due and starts their checkpoints, unless some from the last tick are

@@ -19,7 +19,6 @@ use crate::format::batch::Nonce;
 use crate::format::journal::{
     FileHeader, HEADER_BYTES, Header, JournalPosition, RECORDS_AT, SECOND_HEADER_AT,
 };
-use crate::mutants::Mutant;
 
 /// One replica's frames to be journaled.
 #[derive(Debug)]
@@ -58,8 +57,6 @@ pub(crate) struct Journal {
     pub(super) state: State,
     bytes_max: u64,
     block_bytes: u64,
-    /// Mutant: reuse a file even though replicas still depend on it.
-    reuse_early: bool,
     slots: [JournalFile; 2],
     current: usize,
     at: u64,
@@ -75,7 +72,6 @@ impl Journal {
             state: if bytes_max == 0 { State::Unusable } else { State::Absent },
             bytes_max,
             block_bytes: config.block_bytes,
-            reuse_early: config.has_mutant(Mutant::ReuseJournalEarly),
             slots: Default::default(),
             current: 1,
             at: u64::MAX,
@@ -134,7 +130,7 @@ impl Journal {
         }
         let other = &self.slots[1 - self.current];
         let in_current = self.bytes_max.saturating_sub(self.at);
-        let free = other.dependents.is_empty() || self.reuse_early;
+        let free = other.dependents.is_empty();
         // The next generation's header declares this one fully fsynced, so no write may still be in flight.
         let submitted = self.slots[self.current]
             .file_header
@@ -149,7 +145,6 @@ impl Journal {
     pub(super) fn write(
         &mut self,
         records: &[JournalRecord],
-        sync: bool,
         salt: u64,
     ) -> (Vec<Step>, JournalPosition, usize) {
         let bytes: u64 = records.iter().map(|record| HEADER_BYTES as u64 + payload_len(record)).sum();
@@ -182,9 +177,7 @@ impl Journal {
         if zeros > 0 {
             steps.push(Step::Zero { file, at, len: zeros });
         }
-        if sync {
-            steps.push(Step::Sync(file));
-        }
+        steps.push(Step::Sync(file));
         self.at = at;
         (steps, JournalPosition { sequence: file_header.sequence, at }, self.current)
     }

@@ -1,4 +1,5 @@
-//! The segment store: all segment replicas in one data directory.
+//! The segment store: all segment replicas of one node. [`SegmentStore`] is the interface. [`Store`] keeps
+//! the replicas in a data directory, and [`MemoryStore`] keeps them in memory.
 //!
 //! `Store` is a sans-I/O state machine that turns [`Request`]s and disk completions into [`Action`]s. It owns
 //! each replica's data and persistent state, and knows nothing about quorums, other nodes or topics.
@@ -15,7 +16,9 @@ mod flush_interval;
 mod gauges;
 mod idle_checkpoint;
 mod inflight_flushes;
+mod interface;
 pub(crate) mod journal;
+mod memory;
 mod prealloc_pool;
 mod removals;
 pub(crate) mod replay;
@@ -32,6 +35,8 @@ use types::{Instant, SegmentId};
 pub use config::Config;
 pub use flush_interval::Interval;
 pub use gauges::{DamageCounts, Gauges, Totals};
+pub use interface::SegmentStore;
+pub use memory::MemoryStore;
 pub use request::{
     Action, Damage, DamageClass, Error, Extent, FailReason, LogEvent, Reply, Report, Request, RequestId,
     State, Status,
@@ -57,25 +62,13 @@ pub struct Store {
     replicas: BTreeMap<SegmentId, Replica>,
 }
 
-impl Store {
-    /// Creates a store. No I/O happens until [`start`](Self::start).
-    #[must_use]
-    pub fn new(config: Config) -> Self {
-        Self { shared: SharedState::new(config), startup: Startup::default(), replicas: BTreeMap::new() }
-    }
-
-    /// Scans the directory, ending with [`Action::Started`] or [`Action::StartFailed`]. Until then, requests
-    /// fail with [`Error::Overloaded`].
-    pub fn start(&mut self, out: &mut Vec<Action>) {
+impl SegmentStore for Store {
+    fn start(&mut self, out: &mut Vec<Action>) {
         self.begin_startup();
         out.append(&mut self.shared.actions);
     }
 
-    /// Submits the appends buffered since the last call to the disk.
-    ///
-    /// The driver must call this after each event batch, so that the batch's appends share an fsync. Appends
-    /// make no progress until it does.
-    pub fn flush(&mut self, now: Instant, out: &mut Vec<Action>) {
+    fn flush(&mut self, now: Instant, out: &mut Vec<Action>) {
         if !self.shared.dirty.is_empty() && self.shared.pacer.is_due(now) {
             self.flush_dirty();
             if self.shared.dirty.is_empty() {
@@ -85,22 +78,17 @@ impl Store {
         out.append(&mut self.shared.actions);
     }
 
-    /// The deadline for calling [`flush`](Self::flush) if no event arrives. Always `None` without a
-    /// [`Config::interval`].
-    #[must_use]
-    pub fn next_flush(&self) -> Option<Instant> {
+    fn next_flush(&self) -> Option<Instant> {
         self.shared.pacer.deadline().filter(|_| !self.shared.dirty.is_empty())
     }
 
-    /// Handles a request. It gets exactly one reply, in `out` or from a later call.
-    pub fn request(&mut self, now: Instant, id: RequestId, request: Request, out: &mut Vec<Action>) {
+    fn request(&mut self, now: Instant, id: RequestId, request: Request, out: &mut Vec<Action>) {
         self.shared.now = now;
         self.dispatch(id, request);
         self.finish_step(out);
     }
 
-    /// Handles the completion of a disk job.
-    pub fn complete(&mut self, now: Instant, completion: disk::Completion, out: &mut Vec<Action>) {
+    fn complete(&mut self, now: Instant, completion: disk::Completion, out: &mut Vec<Action>) {
         self.shared.now = now;
         let result = completion.result;
         match self.shared.take_owner(completion.job) {
@@ -141,9 +129,7 @@ impl Store {
         self.finish_step(out);
     }
 
-    /// Runs background work: idle checkpoints, journal write-back, `copy.meta` read retries and
-    /// preallocation. Call it a few times per second.
-    pub fn tick(&mut self, now: Instant, out: &mut Vec<Action>) {
+    fn tick(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.shared.now = now;
         self.checkpoint_idle();
         self.write_back();
@@ -151,6 +137,63 @@ impl Store {
         self.shared.expire_recycled();
         self.preallocate(true);
         self.finish_step(out);
+    }
+
+    fn replicas_after(&self, after: Option<SegmentId>) -> Box<dyn Iterator<Item = (SegmentId, Status)> + '_> {
+        let rest = self.replicas.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        Box::new(rest.map(|(segment, replica)| (*segment, replica.status())))
+    }
+
+    fn status(&self, segment: SegmentId) -> Option<Status> {
+        self.replicas.get(&segment).map(Replica::status)
+    }
+
+    fn knows_end(&self, segment: SegmentId) -> bool {
+        self.replicas.get(&segment).is_some_and(Replica::knows_end)
+    }
+
+    fn missing_replicas(&self) -> Box<dyn Iterator<Item = SegmentId> + '_> {
+        Box::new(self.shared.markers.iter().copied().filter(|segment| !self.replicas.contains_key(segment)))
+    }
+
+    fn is_missing(&self, segment: SegmentId) -> bool {
+        self.shared.markers.contains(&segment) && !self.replicas.contains_key(&segment)
+    }
+
+    fn release_markers(&mut self, is_recorded: &dyn Fn(SegmentId) -> bool, out: &mut Vec<Action>) {
+        let is_present = |segment: &SegmentId| matches!(self.status(*segment), Some(Status::Present(_)));
+        let due = self
+            .shared
+            .sealed_markers
+            .iter()
+            .copied()
+            .filter(is_present)
+            .filter(|segment| is_recorded(*segment));
+        for segment in due.take(RELEASES_MAX).collect::<Vec<_>>() {
+            self.shared.remove_marker(segment);
+        }
+        self.finish_step(out);
+    }
+
+    fn checkpoint_for_shutdown(&mut self, out: &mut Vec<Action>) {
+        self.checkpoint_now();
+        self.finish_step(out);
+    }
+
+    fn totals(&self) -> Totals {
+        self.shared.totals
+    }
+
+    fn gauges(&self) -> Gauges {
+        self.sample_gauges()
+    }
+}
+
+impl Store {
+    /// Creates a store. No I/O happens until [`start`](Self::start).
+    #[must_use]
+    pub fn new(config: Config) -> Self {
+        Self { shared: SharedState::new(config), startup: Startup::default(), replicas: BTreeMap::new() }
     }
 
     /// Retries a few failed `copy.meta` reads.
@@ -164,57 +207,6 @@ impl Store {
             replica.retry_meta_read(&mut self.shared);
             self.shared.meta_retries.push_back(segment);
         }
-    }
-
-    /// The status of every replica, in segment order. Performs no I/O.
-    pub fn replicas(&self) -> impl Iterator<Item = (SegmentId, Status)> {
-        self.replicas_after(None)
-    }
-
-    /// The status of every replica after the segment `after` (exclusive), in segment order.
-    pub fn replicas_after(&self, after: Option<SegmentId>) -> impl Iterator<Item = (SegmentId, Status)> {
-        let rest = self.replicas.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        rest.map(|(segment, replica)| (*segment, replica.status()))
-    }
-
-    /// The status of one replica, or `None` if this store does not have it.
-    #[must_use]
-    pub fn status(&self, segment: SegmentId) -> Option<Status> {
-        self.replicas.get(&segment).map(Replica::status)
-    }
-
-    /// Whether an opened replica's extent covers every record that it acknowledged, intact or not.
-    #[must_use]
-    pub fn knows_end(&self, segment: SegmentId) -> bool {
-        self.replicas.get(&segment).is_some_and(Replica::knows_end)
-    }
-
-    /// Segments whose replica was created here but has disappeared without a `Delete` request.
-    pub fn missing_replicas(&self) -> impl Iterator<Item = SegmentId> {
-        self.shared.markers.iter().copied().filter(|segment| !self.replicas.contains_key(segment))
-    }
-
-    /// Whether the segment's replica was created here but has disappeared without a `Delete` request.
-    #[must_use]
-    pub fn is_missing(&self, segment: SegmentId) -> bool {
-        self.shared.markers.contains(&segment) && !self.replicas.contains_key(&segment)
-    }
-
-    /// Removes the creation markers of sealed replicas whose seal is recorded in the metadata. From then on,
-    /// the metadata is enough to detect a missing replica.
-    pub fn release_markers(&mut self, is_recorded: impl Fn(SegmentId) -> bool, out: &mut Vec<Action>) {
-        let is_present = |segment: &SegmentId| matches!(self.status(*segment), Some(Status::Present(_)));
-        let due = self
-            .shared
-            .sealed_markers
-            .iter()
-            .copied()
-            .filter(is_present)
-            .filter(|segment| is_recorded(*segment));
-        for segment in due.take(RELEASES_MAX).collect::<Vec<_>>() {
-            self.shared.remove_marker(segment);
-        }
-        self.finish_step(out);
     }
 
     fn dispatch(&mut self, id: RequestId, request: Request) {

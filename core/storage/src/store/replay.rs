@@ -59,15 +59,15 @@ struct ScannedFile {
 }
 
 impl JournalContents {
-    /// Parses both files. `ignore_corruption` is a mutant that treats all corruption as a torn write.
-    pub(crate) fn read(files: [Bytes; 2], ignore_corruption: bool) -> Self {
+    /// Parses both files.
+    pub(crate) fn read(files: [Bytes; 2]) -> Self {
         let mut contents = Self::default();
         let mut scanned: Vec<ScannedFile> = Vec::new();
         let mut headers_lost = false;
         for bytes in files {
             match read_file_header(&bytes) {
                 Some(file_header) => scanned.push(ScannedFile::read(file_header, bytes)),
-                None => headers_lost |= second_header_written(&bytes) && !ignore_corruption,
+                None => headers_lost |= second_header_written(&bytes),
             }
         }
         if headers_lost {
@@ -94,14 +94,14 @@ impl JournalContents {
         }
         for file in scanned {
             contents.sequence = contents.sequence.max(file.file_header.sequence);
-            contents.add_file(file, synced.pop().unwrap_or(0), ignore_corruption);
+            contents.add_file(file, synced.pop().unwrap_or(0));
         }
         contents
     }
 
     /// Adds the records of a file that is known to have been fsynced below `synced`.
-    fn add_file(&mut self, file: ScannedFile, synced: u64, ignore_corruption: bool) {
-        let is_corruption = |at: u64| at < synced && !ignore_corruption;
+    fn add_file(&mut self, file: ScannedFile, synced: u64) {
+        let is_corruption = |at: u64| at < synced;
         let torn_at = file.gaps.iter().copied().filter(|at| !is_corruption(*at)).min().unwrap_or(u64::MAX);
         if file.gaps.iter().any(|at| is_corruption(*at)) {
             self.unknown_loss = self.unknown_loss.max(Some(file.file_header.sequence));

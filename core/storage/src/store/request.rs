@@ -1,5 +1,6 @@
 //! The store's requests, replies, errors and actions.
 
+pub use types::replica::{Damage, DamageClass, Extent, FailReason, State};
 use types::{Epoch, Offset, SegmentId, WallTime};
 
 use crate::disk::{self, Job};
@@ -129,7 +130,7 @@ impl Request {
 }
 
 /// The reply to a [`Request`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The replica exists durably and is empty.
     Created,
@@ -158,25 +159,6 @@ pub enum Reply {
     Failed(Error),
 }
 
-/// A replica's offsets, size and state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Extent {
-    /// Offset of its first record.
-    pub base: Offset,
-    /// Exclusive durable end.
-    pub end: Offset,
-    /// Bytes of log up to `end`.
-    pub bytes: u64,
-    /// Highest epoch it has durably accepted.
-    pub epoch: Epoch,
-    /// The last append time or, once sealed, the seal time, which is no earlier. `None` if an unsealed
-    /// replica's log has not been opened since startup.
-    pub last_append: Option<WallTime>,
-    /// The replica replaces another and may hold less than that one acknowledged.
-    pub rebuilding: bool,
-    pub state: State,
-}
-
 /// A replica's lifecycle status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
@@ -193,34 +175,6 @@ pub enum Status {
     Deleting,
 }
 
-/// Which operations a replica accepts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
-    /// Accepts appends.
-    Active,
-    /// Permanently closed to appends.
-    Sealed,
-    /// A write failed. Appends are rejected until the next startup or, after `ENOSPC`, the next fence. The
-    /// data within the extent is intact and can be read and sealed.
-    Stopped(FailReason),
-    /// Durably out of service, because it is corrupt or was declared so. Its data is kept and is readable
-    /// around the corruption, but its replies do not count and it cannot be sealed.
-    Quarantined(FailReason),
-}
-
-/// Why a replica failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum FailReason {
-    /// The volume is full.
-    Enospc,
-    /// The device failed.
-    Eio,
-    /// The volume is read-only.
-    Erofs,
-    /// Corruption or any other cause.
-    Other,
-}
-
 /// The result of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
@@ -230,36 +184,6 @@ pub struct Report {
     pub bytes: u64,
     /// The first damage, if any.
     pub damage: Option<Damage>,
-}
-
-/// The location and kind of on-disk corruption.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Damage {
-    /// Byte position in the replica's log file.
-    pub position: u64,
-    /// The base offset expected at that position.
-    pub offset: Offset,
-    pub class: DamageClass,
-    /// The first offset after the corruption that may be intact, or the replica's end. `None` if no read has
-    /// searched for it.
-    pub resume_at: Option<Offset>,
-}
-
-/// What is wrong with a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum DamageClass {
-    /// No header of this segment begins there.
-    Header,
-    /// The header is intact, the payload is not.
-    Payload,
-    /// An intact frame that is not the next one.
-    Order,
-    /// The file ends inside the frame, or before it.
-    Truncated,
-    /// An intact frame of a newer format that this build does not support.
-    Unsupported,
-    /// `copy.meta` is missing or damaged.
-    Meta,
 }
 
 /// Why a request failed. After [`Error::Storage`] from an append or a seal, the outcome is unknown because

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use types::{Instant, Offset, SegmentId};
+use types::{Instant, Offset, Rng, SegmentId};
 
 use super::flush_interval::FlushPacer;
 use super::idle_checkpoint::IdleCheckpoints;
@@ -17,7 +17,6 @@ use super::{Action, Config, LogEvent, Reply, RequestId};
 use crate::disk::{FileId, Job, JobId, Name, Path, Step};
 use crate::format::batch::Nonce;
 use crate::format::journal::JournalPosition;
-use crate::mutants::Mutant;
 use crate::segment::layout;
 
 /// Maximum files closed at once for replicas that are waiting to open theirs.
@@ -61,7 +60,7 @@ pub(super) struct SharedState {
     jobs: BTreeMap<JobId, JobOwner>,
     next_job: u64,
     next_file: u64,
-    rng_state: u64,
+    rng: Rng,
     /// Replicas whose creation failed partway in this process, with their base offsets. Their directories are
     /// safe to overwrite.
     pub(super) half_created: BTreeMap<SegmentId, Offset>,
@@ -111,7 +110,7 @@ pub(super) struct SharedState {
 
 impl SharedState {
     pub(super) fn new(config: Config) -> Self {
-        let rng_state = config.seed;
+        let rng = Rng::new(config.seed);
         let journal = Journal::new(&config);
         Self {
             config,
@@ -120,7 +119,7 @@ impl SharedState {
             jobs: BTreeMap::new(),
             next_job: 0,
             next_file: 0,
-            rng_state,
+            rng,
             half_created: BTreeMap::new(),
             markers: BTreeSet::new(),
             sealed_markers: BTreeSet::new(),
@@ -190,24 +189,12 @@ impl SharedState {
     }
 
     pub(super) fn new_nonce(&mut self) -> Nonce {
-        if self.config.has_mutant(Mutant::KeepNonce) {
-            return Nonce(0);
-        }
-        Nonce(self.next_random())
+        Nonce(self.rng.u64())
     }
 
     /// The salt for a new journal generation.
     pub(super) fn new_salt(&mut self) -> u64 {
-        self.next_random()
-    }
-
-    /// SplitMix64. The only requirement is that two incarnations of a replica or file get different values.
-    fn next_random(&mut self) -> u64 {
-        self.rng_state = self.rng_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.rng_state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        self.rng.u64()
     }
 
     /// A fresh file name for the recycle directory.

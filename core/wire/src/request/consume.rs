@@ -1,14 +1,12 @@
 //! Consumer requests: fetch, commit, subscribe, acknowledge and position reset.
 
-use bytes::{BufMut, BytesMut};
-use types::codec::{Error, Reader, Writer};
+use types::codec::Codec;
 use types::limits;
 
-use super::put_strings;
 use crate::Str;
 
 /// A request to read records from a topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Fetch {
     pub topic: Str,
     /// Where to resume. Takes precedence over the group's committed positions, but not over a member's
@@ -25,7 +23,7 @@ pub struct Fetch {
 }
 
 /// A request to commit a consumer group's positions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Commit {
     pub topic: Str,
     pub group: Str,
@@ -34,7 +32,7 @@ pub struct Commit {
 }
 
 /// A request to reset a consumer group to a cursor, or to the positions of another group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct ResetGroup {
     pub topic: Str,
     pub group: Str,
@@ -49,7 +47,7 @@ pub struct ResetGroup {
 }
 
 /// A request to open a push stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Subscribe {
     pub topic: Str,
     pub group: Str,
@@ -63,7 +61,7 @@ pub struct Subscribe {
 
 /// Commits positions and returns credit on a push stream. `topic`, `group` and `member` repeat those of the
 /// subscription.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct StreamAck {
     pub topic: Str,
     pub group: Str,
@@ -89,33 +87,6 @@ impl Fetch {
     pub fn wait_ms_effective(&self) -> u32 {
         self.wait_ms.min(limits::FETCH_WAIT_MS_MAX)
     }
-
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self {
-            topic: r.opt_blob()?,
-            cursor: r.opt_blob()?,
-            group: r.opt_blob()?,
-            member: r.opt_blob()?,
-            max: r.u32()?,
-            wait_ms: r.u32()?,
-        })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_strings(out, [&self.topic, &self.cursor, &self.group, &self.member]);
-        out.put_u32(self.max);
-        out.put_u32(self.wait_ms);
-    }
-}
-
-impl Commit {
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self { topic: r.opt_blob()?, group: r.opt_blob()?, cursor: r.opt_blob()? })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_strings(out, [&self.topic, &self.group, &self.cursor]);
-    }
 }
 
 impl Subscribe {
@@ -135,57 +106,5 @@ impl Subscribe {
             0 => limits::FETCH_RECORDS_DEFAULT,
             max => max.min(limits::FETCH_RECORDS_MAX),
         }
-    }
-
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self {
-            topic: r.opt_blob()?,
-            group: r.opt_blob()?,
-            member: r.opt_blob()?,
-            window: r.u32()?,
-            max: r.u32()?,
-        })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_strings(out, [&self.topic, &self.group, &self.member]);
-        out.put_u32(self.window);
-        out.put_u32(self.max);
-    }
-}
-
-impl StreamAck {
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self {
-            topic: r.opt_blob()?,
-            group: r.opt_blob()?,
-            member: r.opt_blob()?,
-            cursor: r.opt_blob()?,
-            count: r.u32()?,
-        })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_strings(out, [&self.topic, &self.group, &self.member, &self.cursor]);
-        out.put_u32(self.count);
-    }
-}
-
-impl ResetGroup {
-    pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        Ok(Self {
-            topic: reader.opt_blob()?,
-            group: reader.opt_blob()?,
-            cursor: reader.opt_blob()?,
-            source_group: reader.opt_blob()?,
-            force: reader.bool()?,
-            dry_run: reader.bool()?,
-        })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_strings(out, [&self.topic, &self.group, &self.cursor, &self.source_group]);
-        out.put_bool(self.force);
-        out.put_bool(self.dry_run);
     }
 }

@@ -1,9 +1,9 @@
 //! Produce requests. Their records stay in one slice that is validated once and stored verbatim.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use types::codec::{Error, Reader, Writer};
+use bytes::{Bytes, BytesMut};
+use types::codec::{self, Codec, Error, Reader, Writer};
 use types::record::{Record, RecordScanner};
-use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime, limits};
+use types::{ProducerSequence, limits};
 
 use crate::Str;
 
@@ -34,7 +34,8 @@ pub struct ProduceBatch {
 
 /// A produce request whose records are stored once however often it is retried. The broker does the
 /// deduplication.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[codec(valid = Self::is_valid)]
 pub struct ProduceIdempotent {
     /// Identifies the producer and the request. The decoder checks that it is valid for the batch's record
     /// count.
@@ -51,18 +52,6 @@ impl Produce {
         let count = u32::try_from(records.len()).expect("a frame holds fewer than 2^32 records");
         Self { topic: Some(Bytes::copy_from_slice(topic)), records: bytes.freeze(), count }
     }
-
-    pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let topic = reader.opt_blob()?;
-        let (records, count) = decode_records(reader)?;
-        Ok(Self { topic, records, count })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_opt_blob(self.topic.as_deref());
-        out.put_u32(self.count);
-        out.extend_from_slice(&self.records);
-    }
 }
 
 impl ProduceBatch {
@@ -73,9 +62,35 @@ impl ProduceBatch {
         let crc = checksum(&records);
         Self { topic, flags: 0, crc, records, count }
     }
+}
 
-    pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let (topic, flags, crc) = (reader.opt_blob()?, reader.u8()?, reader.u32()?);
+impl Codec for Produce {
+    const BYTES_MIN: usize = <(Str, u32)>::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        self.topic.encode_to(out);
+        self.count.encode_to(out);
+        out.put_shared(&self.records);
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let topic = reader.read()?;
+        let (records, count) = decode_records(reader)?;
+        Ok(Self { topic, records, count })
+    }
+}
+
+impl Codec for ProduceBatch {
+    const BYTES_MIN: usize = Produce::BYTES_MIN + <(u8, u32)>::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        self.topic.encode_to(out);
+        (self.flags, self.crc, self.count).encode_to(out);
+        out.put_shared(&self.records);
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let (topic, flags, crc) = reader.read()?;
         let (records, count) = if flags == 0 {
             decode_records(reader)?
         } else {
@@ -84,44 +99,19 @@ impl ProduceBatch {
         };
         Ok(Self { topic, flags, crc, records, count })
     }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_opt_blob(self.topic.as_deref());
-        out.put_u8(self.flags);
-        out.put_u32(self.crc);
-        out.put_u32(self.count);
-        out.extend_from_slice(&self.records);
-    }
 }
 
 impl ProduceIdempotent {
-    pub(super) fn decode(reader: &mut Reader, has_predecessor: bool) -> Result<Self, Error> {
-        let sequence = ProducerSequence {
-            after: has_predecessor.then(|| reader.u32()).transpose()?,
-            producer: ProducerId(reader.u64()?),
-            epoch: ProducerEpoch(reader.u32()?),
-            first: reader.u32()?,
-            resolved_below: reader.u32()?,
-            first_sent_at: WallTime(reader.u64()?),
-        };
-        let batch = ProduceBatch::decode(reader)?;
-        if !sequence.is_valid_for(batch.count) {
-            return Err(Error::Invalid("a producer sequence"));
-        }
-        Ok(Self { sequence, batch })
+    fn is_valid(&self) -> bool {
+        self.sequence.is_valid_for(self.batch.count)
     }
 
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        let ProducerSequence { producer, epoch, first, resolved_below, first_sent_at, after } = self.sequence;
-        if let Some(after) = after {
-            out.put_u32(after);
-        }
-        out.put_u64(producer.0);
-        out.put_u32(epoch.0);
-        out.put_u32(first);
-        out.put_u32(resolved_below);
-        out.put_u64(first_sent_at.0);
-        self.batch.encode(out);
+    /// Decodes the payload of `produce_after`, which starts with the predecessor.
+    pub(super) fn decode_after(payload: Bytes) -> Result<Self, Error> {
+        let (after, mut produce) = <(u32, Self)>::from_bytes(payload)?;
+        produce.sequence.after = Some(after);
+        codec::ensure(produce.is_valid(), "a producer sequence")?;
+        Ok(produce)
     }
 }
 

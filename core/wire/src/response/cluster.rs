@@ -1,24 +1,15 @@
 //! Cluster administration responses: node status, the ring, and the results of changes to them.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use types::codec::{Error, Reader, Writer};
+use bytes::Bytes;
+use types::codec::Codec;
 use types::{NodeId, VnodeId};
 
 use super::raft_status::RaftGroupStatus;
 use crate::Str;
-use crate::request::{node, opt_node, put_opt_node};
-
-/// Minimum encoded node: empty name and peer address, no client address, no attributes.
-const NODE_BYTES_MIN: usize = 16 + 5 + 5 + 1 + 1 + 8 + 1 + 1 + 4 + 4;
-/// Minimum encoded attribute: empty key and value.
-const ATTRIBUTE_BYTES_MIN: usize = 4 + 4;
-/// Minimum encoded vnode: no members, no leader, no Raft status.
-const VNODE_BYTES_MIN: usize = 8 + 4 + 8 + 4 + 1 + 4 + 1 + 8 + 4;
-/// Minimum encoded step: a merge.
-const STEP_BYTES_MIN: usize = 1 + 8 + 8;
+use crate::formats::NonNull;
 
 /// The responding node's view of the cluster, with one page of nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct ClusterStatus {
     /// The node that produced this response.
     pub responder: NodeId,
@@ -50,13 +41,15 @@ pub struct ClusterStatus {
 }
 
 /// A node of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct ClusterNode {
     /// Identifies the node's data directory. Never reused.
     pub node: NodeId,
-    /// Human-readable name, unique in the cluster; never null.
+    /// Human-readable name, unique in the cluster.
+    #[codec(with = NonNull)]
     pub name: Bytes,
-    /// Peer address, as `host:port`; never null.
+    /// Peer address, as `host:port`.
+    #[codec(with = NonNull)]
     pub peer: Bytes,
     /// Client address; null until the node has registered one.
     pub client: Str,
@@ -75,31 +68,32 @@ pub struct ClusterNode {
 }
 
 /// A node's membership state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum NodeState {
     /// Listed in the metadata, but the node has not registered itself yet.
-    Joining,
+    Joining = 0,
     /// A full member.
-    Active,
+    Active = 1,
     /// Receives no new replicas, and its existing ones are being moved elsewhere.
-    Draining,
+    Draining = 2,
 }
 
 /// A node's liveness, according to another node's failure detector.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum NodeHealth {
     /// Seen and not suspected.
-    Alive,
+    Alive = 0,
     /// Failed to respond to some node, but not yet declared dead.
-    Suspect,
+    Suspect = 1,
     /// Declared dead and not connected.
-    Dead,
+    Dead = 2,
     /// Not seen since the responder started.
-    Unknown,
+    Unknown = 3,
 }
 
 /// A ring change that adds or removes one vnode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum RingStep {
     /// A new vnode takes over part of another's token range.
     Split {
@@ -109,18 +103,18 @@ pub enum RingStep {
         source: VnodeId,
         /// The new vnode's token.
         token: u32,
-    },
+    } = 0,
     /// A vnode hands over its token range and is removed.
     Merge {
         /// The vnode to remove.
         vnode: VnodeId,
         /// The vnode that takes over the token range.
         into: VnodeId,
-    },
+    } = 1,
 }
 
 /// One page of the ring's vnodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct RingPage {
     /// Increases with every ring change.
     pub version: u64,
@@ -131,7 +125,7 @@ pub struct RingPage {
 }
 
 /// A vnode (metadata shard) on the ring.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct VnodeInfo {
     /// Never reused.
     pub vnode: VnodeId,
@@ -150,7 +144,7 @@ pub struct VnodeInfo {
 }
 
 /// The result of a node change or its dry run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct NodeChanged {
     /// In a dry run, why the change would be refused. Otherwise null.
     pub refusal: Str,
@@ -165,7 +159,7 @@ pub struct NodeChanged {
 }
 
 /// The plan for changing the vnode count.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Resharding {
     /// Current vnode count, excluding any change in progress.
     pub from: u32,
@@ -190,25 +184,6 @@ impl NodeHealth {
             Self::Unknown => "unknown",
         }
     }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        match reader.u8()? {
-            0 => Ok(Self::Alive),
-            1 => Ok(Self::Suspect),
-            2 => Ok(Self::Dead),
-            3 => Ok(Self::Unknown),
-            _ => Err(Error::Invalid("a node's health")),
-        }
-    }
-
-    fn number(self) -> u8 {
-        match self {
-            Self::Alive => 0,
-            Self::Suspect => 1,
-            Self::Dead => 2,
-            Self::Unknown => 3,
-        }
-    }
 }
 
 impl NodeState {
@@ -221,167 +196,11 @@ impl NodeState {
             Self::Draining => "draining",
         }
     }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        match reader.u8()? {
-            0 => Ok(Self::Joining),
-            1 => Ok(Self::Active),
-            2 => Ok(Self::Draining),
-            _ => Err(Error::Invalid("a node's state")),
-        }
-    }
-
-    fn number(self) -> u8 {
-        match self {
-            Self::Joining => 0,
-            Self::Active => 1,
-            Self::Draining => 2,
-        }
-    }
-}
-
-pub(super) fn list<T>(
-    reader: &mut Reader,
-    item_bytes_min: usize,
-    item: impl Fn(&mut Reader) -> Result<T, Error>,
-) -> Result<Vec<T>, Error> {
-    let count = reader.count(item_bytes_min)?;
-    (0..count).map(|_| item(reader)).collect()
-}
-
-fn non_null(reader: &mut Reader) -> Result<Bytes, Error> {
-    reader.opt_blob()?.ok_or(Error::Invalid("a null name"))
-}
-
-fn vnode(reader: &mut Reader) -> Result<VnodeId, Error> {
-    Ok(VnodeId(reader.u64()?))
-}
-
-impl ClusterStatus {
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self {
-            responder: node(r)?,
-            term: r.u64()?,
-            leader: opt_node(r)?,
-            group: RaftGroupStatus::decode(r)?,
-            ring_version: r.u64()?,
-            vnodes: r.u32()?,
-            pending: if r.bool()? { Some(RingStep::decode(r)?) } else { None },
-            lease: opt_node(r)?,
-            leaderless: r.u32()?,
-            unlisted: list(r, 16, node)?,
-            node_count: r.u32()?,
-            nodes: list(r, NODE_BYTES_MIN, ClusterNode::decode)?,
-            more: r.bool()?,
-        })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u128(self.responder.0);
-        out.put_u64(self.term);
-        put_opt_node(out, self.leader);
-        self.group.encode(out);
-        out.put_u64(self.ring_version);
-        out.put_u32(self.vnodes);
-        out.put_bool(self.pending.is_some());
-        if let Some(step) = self.pending {
-            step.encode(out);
-        }
-        put_opt_node(out, self.lease);
-        out.put_u32(self.leaderless);
-        out.put_count(self.unlisted.len());
-        self.unlisted.iter().for_each(|node| out.put_u128(node.0));
-        out.put_u32(self.node_count);
-        out.put_count(self.nodes.len());
-        self.nodes.iter().for_each(|node| node.encode(out));
-        out.put_bool(self.more);
-    }
-}
-
-impl ClusterNode {
-    #[must_use]
-    pub fn encoded_len(&self) -> usize {
-        let client = self.client.as_ref().map_or(0, |client| 4 + client.len());
-        let attribute = |(key, value): &(Bytes, Bytes)| ATTRIBUTE_BYTES_MIN + key.len() + value.len();
-        let attributes: usize = self.attributes.iter().map(attribute).sum();
-        NODE_BYTES_MIN + self.name.len() + self.peer.len() + client + attributes
-    }
-
-    fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self {
-            node: node(r)?,
-            name: non_null(r)?,
-            peer: non_null(r)?,
-            client: r.opt_blob()?,
-            state: NodeState::decode(r)?,
-            incarnation: r.u64()?,
-            connected: r.bool()?,
-            health: NodeHealth::decode(r)?,
-            vnodes: r.u32()?,
-            attributes: list(r, ATTRIBUTE_BYTES_MIN, |r| Ok((r.blob()?, r.blob()?)))?,
-        })
-    }
-
-    fn encode(&self, out: &mut BytesMut) {
-        out.put_u128(self.node.0);
-        out.put_opt_blob(Some(&self.name));
-        out.put_opt_blob(Some(&self.peer));
-        out.put_opt_blob(self.client.as_deref());
-        out.put_u8(self.state.number());
-        out.put_u64(self.incarnation);
-        out.put_bool(self.connected);
-        out.put_u8(self.health.number());
-        out.put_u32(self.vnodes);
-        out.put_count(self.attributes.len());
-        for (key, value) in &self.attributes {
-            out.put_blob(key);
-            out.put_blob(value);
-        }
-    }
 }
 
 impl RingStep {
     /// Maximum encoded size.
-    pub const BYTES_MAX: usize = STEP_BYTES_MIN + 4;
-
-    fn decode(r: &mut Reader) -> Result<Self, Error> {
-        match r.u8()? {
-            0 => Ok(Self::Split { vnode: vnode(r)?, source: vnode(r)?, token: r.u32()? }),
-            1 => Ok(Self::Merge { vnode: vnode(r)?, into: vnode(r)? }),
-            _ => Err(Error::Invalid("a ring change")),
-        }
-    }
-
-    fn encode(self, out: &mut BytesMut) {
-        match self {
-            Self::Split { vnode, source, token } => {
-                out.put_u8(0);
-                out.put_u64(vnode.0);
-                out.put_u64(source.0);
-                out.put_u32(token);
-            }
-            Self::Merge { vnode, into } => {
-                out.put_u8(1);
-                out.put_u64(vnode.0);
-                out.put_u64(into.0);
-            }
-        }
-    }
-}
-
-impl RingPage {
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        let version = r.u64()?;
-        let vnodes = list(r, VNODE_BYTES_MIN, VnodeInfo::decode)?;
-        Ok(Self { version, vnodes, more: r.bool()? })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.version);
-        out.put_count(self.vnodes.len());
-        self.vnodes.iter().for_each(|vnode| vnode.encode(out));
-        out.put_bool(self.more);
-    }
+    pub const BYTES_MAX: usize = Self::BYTES_MIN + u32::BYTES_MIN;
 }
 
 impl VnodeInfo {
@@ -389,67 +208,6 @@ impl VnodeInfo {
     #[must_use]
     pub fn max_encoded_len(&self) -> usize {
         let nodes = self.members.len() + usize::from(self.leader.is_some());
-        VNODE_BYTES_MIN + 16 * nodes + RaftGroupStatus::BYTES_MAX
-    }
-
-    fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self {
-            vnode: vnode(r)?,
-            token: r.u32()?,
-            hash_slots: r.u64()?,
-            members: list(r, 16, node)?,
-            leader: opt_node(r)?,
-            topics: r.u32()?,
-            group: RaftGroupStatus::decode(r)?,
-        })
-    }
-
-    fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.vnode.0);
-        out.put_u32(self.token);
-        out.put_u64(self.hash_slots);
-        out.put_count(self.members.len());
-        self.members.iter().for_each(|member| out.put_u128(member.0));
-        put_opt_node(out, self.leader);
-        out.put_u32(self.topics);
-        self.group.encode(out);
-    }
-}
-
-impl NodeChanged {
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self {
-            refusal: r.opt_blob()?,
-            vnode_count: r.u32()?,
-            vnodes: list(r, 8, vnode)?,
-            in_cluster_group: r.bool()?,
-            segments: r.u64()?,
-        })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_opt_blob(self.refusal.as_deref());
-        out.put_u32(self.vnode_count);
-        out.put_count(self.vnodes.len());
-        self.vnodes.iter().for_each(|vnode| out.put_u64(vnode.0));
-        out.put_bool(self.in_cluster_group);
-        out.put_u64(self.segments);
-    }
-}
-
-impl Resharding {
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        let (from, to, step_count) = (r.u32()?, r.u32()?, r.u32()?);
-        let steps = list(r, STEP_BYTES_MIN, RingStep::decode)?;
-        Ok(Self { from, to, step_count, steps, refusal: r.opt_blob()? })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u32(self.from);
-        out.put_u32(self.to);
-        out.put_u32(self.step_count);
-        out.put_count(self.steps.len());
-        self.steps.iter().for_each(|step| step.encode(out));
-        out.put_opt_blob(self.refusal.as_deref());
+        Self::BYTES_MIN + NodeId::BYTES_MIN * nodes + RaftGroupStatus::BYTES_MAX
     }
 }

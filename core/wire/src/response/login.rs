@@ -6,10 +6,9 @@
 
 use std::time::Duration;
 
-use bytes::BufMut;
-use types::codec::{Reader, Writer};
+use types::codec::Reader;
 
-use super::{Reply, put_frame};
+use super::{Reply, put_error};
 use crate::{Reason, VectoredBuf};
 
 /// An error response to the first frame of a connection.
@@ -24,12 +23,10 @@ pub struct LoginRefusal {
 impl LoginRefusal {
     /// Appends the frame to `out`, including its length prefix.
     pub fn encode(&self, correlation_id: u32, out: &mut VectoredBuf) {
-        put_frame(out, correlation_id, 1, |fields| {
-            fields.put_opt_blob(Some(self.reason.as_str().as_bytes()));
-            if let Some(delay) = self.retry_after {
-                fields.put_u32(delay.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u32::MAX));
-            }
-        });
+        let millis =
+            |delay: Duration| u32::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX);
+        let trailer = self.retry_after.map(|delay| millis(delay).to_be_bytes());
+        put_error(out, correlation_id, self.reason.as_str().as_bytes(), trailer.as_slice().as_flattened());
     }
 
     /// Returns `None` unless `reply` is a well-formed error whose reason this build knows.

@@ -22,8 +22,8 @@ mod topics;
 mod upgrade;
 mod users;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use types::codec::{Error, Reader, Writer};
+use bytes::Bytes;
+use types::codec::{Codec, Error, Format, Length, Reader, Variants, Writer};
 
 pub use batches::{Batch, BatchPage};
 pub use cluster::{
@@ -42,8 +42,7 @@ pub use topics::{RangeInfo, RangeState, TopicInfo, TopicState, TopicSummaries, T
 pub use upgrade::{FormatFlag, NodeBuild, UpgradeBlocker, UpgradeStatus};
 pub use users::{Grant, User, UserDetails, UserDetailsPage, UserPage, UserV2};
 
-use self::batches::Layout;
-use crate::frame::PREFIX_BYTES;
+use crate::formats::NonNull;
 use crate::{ApiKey, Malformed, Reason, VectoredBuf};
 
 /// Size of the envelope that precedes every payload.
@@ -61,11 +60,12 @@ pub enum Response {
 }
 
 /// The payload of a successful response.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Variants)]
+#[codec(kind = PayloadKind)]
 pub enum Payload {
     Empty,
     /// The session's token, after authentication.
-    Token(Bytes),
+    Token(#[codec(with = NonNull)] Bytes),
     /// The number of records stored.
     Stored(u32),
     /// Fetched or pushed records.
@@ -102,9 +102,9 @@ pub enum Payload {
     Batches(BatchPage),
     /// Batches as stored, possibly compressed. A page with no batches and an empty cursor confirms that a
     /// stream is open.
-    CompressedBatches(BatchPage),
-    /// A position in a topic; never null.
-    Cursor(Bytes),
+    CompressedBatches(#[codec(with = batches::Compressed)] BatchPage),
+    /// A position in a topic.
+    Cursor(#[codec(with = NonNull)] Bytes),
     /// One page of a topic's consumer groups.
     Groups(GroupNames),
     Group(GroupInfo),
@@ -195,9 +195,7 @@ impl Reply {
 }
 
 fn decode_error(payload: Bytes) -> Result<Response, Error> {
-    let mut reader = Reader::new(payload);
-    let token = reader.opt_blob()?.ok_or(Error::Invalid("a null reason"))?;
-    reader.finish()?;
+    let token = Reader::read_all(payload, NonNull::decode_from)?;
     if let Some(reason) = Reason::from_token(&token) {
         return Ok(Response::Error(reason));
     }
@@ -210,174 +208,31 @@ fn decode_error(payload: Bytes) -> Result<Response, Error> {
 }
 
 fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
-    let mut reader = Reader::new(payload.clone());
-    let r = &mut reader;
-    let decoded = match api_key {
-        ApiKey::Fetch | ApiKey::Subscribe => return Page::decode(payload).map(Payload::Page),
-        ApiKey::Auth | ApiKey::MtlsAuth | ApiKey::TokenAuth | ApiKey::ResumeSession => {
-            Payload::Token(r.opt_blob()?.ok_or(Error::Invalid("a null token"))?)
-        }
-        ApiKey::Produce | ApiKey::ProduceBatch | ApiKey::ProduceIdempotent | ApiKey::ProduceAfter => {
-            Payload::Stored(r.u32()?)
-        }
-        ApiKey::NewProducer => Payload::Producer { id: r.u64()?, now_ms: r.u64()? },
-        ApiKey::Routes => Payload::Routes(Routes::decode(r)?),
-        ApiKey::ListUsers => Payload::Users(users::decode(r)?),
-        ApiKey::ListUsersV2 => Payload::UsersV2(users::decode_v2(r)?),
-        ApiKey::GetPolicy | ApiKey::ListPolicies => Payload::Policies(r.blob()?),
-        ApiKey::ListAcls => Payload::Grants(users::decode_grants(r)?),
-        ApiKey::Hello => Payload::Hello(Hello::decode(r)?),
-        ApiKey::ListTopics => Payload::Topics(TopicSummaries::decode(r)?),
-        ApiKey::DescribeTopic => Payload::Topic(TopicInfo::decode(r)?),
-        ApiKey::SplitRange => Payload::Split { left: r.u64()?, right: r.u64()? },
-        ApiKey::MergeRanges => Payload::Merged(r.u64()?),
-        ApiKey::ResetGroup | ApiKey::CreateGroup => {
-            Payload::GroupReset { lag_before: r.u64()?, lag_after: r.u64()? }
-        }
-        ApiKey::FetchBatches => Payload::Batches(BatchPage::decode(r, Layout::Plain)?),
-        ApiKey::DescribeLayout => Payload::Layout(Box::new(crate::scan::Layout::decode(r)?)),
-        ApiKey::FetchCompressed | ApiKey::FetchSpan | ApiKey::OpenStream => {
-            Payload::CompressedBatches(BatchPage::decode(r, Layout::Compressed)?)
-        }
-        ApiKey::SeekTime => Payload::Cursor(r.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?),
-        ApiKey::ListGroups => Payload::Groups(GroupNames::decode(r)?),
-        ApiKey::DescribeGroup => Payload::Group(GroupInfo::decode(r)?),
-        ApiKey::GroupLag => Payload::GroupLag(GroupLag::decode(r)?),
-        ApiKey::UnlockUser => Payload::Unlocked(r.u32()?),
-        ApiKey::DescribeUsers => Payload::UserDetails(UserDetailsPage::decode(r)?),
-        ApiKey::ListUsersPage => Payload::UserPage(UserPage::decode(r)?),
-        ApiKey::ClusterStatus => Payload::ClusterStatus(Box::new(ClusterStatus::decode(r)?)),
-        ApiKey::ChangeNode => Payload::NodeChanged(NodeChanged::decode(r)?),
-        ApiKey::DescribeRing => Payload::Ring(RingPage::decode(r)?),
-        ApiKey::Reshard => Payload::Resharding(Resharding::decode(r)?),
-        ApiKey::Rebalance => Payload::Rebalancing(Rebalancing::decode(r)?),
-        ApiKey::ListFlags => Payload::Flags(Flags::decode(r)?),
-        ApiKey::EnableFlag => Payload::FlagEnabled(FlagEnabled::decode(r)?),
-        ApiKey::Backup if payload.is_empty() => Payload::Empty,
-        ApiKey::Backup => Payload::Backup(crate::backup::Response::decode(r)?),
-        ApiKey::UpgradeStatus => Payload::UpgradeStatus(Box::new(UpgradeStatus::decode(r)?)),
-        ApiKey::ListSegments => Payload::Segments(SegmentPage::decode(r)?),
-        ApiKey::Explain => Payload::Explanation(Box::new(Explanation::decode(r)?)),
-        ApiKey::StreamAck => return Err(Error::Invalid("a success response to stream_ack")),
-        ApiKey::CreateTopic
-        | ApiKey::Commit
-        | ApiKey::LeaveGroup
-        | ApiKey::CreateUser
-        | ApiKey::DeleteUser
-        | ApiKey::ChangePassword
-        | ApiKey::GrantAcl
-        | ApiKey::RevokeAcl
-        | ApiKey::SetRole
-        | ApiKey::SetPermissions
-        | ApiKey::ChangeOwnPassword
-        | ApiKey::ImportUser
-        | ApiKey::FinalizeUpgrade
-        | ApiKey::DefinePolicy
-        | ApiKey::DeletePolicy
-        | ApiKey::BindTopicPolicy
-        | ApiKey::DeleteGroup
-        | ApiKey::AckStream
-        | ApiKey::CloseStream
-        | ApiKey::SealTopic
-        | ApiKey::DeleteTopic => Payload::Empty,
-    };
-    reader.finish()?;
-    Ok(decoded)
+    match api_key {
+        ApiKey::StreamAck => Err(Error::Invalid("a success response to stream_ack")),
+        ApiKey::Backup if payload.is_empty() => Ok(Payload::Empty),
+        _ => Payload::decode_fields(api_key.response(), payload),
+    }
 }
 
 impl Response {
     /// Appends the frame to `out`, including its length prefix. A page's records are shared, not copied.
     pub fn encode(&self, correlation_id: u32, out: &mut VectoredBuf) {
         match self {
-            Self::Ok(Payload::Page(page)) => page.encode(correlation_id, out),
-            Self::Ok(Payload::Batches(page)) => page.encode(correlation_id, Layout::Plain, out),
-            Self::Ok(Payload::CompressedBatches(page)) => {
-                page.encode(correlation_id, Layout::Compressed, out)
+            Self::Ok(payload) => {
+                out.put_count(ENVELOPE_BYTES + Length::of(|out| payload.encode_fields(out)));
+                (correlation_id, 0_u16).encode_to(out);
+                payload.encode_fields(out);
             }
-            Self::Ok(payload) => put_frame(out, correlation_id, 0, |fields| encode_payload(payload, fields)),
-            Self::Error(reason) => {
-                put_frame(out, correlation_id, 1, |fields| {
-                    fields.put_opt_blob(Some(reason.as_str().as_bytes()))
-                });
-            }
-            Self::UnknownError(token) => {
-                put_frame(out, correlation_id, 1, |fields| fields.put_opt_blob(Some(token)));
-            }
+            Self::Error(reason) => put_error(out, correlation_id, reason.as_str().as_bytes(), &[]),
+            Self::UnknownError(token) => put_error(out, correlation_id, token, &[]),
         }
     }
 }
 
-fn encode_payload(payload: &Payload, fields: &mut BytesMut) {
-    match payload {
-        Payload::Empty => {}
-        Payload::Token(bytes) | Payload::Cursor(bytes) => fields.put_opt_blob(Some(bytes)),
-        Payload::Stored(count) | Payload::Unlocked(count) => fields.put_u32(*count),
-        Payload::UserDetails(page) => page.encode(fields),
-        Payload::UserPage(page) => page.encode(fields),
-        Payload::Policies(json) => fields.put_blob(json),
-        Payload::ClusterStatus(status) => status.encode(fields),
-        Payload::NodeChanged(changed) => changed.encode(fields),
-        Payload::Ring(page) => page.encode(fields),
-        Payload::Resharding(resharding) => resharding.encode(fields),
-        Payload::Rebalancing(rebalancing) => rebalancing.encode(fields),
-        Payload::Flags(flags) => flags.encode(fields),
-        Payload::FlagEnabled(enabled) => enabled.encode(fields),
-        Payload::Backup(result) => result.encode(fields),
-        Payload::Layout(layout) => layout.encode(fields),
-        Payload::UpgradeStatus(status) => status.encode(fields),
-        Payload::Segments(page) => page.encode(fields),
-        Payload::Explanation(explanation) => explanation.encode(fields),
-        Payload::Users(users) => users::encode(users, fields),
-        Payload::UsersV2(users) => users::encode_v2(users, fields),
-        Payload::Grants(grants) => users::encode_grants(grants, fields),
-        Payload::Hello(hello) => hello.encode(fields),
-        Payload::Topics(topics) => topics.encode(fields),
-        Payload::Topic(topic) => topic.encode(fields),
-        Payload::Split { left, right } => {
-            fields.put_u64(*left);
-            fields.put_u64(*right);
-        }
-        Payload::Producer { id, now_ms } => {
-            fields.put_u64(*id);
-            fields.put_u64(*now_ms);
-        }
-        Payload::Routes(routes) => routes.encode(fields),
-        Payload::GroupReset { lag_before, lag_after } => {
-            fields.put_u64(*lag_before);
-            fields.put_u64(*lag_after);
-        }
-        Payload::Merged(range) => fields.put_u64(*range),
-        Payload::Groups(groups) => groups.encode(fields),
-        Payload::Group(group) => group.encode(fields),
-        Payload::GroupLag(lag) => lag.encode(fields),
-        Payload::Page(_) | Payload::Batches(_) | Payload::CompressedBatches(_) => {
-            unreachable!("record pages have their own encoders")
-        }
-    }
-}
-
-/// Writes the length prefix and envelope of a success response. The caller then appends `payload_bytes` of
-/// payload.
-fn put_envelope(out: &mut VectoredBuf, correlation_id: u32, payload_bytes: usize) {
-    let fields = out.fields();
-    fields.put_count(ENVELOPE_BYTES + payload_bytes);
-    fields.put_u32(correlation_id);
-    fields.put_u16(0);
-}
-
-/// Writes a frame that has no shared slices, and fills in the length prefix afterwards.
-fn put_frame(
-    out: &mut VectoredBuf,
-    correlation_id: u32,
-    error_code: u16,
-    payload: impl FnOnce(&mut BytesMut),
-) {
-    let fields = out.fields();
-    let start = fields.len();
-    fields.put_u32(0);
-    fields.put_u32(correlation_id);
-    fields.put_u16(error_code);
-    payload(fields);
-    let length = u32::try_from(fields.len() - start - PREFIX_BYTES).expect("responses stay below 4 GiB");
-    fields[start..start + PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+fn put_error(out: &mut VectoredBuf, correlation_id: u32, token: &[u8], trailer: &[u8]) {
+    out.put_count(ENVELOPE_BYTES + NonNull::BYTES_MIN + token.len() + trailer.len());
+    (correlation_id, 1_u16).encode_to(out);
+    out.put_opt_blob(Some(token));
+    out.put_raw(trailer);
 }

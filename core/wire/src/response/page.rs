@@ -1,12 +1,12 @@
 //! The response to `fetch` and `subscribe`. Records are shared with the output buffer, not copied.
 
-use bytes::{BufMut, Bytes};
-use types::codec::{Error, Reader, Writer};
+use bytes::Bytes;
+use types::codec::{self, Codec, Error, Format, Reader, Writer};
 use types::limits;
 use types::record::{Record, RecordScanner};
 
-use super::put_envelope;
-use crate::{Malformed, VectoredBuf};
+use crate::Malformed;
+use crate::formats::NonNull;
 
 /// A page of fetched records and the cursor to resume from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,11 +16,12 @@ pub struct Page {
     /// Slices that concatenate to the wire-encoded records. A record may span slices. A decoded page has one
     /// slice, or none if it is empty.
     pub records: Vec<Bytes>,
-    /// Where to resume; never null.
+    /// Where to resume.
     pub next_cursor: Bytes,
     /// Number of records skipped before `next_cursor` because no replica has them intact, or
-    /// [`LOST_UNKNOWN`](Self::LOST_UNKNOWN). Normally 0. Expired records do not count. `fetch` and `subscribe`
-    /// responses cannot carry this field; see [`LOSS_REPORTING`](crate::features::LOSS_REPORTING).
+    /// [`LOST_UNKNOWN`](Self::LOST_UNKNOWN). Normally 0. Expired records do not count. `fetch` and
+    /// `subscribe` responses cannot carry this field; see
+    /// [`LOSS_REPORTING`](crate::features::LOSS_REPORTING).
     pub lost: u64,
 }
 
@@ -45,29 +46,25 @@ impl Page {
         }
         Ok(records)
     }
+}
 
-    pub(super) fn decode(payload: Bytes) -> Result<Self, Error> {
-        let mut reader = Reader::new(payload.clone());
-        let count = reader.count(limits::RECORD_BYTES_MIN)?;
-        let rest = &payload[4..];
-        let mut spans = RecordScanner::new(rest);
+impl Codec for Page {
+    const BYTES_MIN: usize = u32::BYTES_MIN + NonNull::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        self.count.encode_to(out);
+        self.records.iter().for_each(|slice| out.put_shared(slice));
+        NonNull::encode_to(&self.next_cursor, out);
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let count = reader.u32()?;
+        let mut spans = RecordScanner::new(reader.rest());
         for _ in 0..count {
             spans.next().ok_or(Error::Truncated)??;
         }
         let records = reader.take(spans.position())?;
-        let next_cursor = reader.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?;
-        reader.finish()?;
-        let count = u32::try_from(count).expect("count was decoded from a u32");
         let records = if records.is_empty() { Vec::new() } else { vec![records] };
-        Ok(Self { count, records, next_cursor, lost: 0 })
-    }
-
-    pub(super) fn encode(&self, correlation_id: u32, out: &mut VectoredBuf) {
-        put_envelope(out, correlation_id, 4 + self.records_len() + 5 + self.next_cursor.len());
-        out.fields().put_u32(self.count);
-        for slice in &self.records {
-            out.push_shared(slice.clone());
-        }
-        out.fields().put_opt_blob(Some(&self.next_cursor));
+        Ok(Self { count, records, next_cursor: NonNull::decode_from(reader)?, lost: 0 })
     }
 }

@@ -1,15 +1,12 @@
 //! Responses that list and describe topics and their ranges.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use types::codec::{Error, Reader, Writer};
+use bytes::Bytes;
+use types::codec::Codec;
 
-/// Minimum encoded summary: an empty name.
-const SUMMARY_BYTES_MIN: usize = 5 + 1 + 1 + 4 + 4 + 4 + 8 + 4;
-/// Minimum encoded range: no parents.
-const RANGE_BYTES_MIN: usize = 8 + 1 + 8 + 8 + 4 + 4 + 8 + 8;
+use crate::formats::NonNull;
 
 /// One page of topics.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct TopicSummaries {
     /// Sorted by name.
     pub topics: Vec<TopicSummary>,
@@ -18,9 +15,9 @@ pub struct TopicSummaries {
 }
 
 /// A topic's state and totals.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct TopicSummary {
-    /// Never null.
+    #[codec(with = NonNull)]
     pub name: Bytes,
     pub state: TopicState,
     /// The topic has `2^keyspace_bits` key positions.
@@ -38,7 +35,7 @@ pub struct TopicSummary {
 }
 
 /// A topic and one page of its ranges.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct TopicInfo {
     pub summary: TopicSummary,
     /// Sorted by range number.
@@ -48,7 +45,7 @@ pub struct TopicInfo {
 }
 
 /// A range of a topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct RangeInfo {
     /// The range number, unique within the topic.
     pub range: u64,
@@ -69,23 +66,23 @@ pub struct RangeInfo {
 }
 
 /// Whether a topic accepts writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub enum TopicState {
     /// Accepts writes.
-    Active,
+    Active = 0,
     /// Permanently read-only.
-    Sealed,
+    Sealed = 1,
 }
 
 /// A range's lifecycle state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub enum RangeState {
     /// Accepts writes.
-    Active,
+    Active = 0,
     /// Read-only because the topic is sealed.
-    Sealed,
+    Sealed = 1,
     /// Split or merged. Consumers read its children after it.
-    Replaced,
+    Replaced = 2,
 }
 
 impl TopicState {
@@ -95,21 +92,6 @@ impl TopicState {
         match self {
             Self::Active => "active",
             Self::Sealed => "sealed",
-        }
-    }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        match reader.u8()? {
-            0 => Ok(Self::Active),
-            1 => Ok(Self::Sealed),
-            _ => Err(Error::Invalid("a topic's state")),
-        }
-    }
-
-    fn number(self) -> u8 {
-        match self {
-            Self::Active => 0,
-            Self::Sealed => 1,
         }
     }
 }
@@ -123,107 +105,5 @@ impl RangeState {
             Self::Sealed => "sealed",
             Self::Replaced => "replaced",
         }
-    }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        match reader.u8()? {
-            0 => Ok(Self::Active),
-            1 => Ok(Self::Sealed),
-            2 => Ok(Self::Replaced),
-            _ => Err(Error::Invalid("a range's state")),
-        }
-    }
-
-    fn number(self) -> u8 {
-        match self {
-            Self::Active => 0,
-            Self::Sealed => 1,
-            Self::Replaced => 2,
-        }
-    }
-}
-
-impl TopicSummaries {
-    pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let mut topics = Vec::new();
-        for _ in 0..reader.count(SUMMARY_BYTES_MIN)? {
-            topics.push(TopicSummary::decode(reader)?);
-        }
-        Ok(Self { topics, more: reader.bool()? })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_count(self.topics.len());
-        self.topics.iter().for_each(|topic| topic.encode(out));
-        out.put_bool(self.more);
-    }
-}
-
-impl TopicSummary {
-    fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        Ok(Self {
-            name: reader.opt_blob()?.ok_or(Error::Invalid("a null name"))?,
-            state: TopicState::decode(reader)?,
-            keyspace_bits: reader.u8()?,
-            ranges: reader.u32()?,
-            active_ranges: reader.u32()?,
-            segments: reader.u32()?,
-            bytes: reader.u64()?,
-            groups: reader.u32()?,
-        })
-    }
-
-    fn encode(&self, out: &mut BytesMut) {
-        out.put_opt_blob(Some(&self.name));
-        out.put_u8(self.state.number());
-        out.put_u8(self.keyspace_bits);
-        out.put_u32(self.ranges);
-        out.put_u32(self.active_ranges);
-        out.put_u32(self.segments);
-        out.put_u64(self.bytes);
-        out.put_u32(self.groups);
-    }
-}
-
-impl TopicInfo {
-    pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let summary = TopicSummary::decode(reader)?;
-        let mut ranges = Vec::new();
-        for _ in 0..reader.count(RANGE_BYTES_MIN)? {
-            ranges.push(RangeInfo::decode(reader)?);
-        }
-        Ok(Self { summary, ranges, more: reader.bool()? })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        self.summary.encode(out);
-        out.put_count(self.ranges.len());
-        self.ranges.iter().for_each(|range| range.encode(out));
-        out.put_bool(self.more);
-    }
-}
-
-impl RangeInfo {
-    fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let (range, state) = (reader.u64()?, RangeState::decode(reader)?);
-        let (key_start, key_end) = (reader.u64()?, reader.u64()?);
-        let mut parents = Vec::new();
-        for _ in 0..reader.count(8)? {
-            parents.push(reader.u64()?);
-        }
-        let (segments, records, bytes) = (reader.u32()?, reader.u64()?, reader.u64()?);
-        Ok(Self { range, state, key_start, key_end, parents, segments, records, bytes })
-    }
-
-    fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.range);
-        out.put_u8(self.state.number());
-        out.put_u64(self.key_start);
-        out.put_u64(self.key_end);
-        out.put_count(self.parents.len());
-        self.parents.iter().for_each(|parent| out.put_u64(*parent));
-        out.put_u32(self.segments);
-        out.put_u64(self.records);
-        out.put_u64(self.bytes);
     }
 }

@@ -1,17 +1,12 @@
 //! The response to `upgrade_status`. A *floor* is the name of the oldest release that can run the cluster.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use types::codec::{Error, Reader, Writer};
+use bytes::Bytes;
+use types::codec::Codec;
 
-use super::cluster::list;
-
-/// Encoded sizes without the contents of strings and lists.
-const STATUS_BYTES_MIN: usize = 2 + 2 + 4 + 4 + 4 + 8 + 4 + 4;
-const NODE_BYTES_MIN: usize = 4 + 1 + 4 + 2 + 2 + 2 + 2;
-const FLAG_BYTES_MIN: usize = 4 + 2 + 4;
+use crate::formats::NoneAs;
 
 /// The progress of a rolling upgrade, according to the responding node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct UpgradeStatus {
     /// The machine version of the cluster Raft group.
     pub machine_version: u16,
@@ -32,7 +27,7 @@ pub struct UpgradeStatus {
 }
 
 /// What a node last registered about its build.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct NodeBuild {
     pub name: Bytes,
     /// Whether the node is connected, healthy and has finished joining.
@@ -41,6 +36,7 @@ pub struct NodeBuild {
     /// The highest machine version that its build supports.
     pub machine_version_max: u16,
     /// The highest machine version that its operator allows; at least 1.
+    #[codec(with = NoneAs<0>)]
     pub pin: Option<u16>,
     /// The format of its data directories.
     pub format: u16,
@@ -49,7 +45,7 @@ pub struct NodeBuild {
 }
 
 /// A feature flag that raises the on-disk format.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct FormatFlag {
     pub name: Bytes,
     pub format: u16,
@@ -81,63 +77,6 @@ impl UpgradeStatus {
             Some((node, blocker))
         })
     }
-
-    /// The payload's size in bytes.
-    #[must_use]
-    pub fn encoded_len(&self) -> usize {
-        let nodes = self.nodes.iter().map(|node| NODE_BYTES_MIN + node.name.len() + node.release.len());
-        let flags = self.flags.iter().map(|flag| FLAG_BYTES_MIN + flag.name.len() + flag.floor.len());
-        STATUS_BYTES_MIN + self.floor.len() + self.finalized_floor.len() + nodes.chain(flags).sum::<usize>()
-    }
-
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        let node = |r: &mut Reader| {
-            Ok(NodeBuild {
-                name: r.blob()?,
-                alive: r.bool()?,
-                release: r.blob()?,
-                machine_version_max: r.u16()?,
-                pin: Some(r.u16()?).filter(|pin| *pin > 0),
-                format: r.u16()?,
-                format_max: r.u16()?,
-            })
-        };
-        let flag = |r: &mut Reader| Ok(FormatFlag { name: r.blob()?, format: r.u16()?, floor: r.blob()? });
-        Ok(Self {
-            machine_version: r.u16()?,
-            target_version: r.u16()?,
-            vnodes_behind: r.u32()?,
-            floor: r.blob()?,
-            finalized_floor: r.blob()?,
-            segments_at_risk: r.u64()?,
-            nodes: list(r, NODE_BYTES_MIN, node)?,
-            flags: list(r, FLAG_BYTES_MIN, flag)?,
-        })
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u16(self.machine_version);
-        out.put_u16(self.target_version);
-        out.put_u32(self.vnodes_behind);
-        out.put_blob(&self.floor);
-        out.put_blob(&self.finalized_floor);
-        out.put_u64(self.segments_at_risk);
-        out.put_count(self.nodes.len());
-        for node in &self.nodes {
-            out.put_blob(&node.name);
-            out.put_bool(node.alive);
-            out.put_blob(&node.release);
-            for number in [node.machine_version_max, node.pin.unwrap_or(0), node.format, node.format_max] {
-                out.put_u16(number);
-            }
-        }
-        out.put_count(self.flags.len());
-        for flag in &self.flags {
-            out.put_blob(&flag.name);
-            out.put_u16(flag.format);
-            out.put_blob(&flag.floor);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -168,9 +107,8 @@ mod tests {
         let golden = b"\0\x01\0\x02\0\0\0\x03\0\0\0\x01a\0\0\0\x01b\0\0\0\0\0\0\0\x04\
             \0\0\0\x01\0\0\0\x01n\x01\0\0\0\x01r\0\x05\0\x06\0\x07\0\x08\
             \0\0\0\x01\0\0\0\x01f\0\x09\0\0\0\x01c";
-        let mut out = BytesMut::new();
-        status.encode(&mut out);
+        let out = status.to_bytes();
         assert_eq!((&out[..], status.encoded_len()), (&golden[..], golden.len()));
-        assert_eq!(UpgradeStatus::decode(&mut Reader::new(out.freeze())), Ok(status));
+        assert_eq!(UpgradeStatus::from_bytes(out), Ok(status));
     }
 }

@@ -272,6 +272,27 @@ pub(crate) fn is_stream_api(api_key: ApiKey) -> bool {
     matches!(api_key, ApiKey::Subscribe | ApiKey::StreamAck | ApiKey::OpenStream)
 }
 
+/// Turns an error response into an [`Error`].
+#[doc(hidden)]
+pub fn into_payload(response: Response) -> Result<Payload, Error> {
+    match response {
+        Response::Ok(payload) => Ok(payload),
+        Response::Error(reason) => Err(Error::Refused(reason)),
+        Response::UnknownError(token) => {
+            Err(Error::RefusedUnknown(String::from_utf8_lossy(&token).into_owned()))
+        }
+    }
+}
+
+pub(crate) fn stored_count(payload: Payload) -> Result<u32, Error> {
+    let Payload::Stored(count) = payload else { return Err(unexpected_payload()) };
+    Ok(count)
+}
+
+pub(crate) fn unexpected_payload() -> Error {
+    Error::Protocol("unexpected response type".to_owned())
+}
+
 pub(crate) fn protocol_error(error: &dyn std::fmt::Display) -> Error {
     Error::Protocol(error.to_string())
 }

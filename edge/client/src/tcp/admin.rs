@@ -11,8 +11,9 @@ use wire::response::{
 use wire::{Payload, Reason, Request, Str};
 
 use super::Client;
-use super::client::{string, unexpected_payload};
+use super::client::string;
 use crate::Error;
+use crate::link::unexpected_payload;
 use crate::topic_setup::{self, Requester, SetupError, TopicSettings};
 
 /// Items requested per page when fetching a complete list.
@@ -287,8 +288,8 @@ impl Client {
         self.call_empty(Request::ChangePassword { username, new_password }).await
     }
 
-    /// Changes the password of the logged-in user, who needs no permission for it. A wrong `current` fails with
-    /// `invalid_credentials` and counts toward the lockout.
+    /// Changes the password of the logged-in user, who needs no permission for it. A wrong `current` fails
+    /// with `invalid_credentials` and counts toward the lockout.
     ///
     /// This client keeps its old credentials and cannot reconnect with them, so connect again afterwards.
     pub async fn change_own_password(&self, current: &str, new: &str) -> Result<(), Error> {
@@ -305,8 +306,8 @@ impl Client {
         self.call_empty(Request::SetPermissions { username: text(username), permissions }).await
     }
 
-    /// Creates a user from an Argon2 hash in PHC format. Fails with `user_exists`, or with `invalid_password` if
-    /// the hash is malformed or too costly to verify.
+    /// Creates a user from an Argon2 hash in PHC format. Fails with `user_exists`, or with `invalid_password`
+    /// if the hash is malformed or too costly to verify.
     pub async fn import_user(&self, user: UserV2, password_hash: &str) -> Result<(), Error> {
         let UserV2 { username, role, permissions } = user;
         self.call_empty(Request::ImportUser {

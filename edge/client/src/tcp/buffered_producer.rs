@@ -65,7 +65,7 @@ impl BufferedProducer {
     pub(super) fn start(client: &Client, topic: &str, producer: Producer, options: BufferOptions) -> Self {
         let (commands, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let capacity =
-            client.frame_bytes_max().saturating_sub(Producer::REQUEST_OVERHEAD_BYTES + topic.len());
+            client.encoding().frame_bytes_max.saturating_sub(Producer::REQUEST_OVERHEAD_BYTES + topic.len());
         let task = Task {
             producer,
             commands: receiver,

@@ -6,15 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
-use types::{Compression, ProducerSequence, limits};
-use wire::request::{Commit, Fetch, Produce, ProduceBatch, ProduceIdempotent};
+use types::limits;
+use wire::request::{Commit, Fetch};
 use wire::response::{BatchPage, Hello, Page};
-use wire::{Payload, Request, Response, Str, features};
+use wire::{Payload, Request, Str, features};
 
 use super::connection::{Connection, PendingResponse, Session};
 use super::routes::RouteCache;
 use super::{BufferOptions, BufferedProducer, ConsumerBuilder, Options, Producer, SubscriptionBuilder};
-use crate::sequencer::Sequencer;
+use crate::link::{into_payload, stored_count, unexpected_payload};
+use crate::producer::Encoding;
 use crate::{Batch, ClusterId, Error, ProducerEvent, Record, batch_codec, link};
 
 /// An authenticated connection to a broker.
@@ -90,7 +91,8 @@ impl Client {
     pub async fn produce_batch(&self, topic: &str, batch: Batch) -> Result<u32, Error> {
         let produce = batch.into_produce(string(topic.as_bytes()));
         across_expiry(|| async {
-            self.await_produce(self.submit_produce(produce.clone(), self.session()).await?).await
+            let request = self.encoding().request(produce.clone(), None)?;
+            self.await_produce(self.submit_produce(request, self.session()).await?).await
         })
         .await
     }
@@ -256,7 +258,7 @@ impl Client {
     /// Sends a request without waiting for its response.
     async fn submit(&self, request: Request, session: Session) -> Result<PendingResponse, Error> {
         if let Request::Produce(produce) = &request {
-            self.check_size(produce)?;
+            self.encoding().check_size(produce)?;
         }
         self.connection.submit(request, session).await
     }
@@ -264,57 +266,19 @@ impl Client {
     /// Sends a produce request. On return, it is queued after all earlier requests.
     pub(super) async fn submit_produce(
         &self,
-        produce: Produce,
+        request: Request,
         session: Session,
     ) -> Result<PendingResponse, Error> {
-        self.check_size(&produce)?;
-        let use_batch_api = (self.options.checksums || !self.options.compression.is_none())
-            && self.connection.supports(features::BATCHES);
-        // Omit the checksum if it would push the request over the frame limit.
-        let request = if use_batch_api && produce_bytes(&produce) + CHECKSUM_BYTES <= self.frame_bytes_max() {
-            Request::ProduceBatch(self.encode_batch(produce))
-        } else {
-            Request::Produce(produce)
-        };
         let submit = self.connection.submit(request, session);
         timeout(self.options.request_timeout, submit).await.unwrap_or(Err(Error::TimedOut))
     }
 
-    /// Sends an idempotent produce request. The caller must have checked `can_sequence`.
-    pub(super) async fn submit_idempotent(
-        &self,
-        produce: Produce,
-        sequence: ProducerSequence,
-        session: Session,
-    ) -> Result<PendingResponse, Error> {
-        let request =
-            Request::ProduceIdempotent(ProduceIdempotent { sequence, batch: self.encode_batch(produce) });
-        let submit = self.connection.submit(request, session);
-        timeout(self.options.request_timeout, submit).await.unwrap_or(Err(Error::TimedOut))
-    }
-
-    fn encode_batch(&self, produce: Produce) -> ProduceBatch {
-        let supported = self.connection.supports(features::COMPRESSION);
-        batch_codec::compress(produce, if supported { self.options.compression } else { Compression::None })
-    }
-
-    /// Whether the broker supports idempotence and the request still fits in a frame with a sequence header.
-    pub(super) fn can_sequence(&self, produce: &Produce) -> bool {
-        self.connection.supports(features::IDEMPOTENCE)
-            && produce_bytes(produce) + CHECKSUM_BYTES + SEQUENCE_BYTES <= self.frame_bytes_max()
-    }
-
-    /// Whether each produce request names its predecessor, so that the broker can reject reordering.
-    pub(super) fn enforces_order(&self) -> bool {
-        self.options.idempotent && self.connection.supports(features::ORDERED_PRODUCE)
-    }
-
-    /// Requests a new producer id for `topic`.
-    pub(super) async fn init_producer_id(&self, topic: Str) -> Result<Sequencer, Error> {
-        let Payload::Producer { id, now_ms } = self.call(Request::NewProducer { topic }).await? else {
-            return Err(unexpected_payload());
-        };
-        Ok(Sequencer::new(id, now_ms))
+    /// How to build produce requests for the broker of the latest connection.
+    pub(super) fn encoding(&self) -> Encoding {
+        let Options { idempotent, checksums, compression, frame_bytes_max, .. } = *self.options;
+        let (features, broker_limit) = self.connection.features_and_frame_limit();
+        let frame_bytes_max = frame_bytes_max.min(limits::FRAME_BYTES_MAX).min(broker_limit);
+        Encoding { idempotent, checksums, compression, features, frame_bytes_max }
     }
 
     /// Drops the connection and fails its in-flight requests. The next request reconnects.
@@ -327,29 +291,6 @@ impl Client {
         let result = timeout(self.options.request_timeout, await_payload(pending)).await;
         stored_count(result.unwrap_or(Err(Error::TimedOut))?)
     }
-
-    /// Maximum request body size: the lowest of the client, protocol and broker limits.
-    pub(super) fn frame_bytes_max(&self) -> usize {
-        let broker_limit =
-            self.connection.hello().map_or(limits::FRAME_BYTES_MAX, |h| h.frame_bytes_max as usize);
-        self.options.frame_bytes_max.min(limits::FRAME_BYTES_MAX).min(broker_limit)
-    }
-
-    fn check_size(&self, produce: &Produce) -> Result<(), Error> {
-        let (bytes, max) = (produce_bytes(produce), self.frame_bytes_max());
-        if bytes > max { Err(Error::TooLarge { bytes, max }) } else { Ok(()) }
-    }
-}
-
-/// Size of a produce request, excluding the topic name and the records.
-pub(super) const PRODUCE_OVERHEAD_BYTES: usize = wire::request::ENVELOPE_BYTES + 5 + 4;
-/// Extra bytes in a checksummed request: the flags and the CRC.
-pub(super) const CHECKSUM_BYTES: usize = 1 + 4;
-/// Extra bytes in an idempotent request.
-pub(super) const SEQUENCE_BYTES: usize = 4 + 8 + 4 + 4 + 4 + 8;
-
-fn produce_bytes(produce: &Produce) -> usize {
-    PRODUCE_OVERHEAD_BYTES + produce.topic.as_ref().map_or(0, Bytes::len) + produce.records.len()
 }
 
 /// Repeats a request that the expiry of the connection's token cut off, which had no effect. The next token
@@ -369,25 +310,6 @@ async fn across_expiry<T, F: Future<Output = Result<T, Error>>>(send: impl Fn() 
 pub(super) async fn await_payload(pending: PendingResponse) -> Result<Payload, Error> {
     // The sender is dropped if the connection task has exited.
     into_payload(pending.await.unwrap_or(Err(Error::Closed))?)
-}
-
-pub(super) fn into_payload(response: Response) -> Result<Payload, Error> {
-    match response {
-        Response::Ok(payload) => Ok(payload),
-        Response::Error(reason) => Err(Error::Refused(reason)),
-        Response::UnknownError(token) => {
-            Err(Error::RefusedUnknown(String::from_utf8_lossy(&token).into_owned()))
-        }
-    }
-}
-
-pub(super) fn stored_count(payload: Payload) -> Result<u32, Error> {
-    let Payload::Stored(count) = payload else { return Err(unexpected_payload()) };
-    Ok(count)
-}
-
-pub(super) fn unexpected_payload() -> Error {
-    Error::Protocol("unexpected response type".to_owned())
 }
 
 pub(super) fn string(bytes: &[u8]) -> Str {

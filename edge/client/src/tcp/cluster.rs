@@ -10,8 +10,8 @@ use wire::{Payload, Request};
 
 use super::Client;
 use super::admin::{PAGE_SIZE, pagination_stalled};
-use super::client::unexpected_payload;
 use crate::Error;
+use crate::link::unexpected_payload;
 
 impl Client {
     /// Returns the cluster status and one page of nodes, sorted by id. `after` is exclusive; a `max` of 0
@@ -99,8 +99,8 @@ impl Client {
         Ok(rebalancing)
     }
 
-    /// Returns each node's release and the rollback floor. With `stop`, also counts the segments that would have
-    /// no quorum without that node.
+    /// Returns each node's release and the rollback floor. With `stop`, also counts the segments that would
+    /// have no quorum without that node.
     pub async fn upgrade_status(&self, stop: Option<NodeId>) -> Result<UpgradeStatus, Error> {
         let Payload::UpgradeStatus(status) = self.call(Request::UpgradeStatus { stop }).await? else {
             return Err(unexpected_payload());

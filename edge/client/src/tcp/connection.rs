@@ -33,9 +33,10 @@ const OUTGOING_BYTES_MAX: usize = 4 * 1024 * 1024;
 const STREAM_NOTICES_MAX: usize = 16 * 1024;
 
 /// The destination of a response.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) enum Ticket {
     /// No channel: the sender reads the response from the link itself.
+    #[default]
     None,
     Response(oneshot::Sender<Result<Response, Error>>),
     /// Receives every message of a stream.
@@ -124,8 +125,12 @@ impl Connection {
 
     /// Whether the broker supports every bit in `features`.
     pub(super) fn supports(&self, features: u64) -> bool {
+        self.features_and_frame_limit().0 & features == features
+    }
+
+    pub(super) fn features_and_frame_limit(&self) -> (u64, usize) {
         let hello = self.hello.lock().unwrap_or_else(PoisonError::into_inner);
-        hello.as_ref().is_some_and(|hello| hello.features & features == features)
+        hello.as_ref().map_or((0, usize::MAX), |hello| (hello.features, hello.frame_bytes_max as usize))
     }
 
     /// Whether the `other` broker has all of this broker's features and at least its frame limit.

@@ -115,9 +115,6 @@ impl ConsumerBuilder {
     }
 }
 
-/// The default time between a member's heartbeats: half of the shortest session timeout that brokers allow.
-pub(super) const MEMBER_HEARTBEAT: Duration = Duration::from_secs(1);
-
 /// A unique member name that tells an operator where the member runs.
 pub(super) fn generate_member_name() -> Bytes {
     let system = rustix::system::uname();
@@ -285,9 +282,7 @@ impl RetryState {
             self.failing_since = None;
             return Some(delay);
         }
-        let is_temporary =
-            |reason| super::failover::is_outage(reason) || super::login::is_connection_limit(reason);
-        if !error.is_connection_lost() && !error.reason().is_some_and(is_temporary) {
+        if !error.is_temporary() {
             return None;
         }
         let now = Instant::now();

@@ -12,15 +12,11 @@ use super::Options;
 use super::login::SessionToken;
 use super::socket::Socket;
 use crate::Error;
+use crate::error::is_outage;
 
 /// How long requests must fail before the client moves. Most failovers inside a cluster finish sooner.
 const MOVE_DELAY_MIN: Duration = Duration::from_secs(3);
 const MOVE_DELAY_MAX: Duration = Duration::from_secs(30);
-
-/// Whether brokers return `reason` during a failover, or while they cannot reach the rest of the cluster.
-pub(super) fn is_outage(reason: Reason) -> bool {
-    matches!(reason, Reason::Unavailable | Reason::NoQuorum | Reason::Timeout)
-}
 
 /// The brokers that one connection can use.
 pub(super) struct Brokers {

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use types::limits;
 use wire::{Payload, Reason, Request, features};
 
-use super::client::{into_payload, string, unexpected_payload};
+use super::client::string;
 use super::{Credentials, Options, Transport};
 use crate::Error;
-use crate::link::{Link, Received};
+use crate::link::{Link, Received, into_payload, unexpected_payload};
 
 impl Transport {
-    /// Connects, performs the TLS handshake if configured, and checks that the broker may see the credentials.
-    /// The caller must apply a timeout.
+    /// Connects, performs the TLS handshake if configured, and checks that the broker may see the
+    /// credentials. The caller must apply a timeout.
     ///
     /// # Errors
     /// Besides network errors: [`Error::WrongCluster`] and [`Error::CredentialsRequired`].
@@ -31,7 +31,8 @@ impl Transport {
             Err(Error::Refused(Reason::AuthRequired)) if needs_development => {
                 return Err(Error::CredentialsRequired);
             }
-            // An older broker, as during a rolling upgrade. Its cluster id can be checked only after the login.
+            // An older broker, as during a rolling upgrade. Its cluster id can be checked only after the
+            // login.
             Err(Error::Refused(Reason::AuthRequired)) => {
                 drop(transport);
                 return Self::connect(options).await;

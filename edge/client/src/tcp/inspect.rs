@@ -9,8 +9,9 @@ use wire::{Payload, Request};
 
 use super::Client;
 use super::admin::{PAGE_SIZE, pagination_stalled, text};
-use super::client::{string, unexpected_payload};
+use super::client::string;
 use crate::Error;
+use crate::link::unexpected_payload;
 
 /// Extra request time for the broker to query every replica on a page.
 const REPLICA_QUERY_TIMEOUT: Duration = Duration::from_secs(15);

@@ -37,14 +37,6 @@ impl From<Error> for LoginFailure {
     }
 }
 
-/// Whether `reason` refuses a connection because of other clients, so that reconnecting later can succeed.
-pub(super) fn is_connection_limit(reason: Reason) -> bool {
-    matches!(
-        reason,
-        Reason::RateLimitExceeded | Reason::ConnectionLimitExceeded | Reason::GlobalLimitExceeded
-    )
-}
-
 /// Connects to `options.address`. Retries a login that is refused for now, within `reconnect_timeout`.
 pub(super) async fn connect(options: &Options, session: Option<SessionToken>) -> Result<Socket, Error> {
     let mut token = session.filter(|session| session.address == options.address).map(|session| session.token);

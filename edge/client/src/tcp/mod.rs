@@ -3,6 +3,7 @@
 mod admin;
 mod buffered_producer;
 mod client;
+mod clock;
 mod cluster;
 mod connection;
 mod consumer;
@@ -14,7 +15,6 @@ mod login;
 mod multiplexed;
 mod policies;
 mod producer;
-mod progress;
 mod routes;
 mod scan;
 mod socket;
@@ -31,9 +31,8 @@ pub use client::Client;
 pub use consumer::{Consumer, ConsumerBuilder, RetryState};
 pub use credentials::{Credentials, TokenSource};
 pub use producer::Producer;
-pub use progress::Progress;
 pub use scan::{Scanner, Selection};
-pub use stream_consumer::{CommitMode, Start, StreamConsumer, StreamConsumerBuilder};
+pub use stream_consumer::{Start, StreamConsumer, StreamConsumerBuilder};
 pub use subscription::{Push, Subscription, SubscriptionBuilder};
 #[cfg(feature = "tls")]
 pub use tls::{Tls, TlsConfigError, TlsFiles};
@@ -72,9 +71,9 @@ pub struct Options {
     pub connect_timeout: Duration,
     /// Timeout for a response, in addition to a fetch's long-poll wait. Default: 30 s.
     pub request_timeout: Duration,
-    /// How long a [`Consumer`] or [`Subscription`] keeps reconnecting before it returns an error. Zero disables
-    /// reconnecting. Direct [`Client`] calls always return the error. It also bounds how long any login is
-    /// retried after `rate_limit_exceeded` or `overloaded`. Default: 30 s.
+    /// How long a [`Consumer`] or [`Subscription`] keeps reconnecting before it returns an error. Zero
+    /// disables reconnecting. Direct [`Client`] calls always return the error. It also bounds how long any
+    /// login is retried after `rate_limit_exceeded` or `overloaded`. Default: 30 s.
     pub reconnect_timeout: Duration,
     /// Called with the refusal before the client waits to retry a login. Default: does nothing.
     pub on_login_retry: fn(&Error),

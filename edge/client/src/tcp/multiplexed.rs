@@ -5,7 +5,6 @@
 //! one.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OnceCell, mpsc};
@@ -13,16 +12,15 @@ use tokio::time::{Instant, sleep_until, timeout};
 use wire::{BatchPage, Payload, Request, Response};
 
 use super::Options;
-use super::client::{await_payload, into_payload, unexpected_payload};
+use super::client::await_payload;
 use super::connection::{Connection, PendingResponse, Session, StreamEvent};
 use super::consumer::RetryState;
 use super::stream::{CLOSE_TIMEOUT, ReceivedPage, Task};
 use crate::backoff::Backoff;
+use crate::consumer::ACK_INTERVAL;
+use crate::link::{into_payload, unexpected_payload};
 use crate::{Error, batch_codec};
 
-/// Minimum interval between acknowledgements while the stream has spare credit. Each one costs the brokers an
-/// fsync that competes with appends.
-pub(super) const ACK_INTERVAL: Duration = Duration::from_millis(20);
 /// Credit is returned immediately once it exceeds the window divided by this value.
 const ACK_WINDOW_DIVISOR: u32 = 4;
 
@@ -148,8 +146,8 @@ impl OpenStream<'_> {
         Ok(())
     }
 
-    /// Sends the cursor that is about to be replaced by one that may cover fewer ranges. If the broker refuses
-    /// it, the next owner of those ranges repeats their last records.
+    /// Sends the cursor that is about to be replaced by one that may cover fewer ranges. If the broker
+    /// refuses it, the next owner of those ranges repeats their last records.
     async fn commit_previous_assignment(&mut self) -> Result<(), Error> {
         if self.pending_credit > 0 {
             let request = Request::AckStream { stream: self.stream, cursor: self.cursor.take(), count: 0 };

@@ -7,8 +7,8 @@ use wire::{Payload, Request};
 
 use super::Client;
 use super::admin::text;
-use super::client::unexpected_payload;
 use crate::Error;
+use crate::link::unexpected_payload;
 
 impl Client {
     /// Creates or replaces a storage policy from a JSON object of settings. An omitted setting inherits the

@@ -18,7 +18,7 @@ use wire::{Payload, Reason, Request, features, response};
 use super::connection::Connection;
 use super::{Client, Options};
 use crate::Error;
-use crate::partitioner::Partitioner;
+use crate::producer::Partitioner;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const REFRESH_DELAY_AFTER_ERROR: Duration = Duration::from_millis(100);
@@ -193,7 +193,7 @@ impl Client {
     pub async fn range_of(&self, topic: &str, key: &[u8]) -> Result<u64, Error> {
         let request = Request::Routes { topic: Some(Bytes::copy_from_slice(topic.as_bytes())) };
         let Payload::Routes(routes) = self.call(request).await? else {
-            return Err(super::client::unexpected_payload());
+            return Err(crate::link::unexpected_payload());
         };
         let position =
             Partitioner::new(&routes, &[]).ok_or(Error::Refused(Reason::Unsupported))?.position(key);
@@ -205,7 +205,7 @@ impl Client {
 
     /// Spawns a background refresh of the topic's routes if one is due.
     pub(super) fn refresh_routes_if_due(&self, topic_routes: &Arc<TopicRoutes>) {
-        let needed = self.options().direct_routing || self.enforces_order();
+        let needed = self.options().direct_routing || self.encoding().enforces_order();
         if needed && self.connection().supports(features::ROUTES) && topic_routes.try_start_refresh() {
             let (client, topic_routes) = (self.clone(), Arc::clone(topic_routes));
             tokio::spawn(async move {

@@ -146,7 +146,7 @@ impl Socket {
             return Err(LoginFailure { error: Error::Refused(reason), retry_after });
         }
         let response = reply.decode(login.api_key()).map_err(|error| protocol_error(&error))?;
-        let Payload::Token(token) = super::client::into_payload(response)? else {
+        let Payload::Token(token) = crate::link::into_payload(response)? else {
             unreachable!("a successful login decodes to a token")
         };
         // A slice would keep the receive buffer alive.
@@ -161,7 +161,8 @@ impl Socket {
         }
     }
 
-    /// Transfers bytes until `decode` finds a message. One that arrived before an I/O error is still returned.
+    /// Transfers bytes until `decode` finds a message. One that arrived before an I/O error is still
+    /// returned.
     pub(super) async fn read<T>(
         &mut self,
         decode: impl Fn(&mut Link<Ticket>) -> Result<Option<T>, Error>,

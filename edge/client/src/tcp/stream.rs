@@ -18,14 +18,13 @@ use wire::response::Page;
 use wire::{Reason, Response};
 
 use super::Options;
-use super::client::into_payload;
 use super::connection::{Connection, Ticket};
 use super::consumer::RetryState;
 use super::failover::Brokers;
 use super::socket::Socket;
 use crate::Error;
 use crate::backoff::Backoff;
-use crate::link::Received;
+use crate::link::{Received, into_payload};
 
 /// Acknowledgements whose credit is tracked in case they are refused. Far more than fit in one round trip.
 const TRACKED_ACKS_MAX: usize = 1024;

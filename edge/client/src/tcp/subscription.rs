@@ -20,9 +20,10 @@ use wire::response::Page;
 
 use super::Options;
 use super::connection::Connection;
-use super::consumer::{MEMBER_HEARTBEAT, generate_member_name};
+use super::consumer::generate_member_name;
 use super::stream::{PageAck, ReceivedPage, Task};
 use crate::Error;
+use crate::consumer::MEMBER_HEARTBEAT;
 
 /// Configures a [`Subscription`]. Created by [`Client::subscription`](super::Client::subscription).
 #[derive(Clone, Debug)]

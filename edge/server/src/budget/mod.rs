@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use broker::budget::{Account, Pool, Quotas};
-use types::limits;
+use connection::ORDINARY_REQUEST_BYTES_MAX;
 
 pub(crate) use self::memory::MemoryLimit;
 pub(crate) use self::share::Share;
@@ -24,12 +24,12 @@ use crate::metrics::BudgetSeries;
 pub(crate) const ANONYMOUS: &str = "";
 /// Maximum open event streams, over both HTTP ports.
 const EVENT_STREAMS_MAX: usize = 64;
-/// Larger requests have a share and a queue of their own, so that ordinary ones never wait behind them.
-pub(crate) const ORDINARY_REQUEST_BYTES_MAX: usize = 1024 * 1024 + limits::RECEIVE_UNRESERVED_BYTES;
 
 /// While others wait for its memory, a reply must be read within this time, plus its size at this rate.
 const SEND_GRACE: Duration = Duration::from_secs(2);
 const SEND_BYTES_PER_SECOND_MIN: f64 = 4.0 * 1024.0 * 1024.0;
+/// How fast a user may send large requests that are denied. Even receiving them takes processor time.
+const DENIED_BYTES_PER_SECOND_MAX: f64 = 64.0 * 1024.0 * 1024.0;
 const CONTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The node's pools and produce quotas.
@@ -88,6 +88,7 @@ impl Budgets {
             connections: state.connections.account(name),
             event_streams: state.event_streams.account(name),
             compute_turn: tokio::sync::Mutex::default(),
+            denial_turn: tokio::sync::Mutex::default(),
             quota_turn: state.produce_quotas.rate(name).map(|_| tokio::sync::Mutex::default()),
         });
         state.users.insert(name.into(), Arc::downgrade(&user));
@@ -116,6 +117,7 @@ pub(crate) struct UserBudget {
     pub(crate) connections: Account,
     pub(crate) event_streams: Account,
     compute_turn: tokio::sync::Mutex<()>,
+    denial_turn: tokio::sync::Mutex<()>,
     /// Makes throttled connections take turns. `None` without a quota.
     quota_turn: Option<tokio::sync::Mutex<()>>,
 }
@@ -137,6 +139,12 @@ impl UserBudget {
         }
     }
 
+    /// Waits out a denied request of `bytes`. The user's connections take turns.
+    pub(crate) async fn throttle_denied(&self, bytes: usize) {
+        let _turn = self.denial_turn.lock().await;
+        tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / DENIED_BYTES_PER_SECOND_MAX)).await;
+    }
+
     pub(crate) fn has_produce_quota(&self) -> bool {
         self.quota_turn.is_some()
     }
@@ -153,8 +161,8 @@ impl UserBudget {
         self.node.lock().produce_quotas.record(&self.name, bytes, self.node.clock.now());
     }
 
-    /// Resolves, and logs why, once `client` has had long enough to read `bytes`. That is soon if anybody waits
-    /// for the reply memory in `account`.
+    /// Resolves, and logs why, once `client` has had long enough to read `bytes`. That is soon if anybody
+    /// waits for the reply memory in `account`.
     pub(crate) async fn slow_reader(&self, client: IpAddr, bytes: usize, account: Option<&Account>) {
         let blocks_others = async {
             tokio::time::sleep(

@@ -14,8 +14,10 @@ use broker::cluster_clock::Reading;
 use broker::{Action, Node, Reply};
 use peer::Message;
 use peer::message::ForwardReply;
+use types::Codec;
 use types::NodeId;
 use views::checkup::{FACT, Finding, NodeReport, Status};
+use wire::Payload;
 use wire::response::Explanation;
 
 use crate::config::Config;
@@ -66,7 +68,7 @@ impl Checkup {
             }
             is_own
         };
-        if let Action::Reply { reply: Reply::Explained(explanation), .. } = action {
+        if let Action::Reply { reply: Reply::Ok(Payload::Explanation(explanation)), .. } = action {
             extend(explanation);
         } else if let Action::SendResponse {
             message: Message::ForwardReply(ForwardReply::Response(body)),

@@ -2,14 +2,7 @@
 //!
 //! A log is written once and mostly read from the tail cache, so the page cache is pure overhead: a page to
 //! allocate and clear per 4 KiB, and writeback on every fsync. Direct I/O needs whole blocks in aligned
-//! memory. The data is therefore copied into a thread-local buffer, after the existing content of its first
-//! block (the head).
-//!
-//! ```text
-//! │      block      │      block      │      block      │
-//! ├── head ──┼────── slices ────────────────┼── zeros ──┤
-//!            at                             data_end    end
-//! ```
+//! memory. The data is therefore copied into a thread-local buffer.
 //!
 //! - The file ends up with the same content as after a buffered write, and is fsynced the same way.
 //! - Readers use the page cache. Linux invalidates pages that a direct write makes stale, and a file has one
@@ -24,10 +17,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{Mode, OFlags};
 use storage::disk::FileId;
+use storage::disk::scheduler::WriteCall;
 use types::limits::{BLOCK_BYTES, DIRECT_BUFFER_BYTES, DIRECT_DESCRIPTORS_MAX};
 
-use super::counters::Counters;
-use super::file::{Extent, OpenFile, PartialWrite};
+use super::file::OpenFile;
 
 const BLOCK: usize = BLOCK_BYTES as usize;
 
@@ -72,56 +65,18 @@ fn reopen(file: &OpenFile) -> Option<Arc<OwnedFd>> {
         .map(Arc::new)
 }
 
-/// Whether an extent can and should use direct I/O. Zeros that only pad a block are written through the page
-/// cache, which already holds that block.
-pub(super) fn is_eligible(extent: &Extent) -> bool {
-    let has_data = !extent.slices.is_empty();
-    extent.end > extent.at
-        && extent.end.is_multiple_of(BLOCK_BYTES)
-        && (has_data || extent.at.is_multiple_of(BLOCK_BYTES))
-}
-
-/// Writes an extent that [`is_eligible`] through `fd`, the direct descriptor of `file`. Returns `None` if the
-/// caller must rewrite the whole extent with buffered I/O.
-pub(super) fn write(
-    file: &OpenFile,
-    fd: &OwnedFd,
-    extent: &Extent,
-    counters: &Counters,
-) -> Option<Result<(), PartialWrite>> {
-    let head = file.take_head(extent.at, counters)?;
-    let start = extent.at - head.len() as u64;
-    let chunk_bytes = usize::try_from(extent.end - start)
-        .map_or(DIRECT_BUFFER_BYTES, |total| total.min(DIRECT_BUFFER_BYTES));
-    let mut slices = std::iter::once(&head[..]).chain(extent.slices.iter().map(|slice| &slice[..]));
-    let (mut slice, mut tail): (&[u8], _) = (&[], Vec::new());
+/// Writes as much of `call` as fits in the buffer through the direct descriptor `fd`.
+pub(super) fn write(fd: &OwnedFd, call: WriteCall<'_>) -> rustix::io::Result<usize> {
+    let len = (call.end - call.at).min(DIRECT_BUFFER_BYTES as u64) as usize;
     BUFFER.with_borrow_mut(|buffer| {
-        let buffer = aligned(buffer, chunk_bytes);
-        for at in (start..extent.end).step_by(chunk_bytes) {
-            let len =
-                usize::try_from(extent.end - at).map_or(chunk_bytes, |remaining| remaining.min(chunk_bytes));
-            let (chunk, mut filled) = (&mut buffer[..len], 0);
-            while filled < len
-                && let Some(next) = if slice.is_empty() { slices.next() } else { Some(slice) }
-            {
-                let (fitting, rest) = next.split_at(next.len().min(len - filled));
-                chunk[filled..filled + fitting.len()].copy_from_slice(fitting);
-                (filled, slice) = (filled + fitting.len(), rest);
-            }
-            chunk[filled..].fill(0);
-            if filled > 0 {
-                tail = chunk[filled - filled % BLOCK..filled].to_vec();
-            }
-            match file.write_slices(fd, at, &mut [IoSlice::new(chunk)], counters) {
-                Ok(()) => {}
-                Err(error) if error.is_misaligned => return None,
-                Err(error) => {
-                    return Some(Err(PartialWrite { end: error.end.max(extent.at), ..error }));
-                }
-            }
+        let (chunk, mut filled) = (aligned(buffer, len), 0);
+        for slice in call.data() {
+            let fitting = slice.len().min(len - filled);
+            chunk[filled..filled + fitting].copy_from_slice(&slice[..fitting]);
+            filled += fitting;
         }
-        file.cache_head(extent.data_end, tail);
-        Some(Ok(()))
+        chunk[filled..].fill(0);
+        rustix::io::pwritev(fd, &[IoSlice::new(chunk)], call.at)
     })
 }
 

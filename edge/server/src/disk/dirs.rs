@@ -1,22 +1,23 @@
 //! Caches directory descriptors and tracks directories whose fsync failed.
 //!
 //! Both writer threads share the cache, so neither uses a descriptor of a directory that the other removed.
-//! Only one of them fsyncs directories at a time (see [`metadata_io`](super::metadata_io)), because the
-//! kernel reports a failure only once per descriptor.
+//! The scheduler never fsyncs one directory on two threads at once, which matters because the kernel reports
+//! a failure only once per descriptor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use rustix::fs::{Mode, OFlags};
 use storage::disk::{Dir, ErrorKind, Name};
 
-use super::failure::Failure;
+use super::counters::Counters;
+use super::failure::{self, Failure};
 use super::root::Root;
-use super::sync_pool::SyncResult;
 
 /// Maximum cached directory descriptors. Caching saves a path lookup per fsync.
-pub(super) const OPEN_MAX: usize = 64;
+const OPEN_MAX: usize = 64;
 
 const FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
 
@@ -54,7 +55,7 @@ impl Dirs {
         let Some(name) = dir else { return Ok(self.root.fd.clone()) };
         rustix::fs::openat(&self.root.fd, name.as_str(), FLAGS, Mode::empty())
             .map(Arc::new)
-            .map_err(|errno| Failure::from_errno(name.as_str(), errno))
+            .map_err(|errno| failure::from_errno(name.as_str(), errno))
     }
 
     /// Returns the cached descriptor of a directory, opening it on a miss.
@@ -72,20 +73,19 @@ impl Dirs {
         Ok(opened)
     }
 
-    /// Returns a directory's descriptor for an fsync. Fails if the directory is poisoned.
-    pub(super) fn open_for_sync(&self, dir: &Dir) -> Result<Arc<OwnedFd>, Failure> {
+    /// Makes a directory's entries durable. An I/O error poisons the directory.
+    pub(super) fn sync(&self, dir: &Dir, counters: &Counters) -> Result<(), Failure> {
         if self.lock().poisoned.contains(dir) {
             let detail = format!("fsync of {}: poisoned by an earlier failure", self.display(dir));
             return Err(Failure::new(ErrorKind::Poisoned, detail));
         }
-        self.open_cached(dir)
-    }
-
-    /// Poisons the directory if its fsync failed with an I/O error.
-    pub(super) fn record_sync(&self, dir: &Dir, result: &SyncResult) {
-        if result.as_ref().is_err_and(|failure| failure.kind == ErrorKind::Io) {
+        let (fd, started) = (self.open_cached(dir)?, Instant::now());
+        let result = rustix::fs::fsync(fd);
+        counters.record_sync(started.elapsed());
+        if result == Err(rustix::io::Errno::IO) {
             self.lock().poisoned.insert(dir.clone());
         }
+        result.map_err(|errno| failure::from_errno(format_args!("fsync of {}", self.display(dir)), errno))
     }
 
     /// Drops a cached descriptor, because the name may now refer to another directory.

@@ -3,33 +3,17 @@
 use std::fmt::Display;
 
 use rustix::io::Errno;
-use storage::disk::{Error, ErrorKind};
+use storage::disk::ErrorKind;
+pub(super) use storage::disk::scheduler::Failure;
 
-/// The failure of one step. It becomes an [`Error`] once the step's index is known.
-#[derive(Clone, Debug)]
-pub(super) struct Failure {
-    pub(super) kind: ErrorKind,
-    pub(super) detail: String,
+/// Describes a failed system call on `subject`.
+pub(super) fn from_errno(subject: impl Display, errno: Errno) -> Failure {
+    from_io(subject, &errno.into())
 }
 
-impl Failure {
-    pub(super) fn new(kind: ErrorKind, detail: impl Into<String>) -> Self {
-        Self { kind, detail: detail.into() }
-    }
-
-    /// Describes a failed system call on `subject`.
-    pub(super) fn from_errno(subject: impl Display, errno: Errno) -> Self {
-        Self::new(kind(errno), format!("{subject}: {}", std::io::Error::from(errno)))
-    }
-
-    /// Describes a failed standard library call on `subject`.
-    pub(super) fn from_io(subject: impl Display, error: &std::io::Error) -> Self {
-        Self::new(Errno::from_io_error(error).map_or(ErrorKind::Other, kind), format!("{subject}: {error}"))
-    }
-
-    pub(super) fn in_step(self, step: usize) -> Error {
-        Error { kind: self.kind, step, detail: self.detail }
-    }
+/// Describes a failed standard library call on `subject`.
+pub(super) fn from_io(subject: impl Display, error: &std::io::Error) -> Failure {
+    Failure::new(Errno::from_io_error(error).map_or(ErrorKind::Other, kind), format!("{subject}: {error}"))
 }
 
 fn kind(errno: Errno) -> ErrorKind {
@@ -62,7 +46,7 @@ mod tests {
             (Errno::MFILE, ErrorKind::Other),
             (Errno::LOOP, ErrorKind::Other),
         ] {
-            let error = Failure::from_errno("d/f at 7", errno).in_step(3);
+            let error = from_errno("d/f at 7", errno).in_step(3);
             assert_eq!((error.kind, error.step), (expected, 3), "{errno:?}");
             assert!(error.detail.starts_with("d/f at 7: "), "{error}");
         }

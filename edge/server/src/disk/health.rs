@@ -17,7 +17,7 @@ use broker::VolumeSpace;
 use storage::disk::ErrorKind;
 
 use super::RealDisk;
-use super::failure::Failure;
+use super::failure::{self, Failure};
 use super::links::Inode;
 use super::root::LOCK_NAME;
 use super::volume::Shared;
@@ -165,7 +165,7 @@ fn probe(shared: &Shared, lock: Inode) -> Result<(), Failure> {
     *shared.health.space.write().unwrap_or_else(PoisonError::into_inner) = space;
     let started_at = std::time::Instant::now();
     let written = root.lock.write_all_at(b"\n", 0).and_then(|()| root.lock.sync_data());
-    written.map_err(|error| Failure::from_io("test write", &error))?;
+    written.map_err(|error| failure::from_io("test write", &error))?;
     let mut times = shared.health.fsync_times.write().unwrap_or_else(PoisonError::into_inner);
     times.insert(0, started_at.elapsed());
     times.truncate(FSYNC_TIMES_MAX);

@@ -25,7 +25,7 @@ use storage::format::journal;
 use storage::segment::layout;
 use types::SegmentId;
 
-use super::failure::Failure;
+use super::failure::{self, Failure};
 
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -57,7 +57,7 @@ impl Inode {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 Err(Failure::new(ErrorKind::NotFound, format!("{name} was removed or renamed while in use")))
             }
-            Err(error) => Err(Failure::from_io(name, &error)),
+            Err(error) => Err(failure::from_io(name, &error)),
         }
     }
 }
@@ -132,7 +132,8 @@ impl Links {
     /// Fails if a restart would not find `data` after it is written to the file of `link`.
     pub(super) fn check_write(&self, link: &Link, data: &[Bytes]) -> Result<(), Failure> {
         let now = Instant::now();
-        // A failed write poisons the file, so a lookup that proves nothing (`ENOMEM`, say) must not cause one.
+        // A failed write poisons the file, so a lookup that proves nothing (`ENOMEM`, say) must not cause
+        // one.
         let check = |link: &Link| match self.check(link, now) {
             Err(failure) if failure.kind == ErrorKind::NotFound => Err(failure),
             _ => Ok(()),

@@ -1,13 +1,9 @@
 //! The production disk backend. Each data directory has a storage thread, a metadata I/O thread and a few
 //! reader threads.
 //!
-//! The storage thread drains its queue and lets consecutive write jobs share their fsyncs (see [`flush`]).
-//! Group commit needs no timer, because the next jobs accumulate while an fsync runs. Jobs that create,
-//! rename or delete files go to the metadata thread (see [`metadata_io`]), which overlaps those that do not
-//! conflict (see [`parallel_jobs`]). Read-only jobs go to the readers.
-//!
-//! This module owns the threads, the open files, the directory lock and the mapping of OS errors. The store
-//! decides what to write, and the submitter's limits bound the queue.
+//! [`storage::disk::scheduler`] decides which thread runs a job and which system calls it makes. This module
+//! owns the threads, the system calls, the open files, the directory lock and the mapping of OS errors.
+//! Group commit needs no timer, because the next jobs accumulate while an fsync runs.
 //!
 //! - Paths are opened relative to the data directory's descriptor, one component at a time, never through a
 //!   symbolic link.
@@ -24,18 +20,16 @@ mod dirs;
 mod drop_behind;
 mod failure;
 mod file;
-mod flush;
 mod headroom;
 pub mod health;
 mod links;
-mod metadata_io;
-mod parallel_jobs;
 mod queue;
 pub(crate) mod root;
 mod sync_pool;
 #[cfg(test)]
 mod tests;
 mod volume;
+mod writer;
 
 use std::io;
 use std::path::Path;
@@ -43,14 +37,15 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 
-use storage::disk::{Completion, Job, Step};
+use storage::disk::scheduler::RunningJob;
+use storage::disk::{Completion, Job};
 
 pub use channel::ChannelDisk;
-pub use counters::{DURATION_BOUNDS, DURATION_BUCKETS, Durations, Snapshot};
+pub use counters::{DURATION_BOUNDS, Snapshot};
 
-use metadata_io::MetadataIo;
 use queue::Queue;
 use volume::{Shared, Volume};
+use writer::{MetadataIo, Writer};
 
 /// Thread counts and I/O options for a disk.
 #[derive(Clone, Debug)]
@@ -102,7 +97,13 @@ impl RealDisk {
         on_complete: impl Fn(Completion) + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared::new(root::open(root)?, options.direct_io));
-        let on_complete: CompletionCallback = Arc::new(on_complete);
+        let counted = shared.clone();
+        let on_complete: CompletionCallback = Arc::new(move |completion| {
+            if let Err(error) = &completion.result {
+                counted.counters.record_failure(error);
+            }
+            on_complete(completion);
+        });
         let (jobs, reads) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
         let mut disk = Self { jobs, reads, shared, threads: Vec::new(), stop_probe: None };
         disk.spawn_storage(options, on_complete.clone())?;
@@ -116,7 +117,7 @@ impl RealDisk {
     /// call returns.
     pub fn submit(&self, job: Job) {
         assert!(!job.steps.is_empty(), "a job has at least one step");
-        let queue = if job.steps.iter().all(Step::is_read_only) { &self.reads } else { &self.jobs };
+        let queue = if job.is_read_only() { &self.reads } else { &self.jobs };
         queue.push(job);
     }
 
@@ -126,7 +127,7 @@ impl RealDisk {
         let (mut reads, mut writes) = (Vec::new(), Vec::new());
         for job in jobs {
             assert!(!job.steps.is_empty(), "a job has at least one step");
-            if job.steps.iter().all(Step::is_read_only) { reads.push(job) } else { writes.push(job) }
+            if job.is_read_only() { reads.push(job) } else { writes.push(job) }
         }
         self.jobs.push_all(writes);
         self.reads.push_all(reads);
@@ -141,11 +142,11 @@ impl RealDisk {
     fn spawn_storage(&mut self, options: &Options, on_complete: CompletionCallback) -> io::Result<()> {
         let (jobs, metadata_queue) = (self.jobs.clone(), Arc::new(MetadataIo::default()));
         let (storage_queue, storage_callback) = (metadata_queue.clone(), on_complete.clone());
-        self.spawn_writer("storage", options, options.sync_helpers, move |volume| {
-            storage_queue.run_storage_thread(&jobs, volume, &*storage_callback)
+        self.spawn_writer("storage", options, options.sync_helpers, move |writer| {
+            writer.run_storage_thread(&jobs, &storage_queue, &*storage_callback)
         })?;
-        self.spawn_writer("metadata-io", options, options.metadata_sync_helpers, move |volume| {
-            metadata_queue.run_metadata_thread(volume, &*on_complete)
+        self.spawn_writer("metadata-io", options, options.metadata_sync_helpers, move |writer| {
+            writer.run_metadata_thread(&metadata_queue, &*on_complete)
         })
     }
 
@@ -155,27 +156,32 @@ impl RealDisk {
         name: &str,
         options: &Options,
         helpers: usize,
-        work: impl FnOnce(&Volume) + Send + 'static,
+        work: impl FnOnce(&mut Writer) + Send + 'static,
     ) -> io::Result<()> {
         let volume = Volume::new(self.shared.clone(), options.headroom_bytes);
-        let sync_pool = volume.sync_pool.clone();
+        let mut writer = Writer { volume, sync_pool: Arc::default() };
+        let sync_pool = writer.sync_pool.clone();
         self.spawn(name.to_owned(), move || {
-            work(&volume);
-            volume.sync_pool.stop();
+            work(&mut writer);
+            writer.sync_pool.stop();
         })?;
         // Spawn the helpers last: the writer thread stops them, even if one of them fails to start.
         for number in 0..helpers {
-            let (sync_pool, shared) = (sync_pool.clone(), self.shared.clone());
-            self.spawn(format!("{name}-{number}"), move || sync_pool.run_helper(&shared.counters))?;
+            let (sync_pool, mut volume) = (sync_pool.clone(), Volume::new(self.shared.clone(), 0));
+            self.spawn(format!("{name}-{number}"), move || sync_pool.run_helper(&mut volume))?;
         }
         Ok(())
     }
 
     fn spawn_reader(&mut self, number: usize, on_complete: CompletionCallback) -> io::Result<()> {
-        let (reads, shared) = (self.reads.clone(), self.shared.clone());
+        let (reads, mut volume) = (self.reads.clone(), Volume::new(self.shared.clone(), 0));
         self.spawn(format!("reader-{number}"), move || {
             while let Some(job) = reads.take_one() {
-                on_complete(volume::read_job(&shared, &job));
+                let mut job = RunningJob::new(job);
+                while !job.is_finished() {
+                    job.step(&mut volume);
+                }
+                on_complete(job.into_completion());
             }
         })
     }

@@ -2,79 +2,22 @@
 //!
 //! An fsync mostly waits for the device, and the file system and block layer merge concurrent cache flushes.
 //! The storage thread therefore splits a flush between itself and a few helpers, and continues when all are
-//! done. A direct write also waits for the device, so it runs on the same thread as its fsync.
+//! done.
 //!
-//! - Only one thread calls [`SyncPool::sync_all`], one batch at a time. The metadata thread has its own pool.
+//! - Only one thread calls [`SyncPool::run_all`], one batch at a time. The metadata thread has its own pool.
 //! - A batch of one wakes no helper.
 //! - With no helpers, the caller does all the work.
 
-use std::os::fd::OwnedFd;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use super::counters::Counters;
-use super::failure::Failure;
-use super::file::{Extent, OpenFile, PartialWrite};
+use storage::disk::scheduler::SyncTask;
 
-pub(super) type SyncResult = Result<(), Failure>;
-
-/// Something to fsync.
-#[derive(Debug)]
-pub(super) enum Target {
-    /// A file's content and length. A failure poisons the file.
-    File(Arc<OpenFile>),
-    /// A write followed by an fsync. The fsync runs even if the write fails, to cover the bytes that were
-    /// written.
-    WriteThenSync(Arc<PendingWrite>),
-    /// A directory and its name for error messages. The caller handles poisoning.
-    Dir(Arc<OwnedFd>, String),
-}
-
-/// A write that has not been issued yet.
-#[derive(Debug)]
-pub(super) struct PendingWrite {
-    pub(super) file: Arc<OpenFile>,
-    pub(super) extent: Extent,
-    pub(super) direct: Option<Arc<OwnedFd>>,
-    /// Set if the write fails, which also poisons the file.
-    pub(super) error: OnceLock<PartialWrite>,
-}
-
-impl PendingWrite {
-    pub(super) fn write(&self, counters: &Counters) {
-        if let Err(partial) = self.file.write(&self.extent, self.direct.as_deref(), counters) {
-            self.file.poison();
-            self.error.get_or_init(|| partial);
-        }
-    }
-}
-
-impl Target {
-    /// Runs the fsync. A failure poisons a file, but not a directory.
-    fn sync(&self, counters: &Counters) -> SyncResult {
-        match self {
-            Self::File(file) => file.sync(counters).inspect_err(|_| file.poison()),
-            Self::WriteThenSync(pending) => {
-                pending.write(counters);
-                Self::File(pending.file.clone()).sync(counters)
-            }
-            Self::Dir(fd, name) => sync_dir(fd, name, counters),
-        }
-    }
-}
-
-/// Makes a directory's entries durable. `name` is used in the error message.
-fn sync_dir(fd: &OwnedFd, name: &str, counters: &Counters) -> SyncResult {
-    let started = std::time::Instant::now();
-    let result = rustix::fs::fsync(fd);
-    counters.record_sync(started.elapsed());
-    result.map_err(|errno| Failure::from_errno(format_args!("fsync of {name}"), errno))
-}
+use super::volume::Volume;
 
 #[derive(Debug, Default)]
 struct State {
-    /// Unclaimed targets with their indexes in the batch.
-    queued: Vec<(usize, Target)>,
-    results: Vec<Option<SyncResult>>,
+    queued: Vec<SyncTask>,
+    finished: Vec<SyncTask>,
     remaining: usize,
     /// Helpers that wait for work.
     idle: usize,
@@ -95,29 +38,27 @@ impl SyncPool {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fsyncs every target and returns the results in the same order.
-    pub(super) fn sync_all(&self, targets: Vec<Target>, counters: &Counters) -> Vec<SyncResult> {
-        if let [target] = &targets[..] {
-            return vec![target.sync(counters)];
+    /// Runs every task to its end.
+    pub(super) fn run_all(&self, mut tasks: Vec<SyncTask>, volume: &mut Volume) -> Vec<SyncTask> {
+        if let [task] = &mut tasks[..] {
+            run(task, volume);
+            return tasks;
         }
-        let count = targets.len();
+        let count = tasks.len();
         let mut state = self.lock();
-        state.remaining = count;
-        state.results = vec![None; count];
-        state.queued = targets.into_iter().enumerate().collect();
-        // The caller handles one target itself.
+        (state.queued, state.finished, state.remaining) = (tasks, Vec::with_capacity(count), count);
+        // The caller handles one task itself.
         for _ in 0..state.idle.min(count.saturating_sub(1)) {
             self.work.notify_one();
         }
-        state = self.drain(state, counters);
+        state = self.drain(state, volume);
         let mut state =
             self.done.wait_while(state, |state| state.remaining > 0).unwrap_or_else(PoisonError::into_inner);
-        let results = std::mem::take(&mut state.results);
-        results.into_iter().map(|result| result.expect("every target has completed")).collect()
+        std::mem::take(&mut state.finished)
     }
 
     /// A helper thread's main loop. Returns after [`stop`](Self::stop).
-    pub(super) fn run_helper(&self, counters: &Counters) {
+    pub(super) fn run_helper(&self, volume: &mut Volume) {
         let mut state = self.lock();
         loop {
             state.idle += 1;
@@ -129,7 +70,7 @@ impl SyncPool {
             if state.stopped {
                 return;
             }
-            state = self.drain(state, counters);
+            state = self.drain(state, volume);
         }
     }
 
@@ -139,18 +80,24 @@ impl SyncPool {
         self.work.notify_all();
     }
 
-    /// Claims and fsyncs targets until none is left in the queue.
-    fn drain<'a>(&'a self, mut state: MutexGuard<'a, State>, counters: &Counters) -> MutexGuard<'a, State> {
-        while let Some((index, target)) = state.queued.pop() {
+    /// Claims and runs tasks until none is left in the queue.
+    fn drain<'a>(&'a self, mut state: MutexGuard<'a, State>, volume: &mut Volume) -> MutexGuard<'a, State> {
+        while let Some(mut task) = state.queued.pop() {
             drop(state);
-            let result = target.sync(counters);
+            run(&mut task, volume);
             state = self.lock();
-            state.results[index] = Some(result);
+            state.finished.push(task);
             state.remaining -= 1;
             if state.remaining == 0 {
                 self.done.notify_one();
             }
         }
         state
+    }
+}
+
+fn run(task: &mut SyncTask, volume: &mut Volume) {
+    while !task.is_finished() {
+        task.step(volume);
     }
 }

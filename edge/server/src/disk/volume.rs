@@ -1,28 +1,27 @@
-//! Executes individual steps against the data directory.
+//! The system calls behind the scheduler's [`FileSystem`].
 //!
-//! [`Shared`] holds the directories and open files for all threads. Each of the two writer threads has its
-//! own [`Volume`].
+//! [`Shared`] holds the directories and open files for all threads. Each thread has its own [`Volume`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
-use storage::disk::{Completion, Dir, Entry, ErrorKind, FileId, Job, Name, Output, Path, Step};
+use storage::disk::scheduler::{FileSystem, LastBlock, WriteCall};
+use storage::disk::{Dir, Entry, ErrorKind, FileId, Name, Output, Path, Step};
 use types::limits::READ_WINDOW_BYTES;
 
 use super::counters::Counters;
-use super::direct::{self, DirectFdCache};
-use super::dirs::{self, Dirs};
-use super::failure::Failure;
-use super::file::{Extent, OpenFile, total_len};
+use super::direct::DirectFdCache;
+use super::dirs::Dirs;
+use super::failure::{self, Failure};
+use super::file::OpenFile;
 use super::headroom::Headroom;
 use super::health::VolumeHealth;
 use super::links::{Inode, Links};
 use super::root::{LOCK_NAME, Root};
-use super::sync_pool::{SyncPool, SyncResult, Target};
 
 /// State shared by all threads of one disk.
 #[derive(Debug)]
@@ -57,15 +56,13 @@ impl Shared {
         &self.dirs.root
     }
 
-    /// Fails and poisons the file if a restart would not find `data` after it is written there.
-    pub(super) fn check_reachable(&self, id: FileId, data: &[Bytes]) -> Result<(), Failure> {
-        let file = self.file(id)?;
+    /// Fails if a restart would not find `data` after it is written to the file.
+    fn check_reachable(&self, file: &OpenFile, data: &[Bytes]) -> Result<(), Failure> {
         let Some(link) = &file.link else { return Ok(()) };
-        file.check_writable()?;
-        let mut dirs = std::iter::once(&self.health).chain(self.dependency.get());
-        dirs.try_for_each(VolumeHealth::check_present)
-            .and_then(|()| self.links.check_write(link, data))
-            .inspect_err(|_| file.poison())
+        std::iter::once(&self.health)
+            .chain(self.dependency.get())
+            .try_for_each(VolumeHealth::check_present)?;
+        self.links.check_write(link, data)
     }
 
     pub(super) fn file(&self, file: FileId) -> Result<Arc<OpenFile>, Failure> {
@@ -73,23 +70,28 @@ impl Shared {
         files.get(&file).cloned().ok_or_else(|| Failure::new(ErrorKind::NotOpen, format!("{file:?}")))
     }
 
-    fn read_step(&self, step: &Step) -> Result<Output, Failure> {
-        match step {
-            Step::Read { file, at, len } => {
-                let file = self.file(*file)?;
-                if *len >= READ_WINDOW_BYTES {
-                    file.advise_sequential(*at, self.direct.is_none());
-                }
-                file.read(*at, *len, &self.counters).map(Output::Data)
-            }
-            Step::List(dir) => self.list(dir).map(Output::Entries),
-            _ => unreachable!("not a read-only step"),
+    fn read(&self, file: FileId, at: u64, len: usize) -> Result<Bytes, Failure> {
+        let file = self.file(file)?;
+        if len >= READ_WINDOW_BYTES {
+            file.advise_sequential(at, self.direct.is_none());
         }
+        file.read(at, len, &self.counters)
+    }
+
+    fn close(&self, file: FileId) {
+        let closed = self.files.write().unwrap_or_else(PoisonError::into_inner).remove(&file);
+        self.direct.iter().for_each(|direct| direct.close(file));
+        // Close outside the lock: closing a deleted file frees its blocks, which is slow.
+        drop(closed);
+    }
+
+    fn direct_fd(&self, id: FileId) -> Option<Arc<OwnedFd>> {
+        self.direct.as_ref()?.get_or_open(id, &*self.file(id).ok()?)
     }
 
     fn list(&self, dir: &Dir) -> Result<Vec<Entry>, Failure> {
         let dir_name = self.dirs.display(dir);
-        let failed = |errno| Failure::from_errno(&dir_name, errno);
+        let failed = |errno| failure::from_errno(&dir_name, errno);
         let opened = self.dirs.open(dir)?;
         let fd = opened.as_fd();
         let mut entries = Vec::new();
@@ -116,99 +118,74 @@ fn kind_of(dir: BorrowedFd<'_>, name: impl rustix::path::Arg) -> Result<FileType
     Ok(FileType::from_raw_mode(stat.st_mode))
 }
 
-/// Runs a read-only job.
-pub(super) fn read_job(shared: &Shared, job: &Job) -> Completion {
-    let mut result = Ok(Output::Done);
-    for (index, step) in job.steps.iter().enumerate() {
-        result = shared.read_step(step).map_err(|failure| failure.in_step(index));
-        if let Err(error) = &result {
-            shared.counters.record_failure(error);
-            break;
-        }
-    }
-    Completion { job: job.id, result }
-}
-
-/// One writer thread's handle to the data directory.
+/// One thread's handle to the data directory.
 #[derive(Debug)]
 pub(super) struct Volume {
     headroom: Headroom,
     pub(super) shared: Arc<Shared>,
-    pub(super) sync_pool: Arc<SyncPool>,
 }
 
-impl Volume {
-    pub(super) fn new(shared: Arc<Shared>, headroom_bytes: u64) -> Self {
-        Self { headroom: Headroom::new(headroom_bytes), shared, sync_pool: Arc::default() }
-    }
+impl FileSystem for Volume {
+    const BLOCK_BYTES: u64 = types::limits::BLOCK_BYTES;
 
-    /// Checks that `[at, at + len)` of a file may be written.
-    pub(super) fn admit(&self, file: &OpenFile, at: u64, len: u64) -> Result<(), Failure> {
-        file.check_extent(at, len)?;
-        self.headroom.admit(file, at, len)
-    }
-
-    /// Returns the `O_DIRECT` descriptor if the extent should bypass the page cache.
-    pub(super) fn direct_fd(&self, id: FileId, file: &OpenFile, extent: &Extent) -> Option<Arc<OwnedFd>> {
-        self.shared.direct.as_ref().filter(|_| direct::is_eligible(extent))?.get_or_open(id, file)
-    }
-
-    /// Runs one step. A failed write, truncation or fsync poisons the file.
-    pub(super) fn run(&self, step: &Step) -> Result<Output, Failure> {
+    fn run(&mut self, step: &Step) -> Result<Output, Failure> {
+        let (shared, done) = (&self.shared, |()| Output::Done);
         match step {
-            Step::Write { file, at, data } => {
-                self.shared.check_reachable(*file, data)?;
-                self.write(*file, *at, total_len(data), |extent| extent.add_data(data))
-            }
-            Step::Zero { file, at, len } => self.write(*file, *at, *len, |extent| extent.add_zeros(*len)),
-            Step::Truncate { file, len } => self.modify(*file, |file, _| file.truncate(*len)),
-            Step::Sync(file) => self.modify(*file, |file, counters| file.sync(counters)),
+            Step::Write { .. } | Step::Zero { .. } => unreachable!("the scheduler calls write"),
+            Step::Truncate { file, len } => shared.file(*file)?.truncate(*len).map(done),
+            Step::Sync(file) => shared.file(*file)?.sync(&shared.counters).map(done),
+            Step::SyncDir(dir) => shared.dirs.sync(dir, &shared.counters).map(done),
+            Step::Read { file, at, len } => shared.read(*file, *at, *len).map(Output::Data),
+            Step::List(dir) => shared.list(dir).map(Output::Entries),
             Step::Close(file) => {
-                let closed = self.shared.files.write().unwrap_or_else(PoisonError::into_inner).remove(file);
-                self.shared.direct.iter().for_each(|direct| direct.close(*file));
-                // Close outside the lock: closing the last descriptor of a deleted file frees its blocks,
-                // which is slow.
-                drop(closed);
+                shared.close(*file);
                 Ok(Output::Done)
             }
             Step::Open { file, path } => self.open(*file, path),
             Step::Create { file, path } => self.create(*file, path),
-            Step::Read { .. } | Step::List(_) => self.shared.read_step(step),
             Step::CreateDir(name) => self.create_dir(name),
             Step::RemoveDir(name) => self.remove_dir(name),
-            Step::SyncDir(dir) => self.sync_dir(dir),
             Step::Rename { from, to } => self.rename(from, to),
             Step::Remove(path) => self.remove(path),
         }
     }
 
-    fn write(
-        &self,
-        id: FileId,
-        at: u64,
-        len: u64,
-        fill: impl FnOnce(&mut Extent),
-    ) -> Result<Output, Failure> {
-        let file = self.shared.file(id)?;
-        file.check_writable()?;
-        self.admit(&file, at, len).inspect_err(|_| file.poison())?;
-        let mut extent = Extent::at(at);
-        fill(&mut extent);
-        let direct = self.direct_fd(id, &file, &extent);
-        self.modify(id, |file, counters| {
-            file.write(&extent, direct.as_deref(), counters).map_err(|partial| partial.failure)
-        })
+    fn admit(&mut self, file: FileId, at: u64, len: u64, data: Option<&[Bytes]>) -> Result<(), Failure> {
+        let file = self.shared.file(file)?;
+        data.map_or(Ok(()), |data| self.shared.check_reachable(&file, data))?;
+        file.check_extent(at, len)?;
+        self.headroom.admit(&file, at, len)
     }
 
-    fn modify(
-        &self,
-        file: FileId,
-        work: impl FnOnce(&OpenFile, &Counters) -> Result<(), Failure>,
-    ) -> Result<Output, Failure> {
-        let file = self.shared.file(file)?;
-        file.check_writable()?;
-        work(&file, &self.shared.counters).inspect_err(|_| file.poison())?;
-        Ok(Output::Done)
+    fn write(&mut self, call: WriteCall<'_>) -> Result<u64, Failure> {
+        let direct = if call.is_direct { self.shared.direct_fd(call.file) } else { None };
+        let bytes = self.shared.file(call.file)?.write(call, direct.as_deref())?;
+        self.shared.counters.record_write(bytes);
+        Ok(bytes)
+    }
+
+    fn open_direct(&mut self, file: FileId) -> bool {
+        self.shared.direct_fd(file).is_some()
+    }
+
+    fn replace_last_block(&mut self, file: FileId, block: Option<LastBlock>) -> Option<LastBlock> {
+        self.shared.file(file).ok()?.replace_last_block(block)
+    }
+
+    fn poison(&mut self, file: FileId) {
+        if let Ok(file) = self.shared.file(file) {
+            file.poison();
+        }
+    }
+
+    fn check_writable(&self, file: FileId) -> Result<(), Failure> {
+        self.shared.file(file)?.check_writable()
+    }
+}
+
+impl Volume {
+    pub(super) fn new(shared: Arc<Shared>, headroom_bytes: u64) -> Self {
+        Self { headroom: Headroom::new(headroom_bytes), shared }
     }
 
     /// Runs a system call on a name in a directory.
@@ -223,7 +200,7 @@ impl Volume {
         if let (Err(Errno::NOENT), Some(name)) = (&result, &path.dir) {
             self.shared.dirs.evict(name);
         }
-        result.map_err(|errno| Failure::from_errno(path, errno))
+        result.map_err(|errno| failure::from_errno(path, errno))
     }
 
     fn open(&self, file: FileId, path: &Path) -> Result<Output, Failure> {
@@ -238,7 +215,7 @@ impl Volume {
                 other => other.map(|fd| (fd, false)),
             }
         })?;
-        let stat = rustix::fs::fstat(&fd).map_err(|errno| Failure::from_errno(path, errno))?;
+        let stat = rustix::fs::fstat(&fd).map_err(|errno| failure::from_errno(path, errno))?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Err(Failure::new(ErrorKind::Other, format!("{path}: not a regular file")));
         }
@@ -261,7 +238,7 @@ impl Volume {
     /// Wraps a new descriptor and records which inode its path must lead to.
     fn track(&self, fd: OwnedFd, path: &Path, read_only: bool) -> Result<OpenFile, Failure> {
         let file = std::fs::File::from(fd);
-        let metadata = file.metadata().map_err(|error| Failure::from_io(path, &error))?;
+        let metadata = file.metadata().map_err(|error| failure::from_io(path, &error))?;
         let mut open = OpenFile::new(file.into(), path.clone(), read_only);
         open.link = self.shared.links.track(path, Inode::of(&metadata));
         Ok(open)
@@ -281,7 +258,7 @@ impl Volume {
 
     fn create_dir(&self, name: &Name) -> Result<Output, Failure> {
         rustix::fs::mkdirat(&self.shared.dirs.root.fd, name.as_str(), Mode::from_raw_mode(0o700))
-            .map_err(|errno| Failure::from_errno(name.as_str(), errno))?;
+            .map_err(|errno| failure::from_errno(name.as_str(), errno))?;
         self.shared.dirs.reset(name);
         Ok(Output::Done)
     }
@@ -291,43 +268,11 @@ impl Volume {
             |errno| {
                 // POSIX allows either errno for a non-empty directory.
                 let errno = if errno == Errno::EXIST { Errno::NOTEMPTY } else { errno };
-                Failure::from_errno(name.as_str(), errno)
+                failure::from_errno(name.as_str(), errno)
             },
         )?;
         self.shared.dirs.reset(name);
         Ok(Output::Done)
-    }
-
-    fn sync_dir(&self, dir: &Dir) -> Result<Output, Failure> {
-        self.sync_dirs(BTreeSet::from([dir.clone()]))
-            .into_values()
-            .collect::<SyncResult>()
-            .map(|()| Output::Done)
-    }
-
-    /// Fsyncs directories in parallel and returns a result for each.
-    pub(super) fn sync_dirs(&self, to_sync: BTreeSet<Dir>) -> BTreeMap<Dir, SyncResult> {
-        let (dirs, mut results) = (&self.shared.dirs, BTreeMap::new());
-        // Work in chunks to stay within the size of the descriptor cache.
-        for chunk in Vec::from_iter(to_sync).chunks(dirs::OPEN_MAX) {
-            let (mut names, mut targets) = (Vec::new(), Vec::new());
-            for dir in chunk {
-                match dirs.open_for_sync(dir) {
-                    Ok(fd) => {
-                        targets.push(Target::Dir(fd, dirs.display(dir)));
-                        names.push(dir.clone());
-                    }
-                    Err(failure) => drop(results.insert(dir.clone(), Err(failure))),
-                }
-            }
-            for (dir, result) in
-                names.into_iter().zip(self.sync_pool.sync_all(targets, &self.shared.counters))
-            {
-                dirs.record_sync(&dir, &result);
-                results.insert(dir, result);
-            }
-        }
-        results
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<Output, Failure> {
@@ -340,7 +285,7 @@ impl Volume {
         let (from_dir, to_dir) =
             (self.shared.dirs.open_cached(&from.dir)?, self.shared.dirs.open_cached(&to.dir)?);
         rustix::fs::renameat(from_dir, from.name.as_str(), to_dir, to.name.as_str())
-            .map_err(|errno| Failure::from_errno(format_args!("{from} to {to}"), errno))?;
+            .map_err(|errno| failure::from_errno(format_args!("{from} to {to}"), errno))?;
         Ok(Output::Done)
     }
 

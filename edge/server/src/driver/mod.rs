@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use broker::{Action, Actions, ConnectionId, Event, Node, Reply, Session, StopReason, Volume};
+use connection::ClientEvent;
 use storage::disk::{Completion, Job};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -32,7 +33,6 @@ use self::reporter::Reporter;
 use crate::boot::clock_steps::ClockSteps;
 use crate::clock::Clock;
 use crate::cluster::PeerRouter;
-use crate::core_client::ClientEvent;
 use crate::disk::RealDisk;
 use crate::disk::health::{Cause, VolumeHealth};
 use crate::identity::{Auth, GeneratedPassword};
@@ -576,7 +576,8 @@ impl Driver {
         }
     }
 
-    /// Blocks the core for a few fsyncs, once per format: nothing may be written in it before the markers are.
+    /// Blocks the core for a few fsyncs, once per format: nothing may be written in it before the markers
+    /// are.
     fn raise_format(&mut self, format: u16) {
         use crate::boot::FatalError::{General, UnsafeData};
         if let Err(General(detail) | UnsafeData(detail)) = self.deps.markers.raise(format) {

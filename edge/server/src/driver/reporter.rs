@@ -99,7 +99,7 @@ impl Reporter {
         let Some(state) = self.joining.as_mut().filter(|state| state.due <= now) else { return };
         state.due = now + JoinCheck::INTERVAL;
         let mut queries = Vec::new();
-        let waiting_for = state.check.poll(node, &mut queries);
+        let waiting_for = node.poll_join(&mut state.check, &mut queries);
         for (target, query) in queries {
             router.request(target, RpcId(self.next_rpc), query, PROBE_TIMEOUT);
             self.next_rpc += 1;

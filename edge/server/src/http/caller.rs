@@ -1,13 +1,14 @@
 //! Sends the requests of an authenticated HTTP client to the core.
 //!
-//! They pass through the same translation, rate limit, authorization, metrics and audit log as on the client
+//! They pass through the same validation, rate limit, authorization, metrics and audit log as on the client
 //! port. The one difference is that the core also honors the user's role.
 
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use broker::{Event, FetchFormat, Reply, Request, Role, Session, UserInfo};
+use broker::{Dispatch, Event, NewPassword, Reply, Request, Role, Session, UserInfo};
+use connection::Produced;
 use tokio::time::Instant;
 use wire::{ApiKey, Payload, Reason, Response};
 
@@ -18,9 +19,7 @@ use super::{Shared, stopped};
 use crate::audit::Change;
 use crate::budget::UserBudget;
 use crate::core_client::CoreClient;
-use crate::identity::{LoginLimit, TokenError, hash_new_password};
-use crate::metrics::Produced;
-use crate::tcp::translate::{self, Dispatch};
+use crate::identity::{LoginLimit, PasswordChange, TokenError, hash_new_password, importable_hash};
 
 /// An authenticated client. As an extractor, it requires at least the viewer role.
 pub(super) struct Caller {
@@ -94,48 +93,48 @@ impl Caller {
     /// Executes a request of the client protocol.
     pub(super) async fn request(&mut self, request: wire::Request) -> Result<Payload, ApiError> {
         let operation = request.api_key();
-        let (request, format) =
-            match translate::from_wire(request, self.shared.config.connections.frame_bytes_max)? {
-                Dispatch::Core(request, format) => (request, format),
-                Dispatch::Hello(hello, _) => return Ok(Payload::Hello(hello)),
-                Dispatch::Refuse(reason) => return Err(self.refuse(operation, reason)),
-                Dispatch::OwnPassword(change) => {
-                    let (auth, user, client) = (&self.shared.auth, &self.session.user, self.visitor.address);
-                    let limit = LoginLimit { limiter: auth.http_login_limiter.as_ref() };
-                    let hash =
-                        change.verify_and_hash(auth, self.shared.connect().await?, user, client, limit).await;
-                    let hash = hash.map_err(|reason| {
-                        Change::password_changed(user.as_bytes()).log_refusal(
-                            user,
-                            client,
-                            operation.name(),
-                            reason,
-                        );
-                        self.refuse(operation, reason)
-                    })?;
-                    (Request::Users(broker::UserRequest::ChangeOwnPassword { hash }), FetchFormat::Records)
-                }
-                Dispatch::HashPassword(pending, password) => {
-                    self.require(Role::Admin)?;
-                    let hash = hash_new_password(&self.shared.auth, pending.username(), password).await;
-                    let hash = hash.map_err(|reason| {
-                        let change = pending.audit_change();
-                        change.log_refusal(
-                            &self.session.user,
-                            self.visitor.address,
-                            operation.name(),
-                            reason,
-                        );
-                        self.refuse(operation, reason)
-                    })?;
-                    (pending.into_request(hash), FetchFormat::Records)
-                }
-            };
-        match translate::response(self.send(operation, request).await?, format) {
+        let (auth, user, client) = (&self.shared.auth, &self.session.user, self.visitor.address);
+        let request = match Dispatch::from_wire(request)? {
+            Dispatch::Core(request) => request,
+            Dispatch::Hello { .. } => return Err(Reason::UnknownApiKey.into()),
+            Dispatch::Refuse(reason) => return Err(self.refuse(operation, reason)),
+            Dispatch::OwnPassword { current, new } => {
+                let limit = LoginLimit { limiter: auth.http_login_limiter.as_ref() };
+                let (change, core) = (PasswordChange::new(current, new), self.shared.connect().await?);
+                let hash = change.verify_and_hash(auth, core, user, client, limit).await;
+                self.set_password(operation, NewPassword::Own { username: user.to_string().into() }, hash)?
+            }
+            Dispatch::HashPassword(change, password) => {
+                self.require(Role::Admin)?;
+                let hash = hash_new_password(auth, change.username(), password).await;
+                self.set_password(operation, change, hash)?
+            }
+            Dispatch::ImportHash(change, hash) => match importable_hash(&hash) {
+                Some(hash) => Request::SetPassword { change, hash: hash.into() },
+                None => return Err(self.refuse(operation, Reason::InvalidPassword)),
+            },
+        };
+        let format = request.fetch_format();
+        match self.send(operation, request).await?.into_response(format) {
             Some(Response::Ok(payload)) => Ok(payload),
             Some(Response::Error(reason)) => Err(reason.into()),
             Some(Response::UnknownError(_)) | None => Err(ApiError::unexpected_reply()),
         }
+    }
+
+    /// Builds the request, or audits why there is no hash.
+    fn set_password(
+        &self,
+        operation: ApiKey,
+        change: NewPassword,
+        hash: Result<Arc<str>, Reason>,
+    ) -> Result<Request, ApiError> {
+        let (user, client) = (&self.session.user, self.visitor.address);
+        let hash = hash.map_err(|reason| {
+            Change::of_password(&change).log_refusal(user, client, operation.name(), reason);
+            self.refuse(operation, reason)
+        })?;
+        Ok(Request::SetPassword { change, hash })
     }
 
     /// Executes a core request. `operation` names it in the metrics and the audit log.
@@ -153,7 +152,7 @@ impl Caller {
             None => self.send_cancellable(request).await?,
         };
         self.shared.metrics.record_reply(operation, &reply, started_at.elapsed());
-        if let (Reply::Stored(count), Some(produced)) = (&reply, &produced) {
+        if let (Reply::Ok(Payload::Stored(count)), Some(produced)) = (&reply, &produced) {
             self.shared.metrics.record_produced(produced, *count);
         }
         if let Reply::Failed(reason) = reply { Err(reason.into()) } else { Ok(reply) }
@@ -222,7 +221,7 @@ fn require(user: &UserInfo, role: Role) -> Result<(), ApiError> {
     if user.permissions.admin || user.role >= Some(role) {
         return Ok(());
     }
-    let (user, role) = (&user.name, translate::role_name(role));
+    let (user, role) = (&user.name, broker::api::session::role_name(role));
     let message =
         format!("This needs the {role} role. Ask an administrator to run `malachi user role {user} {role}`.");
     Err(ApiError::from(Reason::PermissionDenied).with_message(message))

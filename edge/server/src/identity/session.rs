@@ -11,11 +11,11 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use broker::Session;
+use connection::ClientEvent;
 use tokio::time::Instant;
 
 use crate::audit::{Event, Kind};
 use crate::config::Values;
-use crate::core_client::ClientEvent;
 use crate::inbox;
 
 /// Bytes of randomness in a token.
@@ -248,7 +248,8 @@ impl Entry {
 }
 
 impl Table {
-    /// Evicts a tenth of the sessions, so that the scan is rare: those with the most newer ones of their user.
+    /// Evicts a tenth of the sessions, so that the scan is rare: those with the most newer ones of their
+    /// user.
     fn make_room(&mut self) {
         let mut newest_first = Vec::from_iter(&self.entries);
         newest_first.sort_unstable_by_key(|(_, entry)| std::cmp::Reverse(entry.expires_at));

@@ -1,6 +1,6 @@
 //! Log lines for segment failover and replica repair.
 
-use broker::maintenance::repair::{Failure, RepairLogEvent};
+use broker::api::repair_log::{Failure, RepairLogEvent};
 
 use super::names::{Names, join};
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use broker::SealCause;
 use broker::api::maintenance_config::LogEvent as Maintenance;
-use broker::maintenance::repair::{Failure, RepairLogEvent};
+use broker::api::repair_log::{Failure, RepairLogEvent};
 use types::{Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 use super::names::{GENERATION_MAX, Id};

@@ -1,9 +1,7 @@
 //! Builds the metric families that are assembled on every scrape instead of being registered, so that a
 //! deleted topic or consumer group leaves no stale series.
 
-use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
-
-use crate::disk::{DURATION_BOUNDS, Durations};
+use prometheus::proto::{Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 
 pub(super) fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
     let mut family = MetricFamily::default();
@@ -29,18 +27,9 @@ pub(super) fn counter(labels: &[(&str, &str)], value: u64) -> Metric {
 }
 
 /// Exports every `step`-th bound of `durations`. The encoder derives `+Inf` from the sample count.
-pub(super) fn histogram(labels: &[(&str, &str)], durations: &Durations, step: usize) -> Metric {
-    let buckets = DURATION_BOUNDS.iter().zip(durations.buckets).scan(0, |cumulative, (bound, count)| {
-        *cumulative += count;
-        let mut bucket = Bucket::default();
-        bucket.set_upper_bound(*bound);
-        bucket.set_cumulative_count(*cumulative);
-        Some(bucket)
-    });
-    let (mut metric, mut histogram) = (labelled(labels), Histogram::default());
-    histogram.set_bucket(buckets.step_by(step).collect());
-    histogram.set_sample_count(durations.count());
-    histogram.set_sample_sum(durations.sum.as_secs_f64());
+pub(super) fn histogram(labels: &[(&str, &str)], durations: &Histogram, step: usize) -> Metric {
+    let (mut metric, mut histogram) = (labelled(labels), durations.clone());
+    histogram.set_bucket(durations.get_bucket().iter().step_by(step).cloned().collect());
     metric.set_histogram(histogram);
     metric
 }

@@ -70,7 +70,7 @@ impl Sample {
             bytes_in: metrics.bytes_produced.get(),
             records_out: metrics.records_consumed.get(),
             bytes_out: metrics.bytes_consumed.get(),
-            totals: *totals,
+            totals: totals.clone(),
             produce: metrics.produce_seconds.metric(),
             flush: family::histogram(&[], &totals.flushes, 1),
         }
@@ -105,8 +105,10 @@ fn quantile_ms(quantile: f64, before: &Metric, after: &Metric) -> Option<f64> {
     let total = after.get_sample_count().checked_sub(before.get_sample_count()).filter(|total| *total > 0)?;
     let rank = quantile * total as f64;
     let (mut seconds, mut below) = (0.0, 0.0);
-    for (old, new) in before.get_bucket().iter().zip(after.get_bucket()) {
-        let count = new.cumulative_count().saturating_sub(old.cumulative_count()) as f64;
+    for (index, new) in after.get_bucket().iter().enumerate() {
+        // A reading from before the node's first report has no buckets.
+        let old = before.get_bucket().get(index).map_or(0, |old| old.cumulative_count());
+        let count = new.cumulative_count().saturating_sub(old) as f64;
         if count >= rank {
             seconds += (new.upper_bound() - seconds) * (rank - below) / (count - below);
             break;

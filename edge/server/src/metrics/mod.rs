@@ -22,15 +22,14 @@ mod totals;
 
 use std::time::{Duration, SystemTime};
 
-use broker::{Produce, Reply, SealCause, Volume};
-use bytes::Bytes;
+use broker::{Reply, SealCause, Volume};
+use connection::Produced;
 use prometheus::{
     Counter, Encoder, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
 };
 use rustls::ProtocolVersion;
 use tokio::runtime::Handle;
-use types::record::RecordScanner;
-use wire::{ApiKey, Reason};
+use wire::{ApiKey, Payload, Reason};
 
 use self::history::History;
 pub(crate) use self::maintenance::scrub_result_label;
@@ -130,23 +129,6 @@ pub(crate) struct Settings {
     pub(crate) groups_max: usize,
     /// `MALACHI_REQUIRE_TLS`, which the JSON form reports.
     pub(crate) tls_required: bool,
-}
-
-/// What to count once a produce request is acknowledged.
-#[derive(Debug)]
-pub(crate) struct Produced {
-    topic: Bytes,
-    value_bytes: u64,
-}
-
-impl Produced {
-    pub(crate) fn new(produce: &Produce, value_bytes: usize) -> Self {
-        Self { topic: produce.topic.clone().unwrap_or_default(), value_bytes: value_bytes as u64 }
-    }
-
-    pub(crate) fn uncompressed(produce: &Produce) -> Self {
-        Self::new(produce, RecordScanner::new(&produce.records).flatten().map(|span| span.value_bytes).sum())
-    }
 }
 
 #[cfg(test)]
@@ -342,7 +324,7 @@ impl Metrics {
         }
         self.responses_ok[usize::from(operation.number())].inc();
         match reply {
-            Reply::Stored(count) => {
+            Reply::Ok(Payload::Stored(count)) => {
                 self.records_produced.inc_by(u64::from(*count));
                 self.produce_seconds.observe(elapsed.as_secs_f64());
             }
@@ -515,7 +497,7 @@ mod tests {
     fn recorded_values_are_rendered_with_one_help_and_type_line() {
         let metrics = Metrics::default();
         metrics.record_request(ApiKey::Produce);
-        metrics.record_reply(ApiKey::Produce, &Reply::Stored(3), Duration::from_millis(2));
+        metrics.record_reply(ApiKey::Produce, &Reply::Ok(Payload::Stored(3)), Duration::from_millis(2));
         metrics.record_reply(ApiKey::Produce, &Reply::Failed(Reason::Overloaded), Duration::ZERO);
         metrics.record_login(Err(Reason::InvalidCredentials));
         metrics.record_segment_sealed(SealCause::Age);

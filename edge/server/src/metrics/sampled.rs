@@ -131,7 +131,7 @@ impl SampledMetrics {
         for (counter, value) in &self.core_counters {
             counter.inc_by(value(stats).saturating_sub(counter.get()));
         }
-        let disks = [(Volume::Log, stats.log), (Volume::Raft, stats.raft)];
+        let disks = [(Volume::Log, &stats.log), (Volume::Raft, &stats.raft)];
         for (counters, value) in &self.disks {
             for (disk, snapshot) in &disks {
                 let counter = counters.with_label_values(&[volume(*disk)]);
@@ -201,11 +201,9 @@ pub(super) const FLUSHES: (&str, &str) = (
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::Metrics;
     use super::*;
-    use crate::disk::{DURATION_BUCKETS, Durations};
+    use crate::disk::DURATION_BOUNDS;
 
     #[test]
     fn last_sample_is_served_when_the_core_does_not_reply() {
@@ -214,10 +212,17 @@ mod tests {
             !metrics.render(None, &[], 0).contains("malachi_disk_sync_duration_seconds"),
             "no sample yet"
         );
-        let mut buckets = [0; DURATION_BUCKETS];
-        (buckets[3], buckets[DURATION_BUCKETS - 1]) = (2, 1);
-        let sync_durations = Durations { buckets, sum: Duration::from_millis(5) };
-        let flush_durations = Durations { buckets, sum: Duration::from_millis(8) };
+        let durations = |sum| {
+            let options = prometheus::HistogramOpts::new("seconds", "test").buckets(DURATION_BOUNDS.to_vec());
+            let histogram = prometheus::Histogram::with_opts(options).expect("valid bounds");
+            [DURATION_BOUNDS[3], DURATION_BOUNDS[3], 60.0]
+                .into_iter()
+                .for_each(|sample| histogram.observe(sample));
+            let mut snapshot = prometheus::core::Metric::metric(&histogram).get_histogram().clone();
+            snapshot.set_sample_sum(sum);
+            snapshot
+        };
+        let (sync_durations, flush_durations) = (durations(0.005), durations(0.008));
         let log = Snapshot { flushes: 7, sync_durations, flush_durations, ..Snapshot::default() };
         let store = storage::store::Gauges { buffered_bytes: 12, journal_usable: true, ..Default::default() };
         let raft_log = storage::raft_log::Gauges { entry_bytes: 13, ..Default::default() };

@@ -7,13 +7,12 @@ use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 use storage::store;
 
 use super::{Metrics, Registrar};
-use crate::disk::Durations;
 use crate::driver::WeakCoreHandle;
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Totals {
     pub(super) store: store::Totals,
-    pub(super) flushes: Durations,
+    pub(super) flushes: prometheus::proto::Histogram,
     pub(super) quorums: QuorumStats,
     pub(super) active_lockouts: usize,
     /// The file systems of the log directory and of the Raft directory.
@@ -84,13 +83,13 @@ impl TotalSeries {
     }
 
     pub(super) fn last(&self) -> Totals {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn set(&self, totals: &Totals) {
         // The lock also keeps two callers from adding the same difference.
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = *totals;
+        last.clone_from(totals);
         let raise = |counter: &IntCounter, to: u64| counter.inc_by(to.saturating_sub(counter.get()));
         let store::Totals { flushed_records, flushed_bytes, damaged } = totals.store;
         raise(&self.flushed_records, flushed_records);

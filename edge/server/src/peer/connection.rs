@@ -9,11 +9,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peer::{CallId, Error, Link, Peer, PeerIdentity, Received, Refusal, Rope, SendError, WindowPermit};
+use peer::{CallId, Error, Link, Peer, PeerIdentity, Received, Refusal, SendError, WindowPermit};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep_until, timeout, timeout_at};
-use types::NodeId;
+use types::{NodeId, VectoredBuf};
 
 use super::table::{CommandReceiver, CommandSender, Entry, LastReceived};
 use super::{Caller, CloseCause, CloseRequest, Command, Failure, PeerEvent, Shared, relay, stopped};
@@ -469,7 +469,7 @@ impl Connection {
 }
 
 /// Writes part of `outgoing`, or flushes if it is empty. Cancel safe.
-async fn write(writer: &mut (impl AsyncWrite + Unpin), outgoing: &mut Rope) -> std::io::Result<()> {
+async fn write(writer: &mut (impl AsyncWrite + Unpin), outgoing: &mut VectoredBuf) -> std::io::Result<()> {
     if outgoing.is_empty() { writer.flush().await } else { writer.write_buf(outgoing).await.map(drop) }
 }
 

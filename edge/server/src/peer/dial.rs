@@ -14,13 +14,15 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use types::{Instant, limits};
+use types::{Backoff, Instant, Rng, limits};
 
-use super::backoff::Backoff;
 use super::connection::{self, Transport};
 use super::{CloseCause, Shared, Target, log_panic, relay, stopped};
 use crate::tcp::socket;
 
+const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) };
+/// The delay after a refusal that needs operator action.
+const REFUSED_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(10), max: Duration::from_secs(10) };
 /// Connect timeout per resolved address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(limits::PEER_HANDSHAKE_MS);
@@ -73,7 +75,7 @@ async fn dial_loop(
     mut cancelled: watch::Receiver<bool>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut backoff = Backoff::new(seed());
+    let (mut rng, mut retries) = (Rng::new(seed()), 0);
     let mut known_node = target.node;
     let mut log = FailureLog::default();
     loop {
@@ -100,11 +102,16 @@ async fn dial_loop(
         };
         let delay = if was_connected {
             log.last_cause = None;
-            backoff.reset();
-            backoff.next_delay()
+            retries = 1;
+            BACKOFF.jittered(0, &mut rng)
         } else {
             report_failure(&target, known_node, &cause, &mut log, &shared);
-            if is_permanent_refusal(&cause) { backoff.refused_delay() } else { backoff.next_delay() }
+            if is_permanent_refusal(&cause) {
+                REFUSED_BACKOFF.jittered(0, &mut rng)
+            } else {
+                retries += 1;
+                BACKOFF.jittered(retries - 1, &mut rng)
+            }
         };
         tokio::select! {
             () = sleep(delay) => {}

@@ -8,7 +8,6 @@
 //! - Sending never blocks on a slow peer. A connection whose queue overflows is closed.
 //! - If the receiver stops taking events, flow control stops the sending peer within one window.
 
-mod backoff;
 mod connection;
 mod dial;
 mod listen;

@@ -6,13 +6,10 @@
 pub(crate) mod conn_limits;
 mod connection;
 mod handshake;
-mod in_flight;
+mod host;
 pub(crate) mod proxy;
 mod recv_budget;
-mod replies;
 pub(crate) mod socket;
-mod streams;
-pub(crate) mod translate;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -24,7 +21,6 @@ use tokio::task::JoinSet;
 use wire::Reason;
 use wire::response::LoginRefusal;
 
-pub(crate) use self::translate::policies::settings as policy_settings;
 use crate::config::Connections;
 use crate::driver::CoreHandle;
 use crate::identity::Auth;

@@ -1,7 +1,7 @@
 //! Makes a connection's requests pay for their memory, and wait for their user's produce quota.
 //!
-//! Each connection may receive and run one request of up to [`RECEIVE_UNRESERVED_BYTES`] at any time. Anything
-//! more comes out of its user's share of the request pool, until the reply.
+//! Each connection may receive and run one request of up to [`RECEIVE_UNRESERVED_BYTES`] at any time.
+//! Anything more comes out of its user's share of the request pool, until the reply.
 //!
 //! Invariants:
 //! - A reservation covers a whole frame, so partially received frames cannot deadlock.
@@ -11,13 +11,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::Request;
 use broker::budget::{Account, Charge};
-use broker::{AdminRequest, Request};
 use futures_util::FutureExt;
 use tokio::time::Instant;
 use types::limits::{self, RECEIVE_UNRESERVED_BYTES};
 
-use super::in_flight::Slot;
 use crate::budget::UserBudget;
 
 /// How long a frame may take to arrive while other connections wait for its memory.
@@ -28,9 +27,13 @@ const CONTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One connection's use of its user's budget.
 pub(super) struct RecvBudget {
-    pub(super) user: Arc<UserBudget>,
+    user: Arc<UserBudget>,
     /// The memory for the frame being read, and when its time began.
     frame: Option<(Charge, Instant)>,
+    /// The reservation of the latest complete frame.
+    last_frame_bytes: usize,
+    /// Large requests that were denied, which the next large frame must wait out.
+    denied_bytes: usize,
     /// Set once the next request has finished waiting, with the memory that it waited for.
     admitted: Option<Charge>,
     pending: Option<Pin<Box<dyn Future<Output = Granted> + Send>>>,
@@ -46,7 +49,7 @@ pub(super) struct SlowSender;
 
 impl RecvBudget {
     pub(super) fn new(user: Arc<UserBudget>) -> Self {
-        Self { user, frame: None, admitted: None, pending: None }
+        Self { user, frame: None, last_frame_bytes: 0, denied_bytes: 0, admitted: None, pending: None }
     }
 
     /// Whether the connection is waiting for memory or for the quota.
@@ -67,54 +70,70 @@ impl RecvBudget {
         if received < RECEIVE_UNRESERVED_BYTES {
             // Reserving early saves a copy, so do it while that cannot keep anybody waiting.
             let share = self.user.requests(bytes);
-            if share.account.held() + bytes <= share.account.room() / 4 {
+            if self.denied_bytes == 0 && share.account.held() + bytes <= share.account.room() / 4 {
                 self.frame = share.try_take(bytes).map(|charge| (charge, Instant::now()));
             }
             return true;
         }
         if self.pending.is_none() {
-            let user = self.user.clone();
-            self.begin_wait(async move { Granted::Frame(user.requests(bytes).take(bytes).await) });
+            let (user, denied) = (self.user.clone(), std::mem::take(&mut self.denied_bytes));
+            self.begin_wait(async move {
+                if denied > 0 {
+                    user.throttle_denied(denied).await;
+                }
+                Granted::Frame(user.requests(bytes).take(bytes).await)
+            });
         }
         self.frame.is_some()
     }
 
     /// Hands over the memory of the frame that is now complete.
     pub(super) fn finish_frame(&mut self) -> Charge {
-        self.frame.take().map(|(charge, _)| charge).unwrap_or_default()
+        let charge = self.frame.take().map(|(charge, _)| charge).unwrap_or_default();
+        self.last_frame_bytes = charge.amount();
+        charge
     }
 
-    /// Whether a request may start, in which case `slot` holds its memory. If not, call again after a reply or
-    /// [`changed`](Self::changed). `is_alone` says that the connection has nothing in flight.
-    pub(super) fn may_start(&mut self, request: &Request, slot: &mut Slot, is_alone: bool) -> bool {
+    pub(super) fn on_denied(&mut self) {
+        self.denied_bytes += std::mem::take(&mut self.last_frame_bytes);
+    }
+
+    /// See [`connection::Host::may_start`]. After `false`, wait for a reply or [`changed`](Self::changed).
+    pub(super) fn may_start(
+        &mut self,
+        request: &Request,
+        bytes: usize,
+        memory: &mut Charge,
+        is_alone: bool,
+    ) -> bool {
         if self.pending.is_none() && self.admitted.is_none() {
             // These costs also give each user a share of the core's limits on the number of such requests.
             let pool_bytes = self.user.node.request_bytes;
             let cost = match request {
-                Request::Produce(_) => slot.bytes.max(pool_bytes / limits::PRODUCES_IN_FLIGHT_MAX),
+                Request::Produce(_) => bytes.max(pool_bytes / limits::PRODUCES_IN_FLIGHT_MAX),
                 // They read the log, but outside the reply pool.
-                Request::Admin(
-                    AdminRequest::SeekTime { .. }
-                    | AdminRequest::GroupLag { .. }
-                    | AdminRequest::DescribeGroup { .. },
+                Request::Wire(
+                    wire::Request::SeekTime { .. }
+                    | wire::Request::GroupLag { .. }
+                    | wire::Request::DescribeGroup { .. },
                 ) => pool_bytes / limits::LAG_QUERIES_MAX,
                 _ => return true,
             };
             let share = self.user.requests(cost);
-            if slot.memory.account().is_some() {
-                slot.memory.resize(cost.max(slot.memory.amount()));
+            if memory.account().is_some() {
+                memory.resize(cost.max(memory.amount()));
             } else if is_alone && cost <= RECEIVE_UNRESERVED_BYTES {
-                slot.memory = share.account.take(cost);
+                *memory = share.account.take(cost);
             } else if let Some(charge) = share.try_take(cost) {
-                slot.memory = charge;
+                *memory = charge;
             } else if !is_alone {
                 return false;
             }
-            let is_paid = slot.memory.account().is_some();
+            let is_paid = memory.account().is_some();
             if is_paid && !self.user.has_produce_quota() {
                 return true;
             }
-            let (user, bytes) = (self.user.clone(), slot.bytes);
+            let user = self.user.clone();
             self.begin_wait(async move {
                 if bytes > 0 {
                     user.throttle_produce(bytes).await;
@@ -123,8 +142,8 @@ impl RecvBudget {
             });
         }
         let Some(charge) = self.admitted.take() else { return false };
-        if slot.memory.account().is_none() {
-            slot.memory = charge;
+        if memory.account().is_none() {
+            *memory = charge;
         }
         true
     }

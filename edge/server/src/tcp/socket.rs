@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use connection::READ_BYTES_MIN;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
@@ -23,9 +24,6 @@ const LINGER: Duration = Duration::from_secs(1);
 /// TCP keepalive idle time, probe interval and probe count. An open stream has no other way to detect a dead
 /// client.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration::from_secs(10), 3);
-
-/// Minimum size of the read buffer.
-pub(super) const READ_BYTES_MIN: usize = 16 * 1024;
 
 pub(crate) enum Socket {
     Plain(TcpStream),

@@ -16,7 +16,7 @@ use super::network::ConnId;
 use super::process::Process;
 use super::workload::{TOPICS, produce};
 use super::world::{SimEvent, World};
-use crate::invariants::{Violation, ensure, inv_05, inv_51};
+use crate::invariants::{Violation, delivery, ensure};
 
 /// Time a fault-free node has to finish pending work, in microseconds.
 const TIMEOUT: u64 = 60_000_000;
@@ -30,7 +30,7 @@ const SESSION_EXPIRY: u64 = 45_000_000;
 impl World {
     /// Stops all faults and runs the final checks.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        self.log(|| "== HEAL".to_owned());
+        self.clock.log(|| "== HEAL".to_owned());
         self.healing = true;
         self.clear_faults();
         // The node must recover from transient disk errors by itself. It gets a restart only after a fatal
@@ -74,7 +74,7 @@ impl World {
             }
         }
         let unanswered = self.in_flight.values().next();
-        inv_05::all_answered(unanswered.map(|call| &self.calls[*call]))?;
+        delivery::all_answered(unanswered.map(|call| &self.calls[*call]))?;
         self.check_no_leaks()?;
         self.check_no_orphans()
     }
@@ -87,13 +87,11 @@ impl World {
         self.advance(SESSION_EXPIRY)?;
         let Some(process) = &self.process else { return Ok(()) };
         let gauges = process.node.gauges();
-        inv_51::no_leak("produce requests", gauges.produces_in_flight != (0, 0))?;
-        inv_51::no_leak("long polls", gauges.pending_fetches != 0)?;
-        inv_51::no_leak("streams", gauges.streams != 0)?;
-        inv_51::no_leak("members", gauges.groups != (0, 0))?;
-        inv_51::no_leak("blocked ranges", gauges.blocked_ranges != 0)?;
         let topics = self.model.names.iter().filter(|name| name.current.is_some()).count();
-        inv_51::no_leak("deleted topics", gauges.topics != topics)
+        let is_released = [gauges.produces_in_flight, gauges.groups] == [(0, 0); 2]
+            && [gauges.pending_fetches, gauges.streams, gauges.blocked_ranges] == [0; 3]
+            && gauges.topics == topics;
+        ensure(is_released, "INV-51", || format!("no client and {topics} topics are left, but: {gauges:?}"))
     }
 
     /// Returns the client's connection, connecting first if necessary.
@@ -191,9 +189,11 @@ impl World {
     }
 
     fn advance(&mut self, micros: u64) -> Result<(), Violation> {
-        let deadline = self.now + micros;
-        self.schedule_in(micros, SimEvent::Noop);
-        self.wait_until_within(2 * micros + TIMEOUT, "the clock to advance", |world| world.now >= deadline)
+        let deadline = self.clock.now + micros;
+        self.clock.schedule_in(micros, SimEvent::Noop);
+        self.wait_until_within(2 * micros + TIMEOUT, "the clock to advance", |world| {
+            world.clock.now >= deadline
+        })
     }
 
     /// Runs events until `condition` holds, for at most `TIMEOUT`.
@@ -211,10 +211,10 @@ impl World {
         description: &str,
         mut condition: impl FnMut(&Self) -> bool,
     ) -> Result<(), Violation> {
-        let deadline = self.now + timeout;
+        let deadline = self.clock.now + timeout;
         while !condition(self) {
             let more = self.run_next_event()?;
-            ensure(more && self.now < deadline, "LIVENESS", || {
+            ensure(more && self.clock.now < deadline, "LIVENESS", || {
                 format!("timed out waiting for {description}")
             })?;
         }

@@ -1,12 +1,13 @@
 //! Checks that after healing the disk holds only replicas that the metadata lists.
 
+use broker::test_hooks::TestHooks;
 use storage::segment::layout;
 
 use super::super::process::Process;
 use super::super::world::World;
 use crate::disk::EntryKind;
 use crate::disk::Layer;
-use crate::invariants::{Violation, p_37};
+use crate::invariants::{Violation, deletion};
 
 /// The longest backoff between removal attempts plus a margin, in microseconds.
 const RETRY_TIMEOUT: u64 = 70_000_000;
@@ -22,19 +23,19 @@ impl World {
             if self.orphan_count() > 0 {
                 self.advance(RETRY_TIMEOUT)?;
             }
-            p_37::no_orphans(self.orphan_count())?;
+            deletion::no_orphans(self.orphan_count())?;
         }
         self.crash();
         self.wait_until("the node to be ready", |world| {
             world.process.as_ref().is_some_and(|process| process.ready)
         })?;
         self.advance(SWEEP_TIMEOUT)?;
-        p_37::no_orphans(self.orphan_count())?;
+        deletion::no_orphans(self.orphan_count())?;
         let replicas = self.process.as_ref().map_or(0, |process| process.node.gauges().store.replicas);
         let is_replica =
             |name: &str, entry: EntryKind| entry == EntryKind::Dir && layout::parse_dir(name).is_some();
         let names = self.disks[0].list(Layer::Cached);
-        p_37::no_stray_directories(
+        deletion::no_stray_directories(
             names.iter().filter(|(name, entry)| is_replica(name, **entry)).count(),
             replicas,
         )

@@ -13,7 +13,7 @@ use wire::{Payload, Request, Response};
 use super::super::model::{RecordId, Span, State};
 use super::super::workload::{Op, TOPICS, describe, produce};
 use super::super::world::World;
-use crate::invariants::{Violation, ensure, inv_03, inv_07, inv_10, inv_18};
+use crate::invariants::{Violation, ensure, segments};
 
 impl World {
     /// Reads every range of a topic and checks record placement.
@@ -97,7 +97,7 @@ impl World {
             }
             if records.len() == before {
                 let label = format!("range {range} of {}", TOPICS[name]);
-                inv_07::no_hole(label, before as u64, end as u64)?;
+                segments::no_hole(label, before as u64, end as u64)?;
             }
         }
         // Any further records come from the range's children.
@@ -129,10 +129,14 @@ impl World {
                 let label = log.label(*record_id);
                 let in_range =
                     log.key_hash_of(*record_id).is_none_or(|at| range.span.0 <= at && at < range.span.1);
-                inv_03::in_owning_range(label, in_range)?;
+                ensure(in_range, "INV-3", || {
+                    format!("{label} is stored in a range that does not cover its key")
+                })?;
                 if let RecordId::Keyed { key, at } = record_id {
                     let next = next.entry(*key).or_default();
-                    inv_10::in_order(label, *at < *next)?;
+                    ensure(*at >= *next, "INV-10", || {
+                        format!("{label} was read after a record that was sent later")
+                    })?;
                     *next = at + 1;
                 }
             }
@@ -148,12 +152,12 @@ impl World {
                     };
                     let (before, after) = (batch(end_at.checked_sub(1)), batch(Some(end_at)));
                     let fits = end_at <= records.len() && (before.is_none() || before != after);
-                    inv_18::at_a_boundary(segment, end, fits)?;
+                    ensure(fits, "INV-18", || format!("{segment} is sealed at {end}, where no batch ends"))?;
                 }
             }
         }
         for record_id in log.all().filter(|record_id| log.entry(*record_id).outcome.is_required()) {
-            inv_03::stored_once(log.label(record_id), occurrences.get(&record_id).copied().unwrap_or(0))?;
+            segments::stored_once(log.label(record_id), occurrences.get(&record_id).copied().unwrap_or(0))?;
         }
         let extra = occurrences.keys().find(|record_id| !log.entry(**record_id).outcome.is_required());
         ensure(extra.is_none(), "INV-41", || {

@@ -155,7 +155,7 @@ pub(in super::super) struct Members {
     /// The connection on which each member last fetched or subscribed.
     connections: BTreeMap<Bytes, u64>,
     /// The last logged assignment, unless it was replaced within the same step.
-    pub(in super::super) shares: Option<crate::invariants::assignment::Shares>,
+    pub(in super::super) shares: Option<crate::invariants::delivery::Shares>,
 }
 
 impl Members {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use wire::{Effect, Reason};
 
 use super::{BootId, CallId, keyspace};
-use crate::invariants::{Violation, inv_04, inv_10};
+use crate::invariants::{Violation, delivery, ensure};
 
 /// What the model knows about whether a record was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,7 +203,9 @@ impl Log {
         for id in self.batches[batch].records.clone() {
             let label = self.label(id);
             let entry = self.entry_mut(id);
-            inv_10::check(label, entry.skipped)?;
+            ensure(!entry.skipped, "INV-10", || {
+                format!("{label} was acknowledged, but a reader skipped it for a later record of its key")
+            })?;
             entry.outcome = Outcome::Acked(boot_id);
             entry.time_bounds.1 = entry.time_bounds.1.min(wall);
         }
@@ -224,7 +226,7 @@ impl Log {
             entry.time_bounds.1 = entry.time_bounds.1.min(wall);
             if entry.outcome == Outcome::Present {
                 // Part of the request was stored and has been read.
-                inv_04::check(label, Some(reason))?;
+                delivery::refused_is_absent(label, Some(reason))?;
                 continue;
             }
             entry.outcome = match reason.effect() {

@@ -39,7 +39,7 @@ pub(super) use stream::Stream;
 pub(super) use times::SeekBounds;
 pub(super) use topic::Topic;
 
-use crate::invariants::{Violation, ensure, inv_12};
+use crate::invariants::{Violation, ensure};
 
 /// Index into the world's list of calls.
 pub(super) type CallId = usize;
@@ -130,7 +130,9 @@ impl Model {
 
     /// Adds a topic incarnation and returns its index.
     pub(super) fn create_topic(&mut self, name: usize, id: TopicId, bits: u8) -> Result<usize, Violation> {
-        inv_12::new_topic(self.names[name].name, id, self.by_id(id).is_some())?;
+        ensure(self.by_id(id).is_none(), "INV-12", || {
+            format!("topic {} was created with the reused id {id}", self.names[name].name)
+        })?;
         let taken = self.names[name].current.is_some();
         ensure(!taken, "INV-12", || {
             format!("topic {} was created although it already exists", self.names[name].name)

@@ -13,9 +13,7 @@ use super::BootId;
 use super::keyspace::{Span, contains};
 use super::log::{Log, Outcome, RecordId};
 use super::position::{KeylessState, Position};
-use crate::invariants::{
-    Violation, ensure, inv_01, inv_03, inv_04, inv_10, inv_25, inv_41, inv_42, inv_43, inv_44, p_38,
-};
+use crate::invariants::{Violation, delivery, ensure, recovery, segments};
 
 /// Where a reader's start position comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +67,9 @@ impl Log {
             })?;
             let entry = self.entry(id);
             let order = (entry.batch, entry.index);
-            inv_10::in_order(self.label(id), page.single_range && last.is_some_and(|last| last > order))?;
+            ensure(!(page.single_range && last.is_some_and(|last| last > order)), "INV-10", || {
+                format!("{} was read after a record that was sent later", self.label(id))
+            })?;
             last = Some(order);
             self.check_assigned(page, id)?;
             match id {
@@ -154,10 +154,14 @@ impl Log {
         };
         let lost = acked.is_some_and(|boot_id| page.power_lost.is_some_and(|lost| lost >= boot_id));
         let checks = [
-            inv_01::check(label, acked.is_some(), lost && page.reader == ReaderKind::Cursor),
-            inv_42::skipped(page.caller, label, page.reader == ReaderKind::Group),
-            inv_43::skipped(page.caller, label, self.entry(id).read),
-            inv_03::not_skipped(label, true),
+            segments::survives_power_loss(label, acked.is_some(), lost && page.reader == ReaderKind::Cursor),
+            ensure(page.reader != ReaderKind::Group, "INV-42", || {
+                format!("{} skipped {label}, which its group never received", page.caller)
+            }),
+            ensure(!self.entry(id).read, "INV-43", || {
+                format!("{} skipped {label}, which has been read before", page.caller)
+            }),
+            ensure(false, "INV-3", || format!("{label} was acknowledged but is missing")),
         ];
         checks.into_iter().find_map(Result::err).expect("the last check always fails")
     }
@@ -185,11 +189,13 @@ impl Log {
         let atomic = self.batches[batch].atomic || page.single_range;
         match outcome {
             Outcome::Acked(_) | Outcome::Present => return Ok(()),
-            Outcome::Pending => inv_41::committed(label, atomic)?,
+            Outcome::Pending => {
+                ensure(!atomic, "INV-41", || format!("{label} was read before it was acknowledged"))?
+            }
             Outcome::Unknown(_) => {}
             Outcome::Absent(reason) => {
-                inv_04::check(label, reason)?;
-                inv_41::not_resurrected(label, true)?;
+                delivery::refused_is_absent(label, reason)?;
+                ensure(false, "INV-41", || format!("{label} was read after it had been found absent"))?;
             }
         }
         for sibling in self.batches[batch].records.clone() {
@@ -198,7 +204,9 @@ impl Log {
                 let label = self.label(sibling);
                 let entry = self.entry_mut(sibling);
                 let absent = matches!(entry.outcome, Outcome::Absent(_)) || entry.skipped;
-                inv_03::atomic(label, absent)?;
+                ensure(!absent, "INV-3", || {
+                    format!("{label} is absent, but another record of the same atomic write was read")
+                })?;
                 entry.outcome = Outcome::Present;
             }
         }
@@ -218,7 +226,7 @@ impl Log {
                 bounds.end.candidates(key).iter().copied().filter(|candidate| *candidate >= end).collect();
             let Some(&latest) = legal.last() else {
                 let label = self.label(RecordId::Keyed { key, at: end - 1 });
-                return Err(inv_25::premature_end(page.caller, label));
+                return Err(recovery::premature_end(page.caller, label));
             };
             for entry in entries.iter_mut().skip(latest) {
                 resolve_as_absent(&mut entry.outcome, page.boot_id);
@@ -234,7 +242,7 @@ impl Log {
             let required = self.keyless[at].outcome.is_required();
             match bounds.end.keyless(at) {
                 KeylessState::Unread if required => {
-                    return Err(inv_25::premature_end(page.caller, self.label(RecordId::Keyless(at))));
+                    return Err(recovery::premature_end(page.caller, self.label(RecordId::Keyless(at))));
                 }
                 KeylessState::Unread => resolve_as_absent(&mut self.keyless[at].outcome, page.boot_id),
                 KeylessState::Either if required => {
@@ -298,7 +306,7 @@ fn key_of(id: RecordId) -> Option<usize> {
 
 fn duplicate_violation(page: &Page<'_>, label: impl Display) -> Violation {
     match page.reader {
-        ReaderKind::Group => inv_44::redelivered(page.caller, label),
-        ReaderKind::Cursor | ReaderKind::Stream => p_38::redelivered(page.caller, label),
+        ReaderKind::Group => delivery::redelivered(page.caller, label),
+        ReaderKind::Cursor | ReaderKind::Stream => delivery::delivered_twice(page.caller, label),
     }
 }

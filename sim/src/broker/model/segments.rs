@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{Offset, RangeId, SegmentId};
 
-use crate::invariants::{Violation, inv_07, inv_11, inv_12, inv_13, inv_16, inv_17, inv_18, inv_28};
+use crate::invariants::{Violation, ensure, segments};
 
 /// The segments of one range.
 #[derive(Clone, Debug, Default)]
@@ -42,20 +42,24 @@ impl Segments {
         base: Offset,
         ancestors: &[RangeId],
     ) -> Result<(), Violation> {
-        inv_11::range_not_closed(segment, self.closed.contains(&segment.range))?;
+        ensure(!self.closed.contains(&segment.range), "INV-11", || {
+            format!("{segment} was opened after a descendant of its range became writable")
+        })?;
         for ancestor in ancestors {
             let open = self.chains.get(ancestor).and_then(|chain| chain.active);
-            inv_11::parent_sealed(segment, open)?;
+            segments::parent_sealed(segment, open)?;
         }
         self.closed.extend(ancestors);
         let chain = self.chains.entry(segment.range).or_default();
-        inv_12::segment(segment, !chain.opened.insert(segment))?;
-        inv_13::one_active(segment, chain.active)?;
+        ensure(chain.opened.insert(segment), "INV-12", || format!("{segment} is opened a second time"))?;
+        segments::one_active(segment, chain.active)?;
         match (chain.leftover.take(), chain.end) {
             // The leftover segment was sealed without a log event, at or after its base offset.
-            (Some((leftover, start)), _) => inv_16::check(leftover, base, chain.committed_end.max(start.0))?,
-            (None, Some(end)) => inv_07::follows(segment, base, end)?,
-            (None, None) => inv_16::check(segment, base, chain.committed_end)?,
+            (Some((leftover, start)), _) => {
+                segments::end_covers_acknowledged(leftover, base, chain.committed_end.max(start.0))?
+            }
+            (None, Some(end)) => segments::follows(segment, base, end)?,
+            (None, None) => segments::end_covers_acknowledged(segment, base, chain.committed_end)?,
         }
         chain.active = Some(segment);
         chain.opened_this_boot = true;
@@ -67,8 +71,8 @@ impl Segments {
     /// Checks and records a seal.
     pub(in super::super) fn on_sealed(&mut self, segment: SegmentId, end: Offset) -> Result<(), Violation> {
         let chain = self.chains.entry(segment.range).or_default();
-        inv_16::check(segment, end, chain.committed_end)?;
-        inv_18::sealed_once(segment, chain.sealed.insert(segment, end))?;
+        segments::end_covers_acknowledged(segment, end, chain.committed_end)?;
+        segments::sealed_once(segment, chain.sealed.insert(segment, end))?;
         chain.active = None;
         chain.leftover = None;
         chain.end = Some(end);
@@ -97,7 +101,7 @@ impl Segments {
     pub(in super::super) fn read_up_to(&mut self, range: RangeId, next: Offset) -> Result<(), Violation> {
         let chain = self.chains.entry(range).or_default();
         if chain.active.is_none() && chain.leftover.is_none() {
-            inv_17::check(range, next, chain.end)?;
+            segments::within_sealed_end(range, next, chain.end)?;
         }
         chain.committed_end = chain.committed_end.max(next.0);
         Ok(())
@@ -107,7 +111,7 @@ impl Segments {
     pub(in super::super) fn on_described(&mut self, range: RangeId, end: u64) -> Result<(), Violation> {
         let chain = self.chains.entry(range).or_default();
         if chain.opened_this_boot {
-            inv_28::check(range, chain.reported_end.max(chain.committed_end), end)?;
+            segments::end_never_decreases(range, chain.reported_end.max(chain.committed_end), end)?;
             chain.reported_end = end;
         }
         Ok(())

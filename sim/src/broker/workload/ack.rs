@@ -97,7 +97,7 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId, request: Reque
     if let Some(index) = topic
         && !op.wrong_group
     {
-        let at = (world.model.boot_id, world.now);
+        let at = (world.model.boot_id, world.clock.now);
         if let Some(issued) = commit::committable_cursor(world, index, op.cursor.as_ref()) {
             let topic = &mut world.model.topics[index];
             topic.on_commit_requested(&op.group, id, &issued.position, issued.owner.as_ref(), at);
@@ -117,7 +117,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     let call = &world.calls[id];
     let Op::Ack(op) = call.op.clone() else { return Ok(()) };
     let (topic, boot_id) = (call.topic, world.model.boot_id);
-    let done = matches!(reply, Reply::Acked | Reply::Committed);
+    let done = matches!(reply, Reply::Acked | &Reply::DONE);
     if let Some(topic) = topic {
         let topic = &mut world.model.topics[topic];
         match reply {
@@ -131,7 +131,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     let invalid_cursor = topic.is_some() && commit::is_invalid_cursor(world, topic, op.cursor.as_ref());
     let open = op.stream.filter(|stream| world.model.streams.contains_key(stream));
     match reply {
-        Reply::Acked | Reply::Committed => {
+        Reply::Acked | &Reply::DONE => {
             world.summary.commits += 1;
             // Credit for a closed stream is ignored.
             let is_valid = if *reply == Reply::Acked { op.stream.is_some() } else { open.is_none() };

@@ -96,7 +96,7 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId) {
     else {
         return;
     };
-    let at = (world.model.boot_id, world.now);
+    let at = (world.model.boot_id, world.clock.now);
     world.model.topics[index].on_commit_requested(group, id, &issued.position, issued.owner.as_ref(), at);
     if let Op::Commit(op) = &mut world.calls[id].op {
         op.proposed = true;
@@ -110,7 +110,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     if let (Some(topic), Some(group)) = (topic, &op.group) {
         let topic = &mut world.model.topics[topic];
         match reply {
-            Reply::Committed => topic.on_commit_acked(group, id),
+            &Reply::DONE => topic.on_commit_acked(group, id),
             Reply::Failed(reason) => {
                 topic.on_commit_failed(group, id, boot_id, reason.effect() == Effect::Unknown);
             }
@@ -119,7 +119,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     }
     let invalid_cursor = is_invalid_cursor(world, topic, op.cursor.as_ref());
     match reply {
-        Reply::Committed => {
+        &Reply::DONE => {
             world.summary.commits += 1;
             world.expect_reply(id, reply, topic.is_some() && op.group_is_valid() && !invalid_cursor)
         }

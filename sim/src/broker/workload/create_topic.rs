@@ -9,7 +9,7 @@ use super::{Op, UNKNOWN_TOPICS};
 use crate::broker::model::CallId;
 use crate::broker::network::ConnId;
 use crate::broker::world::World;
-use crate::invariants::{Violation, inv_12};
+use crate::invariants::{Violation, ensure};
 
 pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, name: Option<usize>) {
     let topic = match name {
@@ -39,7 +39,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     let name = &mut world.model.names[index];
     let bits = name.creating.remove(&id).unwrap_or(0);
     match reply {
-        Reply::Created => {
+        &Reply::DONE => {
             let created_id = name.created_id.take();
             world.expect_reply(id, reply, created_id.is_some())?;
             let topic = match created_id {
@@ -76,7 +76,9 @@ pub(in super::super) fn on_log_event(
 ) -> Result<(), Violation> {
     let Some(name) = world.model.index_of(topic.as_bytes()) else { return Ok(()) };
     let current = world.model.current(name).map(|topic| topic.id);
-    inv_12::topic(topic, Some(id), current, current.is_none())?;
+    ensure(current.is_none(), "INV-12", || {
+        format!("topic {topic} has id {:?}, expected {current:?}", Some(id))
+    })?;
     world.model.names[name].created_id = Some(id);
     Ok(())
 }

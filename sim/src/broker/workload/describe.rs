@@ -1,8 +1,9 @@
 //! `describe_topic`: the reported ranges must match the replies to earlier splits and merges.
 
-use broker::{RangeInfo, RangeState, Reply, TopicSummary};
+use broker::Reply;
 use rand::Rng;
-use wire::{Reason, Request};
+use wire::response::{RangeInfo, RangeState, TopicInfo, TopicState, TopicSummary};
+use wire::{Payload, Reason, Request};
 
 use super::Op;
 use super::list_topics::page_len;
@@ -51,7 +52,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     let call = &world.calls[id];
     let Op::Describe(op) = call.op.clone() else { return Ok(()) };
     match (reply, call.topic) {
-        (Reply::Topic(summary, ranges, more), Some(topic)) => {
+        (Reply::Ok(Payload::Topic(TopicInfo { summary, ranges, more })), Some(topic)) => {
             let all = &world.model.topics[topic].ranges;
             let from = usize::try_from(op.from_range).unwrap_or(usize::MAX).min(all.as_slice().len());
             let remaining = &all.as_slice()[from..];
@@ -81,7 +82,7 @@ pub(in super::super) fn check_summary(
     let groups_min = topic.groups.values().filter(|group| group.committed).count();
     let groups_max =
         topic.groups.values().filter(|group| group.maybe_committed || !group.is_certain()).count();
-    let is_valid = summary.sealed == topic.sealed
+    let is_valid = (summary.state == TopicState::Sealed) == topic.sealed
         && summary.keyspace_bits == topic.bits
         && u64::from(summary.ranges) == topic.ranges.len()
         && summary.active_ranges as usize == active

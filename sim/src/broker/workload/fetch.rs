@@ -209,7 +209,7 @@ pub(super) fn corrupt_cursor(world: &mut World) -> Bytes {
 }
 
 pub(in super::super) fn on_request(world: &mut World, id: CallId) {
-    let (now, call) = (world.now, &world.calls[id]);
+    let (now, call) = (world.clock.now, &world.calls[id]);
     let Op::Fetch(op) = &call.op else { return };
     let deadline = now + 1000 * u64::from(op.wait_ms.min(limits::FETCH_WAIT_MS_MAX));
     let cursor_kind = op.effective_cursor().map(|token| classify_cursor(world, token));
@@ -313,7 +313,7 @@ fn check_page(world: &mut World, id: CallId, op: &Fetch, fetched: &Fetched) -> R
         max: op.max(),
     };
     let bounds = page::check(world, &context, fetched, &cursor)?;
-    let now = world.now;
+    let now = world.clock.now;
     let topic = &mut world.model.topics[index];
     let Some(group) = op.effective_group() else { return Ok(()) };
     let group = topic.group(group);

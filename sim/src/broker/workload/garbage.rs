@@ -4,27 +4,27 @@ use bytes::{BufMut, BytesMut};
 use rand::Rng;
 use wire::Request;
 use wire::frame::PREFIX_BYTES;
+use wire::request::{Produce, ProduceBatch};
 
 use super::{Op, produce};
 use crate::broker::network::ConnId;
 use crate::broker::world::World;
 
 pub(in super::super) fn send(world: &mut World, client: usize, id: ConnId) {
-    let frame = sample(world);
-    world.log(|| format!("client {client} sends a malformed frame of {} bytes", frame.len()));
+    let frame = sample(world, client);
+    world.clock.log(|| format!("client {client} sends a malformed frame of {} bytes", frame.len()));
     let call = world.new_call(client, id, None, None, Op::Garbage);
     world.calls[call].delivered = true;
     if let Some(conn) = world.conns.get_mut(&id) {
         conn.link.outgoing().extend_from_slice(&frame);
-        conn.sent.push_back(call);
     }
 }
 
-fn sample(world: &mut World) -> BytesMut {
+fn sample(world: &mut World, client: usize) -> BytesMut {
     let mut frame = BytesMut::new();
     // No link has this correlation id in flight.
     let correlation_id = u32::MAX - 7;
-    match world.rng.random_range(0..5) {
+    match world.rng.random_range(0..7) {
         0 => {
             let api_key = [0, 6, 12, 13, 17, 30, 51, 9999][world.rng.random_range(0..8)];
             frame.put_u32(10);
@@ -38,6 +38,17 @@ fn sample(world: &mut World) -> BytesMut {
             frame.put_bytes(7, len as usize);
         }
         2 => frame.put_u32(u32::try_from(world.config.frame_bytes_max).expect("a small limit") + 1),
+        shape @ 5.. => {
+            let record = produce::sample(world, 0, 0, None);
+            let mut batch = ProduceBatch::from_produce(Produce::new(b"a", &[record]));
+            if shape == 5 && world.clients[client].has_permission(broker::Operation::Produce) {
+                // The records are not compressed.
+                batch.flags = 1;
+            } else {
+                batch.crc ^= 1;
+            }
+            Request::ProduceBatch(batch).encode(correlation_id, &mut frame);
+        }
         shape => {
             request(world).encode(correlation_id, &mut frame);
             if shape == 3 {
@@ -63,7 +74,7 @@ fn request(world: &mut World) -> Request {
         3 => Request::SeekTime { topic, at_ms: 7 },
         _ => {
             let record = produce::sample(world, 0, 0, None);
-            Request::Produce(wire::request::Produce::new(b"a", &[record]))
+            Request::Produce(Produce::new(b"a", &[record]))
         }
     }
 }

@@ -1,10 +1,11 @@
 //! `list_groups`, `describe_group`, `leave_group`.
 
-use broker::{GroupInfo, Reply};
+use broker::Reply;
 use bytes::Bytes;
 use rand::Rng;
 use types::limits;
-use wire::{Reason, Request};
+use wire::response::{GroupInfo, GroupNames};
+use wire::{Payload, Reason, Request};
 
 use super::Op;
 use super::list_topics::page_len;
@@ -95,7 +96,7 @@ pub(in super::super) fn check_list_reply(
     let call = &world.calls[id];
     let Op::Groups(op) = call.op.clone() else { return Ok(()) };
     match (reply, call.topic) {
-        (Reply::Groups(names, more), Some(topic)) => {
+        (Reply::Ok(Payload::Groups(GroupNames { names, more })), Some(topic)) => {
             let groups = &world.model.topics[topic].groups;
             let later = |name: &Bytes| op.after.as_ref().is_none_or(|after| name > after);
             let last = names.last().filter(|_| *more);
@@ -130,7 +131,7 @@ pub(in super::super) fn check_describe_reply(
     let Op::Group(name) = call.op.clone() else { return Ok(()) };
     let valid = name.as_ref().is_some_and(|name| name.len() <= limits::GROUP_NAME_BYTES_MAX);
     match (reply, call.topic) {
-        (Reply::Group(info), Some(topic)) if valid => {
+        (Reply::Ok(Payload::Group(info)), Some(topic)) if valid => {
             let name = name.unwrap_or_default();
             check_stream_members(world, &call.to_string(), topic, &name, info)?;
             check_members_and_lag(world, &call.to_string(), topic, &name, info)
@@ -180,7 +181,7 @@ fn check_members_and_lag(
         ensure(assigned == reported, "MEMBERS", || {
             format!("{caller}: reported assignment {reported:?}, last logged {assigned:?}")
         })?;
-        crate::invariants::assignment::balanced(&info.members)?;
+        crate::invariants::delivery::balanced(&info.members)?;
         // Every range has one owner.
         let owned: u64 = info.members.iter().map(|member| u64::from(member.ranges)).sum();
         let leaves = topic.ranges.leaves().count() as u64;

@@ -4,7 +4,8 @@ use broker::Reply;
 use bytes::Bytes;
 use rand::Rng;
 use types::limits;
-use wire::Request;
+use wire::response::TopicSummaries;
+use wire::{Payload, Request};
 
 use super::{Op, TOPICS};
 use crate::broker::model::CallId;
@@ -39,7 +40,9 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId) {
 
 pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply) -> Result<(), Violation> {
     let Op::List(op) = world.calls[id].op.clone() else { return Ok(()) };
-    let Reply::Topics(topics, more) = reply else { return world.expect_reply(id, reply, false) };
+    let Reply::Ok(Payload::Topics(TopicSummaries { topics, more })) = reply else {
+        return world.expect_reply(id, reply, false);
+    };
     let prefix = op.prefix.unwrap_or_default();
     let matches_filter =
         |name: &&[u8]| name.starts_with(&prefix) && op.after.as_ref().is_none_or(|after| *name > &after[..]);

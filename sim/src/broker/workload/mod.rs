@@ -250,7 +250,7 @@ impl World {
             response: None,
             delivered: false,
         });
-        self.log(|| format!("{id} {}", self.calls[id]));
+        self.clock.log(|| format!("{id} {}", self.calls[id]));
         id
     }
 

@@ -12,7 +12,7 @@ use crate::broker::model::{
     CursorOwner, IssuedCursor, Page, PageBounds, Position, ReaderKind, Span, keyspace,
 };
 use crate::broker::world::World;
-use crate::invariants::{Violation, ensure, inv_07};
+use crate::invariants::{Violation, ensure, segments};
 
 /// Response overhead in bytes: the envelope, the record count and the cursor length.
 const RESPONSE_BYTES: usize = 6 + 4 + 5;
@@ -140,5 +140,5 @@ fn check_advance(caller: &dyn Display, from: &Cursor, to: &Cursor, count: usize)
     }
     let moved = from.positions.iter().zip(&to.positions).map(|(from, to)| to.next.0.checked_sub(from.next.0));
     let moved = moved.sum::<Option<u64>>();
-    inv_07::contiguous(caller, count as u64, moved.unwrap_or(u64::MAX))
+    segments::contiguous(caller, count as u64, moved.unwrap_or(u64::MAX))
 }

@@ -6,14 +6,14 @@ use broker::{Operation, Reply};
 use bytes::{Bytes, BytesMut};
 use rand::Rng;
 use types::record::{Header, Record, RecordScanner};
-use wire::{Reason, Request};
+use wire::{Payload, Reason, Request};
 
 use super::Op;
 use super::seal_delete::TopicOp;
 use crate::broker::model::CallId;
 use crate::broker::network::ConnId;
 use crate::broker::world::World;
-use crate::invariants::{Violation, inv_06, inv_13, inv_52};
+use crate::invariants::{Violation, delivery, ensure};
 
 /// Number of distinct keys, excluding the empty key.
 pub(in super::super) const KEYS: u32 = 12;
@@ -145,8 +145,8 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     let topic = &mut world.model.topics[index];
     let (sealed, deleted) = (topic.sealed, topic.deleted);
     match reply {
-        Reply::Stored(count) => {
-            inv_06::fully_acknowledged(&world.calls[id], *count, op.count)?;
+        Reply::Ok(Payload::Stored(count)) => {
+            delivery::fully_acknowledged(&world.calls[id], *count, op.count)?;
             world.expect_reply(id, reply, !deleted && (op.batch.is_some() || op.count == 0))?;
             let Some(batch) = op.batch else { return Ok(()) };
             let topic = &mut world.model.topics[index];
@@ -154,7 +154,12 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
                 let descendants = topic.ranges.descendants(*range);
                 let was_opened = |range: &u64| world.model.segments.was_opened(topic.range_id(*range));
                 let opened = was_opened(range) || descendants.iter().any(was_opened);
-                inv_13::opened_this_boot(&world.calls[id], opened)?;
+                ensure(opened, "INV-13", || {
+                    format!(
+                        "{} was acknowledged, but no segment was opened for it during this boot",
+                        world.calls[id]
+                    )
+                })?;
             }
             topic.log.on_acked(batch, boot_id, wall)?;
             for (range, count) in topic.count_acked(&op.routes) {
@@ -175,7 +180,12 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
                 Reason::Unroutable | Reason::Sealed => sealed || world.is_in_flight(index, TopicOp::Seal),
                 Reason::Storage | Reason::StorageFull if !world.is_expected_failure(Reason::Storage) => {
                     let blocked = op.batch.and_then(|batch| is_blocked(world, index, batch, &op.routes));
-                    inv_52::check(&world.calls[id], blocked != Some(false))?;
+                    ensure(blocked != Some(false), "INV-52", || {
+                        format!(
+                            "{} was refused although it does not depend on the blocked range",
+                            world.calls[id]
+                        )
+                    })?;
                     blocked.is_some()
                 }
                 // A blocked segment directory fails with "no space".

@@ -34,7 +34,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     let Op::SealOrDelete(op) = call.op else { return Ok(()) };
     let topic = call.topic;
     match reply {
-        Reply::Done => {
+        &Reply::DONE => {
             let applied = topic.is_some_and(|index| match op {
                 // The seal of a topic that has already been deleted is not logged, because its name is gone.
                 TopicOp::Seal => {

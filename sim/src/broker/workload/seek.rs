@@ -4,13 +4,13 @@ use std::rc::Rc;
 
 use broker::Reply;
 use rand::Rng;
-use wire::{Reason, Request};
+use wire::{Payload, Reason, Request};
 
 use super::{Op, page};
 use crate::broker::model::{CallId, IssuedCursor, SeekBounds};
 use crate::broker::network::ConnId;
 use crate::broker::world::World;
-use crate::invariants::{Violation, inv_12};
+use crate::invariants::{Violation, ensure};
 
 #[derive(Clone, Debug)]
 pub(in super::super) struct Seek {
@@ -26,7 +26,7 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, nam
         1 => u64::MAX,
         2 => now,
         3 => world.rng.random(),
-        _ => now.saturating_sub(world.rng.random_range(0..2 * (world.now / 1000) + 2)),
+        _ => now.saturating_sub(world.rng.random_range(0..2 * (world.clock.now / 1000) + 2)),
     };
     let topic = world.name_to_send(name);
     let op = Seek { at_ms, bounds: SeekBounds::default() };
@@ -49,11 +49,13 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     let call = &world.calls[id];
     let Op::Seek(op) = call.op.clone() else { return Ok(()) };
     match (reply, call.topic) {
-        (Reply::Cursor(token), Some(topic)) => {
+        (Reply::Ok(Payload::Cursor(token)), Some(topic)) => {
             let caller = call.to_string();
             let cursor = page::decode_cursor(&caller, token)?;
             let topic_model = &world.model.topics[topic];
-            inv_12::topic(&caller, Some(cursor.topic), Some(topic_model.id), cursor.topic == topic_model.id)?;
+            ensure(cursor.topic == topic_model.id, "INV-12", || {
+                format!("topic {caller} has id {:?}, expected {:?}", Some(cursor.topic), Some(topic_model.id))
+            })?;
             let position = Rc::new(topic_model.log.seek_result(&op.bounds));
             world.model.issue_cursor(token, IssuedCursor { topic, position, owner: None });
             Ok(())

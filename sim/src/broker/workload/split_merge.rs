@@ -2,7 +2,7 @@
 
 use broker::Reply;
 use rand::Rng;
-use wire::{Effect, Reason, Request};
+use wire::{Effect, Payload, Reason, Request};
 
 use super::Op;
 use super::seal_delete::TopicOp;
@@ -67,11 +67,11 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     };
     let topic = &mut world.model.topics[index];
     match reply {
-        Reply::Split { .. } | Reply::Merged { .. } => {
+        Reply::Ok(Payload::Split { .. }) | Reply::Ok(Payload::Merged(_)) => {
             let expected = topic.ranges.apply(change);
             let reported = match reply {
-                Reply::Split { left, right: is_valid } => vec![*left, *is_valid],
-                Reply::Merged { child } => vec![*child],
+                Reply::Ok(Payload::Split { left, right: is_valid }) => vec![*left, *is_valid],
+                Reply::Ok(Payload::Merged(child)) => vec![*child],
                 _ => Vec::new(),
             };
             let parents = match change {

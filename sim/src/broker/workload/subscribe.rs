@@ -12,7 +12,7 @@ use crate::broker::checker::page_digest;
 use crate::broker::model::{CallId, CursorOwner, Position, ReaderKind, Stream};
 use crate::broker::network::ConnId;
 use crate::broker::world::World;
-use crate::invariants::{Violation, ensure, inv_05, inv_51};
+use crate::invariants::{Violation, ensure, resources};
 
 /// A subscription.
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId, request: Reque
     let (name, topic) = (call.name, call.topic);
     let mut position = Position::beginning();
     if let Some(topic) = topic {
-        let now = world.now;
+        let now = world.clock.now;
         let group = world.model.topics[topic].group(&group);
         position = group.position.clone();
         if let Some(member) = &op.member {
@@ -104,18 +104,20 @@ impl World {
     /// Checks a push and forwards it to the client.
     pub(in super::super) fn on_push(&mut self, id: RequestId, fetched: Fetched) -> Result<(), Violation> {
         let Some(stream) = self.model.streams.get(&id) else {
-            return inv_05::replied_once(format_args!("the stream {id:?}"), false);
+            return ensure(false, "INV-5", || format!("the stream {id:?} got a reply but was not pending"));
         };
         let stream = stream.clone();
         let caller = self.calls[stream.call].to_string();
-        self.log(|| {
+        self.clock.log(|| {
             format!("   {caller} <- {} records, cursor {}", fetched.count, fetched.cursor.escape_ascii())
         });
-        self.mix_trace(page_digest(&fetched));
-        inv_51::one_push(&caller, stream.pushing)?;
-        inv_05::replied_once(&caller, fetched.count > 0)?;
+        self.clock.mix_trace(page_digest(&fetched));
+        ensure(!stream.pushing, "INV-51", || {
+            format!("{caller}: a push was sent before the previous one was written")
+        })?;
+        ensure(fetched.count > 0, "INV-5", || format!("{caller} got a reply but was not pending"))?;
         let in_flight = stream.in_flight.saturating_add(fetched.count);
-        inv_51::credit(&caller, in_flight, stream.window)?;
+        resources::credit(&caller, in_flight, stream.window)?;
         let cursor = page::decode_cursor(&caller, &fetched.cursor)?;
         let Some(topic) = stream.topic.filter(|topic| self.model.topics[*topic].id == cursor.topic) else {
             return Err(Violation::new(
@@ -170,17 +172,17 @@ impl World {
         reason: Reason,
     ) -> Result<(), Violation> {
         let Some(stream) = self.model.streams.get(&id) else {
-            return inv_05::replied_once(format_args!("the stream {id:?}"), false);
+            return ensure(false, "INV-5", || format!("the stream {id:?} got a reply but was not pending"));
         };
         let is_deleted = stream.topic.is_some_and(|topic| self.model.topics[topic].deleted);
         let full = reason == Reason::Overloaded && self.config.long_polls_max < 100;
         let allowed =
             (reason == Reason::NoSuchTopic && is_deleted) || full || self.is_expected_failure(reason);
         let call = stream.call;
-        self.log(|| format!("   {} ends: {reason}", self.calls[call]));
+        self.clock.log(|| format!("   {} ends: {reason}", self.calls[call]));
         self.expect_reply(call, &Reply::Failed(reason), allowed)?;
         self.remove_stream(id);
-        self.send_stream_end(id, reason);
+        self.deliver(id, connection::ClientEvent::StreamEnded { stream: id.number, reason });
         Ok(())
     }
 
@@ -199,7 +201,7 @@ impl World {
             let topic = &self.model.topics[topic];
             let owns_all_ranges = stream.member.as_ref().is_none_or(|member| {
                 let group = topic.groups.get(&stream.group);
-                group.is_some_and(|group| group.members.is_sole_member(member, self.now))
+                group.is_some_and(|group| group.members.is_sole_member(member, self.clock.now))
             });
             !topic.deleted && owns_all_ranges && topic.log.has_more(&stream.position)
         });

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use broker::test_hooks::TestHooks;
 use metadata::vnode::{Segment, Vnode};
 use rand::Rng;
 use storage::store::State;
@@ -21,10 +22,8 @@ use types::{Epoch, NodeId, SegmentId, TopicName, VnodeId};
 use super::durable_image::{self, ReplicaImage};
 use super::model::{RecordId, record_label};
 use crate::cluster::world::World;
-use crate::invariants::inv_15::SealEvidence;
-use crate::invariants::{
-    Violation, inv_01, inv_08, inv_15, inv_19, inv_29, inv_30, inv_31, inv_32, inv_33, inv_34, inv_35,
-};
+use crate::invariants::segments::SealEvidence;
+use crate::invariants::{Violation, ensure, repair, segments};
 
 /// The durable replicas of every node.
 pub(super) type DiskImages = BTreeMap<NodeId, BTreeMap<SegmentId, Rc<ReplicaImage>>>;
@@ -46,13 +45,17 @@ impl World {
     /// Whether the newest metadata lists the node as a replica of the segment.
     pub(in crate::cluster) fn is_listed_replica(&self, segment: SegmentId, id: NodeId) -> bool {
         let listed = |state: &Vnode| state.segment(segment).is_some_and(|row| row.replicas.contains(&id));
-        !self.was_deleted(segment) && self.latest_vnode_states().into_iter().any(listed)
+        !self.was_deleted(segment)
+            && self.latest_by_vnode().into_iter().any(|(vnode, state)| listed(state) && !self.has_left(vnode))
     }
 
-    /// Whether the topic's owning vnode has deleted the segment. Deletion is final, even if a previous owner
-    /// still lists it.
+    /// Whether the topic's owning vnode has deleted the segment or the whole topic. Deletion is final, even
+    /// if a previous owner still lists it.
     pub(in crate::cluster) fn was_deleted(&self, segment: SegmentId) -> bool {
         self.latest_vnode_states().into_iter().any(|state| {
+            if state.has_deleted(segment.range.topic) {
+                return true;
+            }
             state.topic(segment.range.topic).is_some_and(|topic| state.owns(&topic.name))
                 && state.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
                 && !state.references_segment(segment)
@@ -62,6 +65,10 @@ impl World {
     /// Returns the newest state of each vnode on any running node. This may include a vnode that has left the
     /// ring, whose state lists segments since deleted elsewhere.
     pub(super) fn latest_vnode_states(&self) -> Vec<&Vnode> {
+        self.latest_by_vnode().into_values().collect()
+    }
+
+    fn latest_by_vnode(&self) -> BTreeMap<VnodeId, &Vnode> {
         let mut latest: BTreeMap<VnodeId, &Vnode> = BTreeMap::new();
         for (id, node) in &self.nodes {
             let Some(process) = &node.process else { continue };
@@ -73,7 +80,7 @@ impl World {
                 }
             }
         }
-        latest.into_values().collect()
+        latest
     }
 
     /// Checks that an acknowledged request is durable on a quorum. Checks all retried requests and a sample
@@ -105,7 +112,7 @@ impl World {
                 let quorum = ack_count(replicas.len());
                 !replicas.is_empty() && nodes.len() + exempt.count() >= quorum
             });
-            inv_01::on_a_quorum(
+            segments::on_a_quorum(
                 record_label(record),
                 has_quorum || self.records.model.is_dropped(record),
                 || format!("{found:?}"),
@@ -163,7 +170,7 @@ impl World {
                 }
                 let others = listed.iter().filter(|other| complete_now.contains(other)).count();
                 let is_first = *previous_first == Some(*id) && first(*segment) == Some(*id);
-                inv_32::check_discarded(*segment, *id, others, is_first)?;
+                repair::check_discarded(*segment, *id, others, is_first)?;
             }
         }
         self.records.complete =
@@ -203,8 +210,12 @@ impl World {
         }
         let by_primary = by_primary || (complete >= ack_count(total) && !any_longer);
         self.summary.audits += 1;
-        inv_15::check(segment, end, SealEvidence { intact_fenced, fenced, total, needed, by_primary })?;
-        inv_19::check(segment, end, complete, needed)
+        segments::seal_has_evidence(
+            segment,
+            end,
+            SealEvidence { intact_fenced, fenced, total, needed, by_primary },
+        )?;
+        segments::seal_is_replicated(segment, end, complete, needed)
     }
 
     /// Checks replicas that were added to a sealed segment's replica set.
@@ -226,9 +237,11 @@ impl World {
             if self.is_exempt(*id, segment) {
                 continue;
             }
-            inv_30::check(segment, *id, image.map(|image| &image.extent))?;
-            inv_29::complete(segment, *id, is_complete)?;
-            inv_33::sealed(segment, *id, image.map(|image| &image.extent), end)?;
+            repair::added_is_eligible(segment, *id, image.map(|image| &image.extent))?;
+            ensure(is_complete, "INV-29", || {
+                format!("node {id} was added to {segment} with an incomplete replica")
+            })?;
+            repair::sealed(segment, *id, image.map(|image| &image.extent), end)?;
         }
         Ok(())
     }
@@ -245,7 +258,7 @@ impl World {
             let mut complete = 0;
             for node in ids.iter().filter_map(|id| self.nodes.get(id)) {
                 let image = durable_image::replica(node, segment)?;
-                self.log(|| {
+                self.clock.log(|| {
                     format!(
                         "durable state on {} of {segment}: {:?}",
                         node.name,
@@ -267,7 +280,7 @@ impl World {
                 || (!self.nodes.contains_key(id) && self.was_recently_verified(**id, segment))
         };
         let exempt = listed.replicas.iter().filter(lost_after_verify).count();
-        inv_31::not_fewer(
+        repair::not_fewer(
             segment,
             count_complete(before, false)?.min(listed.replicas.len()),
             count_complete(&listed.replicas, true)? + exempt,
@@ -283,13 +296,14 @@ impl World {
             let Some(state) = self.latest_state_of(topic) else { continue };
             for (segment, listed) in state.segments() {
                 let Some(end) = listed.end() else { continue };
-                // A node can be wiped while it registers an unreplicated segment, which leaves nothing to copy.
+                // A node can be wiped while it registers an unreplicated segment, which leaves nothing to
+                // copy.
                 let is_void =
                     end == listed.start && !listed.replicas.iter().any(|id| self.nodes.contains_key(id));
                 if is_void || self.records.loss.destroyed.contains(&segment) {
                     continue;
                 }
-                if let Some(problem) = inv_34::under_replicated(segment, &listed.replicas, target) {
+                if let Some(problem) = repair::under_replicated(segment, &listed.replicas, target) {
                     return Ok(Some(problem));
                 }
                 if let Some(problem) = self.rack_spread_violation(state, segment, &listed.replicas) {
@@ -297,7 +311,7 @@ impl World {
                 }
                 for id in &listed.replicas {
                     let image = disks.get(id).and_then(|disk| disk.get(&segment));
-                    if let Some(problem) = inv_35::incomplete(image.map(|image| &image.extent), end) {
+                    if let Some(problem) = repair::incomplete(image.map(|image| &image.extent), end) {
                         let (replicas, damaged) = (&listed.replicas, &self.records.damaged);
                         let damaged = damaged.contains(&(*id, segment));
                         return Ok(Some(format!(
@@ -352,9 +366,9 @@ fn check_replicas_match(disks: &DiskImages) -> Result<(), Violation> {
     let mut longest: BTreeMap<SegmentId, (NodeId, &ReplicaImage)> = BTreeMap::new();
     for (id, disk) in disks {
         for (segment, image) in disk {
-            inv_08::gapless(*segment, *id, image.extent.base, &image.batches)?;
+            segments::gapless(*segment, *id, image.extent.base, &image.batches)?;
             if let Some((other, before)) = longest.get(segment) {
-                inv_08::identical(*segment, (*other, &before.batches), (*id, &image.batches))?;
+                segments::identical(*segment, (*other, &before.batches), (*id, &image.batches))?;
             }
             let is_longer =
                 longest.get(segment).is_none_or(|(_, other)| other.batches.len() < image.batches.len());

@@ -18,8 +18,8 @@ use rand::{Rng, SeedableRng};
 use types::{Instant, NodeId, SegmentId, WallTime};
 
 use crate::cluster::node::WALL_MS;
-use crate::cluster::shrink::FaultKind;
 use crate::cluster::world::World;
+use crate::harness::shrink::FaultKind;
 use crate::invariants::{Violation, ensure};
 
 const SECOND: u64 = 1_000_000;
@@ -55,7 +55,7 @@ impl Clocks {
 
 impl World {
     fn true_time(&self) -> u64 {
-        WALL_MS + self.now / 1000
+        WALL_MS + self.clock.now / 1000
     }
 
     /// Returns a node's cluster time and any new status, and sends due probes. `None` in other seeds.
@@ -109,7 +109,7 @@ impl World {
 
     pub(super) fn check_expiry_time(&self, segment: SegmentId) -> Result<(), Violation> {
         let opened_at = self.records.loss.clocks.as_ref().and_then(|clocks| clocks.opened_at.get(&segment));
-        let Some(age_ms) = opened_at.map(|at| (self.now - at) / 1000) else { return Ok(()) };
+        let Some(age_ms) = opened_at.map(|at| (self.clock.now - at) / 1000) else { return Ok(()) };
         ensure(age_ms + SAMPLE_ERROR_MS >= AGE_MAX_MS, "EXPIRED-EARLY", || {
             format!("{segment} expired {age_ms} ms after it opened")
         })
@@ -155,7 +155,7 @@ impl World {
 
     fn set_clock_errors(&mut self, ids: &[NodeId], error_ms: i64) {
         for id in ids {
-            self.log(|| format!("the clock of node {id} is off by {error_ms} ms"));
+            self.clock.log(|| format!("the clock of node {id} is off by {error_ms} ms"));
             self.node_clock(*id).expect("every node has booted").error_ms = error_ms;
         }
     }
@@ -166,7 +166,7 @@ impl World {
             for topic in 0..self.records.topics.len() {
                 self.write_every_range(ids[rng.random_range(0..ids.len())], topic)?;
             }
-            self.run_until(self.now + SECOND)?;
+            self.run_until(self.clock.now + SECOND)?;
         }
         Ok(())
     }
@@ -175,7 +175,8 @@ impl World {
         self.records.topics.iter().filter_map(|topic| self.latest_state_of(topic)).flat_map(Vnode::segments)
     }
 
-    /// Requires that segments opened from now on are sealed at the true time, and that the sealed ones expire.
+    /// Requires that segments opened from now on are sealed at the true time, and that the sealed ones
+    /// expire.
     fn check_time_is_right(&mut self, rng: &mut SmallRng) -> Result<(), Violation> {
         let since = self.true_time();
         let was_sealed: BTreeMap<SegmentId, bool> =

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use metadata::cluster::{Cluster, Command, Constraints, NodeState, Policy, Setting};
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -17,9 +18,9 @@ use super::{Records, bytes, is_record_topic};
 use crate::cluster::client::Op;
 use crate::cluster::policies::Administrators;
 use crate::cluster::world::World;
-use crate::cluster::{Failure, Options, Summary, run_scenario};
-use crate::invariants::inv_50::{RACK, rack};
-use crate::invariants::{Violation, constraints};
+use crate::harness::{Options, Outcome, Simulation};
+use crate::invariants::control::{RACK, rack};
+use crate::invariants::{Violation, repair};
 
 const POLICY: &str = "placed";
 const ALL_RACKS: &[u128] = &[0, 1, 2];
@@ -47,7 +48,7 @@ pub(super) struct ChangingConstraints {
 }
 
 /// Runs one seed.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn run(seed: u64, options: Options) -> Outcome {
     let mut world = World::new(seed, options);
     world.build = broker::Build::CURRENT;
     world.administrators = Administrators::default();
@@ -57,9 +58,9 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     while world.nodes.len() < 5 {
         world.add_node();
     }
-    run_scenario("changing-constraints", &mut world, |world| {
+    world.run_script(|world| {
         world.run_fault_phase()?;
-        world.run_until(FAULT_MICROS.min(options.scope.until.unwrap_or(u64::MAX)).max(world.now))?;
+        world.run_until(FAULT_MICROS.min(options.scope.until.unwrap_or(u64::MAX)).max(world.clock.now))?;
         world.heal()
     })
 }
@@ -93,21 +94,21 @@ impl World {
     pub(super) fn change_constraints(&mut self) -> Result<(), Violation> {
         let Some(mut state) = self.records.constraints.take() else { return Ok(()) };
         self.observe_exclusions(&mut state);
-        let via = if state.retry_at <= self.now { self.random_serving_node() } else { None };
+        let via = if state.retry_at <= self.clock.now { self.random_serving_node() } else { None };
         // The last policy must be satisfiable, or writes and drains would rightly wait forever.
         let is_due =
-            if self.healing { self.satisfiable_rule().is_none() } else { state.change_at <= self.now };
+            if self.healing { self.satisfiable_rule().is_none() } else { state.change_at <= self.clock.now };
         if via.is_some() {
-            state.retry_at = self.now + RETRY_MICROS;
+            state.retry_at = self.clock.now + RETRY_MICROS;
             if is_due {
-                state.change_at = self.now + self.records.rng.random_range(1_000_000..25_000_000);
+                state.change_at = self.clock.now + self.records.rng.random_range(1_000_000..25_000_000);
             }
         }
         self.records.constraints = Some(state);
         let Some(via) = via else { return Ok(()) };
         if is_due || rule_in(self.process(via).node.cluster_metadata()).is_none() {
             let policy = random_policy(&mut self.records.rng);
-            self.log(|| format!("defining {policy:?}"));
+            self.clock.log(|| format!("defining {policy:?}"));
             return self.propose(via, Command::DefinePolicy { name: bytes(POLICY), policy });
         }
         let Some(topic) = self.unbound_topic() else { return Ok(()) };
@@ -134,7 +135,7 @@ impl World {
 
     /// Ages the exclusions, and resets those that some serving node does not know of.
     fn observe_exclusions(&self, state: &mut ChangingConstraints) {
-        let elapsed = self.now - std::mem::replace(&mut state.observed_at, self.now);
+        let elapsed = self.clock.now - std::mem::replace(&mut state.observed_at, self.clock.now);
         let groups = self.groups();
         if !groups.is_empty() && groups.iter().all(|group| self.leader(*group).is_some()) {
             state.excluded_for.values_mut().for_each(|micros| *micros += elapsed);
@@ -167,7 +168,7 @@ impl World {
         let state = self.records.constraints.insert(state);
         placed.iter().try_for_each(|(segment, node)| {
             let micros = state.excluded_for.get(&(segment.range.topic, rack(*node)));
-            constraints::check_placed(*segment, *node, micros.copied().unwrap_or(0))
+            repair::check_placed(*segment, *node, micros.copied().unwrap_or(0))
         })
     }
 
@@ -182,7 +183,7 @@ impl World {
             vnode
                 .segments()
                 .filter(|(segment, row)| segment.range.topic == topic && row.end() > Some(row.start))
-                .find_map(|(segment, row)| constraints::misplaced(segment, &row.replicas, factor, racks))
+                .find_map(|(segment, row)| repair::misplaced(segment, &row.replicas, factor, racks))
         })
     }
 }

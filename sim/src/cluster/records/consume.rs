@@ -1,23 +1,33 @@
-//! Readers that fetch a topic from the beginning, sending each fetch to any node.
+//! Readers: the Rust client's consumer without a group, which here sends each fetch to any node.
 
-use broker::{Fetch, FetchFormat, Fetched, Reply, Request};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use broker::Reply;
+use broker::test_hooks::TestHooks;
 use bytes::Bytes;
+use client::Event;
+use client::consumer::{Config, Delivery, Inbox, Outage, Poller};
+use client::link::{Received, into_payload};
 use rand::Rng;
 use types::codec::Reader as ByteReader;
 use types::cursor::{Cursor, SpanPosition};
 use types::record::Record;
-use types::{Compression, NodeId, Offset, RangeId, RangeSeq, TopicName};
+use types::{Compression, Instant, NodeId, Offset, RangeId, RangeSeq, TopicName, limits};
+use wire::{Payload, Request};
 
 use super::model::{Progress, RecordId, record_label};
-use super::{RequestKind, bytes};
+use super::sockets::{Client, check_error};
 use crate::cluster::world::World;
-use crate::invariants::{Violation, ensure, inv_25};
+use crate::invariants::{Violation, recovery};
 
 /// A client that reads one topic.
-#[derive(Clone, Debug)]
 pub(super) struct Reader {
     pub(super) topic: usize,
-    cursor: Option<Bytes>,
+    poller: Poller,
+    inbox: Inbox,
+    /// The node of the latest fetch.
+    node: NodeId,
     pub(super) progress: Progress,
     /// A fetch is awaiting its reply.
     pub(super) in_flight: bool,
@@ -34,7 +44,9 @@ impl Reader {
     pub(super) fn new(topic: usize) -> Self {
         Self {
             topic,
-            cursor: None,
+            poller: Poller::new(Outage::new(Duration::MAX, 0), None),
+            inbox: Inbox::new(Config::new(&super::topic_name(topic))),
+            node: NodeId(0),
             progress: Progress::default(),
             in_flight: false,
             pinned_node: None,
@@ -63,7 +75,8 @@ impl World {
         // A node that was drained may be removed at any time.
         let pinned_node = reader.pinned_node.filter(|pinned_node| self.nodes.contains_key(pinned_node));
         let Some(id) = pinned_node.or_else(|| self.random_serving_node()) else { return Ok(()) };
-        if self.nodes.get(&id).is_none_or(|node| node.process.is_none() || node.paused_until > self.now) {
+        if self.nodes.get(&id).is_none_or(|node| node.process.is_none() || node.paused_until > self.clock.now)
+        {
             return Ok(());
         }
         self.fetch_next(id, index)
@@ -77,21 +90,17 @@ impl World {
         let max = [1, 7, 100, 100][rng.random_range(0..4)];
         let max = if self.records.is_draining { 300 } else { max };
         let reader = &mut self.records.readers[index];
-        reader.in_flight = true;
+        (reader.in_flight, reader.node) = (true, id);
         reader.known_backlog = known_backlog;
         reader.unread =
             self.records.model.required(reader.topic).difference(&reader.progress.seen).next().copied();
-        let fetch = Fetch {
-            topic: Some(bytes(&self.records.topics[reader.topic])),
-            cursor: reader.cursor.clone(),
-            group: None,
-            member: None,
-            max,
-            wait_ms,
-            format: FetchFormat::Records,
-            scan: None,
-        };
-        self.send_record_request(id, RequestKind::Fetch { reader: index }, wait_ms, Request::Fetch(fetch))
+        let fetch = reader.poller.next_fetch(&reader.inbox).expect("the application has taken every event");
+        // The consumer must cope with any shorter page or other wait.
+        let fetch = wire::request::Fetch { max, wait_ms, ..fetch };
+        let request = if rng.random() { Request::FetchCompressed(fetch) } else { Request::Fetch(fetch) };
+        self.records.sockets.drop_broken(Client::Reader(index));
+        self.with_link((Client::Reader(index), id), |link| link.send(&request, 0));
+        Ok(())
     }
 
     /// Checks the reply to a fetch.
@@ -101,26 +110,25 @@ impl World {
         index: usize,
         reply: &Reply,
     ) -> Result<(), Violation> {
-        self.log(|| format!("node {id} replies to reader {index}: {}", summarize(reply)));
+        self.clock.log(|| format!("node {id} replies to reader {index}: {}", summarize(reply)));
         let may_skip = self.records.loss.is_enabled();
         if may_skip {
             // The fetch may have skipped records that expired in this same step.
             self.check_node(id)?;
         }
         let reader = &mut self.records.readers[index];
-        reader.in_flight = false;
         reader.last_reply = format!("node {id}: {}", summarize(reply));
         match reply {
             Reply::Fetched(fetched) => {
                 let known_backlog = reader.known_backlog.take().filter(|_| fetched.count == 0 && !may_skip);
-                inv_25::check_empty_page(format_args!("reader {index} on node {id}"), known_backlog)?;
+                recovery::check_empty_page(format_args!("reader {index} on node {id}"), known_backlog)?;
                 let unread =
                     reader.unread.filter(|id| fetched.count == 0 && !self.records.model.is_dropped(*id));
                 if let Some(record) = unread.map(record_label) {
                     let detail = format!("node {id} told reader {index} that the topic ends before {record}");
                     return Err(Violation::new("FALSE-END", detail));
                 }
-                self.consume_page(index, fetched)
+                Ok(())
             }
             Reply::Failed(reason @ (wire::Reason::InternalError | wire::Reason::PermissionDenied)) => {
                 Err(Violation::new("READS", format!("node {id} failed a valid fetch with {reason:?}")))
@@ -135,21 +143,32 @@ impl World {
         }
     }
 
-    fn consume_page(&mut self, index: usize, fetched: &Fetched) -> Result<(), Violation> {
-        let records = &mut self.records;
-        let reader = &mut records.readers[index];
-        let mut count = 0;
-        for slice in &fetched.slices {
-            for record in decode_records(slice.compression, &slice.records)? {
-                count += 1;
-                records.model.read(reader.topic, &mut reader.progress, &record)?;
+    /// Hands the result of a fetch to the consumer, and checks what its application gets.
+    pub(super) fn run_reader(&mut self, index: usize) -> Result<(), Violation> {
+        let Reader { in_flight: true, node, .. } = self.records.readers[index] else { return Ok(()) };
+        let payload = match self.receive((Client::Reader(index), node)) {
+            Ok(Some(Received::Response(_, response))) => into_payload(response),
+            Ok(_) => return Ok(()),
+            Err(error) => Err(error),
+        };
+        let delivery = payload.and_then(|payload| match payload {
+            Payload::Page(page) => Ok(Delivery { page, ..Delivery::default() }),
+            batches => Delivery::decode(batches, limits::FRAME_BYTES_MAX),
+        });
+        let Reader { topic, poller, inbox, progress, in_flight, .. } = &mut self.records.readers[index];
+        *in_flight = false;
+        if let Err(error) = delivery.and_then(|delivery| poller.on_page(delivery, inbox)) {
+            check_error(Client::Reader(index), &error)?;
+            if poller.on_failure(error, inbox, Instant(self.clock.now)).is_err() {
+                // The application starts a new consumer where this one ended.
+                *poller = Poller::new(Outage::new(Duration::MAX, 0), poller.cursor().cloned());
             }
         }
-        ensure(count == fetched.count, "REPLY", || {
-            format!("page has {count} records but declares {}", fetched.count)
-        })?;
-        reader.cursor = Some(fetched.cursor.clone());
-        self.summary.records_read += u64::from(count);
+        while let Poll::Ready(Some(Ok(event))) = inbox.poll(Waker::noop()) {
+            let Event::Records(records) = event else { continue };
+            records.iter().try_for_each(|record| self.records.model.read(*topic, progress, &record))?;
+            self.summary.records_read += records.len() as u64;
+        }
         Ok(())
     }
 
@@ -162,7 +181,7 @@ impl World {
         let mut vnodes = self.groups_of(id).into_iter().filter_map(|group| node.vnode_metadata(group));
         let (state, topic) =
             vnodes.find_map(|state| state.topic_by_name(&name).map(|(id, _)| (state, id)))?;
-        let positions = match &reader.cursor {
+        let positions = match reader.poller.cursor() {
             Some(cursor) => Cursor::decode(cursor).ok()?.positions,
             None => Vec::new(),
         };

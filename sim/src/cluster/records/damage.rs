@@ -4,6 +4,7 @@
 //! replicas, and a sealed segment keeps one complete replica. A damaged replica is exempt from audits until
 //! it is seen repaired.
 
+use broker::test_hooks::TestHooks;
 use metadata::vnode::Segment;
 use rand::Rng;
 use storage::disk::ErrorKind;
@@ -12,9 +13,9 @@ use types::quorum::seal_count;
 use types::{NodeId, SegmentId};
 
 use super::audit::DiskImages;
-use crate::cluster::shrink::FaultKind;
 use crate::cluster::world::{SimEvent, World};
 use crate::disk::{Chance, EntryKind, INODE_BYTES, Injection, Layer, StepClass};
+use crate::harness::shrink::FaultKind;
 use crate::invariants::Violation;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +74,7 @@ impl World {
         let class = classes[rng.random_range(0..classes.len())];
         let slow = std::time::Duration::from_millis([60, 400, 2000][rng.random_range(0..3)]);
         let delay = rng.random_range(500_000..10_000_000);
-        self.log(|| format!("the data volume of node {id} fails: {kind} {class:?} {slow:?}"));
+        self.clock.log(|| format!("the data volume of node {id} fails: {kind} {class:?} {slow:?}"));
         let is_transient = matches!(kind, 0 | 3 | 4) && self.process(id).ready;
         if !is_transient {
             self.operator.faulty.insert(id, boot_id);
@@ -97,7 +98,7 @@ impl World {
             }
             _ => disk.inject(Injection { skip, ..Injection::next(class, ErrorKind::Io) }),
         }
-        self.schedule_in(
+        self.clock.schedule_in(
             delay,
             if is_transient {
                 SimEvent::ClearDiskFaults((id, boot_id))
@@ -116,6 +117,10 @@ impl World {
             let Some(state) = self.latest_state_of(topic) else { continue };
             for (segment, listed) in state.segments().filter(|(_, listed)| listed.replicas.contains(&id)) {
                 let is_on_disk = disks.get(&id).is_some_and(|disk| disk.contains_key(&segment));
+                // A drain may already have proposed to drop the other replica, which makes this the only one.
+                if listed.replicas.len() == 2 && self.was_recently_verified(id, segment) {
+                    continue;
+                }
                 for damage in kinds {
                     // Only its replicas know where an active segment ends, so a damaged tail could go
                     // undetected.
@@ -151,7 +156,7 @@ impl World {
     /// Whether a repair may still rely on having verified this replica. Its proposal can commit after the
     /// repair has timed out.
     pub(super) fn was_recently_verified(&self, id: NodeId, segment: SegmentId) -> bool {
-        self.records.verified_at.get(&(id, segment)).is_some_and(|at| self.now < at + 5_000_000)
+        self.records.verified_at.get(&(id, segment)).is_some_and(|at| self.clock.now < at + 5_000_000)
     }
 
     /// Extends the window of `was_recently_verified` after a crash, because the node's repair proposals may
@@ -163,7 +168,7 @@ impl World {
             .keys()
             .filter(|(node, segment)| *node == id && self.was_recently_verified(id, *segment));
         let verified: Vec<SegmentId> = verified.map(|(_, segment)| *segment).collect();
-        let now = self.now;
+        let now = self.clock.now;
         for ((_, segment), at) in &mut self.records.verified_at {
             if verified.contains(segment) && (*at..*at + 5_000_000).contains(&now) {
                 *at = now + 10_000_000;
@@ -174,7 +179,7 @@ impl World {
     /// Damages a replica on a stopped node and schedules the node's restart.
     pub(super) fn damage(&mut self, id: NodeId, segment: SegmentId, damage: ReplicaDamage) {
         self.clear_disk_faults(id);
-        self.log(|| format!("damaging the replica of {segment} on node {id}: {damage:?}"));
+        self.clock.log(|| format!("damaging the replica of {segment} on node {id}: {damage:?}"));
         let keep_percent = self.records.rng.random_range(0..100);
         let dir = layout::dir(segment).as_str().to_owned();
         let disk = &mut self.node(id).disks[0];
@@ -199,7 +204,7 @@ impl World {
         self.records.damaged.insert((id, segment));
         self.summary.damaged += 1;
         let delay = self.records.rng.random_range(0..3_000_000);
-        self.schedule_in(delay, SimEvent::Boot(id));
+        self.clock.schedule_in(delay, SimEvent::Boot(id));
     }
 
     /// Whether the segment certainly survives losing its replica on node `id`.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::keyspace::KeyHash;
@@ -13,8 +14,8 @@ use types::{NodeId, Ring, VnodeId};
 use wire::Reason;
 
 use crate::cluster::client::Op;
-use crate::cluster::shrink::FaultKind;
 use crate::cluster::world::World;
+use crate::harness::shrink::FaultKind;
 use crate::invariants::{Violation, ensure};
 
 const SECOND: u64 = 1_000_000;
@@ -42,7 +43,7 @@ impl World {
         let healthy = vnodes[rng.random_range(0..vnodes.len())];
         let Some((mut restarted, _)) = self.leader(dead) else { return Ok(()) };
         let stopped = self.spare_majority(&topology.placements, dead, healthy);
-        self.log(|| format!("vnode {dead} goes down with {stopped:?}; vnode {healthy} must progress"));
+        self.clock.log(|| format!("vnode {dead} goes down with {stopped:?}; vnode {healthy} must progress"));
         self.summary.dead_vnodes += 1;
         self.network.muted = stopped.is_empty().then_some(dead);
         stopped.iter().for_each(|id| self.stop_process(*id, true));
@@ -100,10 +101,10 @@ impl World {
     fn restart_until_ready(&mut self, id: NodeId, power_loss: bool) -> Result<(), Violation> {
         self.stop_process(id, power_loss);
         self.boot(id)?;
-        let deadline = self.now + DEADLINE;
+        let deadline = self.clock.now + DEADLINE;
         while !self.nodes[&id].process.as_ref().is_some_and(|process| process.ready) {
-            ensure(self.now < deadline, "DEAD-VNODE", || format!("node {id} does not become ready"))?;
-            self.run_until(self.now + STEP)?;
+            ensure(self.clock.now < deadline, "DEAD-VNODE", || format!("node {id} does not become ready"))?;
+            self.run_until(self.clock.now + STEP)?;
         }
         Ok(())
     }
@@ -125,13 +126,13 @@ impl World {
         expected: Option<Reason>,
         limit: u64,
     ) -> Result<(), Violation> {
-        let (deadline, mut errors, mut is_pending) = (self.now + limit, Vec::new(), false);
-        while self.now < deadline {
+        let (deadline, mut errors, mut is_pending) = (self.clock.now + limit, Vec::new(), false);
+        while self.clock.now < deadline {
             self.clients.completed = Some(Vec::new());
             if !std::mem::replace(&mut is_pending, true) {
                 self.request(id, op.clone())?;
             }
-            self.run_until(self.now + STEP)?;
+            self.run_until(self.clock.now + STEP)?;
             let mut completed = self.clients.completed.take().into_iter().flatten();
             if let Some((.., error)) = completed.find(|(node, done, _)| *node == id && is_same(done, op)) {
                 // An earlier attempt may have created the topic.

@@ -10,14 +10,14 @@ use std::rc::Rc;
 use storage::disk::Disk;
 use storage::format::batch::Batch;
 use storage::segment::layout;
-use storage::store::{Action, Config, Extent, Reply, Request, RequestId, State, Status, Store};
+use storage::store::{Action, Config, Extent, Reply, Request, RequestId, SegmentStore, State, Status, Store};
 use types::{Instant, SegmentId};
 
 use super::consume::decode_records;
 use super::model::{RecordId, parse_record_id};
 use crate::cluster::node::Node;
 use crate::disk::SimDisk;
-use crate::invariants::{Violation, ensure, inv_30};
+use crate::invariants::{Violation, ensure, repair};
 
 /// Size of each read, in bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -37,7 +37,7 @@ pub(super) struct ReplicaImage {
 impl ReplicaImage {
     /// Whether the replica is fully readable and counts towards quorums.
     pub(super) fn is_intact(&self) -> bool {
-        !self.is_damaged && inv_30::is_eligible(&self.extent)
+        !self.is_damaged && repair::is_eligible(&self.extent)
     }
 }
 

@@ -21,8 +21,8 @@ use super::scenarios::three_node_world;
 use crate::cluster::client::Op;
 use crate::cluster::node::Node;
 use crate::cluster::world::{SimEvent, World};
-use crate::cluster::{Failure, Options, Summary, run_world};
 use crate::disk::{Injection, StepClass};
+use crate::harness::{Options, Outcome, Report, Simulation};
 use crate::invariants::{Violation, ensure};
 
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +75,7 @@ pub(in crate::cluster) struct ArmedFault {
 }
 
 /// Runs one seed. Returns an empty summary if the seed's step is past the end of its scenario.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn run(seed: u64, options: Options) -> Outcome {
     let (rest, fault) = pick(seed, &FAULTS);
     let (rest, step) = (rest / STEPS_MAX, rest % STEPS_MAX);
     let (round, scenario) = pick(rest, &SCENARIOS);
@@ -84,8 +84,8 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
         (settings.segment_bytes, settings.split_rate) = (2500, None);
     }
     let mut was_injected = true;
-    let result = run_world(&mut world, |world| {
-        world.log(|| format!("{scenario:?}, round {round}: {fault:?} at step {step}"));
+    let result = world.run_script(|world| {
+        world.clock.log(|| format!("{scenario:?}, round {round}: {fault:?} at step {step}"));
         let steps_seen = world.run_scenario(scenario, round, ArmedFault { fault, step, steps_seen: 0 })?;
         was_injected = steps_seen > step;
         ensure(step + 1 < STEPS_MAX || !was_injected, "SCENARIO", || {
@@ -93,8 +93,8 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
         })?;
         if was_injected { world.heal() } else { Ok(()) }
     });
-    let summary = result.map_err(|failure| Failure { world: "fault-sweep", seed, ..failure })?;
-    Ok(if was_injected { summary } else { Summary::default() })
+    let summary = result?;
+    Ok(if was_injected { summary } else { Report::default() })
 }
 
 /// Selects a choice by the lowest mixed-radix digit of `number`. Returns the remaining digits and the choice.
@@ -115,7 +115,7 @@ impl World {
             Scenario::Split => self.request(via, Op::Split("r0".to_owned()))?,
             Scenario::Failover => {
                 self.stop_process(primary, false);
-                self.schedule_in(DURATION / 2, SimEvent::Boot(primary));
+                self.clock.schedule_in(DURATION / 2, SimEvent::Boot(primary));
             }
             Scenario::Repair => {
                 self.produce_until(via, is_sealed)?;
@@ -126,12 +126,12 @@ impl World {
                 let is_repairing = |node: &Node| {
                     node.process.as_ref().is_some_and(|process| process.node.gauges().repairing_segments > 0)
                 };
-                let until = self.now + 3 * DURATION;
+                let until = self.clock.now + 3 * DURATION;
                 while self.nodes[&follower].process.as_ref().is_none_or(|process| !process.ready)
                     || !self.nodes.values().any(is_repairing)
                 {
-                    ensure(self.now < until, "SCENARIO", || "the repair never started".to_owned())?;
-                    self.run_until(self.now + REQUEST_INTERVAL / 8)?;
+                    ensure(self.clock.now < until, "SCENARIO", || "the repair never started".to_owned())?;
+                    self.run_until(self.clock.now + REQUEST_INTERVAL / 8)?;
                 }
             }
         }
@@ -140,9 +140,9 @@ impl World {
         }
         self.records.armed_fault = Some(armed);
         if matches!(scenario, Scenario::Repair) {
-            let until = self.now + DURATION;
-            while self.now < until && self.replication_blocker(3)?.is_some() {
-                self.run_until(self.now + 5 * REQUEST_INTERVAL)?;
+            let until = self.clock.now + DURATION;
+            while self.clock.now < until && self.replication_blocker(3)?.is_some() {
+                self.run_until(self.clock.now + 5 * REQUEST_INTERVAL)?;
             }
         } else {
             self.produce_until(via, is_sealed)?;
@@ -154,15 +154,15 @@ impl World {
 
     /// Produces until `condition` holds or time runs out, using another node while `via` is down.
     fn produce_until(&mut self, via: NodeId, condition: impl Fn(&Self) -> bool) -> Result<(), Violation> {
-        let until = self.now + DURATION;
-        while self.now < until && !condition(self) {
+        let until = self.clock.now + DURATION;
+        while self.clock.now < until && !condition(self) {
             let is_ready = self.nodes[&via].process.as_ref().is_some_and(|process| process.ready);
             if self.records.producers[0].is_idle()
                 && let Some(id) = if is_ready { Some(via) } else { self.random_serving_node() }
             {
                 self.produce_on(id, 0)?;
             }
-            self.run_until(self.now + REQUEST_INTERVAL)?;
+            self.run_until(self.clock.now + REQUEST_INTERVAL)?;
         }
         Ok(())
     }
@@ -170,20 +170,23 @@ impl World {
     /// Counts a step before it is dispatched, and injects the armed fault if it is the target.
     pub(in crate::cluster) fn trigger_armed_fault(&mut self, event: &SimEvent) {
         let Some(armed) = &mut self.records.armed_fault else { return };
-        let (SimEvent::Deliver(process_id, ..)
-        | SimEvent::DiskStep(process_id, _)
-        | SimEvent::DiskDone(process_id, ..)) = event
-        else {
-            return;
+        let id = match *event {
+            SimEvent::Deliver(link, _) => link.node,
+            SimEvent::DiskStep((id, boot_id), _) | SimEvent::DiskDone((id, boot_id), ..)
+                if self.nodes[&id].boot_id == boot_id =>
+            {
+                id
+            }
+            _ => return,
         };
-        if self.nodes[&process_id.0].boot_id != process_id.1 || self.nodes[&process_id.0].process.is_none() {
+        if self.nodes[&id].process.is_none() {
             return;
         }
         armed.steps_seen += 1;
         if armed.steps_seen == armed.step + 1 {
             let fault = armed.fault;
-            self.log(|| format!("injecting {fault:?} on node {}", process_id.0));
-            self.inject_fault(process_id.0, fault);
+            self.clock.log(|| format!("injecting {fault:?} on node {id}"));
+            self.inject_fault(id, fault);
         }
     }
 
@@ -193,7 +196,7 @@ impl World {
                 self.stop_process(id, matches!(fault, Fault::PowerLoss));
                 // Restart either immediately or after failover.
                 let delay = [50_000, DURATION / 2][self.fault_rng.random_range(0..2)];
-                self.schedule_in(delay, SimEvent::Boot(id));
+                self.clock.schedule_in(delay, SimEvent::Boot(id));
             }
             Fault::ClusterPowerLoss => {
                 self.ids().into_iter().for_each(|id| self.inject_fault(id, Fault::PowerLoss))
@@ -201,9 +204,9 @@ impl World {
             Fault::Isolation => {
                 let ids = self.ids();
                 self.network.links.isolate(&mut self.fault_rng, &ids, id);
-                self.on_partition();
+                self.summary.partitions += 1;
             }
-            Fault::Pause => self.node(id).paused_until = self.now + DURATION / 2,
+            Fault::Pause => self.node(id).paused_until = self.clock.now + DURATION / 2,
             Fault::Write | Fault::Sync => {
                 let class = if matches!(fault, Fault::Write) { StepClass::Write } else { StepClass::Sync };
                 self.operator.faulty.insert(id, self.nodes[&id].boot_id);

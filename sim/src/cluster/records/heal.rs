@@ -25,7 +25,7 @@ impl World {
         // Unpin the readers, because their node may have been removed.
         self.records.readers.iter_mut().for_each(|reader| reader.pinned_node = None);
         if self.is_scenario {
-            self.schedule_in(1, SimEvent::RecordsTick);
+            self.clock.schedule_in(1, SimEvent::RecordsTick);
         }
         self.create_missing_topics()?;
         self.check_nodes_accept_writes()?;
@@ -37,7 +37,8 @@ impl World {
         })?;
         let mut factor = self.records.settings.map_or(1, |settings| settings.replication_factor);
         if self.records.constraints.is_some() {
-            // This checks the policy's own factor. It comes first, so that the new readers read moved replicas.
+            // This checks the policy's own factor. It comes first, so that the new readers read moved
+            // replicas.
             self.wait_for(|world| Ok(world.constraint_blocker()))?;
             (factor, self.records.slowdown) = (1, 1);
         }
@@ -49,6 +50,7 @@ impl World {
         }
         self.wait_for(|world| Ok(world.find_unread()))?;
         self.wait_for(|world| Ok(world.find_unreported_loss()))?;
+        self.heal_members()?;
         self.heal_groups()?;
         self.wait_for(|world| world.replication_blocker(factor))?;
         if self.run_sick_node()? {
@@ -86,10 +88,10 @@ impl World {
         &mut self,
         blocker: impl Fn(&Self) -> Result<Option<String>, Violation>,
     ) -> Result<(), Violation> {
-        let deadline = self.now + TIMEOUT;
+        let deadline = self.clock.now + TIMEOUT;
         while let Some(reason) = blocker(self)? {
-            ensure(self.now < deadline, "LIVENESS", || reason.clone())?;
-            let until = self.now + STEP;
+            ensure(self.clock.now < deadline, "LIVENESS", || reason.clone())?;
+            let until = self.clock.now + STEP;
             self.run_until(until)?;
         }
         Ok(())
@@ -102,13 +104,13 @@ impl World {
     /// Creates the topics that could not be created during the fault phase.
     fn create_missing_topics(&mut self) -> Result<(), Violation> {
         for topic in self.records.topics.clone() {
-            let deadline = self.now + TIMEOUT;
+            let deadline = self.clock.now + TIMEOUT;
             while self.latest_state_of(&topic).is_none() {
-                ensure(self.now < deadline, "LIVENESS", || format!("{topic} cannot be created"))?;
+                ensure(self.clock.now < deadline, "LIVENESS", || format!("{topic} cannot be created"))?;
                 if let Some(id) = self.random_serving_node() {
                     self.request(id, Op::Create(topic.clone()))?;
                 }
-                let until = self.now + 2_000_000;
+                let until = self.clock.now + 2_000_000;
                 self.run_until(until)?;
             }
         }
@@ -119,18 +121,18 @@ impl World {
     fn check_nodes_accept_writes(&mut self) -> Result<(), Violation> {
         for id in self.ids() {
             for index in 0..self.records.producers.len() {
-                let started_at = self.now;
+                let started_at = self.clock.now;
                 while self.nodes.contains_key(&id) {
                     let before = self.summary.records_acknowledged;
                     if self.records.producers[index].is_idle() {
                         self.produce_on(id, index)?;
                     }
-                    let until = self.now + STEP / 5;
+                    let until = self.clock.now + STEP / 5;
                     self.run_until(until)?;
                     if self.records.producers[index].is_idle() && self.summary.records_acknowledged > before {
                         break;
                     }
-                    ensure(self.now < started_at + TIMEOUT / 3, "LIVENESS", || {
+                    ensure(self.clock.now < started_at + TIMEOUT / 3, "LIVENESS", || {
                         format!(
                             "node {id} accepts no writes from client {index}; last reply: {}",
                             self.records.producers[index].last_reply

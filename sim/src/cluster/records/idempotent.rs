@@ -1,73 +1,57 @@
-//! Idempotent producers, which retry unanswered requests and unknown outcomes on any node, sometimes while an
-//! earlier attempt is still in flight.
+//! Runs the Rust client's idempotent producer, and checks its receipts against the nodes' replies.
 //!
-//! This module tracks their producer ids, sequence numbers and unresolved requests, and has its own RNG. It
-//! reports each request to the model once: as stored if any attempt was, and as refused only if every attempt
-//! definitely had no effect.
+//! The model counts a request as acknowledged when a node says so. Otherwise it takes the producer's word, so
+//! records that the producer calls refused must never be read. A producer that has given up is replaced.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
-use broker::{Produce, Reply, Request};
+use broker::Reply;
+use bytes::Bytes;
+use client::link::{Link, Received, into_payload};
+use client::producer::{Action, BOOTSTRAP, Encoding, Partitioner, Pipeline};
+use client::{Batch, Error};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use types::{NodeId, ProducerEpoch, ProducerId, ProducerSequence, WallTime};
-use wire::reason::Effect;
+use types::{Compression, Instant, NodeId, limits};
+use wire::response::Routes;
+use wire::{Effect, Payload, Reason, Request, features};
 
-use super::{RequestKind, bytes};
+use super::bytes;
+use super::produce::sample;
+use super::sockets::{Client, check_error};
 use crate::cluster::model::Outcome;
 use crate::cluster::world::World;
-use crate::invariants::{Violation, ensure, inv_06};
+use crate::invariants::{Violation, ensure};
 
-/// The state of all idempotent producers in a run.
-#[derive(Debug)]
+/// The ticket of every request for routes.
+const ROUTES: u64 = 0;
+
+/// Which clients are idempotent, and their running producers.
+#[derive(Default)]
 pub(super) struct IdempotentProducers {
-    rng: SmallRng,
-    /// Sessions by client. Clients without an entry are not idempotent, and `None` means no producer id yet.
-    sessions: BTreeMap<usize, Option<ProducerSession>>,
-    /// Unresolved requests by number.
-    requests: BTreeMap<u64, Attempts>,
-    /// Attempts after which a client gives up.
-    tries_max: u32,
-    /// Every attempt names the request that it must not overtake.
-    pub(super) keeps_order: bool,
+    clients: BTreeSet<usize>,
+    drivers: BTreeMap<usize, Driver>,
+    /// Otherwise the producers act as they do with a broker that lacks `produce_after`.
+    keeps_order: bool,
+    delivery_timeout: Duration,
+    /// How often a producer asks for routes. With stale ones, a request spans several ranges.
+    refresh_chance: f64,
 }
 
-/// A producer id issued by a node.
-#[derive(Clone, Copy, Debug)]
-struct ProducerSession {
-    id: ProducerId,
-    /// The node's wall clock in milliseconds, and the virtual time at which it was received.
-    clock: (u64, u64),
-    next_sequence: u32,
-}
-
-/// An unresolved request and its attempts.
-#[derive(Clone, Debug)]
-struct Attempts {
-    client: usize,
-    sequence: ProducerSequence,
-    produce: Produce,
-    in_flight: usize,
-    tries: u32,
-    /// Some attempt may have been stored.
-    maybe_stored: bool,
-    /// An attempt was acknowledged.
-    stored: bool,
-    /// An attempt failed with an error that retrying cannot fix.
-    is_terminal: bool,
-    reason: Option<wire::Reason>,
-}
-
-impl Default for IdempotentProducers {
-    fn default() -> Self {
-        Self {
-            rng: SmallRng::seed_from_u64(0),
-            sessions: BTreeMap::new(),
-            requests: BTreeMap::new(),
-            tries_max: 0,
-            keeps_order: false,
-        }
-    }
+struct Driver {
+    client: Client,
+    /// A receipt is the number of its record's request in the model.
+    pipeline: Pipeline<u64>,
+    /// The node for each of the pipeline's broker indexes.
+    brokers: Vec<NodeId>,
+    new_routes: Option<Routes>,
+    /// The tickets of the produce requests in flight, oldest first.
+    sent: VecDeque<u64>,
+    id_ticket: Option<u64>,
+    /// By ticket, until it is their turn.
+    responses: BTreeMap<u64, Result<Payload, Error>>,
+    asleep_until: u64,
 }
 
 impl IdempotentProducers {
@@ -75,228 +59,252 @@ impl IdempotentProducers {
     pub(super) fn new(seed: u64, clients: usize) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x6f6e_6365_0000_0000);
         let is_enabled = rng.random_bool(0.7);
-        let sessions =
-            (0..clients).filter(|_| is_enabled && rng.random_bool(0.6)).map(|client| (client, None));
-        let sessions = sessions.collect();
-        let tries_max = [4, 40][rng.random_range(0..2)];
-        Self { rng, sessions, requests: BTreeMap::new(), tries_max, keeps_order: matches!(seed % 4, 1 | 2) }
+        Self {
+            clients: (0..clients).filter(|_| is_enabled && rng.random_bool(0.6)).collect(),
+            drivers: BTreeMap::new(),
+            keeps_order: matches!(seed % 4, 1 | 2),
+            delivery_timeout: Duration::from_secs([1, 20][rng.random_range(0..2)]),
+            refresh_chance: [0.0, 0.02, 0.2][rng.random_range(0..3)],
+        }
     }
 
     pub(super) fn is_idempotent(&self, client: usize) -> bool {
-        self.sessions.contains_key(&client)
-    }
-
-    pub(super) fn has_request(&self, request: u64) -> bool {
-        self.requests.contains_key(&request)
-    }
-
-    /// Returns the client's oldest request that has no attempt in flight.
-    fn next_retry(&self, client: usize) -> Option<u64> {
-        let own = self.requests.iter().filter(|(_, attempts)| attempts.client == client);
-        own.filter(|(_, attempts)| attempts.in_flight == 0).map(|(request, _)| *request).next()
-    }
-
-    /// If ordering is enabled, returns the client's latest earlier request that may still be stored.
-    fn predecessor(&self, client: usize, request: u64) -> Option<ProducerSequence> {
-        let mut earlier = self.requests.range(..request).rev().map(|(_, attempts)| attempts);
-        let unresolved =
-            earlier.find(|attempts| self.keeps_order && attempts.client == client && !attempts.stored);
-        unresolved.map(|attempts| attempts.sequence)
-    }
-
-    /// Allocates sequence numbers for `count` records. Returns `None` if the client has no producer id.
-    fn allocate_sequence(&mut self, client: usize, count: u32, now: u64) -> Option<ProducerSequence> {
-        let session = self.sessions.get_mut(&client)?.as_mut()?;
-        let first = session.next_sequence;
-        session.next_sequence = first.checked_add(count)?;
-        let (ms, at) = session.clock;
-        let own = self.requests.values().filter(|attempts| attempts.sequence.producer == session.id);
-        let unresolved = own.filter(|attempts| !attempts.stored && !attempts.is_terminal);
-        let lowest_unresolved = unresolved.map(|attempts| attempts.sequence.first).min().unwrap_or(first);
-        let created_at = WallTime((ms + (now - at) / 1000).max(1));
-        Some(ProducerSequence {
-            after: None,
-            producer: session.id,
-            epoch: ProducerEpoch(0),
-            first,
-            resolved_below: lowest_unresolved,
-            first_sent_at: created_at,
-        })
+        self.clients.contains(&client)
     }
 }
 
 impl World {
-    /// Lets an idempotent client retry a request or obtain a producer id. Returns false if it should send a
-    /// new request instead.
-    pub(super) fn retry_or_register(&mut self, id: NodeId, client: usize) -> Result<bool, Violation> {
-        let idempotent = &mut self.records.idempotent;
-        let Some(session) = idempotent.sessions.get(&client) else { return Ok(false) };
-        // Pending retries go first. Occasionally resend a request that is still in flight.
-        let retry = idempotent.next_retry(client).or_else(|| {
-            let retry_early = idempotent.rng.random_bool(0.1);
-            let own =
-                idempotent.requests.iter().filter(|(_, attempts)| attempts.client == client && retry_early);
-            own.map(|(request, _)| *request).next()
-        });
-        if let Some(request) = retry {
-            self.send_attempt(id, request)?;
-            return Ok(true);
-        }
-        if let Some(session) = session {
-            // A request under an earlier producer id cannot be named as a predecessor, so wait for it.
-            return Ok(idempotent
-                .predecessor(client, u64::MAX)
-                .is_some_and(|unresolved| unresolved.producer != session.id));
-        }
-        let topic = Some(bytes(&self.records.topics[self.records.producers[client].topic()]));
-        self.records.producers[client].on_send(id);
-        self.send_record_request(
-            id,
-            RequestKind::NewProducer { producer: client },
-            0,
-            Request::NewProducer { topic },
-        )?;
-        Ok(true)
-    }
-
-    /// Assigns sequence numbers to a new request and sends it. Returns false, without sending, if the client
-    /// has no producer id.
-    pub(super) fn send_first_attempt(
-        &mut self,
-        id: NodeId,
-        client: usize,
-        request: u64,
-        produce: Produce,
-    ) -> Result<bool, Violation> {
-        let Some(sequence) = self.records.idempotent.allocate_sequence(client, produce.count, self.now)
-        else {
-            return Ok(false);
+    fn start_producer(&mut self, index: usize, topic: Bytes, node: NodeId) -> Driver {
+        let (run, rng) = (&self.records.idempotent, &mut self.records.rng);
+        let encoding = Encoding {
+            idempotent: true,
+            checksums: true,
+            compression: Compression::ALL[rng.random_range(0..3)],
+            features: if run.keeps_order { u64::MAX } else { !features::ORDERED_PRODUCE },
+            frame_bytes_max: limits::FRAME_BYTES_MAX,
         };
-        let produce = Produce { sequence: Some(sequence), ..produce };
-        let (in_flight, tries) = (0, 0);
-        let (maybe_stored, stored, is_terminal, reason) = (false, false, false, None);
-        let attempts = Attempts {
-            client,
-            sequence,
-            produce,
-            in_flight,
-            tries,
-            maybe_stored,
-            stored,
-            is_terminal,
-            reason,
-        };
-        self.records.idempotent.requests.insert(request, attempts);
-        self.send_attempt(id, request)?;
-        Ok(true)
-    }
-
-    fn send_attempt(&mut self, id: NodeId, request: u64) -> Result<(), Violation> {
-        let Some(attempts) = self.records.idempotent.requests.get_mut(&request) else { return Ok(()) };
-        attempts.in_flight += 1;
-        attempts.tries += 1;
-        let (client, sequence, mut produce) = (attempts.client, attempts.sequence, attempts.produce.clone());
-        if attempts.tries > 1 {
-            self.summary.produce_retries += 1;
+        let window = self.records.producers[index].window;
+        Driver {
+            client: Client::Producer(index),
+            pipeline: Pipeline::new(topic, encoding, window, run.delivery_timeout, rng.random()),
+            brokers: vec![node],
+            new_routes: None,
+            sent: VecDeque::new(),
+            id_ticket: None,
+            responses: BTreeMap::new(),
+            asleep_until: 0,
         }
-        let after = self.records.idempotent.predecessor(client, request).map(|predecessor| predecessor.first);
-        produce.sequence = Some(ProducerSequence { after, ..sequence });
-        self.records.producers[client].on_send(id);
-        self.send_record_request(
-            id,
-            RequestKind::Produce { producer: client, request },
-            0,
-            Request::Produce(produce),
-        )
     }
 
-    /// Handles the reply to `NewProducer`. `None` means the node crashed.
-    pub(super) fn on_producer_id_reply(
+    /// Gives a producer its next batch, if it has room. An idle one makes `node` its bootstrap broker.
+    pub(super) fn produce_idempotent(&mut self, node: NodeId, index: usize) -> Result<(), Violation> {
+        let topic = bytes(&self.records.topics[self.records.producers[index].topic]);
+        let running =
+            self.records.idempotent.drivers.remove(&index).filter(|driver| driver.pipeline.status().is_ok());
+        let mut driver = running.unwrap_or_else(|| self.start_producer(index, topic.clone(), node));
+        if driver.pipeline.is_idle() {
+            self.records.sockets.drop_broken(driver.client);
+            driver.brokers[BOOTSTRAP] = node;
+            self.adopt_routes(&mut driver);
+        } else if self.records.rng.random_bool(0.1) {
+            // The retry then races with the attempt that the node still has.
+            let broker = driver.pipeline.expendable_broker().unwrap_or(BOOTSTRAP);
+            self.break_socket((driver.client, driver.brokers[broker]));
+        }
+        if driver.pipeline.has_capacity(driver.new_routes.is_some()) {
+            self.push_batch(index, &mut driver.pipeline);
+            if driver.pipeline.routes().is_none()
+                || self.records.rng.random_bool(self.records.idempotent.refresh_chance)
+            {
+                let request = Request::Routes { topic: Some(topic) };
+                self.with_link((driver.client, driver.brokers[BOOTSTRAP]), |link| {
+                    link.send(&request, ROUTES)
+                });
+            }
+        }
+        self.records.idempotent.drivers.insert(index, driver);
+        self.run_producer(index)
+    }
+
+    fn adopt_routes(&self, driver: &mut Driver) {
+        let routes = driver.new_routes.take();
+        if self.records.is_draining || self.is_scenario {
+            // The checks choose the node.
+            return driver.pipeline.set_routes(None);
+        }
+        let Some(routes) = routes else { return };
+        driver.brokers.truncate(1);
+        let mut indexes = Vec::new();
+        for address in routes.brokers.iter().filter(|_| self.records.idempotent.refresh_chance > 0.0) {
+            let found = self.nodes.iter().find(|(_, node)| *address == format!("{}:4040", node.name));
+            indexes.push(found.map_or(BOOTSTRAP, |_| driver.brokers.len()));
+            driver.brokers.extend(found.map(|(id, _)| *id));
+        }
+        driver.pipeline.set_routes(Partitioner::new(&routes, &indexes));
+    }
+
+    /// The records of each range have their own outcome, so the model takes them as one request.
+    fn push_batch(&mut self, index: usize, pipeline: &mut Pipeline<u64>) {
+        let (mut batch, mut receipts, mut requests) = (Batch::default(), Vec::new(), BTreeMap::new());
+        for key in self.records.producers[index].keys(&mut self.records.rng) {
+            let range = pipeline.routes().and_then(|routes| routes.range_of(key.as_deref()));
+            let (request, records) =
+                requests.entry(range).or_insert_with(|| (self.next_number(), Vec::new()));
+            let record = sample(&mut self.records.rng, (*request, records.len() as u32), key);
+            batch.push(&record);
+            receipts.push(*request);
+            records.push(record);
+        }
+        let producer = &mut self.records.producers[index];
+        for (request, records) in requests.into_values() {
+            self.records.model.send(
+                request,
+                producer.topic,
+                records,
+                true,
+                self.records.idempotent.keeps_order,
+            );
+            producer.in_flight += 1;
+        }
+        pipeline.push(batch, receipts, Instant(self.clock.now));
+    }
+
+    /// Runs a producer until it must wait.
+    pub(super) fn run_producer(&mut self, index: usize) -> Result<(), Violation> {
+        let Some(mut driver) = self.records.idempotent.drivers.remove(&index) else { return Ok(()) };
+        for node in self.records.sockets.nodes_of(driver.client) {
+            self.collect_responses(&mut driver, node)?;
+        }
+        let now = Instant(self.clock.now);
+        while driver.asleep_until <= now.0 {
+            if let Some(ticket) = driver.id_ticket {
+                let Some(response) = driver.responses.remove(&ticket) else { break };
+                driver.id_ticket = None;
+                driver.pipeline.on_producer_id(response, now);
+            } else if let Some(action) = driver.pipeline.poll(now) {
+                self.perform_for_producer(index, &mut driver, action)?;
+            } else {
+                let Some(response) = driver.sent.front().and_then(|ticket| driver.responses.remove(ticket))
+                else {
+                    break;
+                };
+                driver.sent.pop_front();
+                self.records.producers[index].last_reply = format!("{response:?}");
+                driver.pipeline.on_response(response, now);
+            }
+        }
+        self.records.idempotent.drivers.insert(index, driver);
+        Ok(())
+    }
+
+    fn collect_responses(&mut self, driver: &mut Driver, node: NodeId) -> Result<(), Violation> {
+        loop {
+            match self.receive((driver.client, node)) {
+                Ok(Some(Received::Response(ticket, response))) => match (ticket, into_payload(response)) {
+                    (ROUTES, Ok(Payload::Routes(routes))) => driver.new_routes = Some(routes),
+                    (ROUTES, _) => {}
+                    (_, response) => drop(driver.responses.insert(ticket, response)),
+                },
+                Ok(_) => return Ok(()),
+                Err(error) => {
+                    let lost = self.with_link((driver.client, node), Link::abandon);
+                    driver.responses.extend(lost.into_iter().map(|ticket| (ticket, Err(error.clone()))));
+                    return check_error(driver.client, &error);
+                }
+            }
+        }
+    }
+
+    fn perform_for_producer(
         &mut self,
-        client: usize,
-        reply: Option<&Reply>,
+        index: usize,
+        driver: &mut Driver,
+        action: Action<u64>,
     ) -> Result<(), Violation> {
-        self.records.producers[client].on_reply(format!("{reply:?}"));
-        match reply {
-            Some(Reply::Producer { id, now }) => {
-                let session = ProducerSession { id: *id, clock: (now.0, self.now), next_sequence: 0 };
-                self.records.idempotent.sessions.insert(client, Some(session));
-                Ok(())
+        let (client, ticket) = (driver.client, self.next_number());
+        match action {
+            Action::RequestId(request) => {
+                driver.id_ticket = Some(ticket);
+                self.with_link((client, driver.brokers[BOOTSTRAP]), |link| link.send(&request, ticket));
             }
-            Some(Reply::Failed(_)) | None => Ok(()),
-            Some(other) => Err(Violation::new(
-                "REPLY",
-                format!("unexpected reply to NewProducer from client {client}: {other:?}"),
-            )),
+            Action::Send { broker, request } => {
+                driver.sent.push_back(ticket);
+                match request {
+                    Ok(request) => {
+                        self.with_link((client, driver.brokers[broker]), |link| link.send(&request, ticket))
+                    }
+                    Err(error) => drop(driver.responses.insert(ticket, Err(error))),
+                }
+            }
+            Action::Complete(receipts, result) => return self.check_receipts(index, &receipts, result),
+            Action::Sleep(delay) => {
+                // No guarantee may depend on the delay, and a shorter one makes more races.
+                let micros = self.records.rng.random_range(1..=delay.as_micros().min(500_000) as u64);
+                driver.asleep_until = self.clock.now + micros;
+                self.wake_client(client, micros);
+            }
+            Action::Disconnect(broker) => self.break_socket((client, driver.brokers[broker])),
+            Action::AllowReconnect => {
+                self.records.sockets.drop_broken(client);
+                self.summary.produce_retries += 1;
+                let node = &mut driver.brokers[BOOTSTRAP];
+                if !self.records.is_draining || !self.nodes.contains_key(node) {
+                    *node = self.random_serving_node().unwrap_or(*node);
+                }
+            }
+            Action::Report(event) => self.clock.log(|| format!("{client:?}: {event}")),
+            // These are for the client's route cache.
+            Action::Avoid(_) | Action::DropRoutes | Action::RefreshRoutes => {}
         }
+        Ok(())
     }
 
-    /// Handles the result of one attempt. `None` means the node crashed.
-    pub(super) fn on_attempt_result(&mut self, request: u64, reply: Option<&Reply>) -> Result<(), Violation> {
-        let count = u32::try_from(self.records.model.count(request)).unwrap_or(u32::MAX);
-        let Some(attempts) = self.records.idempotent.requests.get_mut(&request) else { return Ok(()) };
-        let client = attempts.client;
-        attempts.in_flight -= 1;
-        let mut session_expired = false;
-        let mut is_first = false;
-        match reply {
-            None => attempts.maybe_stored = true,
-            Some(Reply::Stored(stored)) => {
-                inv_06::fully_acknowledged(format!("produce {request}"), *stored, count)?;
-                is_first = !attempts.stored;
-                attempts.stored = true;
-            }
-            Some(Reply::Failed(wire::Reason::InternalError)) => {
-                return Err(Violation::new(
-                    "OUTCOME",
-                    format!("unexpected reply to produce {request}: {reply:?}"),
-                ));
-            }
-            Some(Reply::Failed(reason)) => {
-                attempts.reason = Some(*reason);
-                attempts.maybe_stored |= reason.effect() == Effect::Unknown;
-                session_expired = *reason == wire::Reason::ProducerForgotten;
-                let cannot_dedup = session_expired || *reason == wire::Reason::OutOfWindow;
-                ensure(*reason != wire::Reason::ProducerFenced, "INV-53", || {
-                    format!(
-                        "produce {request} was fenced although its producer has only one epoch: {reply:?}"
-                    )
-                })?;
-                attempts.is_terminal |= cannot_dedup;
-                self.summary.producer_state_expired += u64::from(cannot_dedup && !attempts.stored);
-            }
-            Some(other) => {
-                return Err(Violation::new(
-                    "REPLY",
-                    format!("unexpected reply to produce {request}: {other:?}"),
-                ));
-            }
+    fn check_receipts(
+        &mut self,
+        index: usize,
+        receipts: &[u64],
+        result: Result<(), Error>,
+    ) -> Result<(), Violation> {
+        let (request, model) = (receipts[0], &self.records.model);
+        self.clock.log(|| format!("producer {index} completes produce {request}: {result:?}"));
+        self.records.producers[index].in_flight -= 1;
+        let is_acked = model.acknowledged_topic((request, 0)).is_some();
+        let is_true = result
+            .as_ref()
+            .map_or_else(|error| !is_acked || error.effect() == Effect::Unknown, |()| is_acked);
+        ensure(is_true && receipts == vec![request; model.count(request)], "RECEIPT", || {
+            format!("producer {index} reports {result:?} for {receipts:?} (acknowledged: {is_acked})")
+        })?;
+        let Some(error) = result.err().filter(|_| !is_acked) else { return Ok(()) };
+        check_error(Client::Producer(index), &error)?;
+        self.settle_produce(request, error.effect().into(), error.reason())
+    }
+
+    /// Checks a node's reply to one attempt.
+    pub(super) fn on_attempt_reply(
+        &mut self,
+        node: NodeId,
+        client: Client,
+        request: u64,
+        reply: &Reply,
+    ) -> Result<(), Violation> {
+        let is_acked = self.records.model.acknowledged_topic((request, 0)).is_some();
+        let refusal = self.check_produce_reply(node, request, reply)?;
+        ensure(refusal != Some(Reason::ProducerFenced), "INV-53", || {
+            format!("produce {request} was fenced although its producer has only one epoch")
+        })?;
+        let is_forgotten = matches!(refusal, Some(Reason::ProducerForgotten | Reason::OutOfWindow));
+        self.summary.producer_state_expired += u64::from(is_forgotten && !is_acked);
+        if refusal.is_some() || is_acked {
+            return Ok(());
         }
-        let is_finished =
-            attempts.stored || attempts.is_terminal || attempts.tries >= self.records.idempotent.tries_max;
-        let (in_flight, attempts) = (attempts.in_flight, attempts.clone());
-        self.records.producers[client].on_reply(format!("{reply:?}"));
-        if in_flight == 0 && is_finished {
-            self.records.idempotent.requests.remove(&request);
-        }
-        if session_expired && !attempts.stored {
-            // A client whose session expired continues under a new producer id.
-            self.records.idempotent.sessions.insert(client, None);
-        }
-        let outcome = match (attempts.stored, attempts.maybe_stored) {
-            (true, _) if is_first => Outcome::Acked,
-            (true, _) => return Ok(()),
-            (false, true) if in_flight == 0 && is_finished => Outcome::Unknown,
-            (false, false) if in_flight == 0 && is_finished => Outcome::Refused,
-            (false, _) => return Ok(()),
-        };
-        let records = u64::from(count);
-        match outcome {
-            Outcome::Acked => self.summary.records_acknowledged += records,
-            Outcome::Unknown => self.summary.records_unknown += records,
-            Outcome::Refused => self.summary.records_refused += records,
-        }
-        self.records.model.record_outcome(request, outcome, attempts.reason)?;
-        if outcome == Outcome::Acked { self.audit_acknowledged(request, attempts.tries > 1) } else { Ok(()) }
+        self.settle_produce(request, Outcome::Acked, None)?;
+        let is_retry = self
+            .records
+            .idempotent
+            .drivers
+            .values()
+            .any(|driver| driver.client == client && driver.pipeline.is_busy());
+        self.audit_acknowledged(request, is_retry)
     }
 }

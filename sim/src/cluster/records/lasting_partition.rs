@@ -10,8 +10,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::NodeId;
 
-use crate::cluster::shrink::FaultKind;
 use crate::cluster::world::World;
+use crate::harness::shrink::FaultKind;
 use crate::invariants::{Violation, ensure};
 
 const SECOND: u64 = 1_000_000;
@@ -46,27 +46,29 @@ impl World {
             serving.push(node);
         }
         let label = format!("{fault:?} partition between {node} and {peers:?}");
-        self.log(|| label.clone());
-        self.summary.lasting_partitions[fault as usize] += 1;
+        self.clock.log(|| label.clone());
+        let summary = &mut self.summary;
+        *[&mut summary.one_way_partitions, &mut summary.partial_partitions, &mut summary.full_partitions]
+            [fault as usize] += 1;
         for peer in &peers {
             self.network.links.cut.insert((node, *peer));
             self.network.links.cut.extend((fault != Fault::OneWay).then_some((*peer, node)));
         }
-        let deadline = self.now + DEADLINE;
+        let deadline = self.clock.now + DEADLINE;
         // These writes are in flight when the connections time out.
         for via in self.ids() {
             self.write_every_range(via, rng.random_range(0..self.records.topics.len()))?;
         }
-        self.run_until(self.now + IDLE_TIMEOUT)?;
+        self.run_until(self.clock.now + IDLE_TIMEOUT)?;
         peers.iter().for_each(|peer| self.disconnect(node, *peer, SECOND));
         if fault != Fault::Full {
-            self.run_until(self.now + rng.random_range(SECOND..2 * SECOND))?;
+            self.run_until(self.clock.now + rng.random_range(SECOND..2 * SECOND))?;
             self.network.relayed = Some([node, peers[0]]);
         }
         self.check_service(&serving, deadline, &label)?;
         // Outlast the failure detector, whose verdict must not end the service.
         self.run_until(deadline)?;
-        self.check_service(&serving, self.now + DEADLINE, &label)?;
+        self.check_service(&serving, self.clock.now + DEADLINE, &label)?;
         if let Some([one, other]) = self.network.relayed.take() {
             self.disconnect(one, other, 1000);
         }
@@ -82,17 +84,17 @@ impl World {
         let mut unserved: Vec<(NodeId, usize, Vec<u64>)> =
             pinned.filter(|(node, ..)| nodes.contains(node)).collect();
         while !unserved.is_empty() {
-            ensure(self.now < deadline, "PARTITION", || format!("{label} starves {unserved:?}"))?;
+            ensure(self.clock.now < deadline, "PARTITION", || format!("{label} starves {unserved:?}"))?;
             for (node, reader, sent) in &mut unserved {
                 sent.extend(self.write_every_range(*node, self.records.readers[*reader].topic)?);
             }
-            self.run_until(self.now + STEP)?;
+            self.run_until(self.clock.now + STEP)?;
             for (node, reader, _) in &unserved {
                 if !self.records.readers[*reader].in_flight {
                     self.fetch_next(*node, *reader)?;
                 }
             }
-            self.run_until(self.now + STEP)?;
+            self.run_until(self.clock.now + STEP)?;
             unserved.retain(|(_, reader, sent)| {
                 let (model, seen) = (&self.records.model, &self.records.readers[*reader].progress.seen);
                 let mut records = sent.iter().map(|request| (*request, 0));

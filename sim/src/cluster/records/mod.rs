@@ -22,18 +22,21 @@ mod heal;
 mod idempotent;
 mod lasting_partition;
 mod loss;
+mod members;
 mod model;
 mod produce;
 mod scattered_damage;
 pub mod scenarios;
 mod segment_history;
 mod sick_node;
+pub(super) mod sockets;
 pub(super) mod targeted_faults;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker::api::maintenance_config::AutoSplitConfig;
+use broker::test_hooks::TestHooks;
 use broker::{Config, ConnectionId, Event, Reply, Request, RequestId};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -43,7 +46,7 @@ use types::{NodeId, SegmentId};
 use super::client::Op;
 use super::node::ADMIN;
 use super::world::{SimEvent, World};
-use super::{Failure, Options, Summary, run_world};
+use crate::harness::{Options, Outcome, Simulation};
 use crate::invariants::{Violation, ensure};
 
 use self::consume::Reader;
@@ -87,10 +90,23 @@ struct Settings {
 /// The sender and purpose of a pending request.
 #[derive(Clone, Copy, Debug)]
 enum RequestKind {
-    Produce { producer: usize, request: u64 },
-    NewProducer { producer: usize },
-    Fetch { reader: usize },
-    Group { consumer: usize, op: ConsumerOp },
+    Produce {
+        producer: usize,
+        request: u64,
+    },
+    /// One attempt of an idempotent producer.
+    Attempt {
+        request: u64,
+    },
+    /// Any other request on a socket, whose reply only the client sees.
+    Other,
+    Fetch {
+        reader: usize,
+    },
+    Group {
+        consumer: usize,
+        op: ConsumerOp,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -109,6 +125,8 @@ pub(super) struct Records {
     producers: Vec<Producer>,
     idempotent: IdempotentProducers,
     readers: Vec<Reader>,
+    members: members::Members,
+    sockets: sockets::Sockets,
     groups: Groups,
     pub(super) targeted: TargetedFaults,
     pub(super) loss: Loss,
@@ -145,6 +163,8 @@ impl Default for Records {
             producers: Vec::new(),
             idempotent: IdempotentProducers::default(),
             readers: Vec::new(),
+            members: members::Members::default(),
+            sockets: sockets::Sockets::default(),
             groups: Groups::default(),
             targeted: TargetedFaults::default(),
             loss: Loss::default(),
@@ -189,7 +209,7 @@ impl Records {
             audit_one_in: if seed.is_multiple_of(5) { 12 } else { 30 },
             split_rate: [Some(2), None, Some(6), None][(seed % 4) as usize],
         };
-        let topics: Vec<String> = (0..rng.random_range(1..4)).map(|index| format!("r{index}")).collect();
+        let topics: Vec<String> = (0..rng.random_range(1..4)).map(topic_name).collect();
         let producers = (0..rng.random_range(2..6)).map(|index| Producer::new(index, topics.len(), &mut rng));
         let producers: Vec<Producer> = producers.collect();
         let idempotent = IdempotentProducers::new(seed, producers.len());
@@ -272,28 +292,35 @@ impl Records {
 }
 
 /// Runs one seed of the `records` world.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
-    run_with(seed, options, |_| {})
+pub fn run(seed: u64, options: Options) -> Outcome {
+    run_with(seed, options, |records| {
+        let count = [0, 0, 0, 1, 2][records.rng.random_range(0..5)];
+        records.members = members::Members::new(count, records.producers[0].topic);
+    })
 }
 
 /// Runs one seed of the `groups` world, which adds consumer groups.
-pub fn run_groups(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn run_groups(seed: u64, options: Options) -> Outcome {
     run_with(seed, options, |records| records.groups = Groups::new(seed, records.topics.len()))
 }
 
 /// Runs one seed of the `loss` world, in which records expire or lose every replica.
-pub fn run_loss(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn run_loss(seed: u64, options: Options) -> Outcome {
     run_with(seed, options, |records| records.loss = Loss::new(seed))
 }
 
-fn run_with(seed: u64, options: Options, customize: impl FnOnce(&mut Records)) -> Result<Summary, Failure> {
+fn run_with(seed: u64, options: Options, customize: impl FnOnce(&mut Records)) -> Outcome {
     let mut world = World::new(seed, options);
     world.records = Records::new(seed);
     customize(&mut world.records);
     while world.nodes.len() < 3 && world.records.rng.random_bool(0.9) {
         world.add_node();
     }
-    run_world(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal()))
+    world.run_script(|world| world.run_fault_phase().and_then(|()| world.heal()))
+}
+
+fn topic_name(index: usize) -> String {
+    format!("r{index}")
 }
 
 /// Whether a topic belongs to the record workload, and so is never sealed or deleted.
@@ -318,7 +345,7 @@ impl World {
     /// Schedules the first client actions if the run has a record workload.
     pub(super) fn start_record_workload(&mut self) {
         if self.records.settings.is_some() {
-            self.schedule_in(1_500_000, SimEvent::RecordsTick);
+            self.clock.schedule_in(1_500_000, SimEvent::RecordsTick);
         }
         self.start_consumers();
     }
@@ -327,11 +354,12 @@ impl World {
     pub(super) fn records_tick(&mut self) -> Result<(), Violation> {
         let pause = if self.records.rng.random_bool(0.02) { 900_000 } else { 45_000 };
         let pause = self.records.rng.random_range(500..pause);
-        self.schedule_in(pause * self.records.slowdown, SimEvent::RecordsTick);
+        self.clock.schedule_in(pause * self.records.slowdown, SimEvent::RecordsTick);
         self.check_record_timeouts()?;
         if self.records.is_closed || (self.is_scenario && !self.healing) {
             return Ok(());
         }
+        self.members_tick()?;
         self.change_constraints()?;
         match self.records.rng.random_range(0..100) {
             0..3 if !self.healing => self.change_ranges(),
@@ -358,7 +386,7 @@ impl World {
 
     /// Picks a node that is ready and not paused.
     fn random_serving_node(&mut self) -> Option<NodeId> {
-        let now = self.now;
+        let now = self.clock.now;
         let is_serving = |node: &super::node::Node| {
             node.paused_until <= now && node.process.as_ref().is_some_and(|process| process.ready)
         };
@@ -367,7 +395,7 @@ impl World {
         (!ids.is_empty()).then(|| ids[self.records.rng.random_range(0..ids.len())])
     }
 
-    /// Sends a request to a node and tracks it as pending.
+    /// Hands a request straight to a node and tracks it as pending.
     fn send_record_request(
         &mut self,
         id: NodeId,
@@ -376,17 +404,16 @@ impl World {
         request: Request,
     ) -> Result<(), Violation> {
         let number = self.next_number();
-        let connection_id = |number: usize| ConnectionId(u64::try_from(number).unwrap_or(u64::MAX));
         let connection = match kind {
-            RequestKind::Produce { producer, .. } | RequestKind::NewProducer { producer } => {
-                connection_id(100 + producer)
-            }
-            RequestKind::Fetch { reader } => connection_id(200 + reader),
+            RequestKind::Produce { producer, .. } => ConnectionId(100 + producer as u64),
             RequestKind::Group { consumer, .. } => self.consumer_connection(consumer),
+            other => unreachable!("{other:?} uses a socket"),
         };
         let request_id = RequestId { connection, number };
-        self.log(|| format!("client sends to node {id}: {kind:?}"));
-        self.records.pending.insert((id, request_id), PendingRequest { kind, sent_at: self.now, wait_ms });
+        self.clock.log(|| format!("client sends to node {id}: {kind:?}"));
+        self.records
+            .pending
+            .insert((id, request_id), PendingRequest { kind, sent_at: self.clock.now, wait_ms });
         let session = self.process(id).node.session(ADMIN);
         self.step(id, Event::Request { id: request_id, session, request })
     }
@@ -402,41 +429,28 @@ impl World {
             return Some(Ok(()));
         }
         let pending = self.records.pending.remove(&(id, request))?;
-        self.mix_trace(request.number);
+        self.clock.mix_trace(request.number);
         Some(match pending.kind {
-            RequestKind::Produce { request, .. } if self.records.idempotent.has_request(request) => {
-                self.log(|| format!("node {id} replies to produce {request}: {reply:?}"));
-                self.on_attempt_result(request, Some(reply))
-            }
             RequestKind::Produce { producer, request } => self.on_produce_reply(id, producer, request, reply),
-            RequestKind::NewProducer { producer } => self.on_producer_id_reply(producer, Some(reply)),
-            RequestKind::Fetch { reader } => self.on_fetch_reply(id, reader, reply),
             RequestKind::Group { consumer, op } => {
                 self.on_consumer_reply((id, request), consumer, (op, pending.sent_at), reply)
             }
+            other => unreachable!("{other:?} uses a socket"),
         })
     }
 
     /// Marks the outcomes of a crashed node's pending requests as unknown.
     pub(super) fn abandon_record_requests(&mut self, id: NodeId) {
         self.drop_streams(id);
+        self.drop_sockets(id);
         let lost: Vec<_> = self.records.pending.keys().filter(|(node, _)| *node == id).copied().collect();
         for key in lost {
             match self.records.pending.remove(&key).map(|pending| pending.kind) {
-                Some(RequestKind::Produce { request, .. })
-                    if self.records.idempotent.has_request(request) =>
-                {
-                    self.on_attempt_result(request, None).expect("a missing reply violates no invariant");
-                }
                 Some(RequestKind::Produce { producer, request }) => {
                     self.on_produce_abandoned(producer, request)
                 }
-                Some(RequestKind::NewProducer { producer }) => {
-                    self.on_producer_id_reply(producer, None).expect("a missing reply violates no invariant");
-                }
-                Some(RequestKind::Fetch { reader }) => self.records.readers[reader].in_flight = false,
                 Some(RequestKind::Group { consumer, op }) => self.on_consumer_request_lost(consumer, op),
-                None => {}
+                _ => {}
             }
         }
     }
@@ -445,7 +459,7 @@ impl World {
         for ((id, request), pending) in &self.records.pending {
             let since = pending.sent_at.max(self.nodes.get(id).map_or(0, |node| node.paused_until));
             let timeout = TIMEOUT + u64::from(pending.wait_ms) * 1000;
-            ensure(since + timeout > self.now, "INV-5", || {
+            ensure(since + timeout > self.clock.now, "INV-5", || {
                 format!("node {id} did not reply to {request:?}: {pending:?}")
             })?;
         }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use types::record::Record;
 
 use crate::cluster::model::Outcome;
-use crate::invariants::{Violation, inv_04, inv_10, inv_41, inv_53};
+use crate::invariants::{Violation, delivery, ensure};
 
 /// Identifies a record by its request number and its index in that request.
 pub(super) type RecordId = (u64, u32);
@@ -130,7 +130,7 @@ impl Model {
             match outcome {
                 Outcome::Unknown => {}
                 Outcome::Refused if self.order_index.contains_key(&id) => {
-                    inv_04::check(record_label(id), refusal)?
+                    delivery::refused_is_absent(record_label(id), refusal)?
                 }
                 Outcome::Refused => {}
                 Outcome::Acked if self.dropped.contains(&id) => {}
@@ -159,9 +159,11 @@ impl Model {
             if self.dedup_state_lost.contains(&id) {
                 return Ok(());
             }
-            inv_53::stored_once(record_label(id), is_duplicate)?;
+            ensure(!is_duplicate, "INV-53", || format!("{} was retried and stored twice", record_label(id)))?;
         }
-        inv_10::not_twice(record_label(id), is_duplicate)?;
+        ensure(!is_duplicate, "INV-10", || {
+            format!("{} was delivered twice to one reader", record_label(id))
+        })?;
         self.advance(topic, progress, id, record)
     }
 
@@ -198,7 +200,7 @@ impl Model {
             return Err(Violation::new("INV-3", format!("{record:?} was never sent to this topic")));
         };
         if sent.outcome == Some(Outcome::Refused) {
-            inv_04::check(record_label(id), sent.refusal)?;
+            delivery::refused_is_absent(record_label(id), sent.refusal)?;
         }
         Ok(id)
     }
@@ -226,7 +228,13 @@ impl Model {
         }
         *index += 1;
         if let Some(other) = order.get(*index - 1) {
-            return inv_41::same_for_all(record_label(id), record_label(*other), id == *other);
+            return ensure(id == *other, "INV-41", || {
+                format!(
+                    "one reader received {} where another received {}",
+                    record_label(id),
+                    record_label(*other)
+                )
+            });
         }
         self.order_index.insert(id, order.len());
         order.push(id);
@@ -245,9 +253,16 @@ impl Model {
                 continue;
             };
             if let Some(missing) = missing {
-                inv_10::check(record_label(*missing), true)?;
+                ensure(false, "INV-10", || {
+                    format!(
+                        "{} was acknowledged, but a reader skipped it for a later record of its key",
+                        record_label(*missing)
+                    )
+                })?;
             }
-            inv_10::in_order(record_label(*id), last.is_some_and(|last| last > order_index))?;
+            ensure(last.is_none_or(|last| last <= order_index), "INV-10", || {
+                format!("{} was read after a record that was sent later", record_label(*id))
+            })?;
             last = Some(order_index);
         }
         Ok(())

@@ -15,8 +15,8 @@ use types::SegmentId;
 use super::consume::{Reader, decode_records};
 use super::durable_image::ReplicaImage;
 use super::model::parse_record_id;
-use crate::cluster::shrink::FaultKind;
 use crate::cluster::world::World;
+use crate::harness::shrink::FaultKind;
 use crate::invariants::{Violation, ensure};
 
 /// Idle time after which every replica has checkpointed, so that no damage looks like a torn write.
@@ -31,7 +31,7 @@ impl World {
         if !self.is_plain() || self.options.scope.excludes(FaultKind::Damage) || !rng.random_bool(0.25) {
             return Ok(false);
         }
-        self.run_until(self.now + CHECKPOINT_MICROS)?;
+        self.run_until(self.clock.now + CHECKPOINT_MICROS)?;
         let mut targets = self.scatter_targets()?;
         if rng.random() && targets.iter().any(|(_, listed, _)| listed.is_active()) {
             targets.retain(|(_, listed, _)| listed.is_active());
@@ -90,7 +90,8 @@ impl World {
                 if lost == Some(index) || (*id != spared && rng.random_bool(0.6)) {
                     let within = if rng.random() { HEADER_BYTES as u64 } else { batch.header.frame_len() };
                     let at = position + rng.random_range(0..within);
-                    self.log(|| format!("damaging batch {index} of {segment} on node {id} at byte {at}"));
+                    self.clock
+                        .log(|| format!("damaging batch {index} of {segment} on node {id} at byte {at}"));
                     self.node(*id).disks[0].flip_bit(&path, at, rng.random_range(0..8));
                     self.records.damaged.insert((*id, *segment));
                 }

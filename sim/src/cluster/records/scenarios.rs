@@ -16,8 +16,8 @@ use super::targeted_faults::TargetedFaults;
 use super::{Records, durable_image};
 use crate::cluster::client::Op;
 use crate::cluster::world::{Setup, SimEvent, World};
-use crate::cluster::{Failure, Options, Summary, run_scenario};
 use crate::disk::Layer;
+use crate::harness::{Options, Outcome, Simulation};
 use crate::invariants::{Violation, ensure};
 
 const STEP: u64 = 20_000;
@@ -63,12 +63,12 @@ impl World {
         description: &str,
         condition: impl Fn(&mut Self) -> bool,
     ) -> Result<(), Violation> {
-        let deadline = self.now + 30_000_000;
+        let deadline = self.clock.now + 30_000_000;
         while !condition(self) {
-            ensure(self.now < deadline, "SCENARIO", || {
+            ensure(self.clock.now < deadline, "SCENARIO", || {
                 format!("timed out waiting for {description}: {}", self.describe())
             })?;
-            let until = self.now + STEP;
+            let until = self.clock.now + STEP;
             self.run_until(until)?;
         }
         Ok(())
@@ -108,9 +108,9 @@ impl World {
 /// One follower lags and the other loses its replica directory while stopped. The primary loses power, either
 /// before that follower restarts or during its rebuild. No acknowledged record may be lost once the primary
 /// returns.
-pub fn lagging_and_deleted_replicas(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn lagging_and_deleted_replicas(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
-    run_scenario("lagging-and-deleted-replicas", &mut world, |world| {
+    world.run_script(|world| {
         let (_, [primary, deleted]) = world.setup_lagging_and_deleted()?;
         if seed.is_multiple_of(2) {
             world.stop_process(primary, true);
@@ -122,14 +122,14 @@ pub fn lagging_and_deleted_replicas(seed: u64, options: Options) -> Result<Summa
                 process.is_some_and(|process| process.connections.contains_key(&deleted))
             })?;
             let delay = world.fault_rng.random_range(0..30_000);
-            let until = world.now + delay;
+            let until = world.clock.now + delay;
             world.run_until(until)?;
             world.stop_process(primary, true);
         }
         world.heal_network();
-        let until = world.now + 15_000_000;
+        let until = world.clock.now + 15_000_000;
         world.run_until(until)?;
-        world.schedule_in(1, SimEvent::Boot(primary));
+        world.clock.schedule_in(1, SimEvent::Boot(primary));
         world.heal()
     })
 }
@@ -137,9 +137,9 @@ pub fn lagging_and_deleted_replicas(seed: u64, options: Options) -> Result<Summa
 /// One follower lags, the other's replica is corrupted at an offset the first has not reached, and the
 /// primary loses power. The corrupt replica is quarantined, and its readable prefix must not determine the
 /// segment's end.
-pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
-    run_scenario("lagging-and-corrupt-replicas", &mut world, |world| {
+    world.run_script(|world| {
         // A truncated log ends at its idle checkpoint, which is then also the lagging follower's end.
         let is_truncated = seed.is_multiple_of(3);
         let idle_us = if is_truncated { 3_000_000 } else { 0 };
@@ -169,9 +169,9 @@ pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Result<Summa
         })?;
         world.stop_process(primary, true);
         world.heal_network();
-        let until = world.now + 15_000_000;
+        let until = world.clock.now + 15_000_000;
         world.run_until(until)?;
-        world.schedule_in(1, SimEvent::Boot(primary));
+        world.clock.schedule_in(1, SimEvent::Boot(primary));
         world.heal()
     })
 }
@@ -179,12 +179,12 @@ pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Result<Summa
 /// A segment is sealed empty while its primary is partitioned. Its other replicas are deleted, and their
 /// fences with them. When the primary returns with a pending write, the followers must not let it recreate
 /// the segment.
-pub fn stale_primary_of_empty_segment(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn stale_primary_of_empty_segment(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
     if let Some(settings) = &mut world.records.settings {
         settings.segment_bytes = 4000;
     }
-    run_scenario("stale-primary-of-empty-segment", &mut world, |world| {
+    world.run_script(|world| {
         let (_, [primary, ..]) = world.setup_segment()?;
         let mut stored = INITIAL_REQUESTS;
         let empty = loop {
@@ -203,14 +203,14 @@ pub fn stale_primary_of_empty_segment(seed: u64, options: Options) -> Result<Sum
         for other in world.ids().into_iter().filter(|other| *other != primary) {
             world.network.links.cut.extend([(primary, other), (other, primary)]);
         }
-        world.on_partition();
+        world.summary.partitions += 1;
         world.wait_until("the removal of the empty segment", |world| {
             world.latest_state_of("r0").is_some_and(|state| state.segment(empty).is_none())
         })?;
-        let until = world.now + 1_000_000 + world.fault_rng.random_range(0..2_000_000);
+        let until = world.clock.now + 1_000_000 + world.fault_rng.random_range(0..2_000_000);
         world.run_until(until)?;
         world.produce_on(primary, 0)?;
-        let until = world.now + world.fault_rng.random_range(0..500_000);
+        let until = world.clock.now + world.fault_rng.random_range(0..500_000);
         world.run_until(until)?;
         world.heal_network();
         world.heal()
@@ -219,9 +219,9 @@ pub fn stale_primary_of_empty_segment(seed: u64, options: Options) -> Result<Sum
 
 /// A node that receives no metadata updates is asked to create replicas for new topics. It is then isolated
 /// for longer than orphan collection takes. It must not delete those replicas based on its stale metadata.
-pub fn replica_of_unknown_topic(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn replica_of_unknown_topic(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
-    run_scenario("replica-of-unknown-topic", &mut world, |world| {
+    world.run_script(|world| {
         let (segment, _) = world.setup_segment()?;
         let group = world.groups().into_iter().find(|group| *group != CLUSTER_GROUP);
         let leader = group.and_then(|group| world.leader(group)).map(|(id, _)| id);
@@ -233,7 +233,7 @@ pub fn replica_of_unknown_topic(seed: u64, options: Options) -> Result<Summary, 
         for number in 0..12 {
             let topic = format!("t{seed}-{number}");
             world.request(other, Op::Create(topic.clone()))?;
-            let until = world.now + STEP;
+            let until = world.clock.now + STEP;
             world.run_until(until)?;
             world.request(other, Op::Produce(topic))?;
         }
@@ -241,8 +241,8 @@ pub fn replica_of_unknown_topic(seed: u64, options: Options) -> Result<Summary, 
             world.has_replica_of_unknown_topic(isolated)
         })?;
         world.network.links.cut.insert((other, isolated));
-        world.on_partition();
-        let until = world.now + 40_000_000;
+        world.summary.partitions += 1;
+        let until = world.clock.now + 40_000_000;
         world.run_until(until)?;
         world.heal_network();
         world.heal()
@@ -251,35 +251,35 @@ pub fn replica_of_unknown_topic(seed: u64, options: Options) -> Result<Summary, 
 
 /// One follower lags, and the primary loses power while the other's deleted replica is only partly rebuilt.
 /// The rebuilding replica must not be mistaken for one that never held more records.
-pub fn lagging_and_rebuilding_replicas(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn lagging_and_rebuilding_replicas(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
-    run_scenario("lagging-and-rebuilding-replicas", &mut world, |world| {
+    world.run_script(|world| {
         let (segment, [primary, deleted]) = world.setup_lagging_and_deleted()?;
         let dir = layout::dir(segment).as_str().to_owned();
         world.boot(deleted)?;
-        let deadline = world.now + 20_000_000;
+        let deadline = world.clock.now + 20_000_000;
         while !world.has_durable_replica(deleted, segment, &dir)? {
-            ensure(world.now < deadline, "SCENARIO", || "the replica was never rebuilt".to_owned())?;
-            let until = world.now + 100;
+            ensure(world.clock.now < deadline, "SCENARIO", || "the replica was never rebuilt".to_owned())?;
+            let until = world.clock.now + 100;
             world.run_until(until)?;
         }
         world.stop_process(primary, true);
         world.heal_network();
-        let until = world.now + 15_000_000;
+        let until = world.clock.now + 15_000_000;
         world.run_until(until)?;
-        world.schedule_in(1, SimEvent::Boot(primary));
+        world.clock.schedule_in(1, SimEvent::Boot(primary));
         world.heal()
     })
 }
 
 /// A replica of a sealed segment is deleted and its volume stays full. The segment must be counted as
 /// under-replicated and then repaired on a fourth node.
-pub fn repair_on_full_volume(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn repair_on_full_volume(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
     if let Some(settings) = &mut world.records.settings {
         (settings.segment_bytes, settings.split_rate) = (4000, None);
     }
-    run_scenario("repair-on-full-volume", &mut world, |world| {
+    world.run_script(|world| {
         let (segment, [primary, full, _]) = world.setup_segment()?;
         while world.records.history.end_of(segment).is_none() {
             world.produce_acked(primary, 1)?;
@@ -316,7 +316,7 @@ impl World {
     /// the in-sync follower.
     fn setup_lagging_follower(&mut self, idle_us: u64) -> Result<(SegmentId, [NodeId; 2]), Violation> {
         let (segment, [primary, other, lagging]) = self.setup_segment()?;
-        self.run_until(self.now + idle_us)?;
+        self.run_until(self.clock.now + idle_us)?;
         for (from, to) in [(primary, lagging), (lagging, primary)] {
             self.network.links.cut.insert((from, to));
         }

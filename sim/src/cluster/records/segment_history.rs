@@ -9,11 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use broker::test_hooks::TestHooks;
 use metadata::vnode::{Sealed, Segment, SegmentState, Vnode};
 use types::{NodeId, Offset, RaftIndex, SegmentId, VnodeId};
 
 use crate::cluster::world::World;
-use crate::invariants::{Violation, ensure, inv_01, inv_07, inv_12, inv_13, inv_18};
+use crate::invariants::{Violation, ensure, segments};
 
 /// The last observed metadata of a segment.
 #[derive(Clone, Debug)]
@@ -69,7 +70,7 @@ impl World {
         segment: SegmentId,
         replica_count: usize,
     ) -> Result<(), Violation> {
-        inv_01::replica_count_matches(
+        segments::replica_count_matches(
             segment,
             replica_count,
             *self.records.history.replica_counts.entry(segment).or_insert(replica_count),
@@ -106,7 +107,7 @@ impl World {
             }
             if sealed.is_none() {
                 let replica_count = listed.replicas.len();
-                inv_01::replica_count_matches(
+                segments::replica_count_matches(
                     segment,
                     *self.records.history.replica_counts.entry(segment).or_insert(replica_count),
                     replica_count,
@@ -120,9 +121,9 @@ impl World {
                 changes.extend(sealed.map(|_| Change::Sealed(segment, listed.clone())));
                 continue;
             };
-            inv_12::same_start(segment, before.start, listed.start)?;
+            segments::same_start(segment, before.start, listed.start)?;
             if before.sealed.is_some() {
-                inv_18::unchanged(segment, before.sealed == sealed)?;
+                ensure(before.sealed == sealed, "INV-18", || format!("the seal of {segment} has changed"))?;
             } else if sealed.is_some() {
                 changes.push(Change::Sealed(segment, listed.clone()));
             }
@@ -164,9 +165,9 @@ fn check_segment_chains(state: &Vnode) -> Result<(), Violation> {
             let mut active = None;
             for (segment, listed) in state.segments_of(range) {
                 if let Some(end) = end {
-                    inv_07::follows(segment, listed.start, end)?;
+                    segments::follows(segment, listed.start, end)?;
                 }
-                inv_13::one_active(segment, active)?;
+                segments::one_active(segment, active)?;
                 end = listed.next_start();
                 active = active.or_else(|| listed.is_active().then_some(segment));
                 let mut distinct = listed.replicas.clone();

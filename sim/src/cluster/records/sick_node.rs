@@ -15,9 +15,9 @@ use types::{Compression, NodeId, TopicName};
 use super::model::value_of;
 use super::{RequestKind, bytes};
 use crate::cluster::client::Op;
-use crate::cluster::shrink::FaultKind;
 use crate::cluster::world::World;
 use crate::disk::Chance;
+use crate::harness::shrink::FaultKind;
 use crate::invariants::{Violation, ensure};
 
 const SECOND: u64 = 1_000_000;
@@ -55,31 +55,32 @@ impl World {
             [&[Volume::Log][..], &[Volume::Raft], &[Volume::Log, Volume::Raft]][rng.random_range(0..3)];
         let (noticed_after, limit) =
             if fault == Fault::Eio { (2 * SECOND, 5 * SECOND) } else { (11 * SECOND, 15 * SECOND) };
-        let end = self.now + limit + 2 * SECOND;
+        let end = self.clock.now + limit + 2 * SECOND;
         // Half of the faults spare the file that the server's test writes go to.
-        let mut noticed_at = (fault != Fault::StuckCore && rng.random()).then_some(self.now + noticed_after);
+        let mut noticed_at =
+            (fault != Fault::StuckCore && rng.random()).then_some(self.clock.now + noticed_after);
         let label = format!("node {sick} has {fault:?} on {volumes:?} (test write fails at {noticed_at:?})");
-        self.log(|| label.clone());
+        self.clock.log(|| label.clone());
         self.make_sick(sick, fault, volumes, end);
         let slowdown = std::mem::replace(&mut self.records.slowdown, 20);
         if rng.random() {
             let topic = format!("t{}", self.next_number());
             self.request(healthy[0], Op::Create(topic))?;
         }
-        let (mut written_at, mut sent) = (vec![self.now; self.records.topics.len()], Vec::new());
-        while self.now < end {
-            if noticed_at.take_if(|at| *at <= self.now).is_some() {
+        let (mut written_at, mut sent) = (vec![self.clock.now; self.records.topics.len()], Vec::new());
+        while self.clock.now < end {
+            if noticed_at.take_if(|at| *at <= self.clock.now).is_some() {
                 self.report_test_writes(sick, volumes, Some("injected fault"))?;
             }
             for topic in 0..written_at.len() {
                 sent.extend(self.write_every_range(healthy[rng.random_range(0..healthy.len())], topic)?);
             }
-            self.run_until(self.now + STEP)?;
+            self.run_until(self.clock.now + STEP)?;
             sent.retain(|request| {
                 let topic = self.records.model.acknowledged_topic((*request, 0));
-                topic.inspect(|topic| written_at[*topic] = self.now).is_none()
+                topic.inspect(|topic| written_at[*topic] = self.clock.now).is_none()
             });
-            ensure(written_at.iter().all(|at| self.now - at < limit), "SICK-NODE", || {
+            ensure(written_at.iter().all(|at| self.clock.now - at < limit), "SICK-NODE", || {
                 format!("{label}, and the topics were last writable at {written_at:?}")
             })?;
         }

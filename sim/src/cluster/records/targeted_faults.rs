@@ -9,6 +9,7 @@
 //! and a node that loses power returns with its disks.
 
 use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::TestHooks;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::disk::ErrorKind;
@@ -18,9 +19,9 @@ use types::{NodeId, SegmentId, VnodeId};
 use super::consume::Reader;
 use super::durable_image;
 use crate::cluster::client::Op;
-use crate::cluster::shrink::FaultKind;
 use crate::cluster::world::{SimEvent, World};
 use crate::disk::{Chance, EntryKind, Injection, Layer, StepClass};
+use crate::harness::shrink::FaultKind;
 use crate::invariants::Violation;
 
 /// One in this many seeds has targeted faults.
@@ -97,7 +98,7 @@ impl World {
         }
         if self.records.targeted.phase.is_some() {
             let delay = self.records.targeted.rng.random_range(4_000_000..10_000_000);
-            self.schedule_in(delay, SimEvent::TargetedFault);
+            self.clock.schedule_in(delay, SimEvent::TargetedFault);
         }
     }
 
@@ -115,7 +116,7 @@ impl World {
             Phase::ReadFromFollower(targets, remaining) => self.read_from_follower(targets, remaining)?,
             Phase::CrashPrimary(targets, isolate_victim) => self.crash_primary(targets, isolate_victim),
             Phase::RestartPrimary(primary) => {
-                self.log(|| format!("targeted fault: {primary} restarts"));
+                self.clock.log(|| format!("targeted fault: {primary} restarts"));
                 self.heal_network();
                 self.boot(primary)?;
                 (Phase::Begin, self.records.targeted.rng.random_range(3_000_000..8_000_000))
@@ -130,7 +131,7 @@ impl World {
             }
         };
         self.records.targeted.phase = Some(next);
-        self.schedule_in(delay, SimEvent::TargetedFault);
+        self.clock.schedule_in(delay, SimEvent::TargetedFault);
         Ok(())
     }
 
@@ -147,7 +148,7 @@ impl World {
             return Ok(self.partition_from_leader().unwrap_or(retry));
         }
         let Some(targets) = self.pick_targets()? else { return Ok(retry) };
-        self.log(|| format!("targeted fault: {targets:?}"));
+        self.clock.log(|| format!("targeted fault: {targets:?}"));
         if let Some(lagging) = targets.lagging {
             self.cut_pair(targets.primary, lagging);
         }
@@ -209,7 +210,8 @@ impl World {
         let image = durable_image::replica(&self.nodes[&victim], segment)?;
         let batches = image.map_or(0, |image| image.batches.len());
         let kind = self.records.targeted.rng.random_range(0..3);
-        self.log(|| format!("targeted fault: damaging the replica of {segment} on node {victim}: {kind}"));
+        self.clock
+            .log(|| format!("targeted fault: damaging the replica of {segment} on node {victim}: {kind}"));
         self.summary.damaged += 1;
         let dir = layout::dir(segment).as_str().to_owned();
         match kind {
@@ -219,7 +221,7 @@ impl World {
                 let disk = &mut self.node(victim).disks[0];
                 disk.inject(Injection { skip: 0, ..Injection::next(StepClass::Sync, ErrorKind::Io) });
                 let delay = self.records.targeted.rng.random_range(8_000_000..15_000_000);
-                self.schedule_in(delay, SimEvent::Restart((victim, boot_id)));
+                self.clock.schedule_in(delay, SimEvent::Restart((victim, boot_id)));
             }
             1 if batches >= 3 => self.corrupt_log_head(victim, segment)?,
             _ => {
@@ -231,7 +233,7 @@ impl World {
         self.records.damaged.insert((victim, segment));
         if self.nodes[&victim].process.is_none() {
             let delay = self.records.targeted.rng.random_range(0..300_000);
-            self.schedule_in(delay, SimEvent::Boot(victim));
+            self.clock.schedule_in(delay, SimEvent::Boot(victim));
         }
         let delay = self.records.targeted.rng.random_range(0..500_000);
         Ok((Phase::CrashPrimary(targets, false), delay))
@@ -283,7 +285,7 @@ impl World {
         if !self.nodes.contains_key(&primary) {
             return (Phase::HealNetwork, 1);
         }
-        self.log(|| format!("targeted fault: {primary} loses power"));
+        self.clock.log(|| format!("targeted fault: {primary} loses power"));
         self.stop_process(primary, true);
         self.clear_disk_faults(primary);
         self.heal_network();
@@ -294,9 +296,9 @@ impl World {
         for other in self.ids().into_iter().filter(|other| *other != victim) {
             self.cut_pair(victim, other);
         }
-        self.on_partition();
+        self.summary.partitions += 1;
         let boot_delay = self.records.targeted.rng.random_range(0..400_000);
-        self.schedule_in(boot_delay, SimEvent::Boot(primary));
+        self.clock.schedule_in(boot_delay, SimEvent::Boot(primary));
         (Phase::HealNetwork, self.records.targeted.rng.random_range(6_000_000..12_000_000))
     }
 
@@ -309,9 +311,9 @@ impl World {
         let others: Vec<NodeId> = self.ids().into_iter().filter(|id| *id != leader).collect();
         let rng = &mut self.records.targeted.rng;
         let node = *others.get(rng.random_range(0..others.len().max(1)))?;
-        self.log(|| format!("targeted fault: {node} is partitioned from {leader}"));
+        self.clock.log(|| format!("targeted fault: {node} is partitioned from {leader}"));
         self.cut_pair(node, leader);
-        Some((Phase::AwaitUnknownReplica(node, self.now + 6_000_000), POLL_INTERVAL))
+        Some((Phase::AwaitUnknownReplica(node, self.clock.now + 6_000_000), POLL_INTERVAL))
     }
 
     /// Reshards while one node can reach only a vnode leader, and so misses the ring change.
@@ -336,12 +338,12 @@ impl World {
         if lease_holder == leader {
             return Ok(None);
         }
-        self.log(|| format!("targeted fault: resharding while {node} can reach only {leader}"));
+        self.clock.log(|| format!("targeted fault: resharding while {node} can reach only {leader}"));
         for other in self.ids().into_iter().filter(|other| *other != node && *other != leader) {
             self.cut_pair(node, other);
         }
         self.request(lease_holder, Op::Reshard(to))?;
-        Ok(Some((Phase::ChangeTopics(node, group, self.now + 2_500_000), 1000)))
+        Ok(Some((Phase::ChangeTopics(node, group, self.clock.now + 2_500_000), 1000)))
     }
 
     /// Changes a topic through a node that does not know it is migrating.
@@ -353,7 +355,7 @@ impl World {
     ) -> Result<(Phase, u64), Violation> {
         let process = self.nodes.get(&node).and_then(|node| node.process.as_ref());
         let state = process.and_then(|process| process.node.vnode_metadata(group));
-        if self.now > until || state.is_none() {
+        if self.clock.now > until || state.is_none() {
             return Ok((Phase::HealNetwork, 1));
         }
         let topics = state.into_iter().flat_map(|state| state.topics());
@@ -372,17 +374,18 @@ impl World {
     /// Once the node holds a replica of an unknown topic, isolates it long enough for orphan collection to
     /// run.
     fn await_unknown_replica(&mut self, node: NodeId, until: u64) -> (Phase, u64) {
-        if self.now > until || !self.nodes.contains_key(&node) {
+        if self.clock.now > until || !self.nodes.contains_key(&node) {
             return (Phase::HealNetwork, 1);
         }
         if !self.has_replica_of_unknown_topic(node) {
             return (Phase::AwaitUnknownReplica(node, until), POLL_INTERVAL);
         }
-        self.log(|| format!("targeted fault: isolating {node}, which holds a replica of an unknown topic"));
+        self.clock
+            .log(|| format!("targeted fault: isolating {node}, which holds a replica of an unknown topic"));
         for other in self.ids().into_iter().filter(|other| *other != node) {
             self.cut_pair(node, other);
         }
-        self.on_partition();
+        self.summary.partitions += 1;
         (Phase::HealNetwork, self.records.targeted.rng.random_range(18_000_000..25_000_000))
     }
 

@@ -2,8 +2,6 @@
 
 #![allow(dead_code, unreachable_pub)] // each test binary uses its own part
 
-pub mod seeds;
-
 use bytes::Bytes;
 use malachi_sim::disk::{Layer, SimDisk};
 use storage::disk::{Disk, Error, FileId, Job, JobId, Name, Output, Path, Step};

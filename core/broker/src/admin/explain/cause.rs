@@ -12,9 +12,12 @@ use wire::response::{Explanation, Verdict};
 const TEXT_BYTES_MAX: usize = 2_048;
 const NAMED_MAX: usize = 8;
 
+/// Named details that support a cause.
+pub(super) type Facts = Vec<(&'static str, String)>;
+
 /// Why a range, group or node is or is not making progress.
 #[derive(Clone, Debug)]
-pub(crate) struct Cause {
+pub(super) struct Cause {
     verdict: Verdict,
     code: &'static str,
     text: String,
@@ -24,7 +27,7 @@ pub(crate) struct Cause {
 
 impl Cause {
     /// The subject is making progress, or would if it had work.
-    pub(crate) fn progressing(
+    pub(super) fn progressing(
         code: &'static str,
         text: impl Into<String>,
         next_step: impl Into<String>,
@@ -39,12 +42,12 @@ impl Cause {
     }
 
     /// The subject is waiting for something that resolves without intervention.
-    pub(crate) fn waiting(code: &'static str, text: impl Into<String>, next_step: impl Into<String>) -> Self {
+    pub(super) fn waiting(code: &'static str, text: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self { verdict: Verdict::Waiting, ..Self::progressing(code, text, next_step) }
     }
 
     /// The subject is blocked until something external changes.
-    pub(crate) fn stalled(code: &'static str, text: impl Into<String>, next_step: impl Into<String>) -> Self {
+    pub(super) fn stalled(code: &'static str, text: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self { verdict: Verdict::Stalled, ..Self::progressing(code, text, next_step) }
     }
 
@@ -54,7 +57,7 @@ impl Cause {
     }
 
     /// Reports `outer` instead, if set, and keeps this cause's code as the fact `local_state`.
-    pub(super) fn outranked_by(self, outer: Option<Self>, facts: &mut Vec<(&'static str, String)>) -> Self {
+    pub(super) fn outranked_by(self, outer: Option<Self>, facts: &mut Facts) -> Self {
         let Some(outer) = outer else { return self };
         facts.push(("local_state", self.code.to_owned()));
         Self { since: outer.since.or(self.since), ..outer }
@@ -65,16 +68,12 @@ impl Cause {
     }
 
     /// Sets how long the condition has lasted.
-    pub(crate) fn since(self, since: Option<Duration>) -> Self {
+    pub(super) fn since(self, since: Option<Duration>) -> Self {
         Self { since, ..self }
     }
 
     /// Builds the wire reply from this cause and its supporting facts.
-    pub(super) fn into_explanation(
-        self,
-        reported_by: NodeId,
-        facts: Vec<(&'static str, String)>,
-    ) -> Explanation {
+    pub(super) fn into_explanation(self, reported_by: NodeId, facts: Facts) -> Explanation {
         let explanation = Explanation {
             reported_by,
             verdict: self.verdict,
@@ -90,7 +89,7 @@ impl Cause {
 }
 
 /// Lists the first few names and counts the rest.
-pub(crate) fn join_names(names: &[String]) -> String {
+pub(super) fn join_names(names: &[String]) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
     let listed = names[..names.len() - more].join(", ");
     if more == 0 { listed } else { format!("{listed} and {more} more") }

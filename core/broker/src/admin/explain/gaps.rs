@@ -3,60 +3,59 @@
 use metadata::vnode::Segment;
 use types::{Offset, RangeId, limits};
 
-use super::cause::Cause;
-use crate::node::Node;
+use super::cause::{Cause, Facts};
+use super::view::View;
 
 /// Maximum number of gaps of each kind that are listed.
 const GAPS_MAX: usize = 16;
 
-impl Node {
-    /// Describes the range's permanent gaps that end after `from`.
-    pub(super) fn gap_facts(&self, id: RangeId, from: Offset) -> Vec<(&'static str, String)> {
-        let segments = self.ctx.meta.state_for(id.topic).segments_of(id);
-        let lost = segments.filter_map(|(segment, entry)| {
-            entry.next_start().filter(|next| *next > from)?;
-            let (seq, end) = (segment.seq.0, entry.end()?);
-            if end > entry.start && self.are_replicas_removed(entry) {
-                let records = end.since(entry.start);
-                return Some(format!("{records} record(s) in segment {seq}: its nodes were removed"));
-            }
-            let records = match entry.lost() {
-                0 => return None,
-                limits::RESERVED_OFFSETS_MIN.. => "an unknown number of records, possibly none,".to_owned(),
-                records => format!("{records} record(s)"),
-            };
-            Some(format!("{records} from offset {end}, after segment {seq}: not on any surviving replica"))
-        });
-        let damaged = self.corrupt_spans(id).filter(|(.., to)| *to > from).map(|(segment, from, to)| {
+/// Describes the range's permanent gaps that end after `from`.
+pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
+    let segments = view.ctx.meta.state_for(id.topic).segments_of(id);
+    let lost = segments.filter_map(|(segment, entry)| {
+        entry.next_start().filter(|next| *next > from)?;
+        let (seq, end) = (segment.seq.0, entry.end()?);
+        if end > entry.start && view.ctx.are_replicas_removed(entry) {
+            let records = end.since(entry.start);
+            return Some(format!("{records} record(s) in segment {seq}: its nodes were removed"));
+        }
+        let records = match entry.lost() {
+            0 => return None,
+            limits::RESERVED_OFFSETS_MIN.. => "an unknown number of records, possibly none,".to_owned(),
+            records => format!("{records} record(s)"),
+        };
+        Some(format!("{records} from offset {end}, after segment {seq}: not on any surviving replica"))
+    });
+    let damaged =
+        view.reader.corrupt_spans(view.ctx, id).filter(|(.., to)| *to > from).map(|(segment, from, to)| {
             ("damaged", format!("offsets {from} to {to}, in segment {}: no intact replica", segment.seq.0))
         });
-        lost.map(|text| ("lost", text)).take(GAPS_MAX).chain(damaged.take(GAPS_MAX)).collect()
-    }
+    lost.map(|text| ("lost", text)).take(GAPS_MAX).chain(damaged.take(GAPS_MAX)).collect()
+}
 
-    /// Why a consumer at `from` will not reach the end of the range, if it will not.
-    pub(super) fn cause_of_stopped_reads(&self, id: RangeId, from: Offset) -> Option<Cause> {
-        let range = id.seq.0;
-        if self.ctx.config.retention.stop_at_loss
-            && let Some((_, gap)) = self.gap_facts(id, from).first()
-        {
-            let text = format!("consumers stop at lost records in range {range} ({gap})");
-            let next = "restore a replica, move past the gap with `malachi group reset --to-time`, or unset \
-                        MALACHI_STOP_AT_DATA_LOSS";
-            return Some(Cause::stalled("data_loss", text, next));
-        }
-        let is_unreachable = |entry: &Segment| {
-            entry.end().is_some_and(|end| end > from.max(entry.start))
-                && !entry.replicas.iter().any(|node| self.ctx.liveness.is_up(*node))
-                && !self.are_replicas_removed(entry)
-        };
-        let (segment, entry) =
-            self.ctx.meta.state_for(id.topic).segments_of(id).find(|(_, entry)| is_unreachable(entry))?;
-        let (seq, nodes) = (segment.seq.0, self.node_names(entry.replicas.iter().copied()));
-        let text = format!("consumers wait at segment {seq} of range {range}: no replica is reachable");
-        let next = format!(
-            "start one of {nodes}; if their disks are gone, `malachi cluster remove --force` lets consumers \
-             skip the segment"
-        );
-        Some(Cause::stalled("no_replica", text, next))
+/// Why a consumer at `from` will not reach the end of the range, if it will not.
+pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset) -> Option<Cause> {
+    let range = id.seq.0;
+    if view.ctx.rt.config.retention.stop_at_loss
+        && let Some((_, gap)) = gap_facts(view, id, from).first()
+    {
+        let text = format!("consumers stop at lost records in range {range} ({gap})");
+        let next = "restore a replica, move past the gap with `malachi group reset --to-time`, or unset \
+                    MALACHI_STOP_AT_DATA_LOSS";
+        return Some(Cause::stalled("data_loss", text, next));
     }
+    let is_unreachable = |entry: &Segment| {
+        entry.end().is_some_and(|end| end > from.max(entry.start))
+            && !entry.replicas.iter().any(|node| view.is_up(*node))
+            && !view.ctx.are_replicas_removed(entry)
+    };
+    let (segment, entry) =
+        view.ctx.meta.state_for(id.topic).segments_of(id).find(|(_, entry)| is_unreachable(entry))?;
+    let (seq, nodes) = (segment.seq.0, view.node_names(entry.replicas.iter().copied()));
+    let text = format!("consumers wait at segment {seq} of range {range}: no replica is reachable");
+    let next = format!(
+        "start one of {nodes}; if their disks are gone, `malachi cluster remove --force` lets consumers \
+         skip the segment"
+    );
+    Some(Cause::stalled("no_replica", text, next))
 }

@@ -7,67 +7,64 @@ use std::time::Duration;
 use replication::primary::FollowerActivity;
 use types::{Offset, RangeId};
 
+use super::cause::Facts;
+use super::clock::timestamp_facts;
+use super::gaps::gap_facts;
+use super::view::View;
 use crate::api::maintenance_config::SplitLimit;
-use crate::maintenance::auto_split::SplitStatus;
-use crate::node::Node;
-use crate::write::range_writer::WriterState;
-use crate::write::sealer::SealStep;
+use crate::maintenance::{SplitStatus, auto_split_status};
+use crate::write::{SealStep, WriterState};
 
-type Facts = Vec<(&'static str, String)>;
-
-impl Node {
-    pub(super) fn facts_of_range(&self, id: RangeId) -> Facts {
-        let vnode = self.ctx.meta.state_for(id.topic);
-        let mut facts: Facts = Vec::new();
-        let active = vnode.active_segment(id);
-        if let Some((segment, entry)) = active {
-            facts.push(("segment", segment.seq.0.to_string()));
-            facts.push(("replicas", self.node_names(entry.replicas.iter().copied())));
-        }
-        if let Some(owner) = self.ctx.meta.owner_of(id.topic) {
-            let leader =
-                self.topic_leader(id.topic).map_or_else(|| "unknown".to_owned(), |node| self.node_name(node));
-            facts.push(("vnode", format!("{owner}, led by {leader}")));
-        }
-        facts.extend(self.gap_facts(id, Offset::ZERO));
-        facts.extend(self.timestamp_facts(id));
-        if let Some((segment, replicas)) = vnode.prepared_segment(id) {
-            let nodes = self.node_names(replicas.iter().copied());
-            facts.push(("next_segment", format!("{} on {nodes}, prepared for the next roll", segment.seq.0)));
-        }
-        let Some(range) = self.ranges.get(&id) else { return facts };
-        facts.push(("state", state_name(&range.state).to_owned()));
-        #[expect(clippy::wildcard_enum_match_arm, reason = "these facts are optional detail")]
-        match &range.state {
-            WriterState::Open(open) => {
-                facts.push(("committed_end", open.committed_end.0.to_string()));
-                facts.push(("appended_end", open.appended_end.0.to_string()));
-                facts.push(("in_flight", open.in_flight.len().to_string()));
-            }
-            WriterState::Sealing(seal) => {
-                facts.push(("seal_cause", format!("{:?}", seal.cause).to_lowercase()));
-                facts.push(("in_flight", seal.in_flight.len().to_string()));
-            }
-            _ => {}
-        }
-        facts.push(("queued_appends", range.waiting.len().to_string()));
-        if let Some((rate, status)) = self.auto_split_status(id) {
-            facts.push(("write_rate", format!("{} records/s, {} bytes/s", rate.records, rate.bytes)));
-            facts.push(("split", describe_split_status(status, self.ctx.config.auto_split.split_after)));
-        }
-        if let Some(replica_set) = range.replica_set.as_deref() {
-            for (follower, node) in replica_set.replicas().iter().enumerate().skip(1) {
-                let state =
-                    replica_set.primary.follower_activity(follower).map_or("unknown", describe_follower);
-                let matched = replica_set
-                    .primary
-                    .matched(follower)
-                    .map_or_else(|| "unknown".to_owned(), |end| end.0.to_string());
-                facts.push(("follower", format!("{}: {state}, end offset {matched}", self.node_name(*node))));
-            }
-        }
-        facts
+pub(super) fn facts_of_range(view: &View<'_>, id: RangeId) -> Facts {
+    let vnode = view.ctx.meta.state_for(id.topic);
+    let mut facts: Facts = Vec::new();
+    let active = vnode.active_segment(id);
+    if let Some((segment, entry)) = active {
+        facts.push(("segment", segment.seq.0.to_string()));
+        facts.push(("replicas", view.node_names(entry.replicas.iter().copied())));
     }
+    if let Some(owner) = view.ctx.meta.owner_of(id.topic) {
+        let leader =
+            view.topic_leader(id.topic).map_or_else(|| "unknown".to_owned(), |node| view.node_name(node));
+        facts.push(("vnode", format!("{owner}, led by {leader}")));
+    }
+    facts.extend(gap_facts(view, id, Offset::ZERO));
+    facts.extend(timestamp_facts(view, id));
+    if let Some((segment, replicas)) = vnode.prepared_segment(id) {
+        let nodes = view.node_names(replicas.iter().copied());
+        facts.push(("next_segment", format!("{} on {nodes}, prepared for the next roll", segment.seq.0)));
+    }
+    let Some(range) = view.writer.range(id) else { return facts };
+    facts.push(("state", state_name(&range.state).to_owned()));
+    #[expect(clippy::wildcard_enum_match_arm, reason = "these facts are optional detail")]
+    match &range.state {
+        WriterState::Open(open) => {
+            facts.push(("committed_end", open.committed_end.0.to_string()));
+            facts.push(("appended_end", open.appended_end.0.to_string()));
+            facts.push(("in_flight", open.in_flight.len().to_string()));
+        }
+        WriterState::Sealing(seal) => {
+            facts.push(("seal_cause", format!("{:?}", seal.cause).to_lowercase()));
+            facts.push(("in_flight", seal.in_flight.len().to_string()));
+        }
+        _ => {}
+    }
+    facts.push(("queued_appends", range.waiting.len().to_string()));
+    if let Some((rate, status)) = auto_split_status(view.ctx, view.writer, id) {
+        facts.push(("write_rate", format!("{} records/s, {} bytes/s", rate.records, rate.bytes)));
+        facts.push(("split", describe_split_status(status, view.ctx.rt.config.auto_split.split_after)));
+    }
+    if let Some(replica_set) = range.replica_set.as_deref() {
+        for (follower, node) in replica_set.replicas().iter().enumerate().skip(1) {
+            let state = replica_set.primary.follower_activity(follower).map_or("unknown", describe_follower);
+            let matched = replica_set
+                .primary
+                .matched(follower)
+                .map_or_else(|| "unknown".to_owned(), |end| end.0.to_string());
+            facts.push(("follower", format!("{}: {state}, end offset {matched}", view.node_name(*node))));
+        }
+    }
+    facts
 }
 
 pub(super) fn describe_limit(limit: SplitLimit) -> &'static str {

@@ -3,25 +3,75 @@
 //! A node cannot tell dead peers from its own isolation. Without a quorum it therefore reports whom it
 //! reaches, and promises nothing that needs a metadata commit.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use types::{NodeId, TopicId, TopicName, VnodeId, limits};
+use types::{Instant, NodeId, RangeId, TopicId, TopicName, VnodeId, limits};
 use wire::request::Subject;
 use wire::response::Explanation;
 
-use super::cause::{Cause, join_names};
+use super::cause::{Cause, Facts, join_names};
+use super::clock::clock_facts;
+use crate::api::event::{Volume, VolumeSpace};
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::health::Health;
+use crate::maintenance::Maintenance;
 use crate::metadata::{CLUSTER, group_name};
-use crate::node::Node;
+use crate::read::Reader;
+use crate::runtime::Runtime;
+use crate::write::Writer;
 
 /// How long an address counts as foreign. The driver dials it again several times within this period.
 const FOREIGN_REPORT_DURATION: Duration = Duration::from_secs(30);
 const RESTORE_MAJORITY: &str = "restart or reconnect the missing nodes; if a majority is gone for good, see \
                                 `malachi data recover`";
 
-impl Node {
+/// Read-only access to everything that an explanation draws on.
+pub(super) struct View<'a> {
+    pub(super) ctx: &'a Context,
+    pub(super) writer: &'a Writer,
+    pub(super) reader: &'a Reader,
+    pub(super) health: &'a Health,
+    pub(super) groups: &'a Groups,
+    pub(super) maintenance: &'a Maintenance,
+    pub(super) observations: &'a Observations,
+}
+
+/// What the driver reports only so that operators can see it.
+#[derive(Debug, Default)]
+pub(crate) struct Observations {
+    /// The last measurement of each volume, indexed by `Volume`.
+    pub(super) space: [Option<VolumeSpace>; 2],
+    /// Listed addresses that led to another cluster, and when each report expires.
+    foreign_until: BTreeMap<String, Instant>,
+    /// Peers whose latest connection runs through a third node.
+    relayed: Vec<NodeId>,
+}
+
+impl Observations {
+    pub(crate) fn on_volume_measured(&mut self, volume: Volume, space: VolumeSpace) {
+        self.space[volume as usize] = Some(space);
+    }
+
+    pub(crate) fn on_peer_relayed(&mut self, rt: &Runtime, node: NodeId, is_relayed: bool) {
+        self.relayed.retain(|other| *other != node && rt.liveness.is_up(*other));
+        self.relayed.extend(is_relayed.then_some(node));
+    }
+
+    pub(crate) fn on_foreign_cluster(&mut self, rt: &Runtime, address: String) {
+        let (now, foreign) = (rt.now, &mut self.foreign_until);
+        foreign.retain(|_, until| now < *until);
+        if foreign.len() < limits::NODES_MAX {
+            foreign.insert(address, now.plus(FOREIGN_REPORT_DURATION));
+        }
+    }
+}
+
+impl View<'_> {
     /// Builds an explanation, with the cluster-wide facts that qualify it. `cluster status` prints them too.
-    pub(super) fn conclude(&self, cause: Cause, mut facts: Vec<(&'static str, String)>) -> Explanation {
-        let local = self.ctx.config.node;
+    pub(super) fn conclude(&self, cause: Cause, mut facts: Facts) -> Explanation {
+        let local = self.ctx.rt.config.node;
         if self.is_view_stale() {
             let text = format!(
                 "stale: {} reaches no quorum, so this report may be out of date",
@@ -29,11 +79,14 @@ impl Node {
             );
             facts.insert(0, ("view", text));
         }
-        if self.full_nodes().next().is_some() {
-            facts.push(("full", format!("no space on {}", self.node_names(self.full_nodes()))));
+        if self.ctx.meta.full_nodes(&self.ctx.rt).next().is_some() {
+            facts.push((
+                "full",
+                format!("no space on {}", self.node_names(self.ctx.meta.full_nodes(&self.ctx.rt))),
+            ));
         }
         facts.extend(self.describe_foreign(local).map(|text| ("foreign_cluster", text)));
-        facts.extend(self.clock_facts());
+        facts.extend(clock_facts(self));
         let unloaded: Vec<String> = self.ctx.meta.unloaded_vnodes().map(group_name).collect();
         if !unloaded.is_empty() {
             let text = format!("{} serves no topics of {}", self.node_name(local), join_names(&unloaded));
@@ -47,16 +100,16 @@ impl Node {
     pub(super) fn is_view_stale(&self) -> bool {
         let hears_leader = |node| self.health.heartbeat(node).is_some_and(|heartbeat| !heartbeat.leaderless);
         self.other_nodes().next().is_some()
-            && !self.has_cluster_leader()
-            && !self.other_nodes().any(|node| self.ctx.liveness.is_up(node) && hears_leader(node))
+            && !self.ctx.meta.has_cluster_leader()
+            && !self.other_nodes().any(|node| self.is_up(node) && hears_leader(node))
     }
 
     pub(super) fn other_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.ctx.meta.cluster().nodes().map(|(node, _)| node).filter(|node| *node != self.ctx.config.node)
+        self.ctx.meta.cluster().nodes().map(|(node, _)| node).filter(|node| *node != self.ctx.rt.config.node)
     }
 
     pub(super) fn unreachable_nodes(&self) -> Vec<NodeId> {
-        self.other_nodes().filter(|node| !self.ctx.liveness.is_up(*node)).collect()
+        self.other_nodes().filter(|node| !self.is_up(*node)).collect()
     }
 
     /// Explains that this node is in a minority.
@@ -65,7 +118,7 @@ impl Node {
         if 2 * missing.len() < total || !self.is_view_stale() {
             return None;
         }
-        let name = self.node_name(self.ctx.config.node);
+        let name = self.local_name();
         let text = format!(
             "{name} has no quorum: it reaches {} of {total} nodes, so either it is cut off or these are \
              down: {}",
@@ -73,7 +126,8 @@ impl Node {
             self.node_names(missing)
         );
         let next = format!(
-            "ask another node, and if that has a quorum, check the network of {name}; otherwise {RESTORE_MAJORITY}"
+            "ask another node, and if that has a quorum, check the network of {name}; otherwise \
+             {RESTORE_MAJORITY}"
         );
         Some(Cause::stalled("cut_off", text, next))
     }
@@ -112,7 +166,7 @@ impl Node {
             None => self.ctx.meta.placement(group),
         };
         let describe = |node: &NodeId| {
-            let fault = self.fault_of(*node).or((!self.ctx.liveness.is_up(*node)).then_some("unreachable"))?;
+            let fault = self.health.fault_of(*node).or((!self.is_up(*node)).then_some("unreachable"))?;
             Some(format!("{} ({fault})", self.node_name(*node)))
         };
         let missing: Vec<String> = voters.iter().filter_map(describe).collect();
@@ -126,8 +180,7 @@ impl Node {
 
     /// Explains a Raft group that may be able to elect a leader, or have one that this node cannot reach.
     pub(super) fn leaderless_cause(&self, group: VnodeId) -> Cause {
-        let text =
-            format!("{} knows no leader of {}", self.node_name(self.ctx.config.node), group_name(group));
+        let text = format!("{} knows no leader of {}", self.local_name(), group_name(group));
         let next =
             "an election takes seconds; if this persists, compare `malachi cluster status` on each node";
         Cause::waiting("no_metadata_leader", text, next)
@@ -135,34 +188,21 @@ impl Node {
 
     /// Explains a node that others reach, or did a moment ago, but this node does not.
     pub(super) fn link_down_cause(&self, node: NodeId) -> Cause {
-        let (local, name) = (self.node_name(self.ctx.config.node), self.node_name(node));
+        let (local, name) = (self.local_name(), self.node_name(node));
         let text = format!("{local} has no connection to {name}, which is still reported alive");
         let next = format!("if this persists, check the network between the two, and ask {name} directly");
         Cause::waiting("link_down", text, next)
     }
 
-    pub(crate) fn on_peer_relayed(&mut self, node: NodeId, is_relayed: bool) {
-        self.explains.relayed.retain(|other| *other != node && self.ctx.liveness.is_up(*other));
-        self.explains.relayed.extend(is_relayed.then_some(node));
-    }
-
     pub(super) fn describe_relayed(&self) -> Option<String> {
-        let relayed = self.explains.relayed.iter().copied().filter(|node| self.ctx.liveness.is_up(*node));
-        let (local, names) = (self.node_name(self.ctx.config.node), self.node_names(relayed));
+        let relayed = self.observations.relayed.iter().copied().filter(|node| self.is_up(*node));
+        let (local, names) = (self.local_name(), self.node_names(relayed));
         (!names.is_empty()).then(|| format!("{local} reaches {names} only through a relay"))
     }
 
-    pub(crate) fn on_foreign_cluster(&mut self, address: String) {
-        let (now, foreign) = (self.ctx.now, &mut self.explains.foreign_until);
-        foreign.retain(|_, until| now < *until);
-        if foreign.len() < limits::NODES_MAX {
-            foreign.insert(address, now.plus(FOREIGN_REPORT_DURATION));
-        }
-    }
-
     pub(super) fn foreign_cluster_cause(&self, node: NodeId) -> Option<Cause> {
-        let next = "clusters cannot merge: correct MALACHI_SEED_NODES, or start the node at that address with \
-                    the right data directories";
+        let next = "clusters cannot merge: correct MALACHI_SEED_NODES, or start the node at that address \
+                    with the right data directories";
         Some(Cause::stalled("foreign_cluster", self.describe_foreign(node)?, next))
     }
 
@@ -172,12 +212,51 @@ impl Node {
             let mut owners =
                 self.ctx.meta.cluster().nodes().filter(|(_, entry)| entry.peer.as_str() == address);
             let owner = owners.next().map(|(owner, _)| owner);
-            (node == self.ctx.config.node || owner == Some(node))
-                && owner.is_none_or(|owner| !self.ctx.liveness.is_up(owner))
+            (node == self.ctx.rt.config.node || owner == Some(node))
+                && owner.is_none_or(|owner| !self.is_up(owner))
         };
-        let foreign = self.explains.foreign_until.iter();
-        let foreign = foreign.filter(|(address, until)| self.ctx.now < **until && applies(address));
+        let foreign = self.observations.foreign_until.iter();
+        let foreign = foreign.filter(|(address, until)| self.ctx.rt.now < **until && applies(address));
         let addresses: Vec<String> = foreign.map(|(address, _)| address.clone()).collect();
         (!addresses.is_empty()).then(|| format!("another cluster answers at {}", join_names(&addresses)))
+    }
+
+    /// The node's name, or its id if it has none.
+    pub(super) fn node_name(&self, node: NodeId) -> String {
+        let name = self.ctx.meta.cluster().node(node).map(|node| node.name.as_str());
+        name.filter(|name| !name.is_empty()).map_or_else(|| node.to_string(), str::to_owned)
+    }
+
+    /// A comma-separated list of node names.
+    pub(super) fn node_names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
+        let names: Vec<String> = nodes.into_iter().map(|node| self.node_name(node)).collect();
+        names.join(", ")
+    }
+
+    pub(super) fn active_primary(&self, id: RangeId) -> Option<NodeId> {
+        self.ctx.meta.state_for(id.topic).active_segment(id)?.1.replicas.first().copied()
+    }
+
+    pub(super) fn topic_leader(&self, topic: TopicId) -> Option<NodeId> {
+        self.ctx.meta.owner_of(topic).and_then(|vnode| self.ctx.meta.leader(vnode))
+    }
+
+    /// The topic's vnode, if its local replica has no leader. A node without a replica may simply not know
+    /// it.
+    pub(super) fn leaderless_vnode(&self, topic: TopicId) -> Option<VnodeId> {
+        let meta = &self.ctx.meta;
+        meta.owner_of(topic).filter(|vnode| meta.group(*vnode).is_some() && meta.leader(*vnode).is_none())
+    }
+
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
+        self.ctx.rt.liveness.is_up(node)
+    }
+
+    pub(super) fn local_name(&self) -> String {
+        self.node_name(self.ctx.rt.config.node)
+    }
+
+    pub(super) fn dead_for(&self, node: NodeId) -> Option<Duration> {
+        self.ctx.rt.liveness.dead_since(node).map(|since| self.ctx.rt.now.since(since))
     }
 }

@@ -1,7 +1,7 @@
 //! Divides a topic's ranges among the members of a group.
 //!
 //! - Balanced: the members' range counts differ by at most one.
-//! - Sticky: a range moves only if balance requires it. After a split or merge, a parent's owner is preferred.
+//! - Sticky: a range moves only if balance requires it. After a split or merge, parents' owners come first.
 //! - Exclusive: a member that loses keys *holds* them until it has committed what it received. It may commit
 //!   them but not read them, and the new owner waits. So two members never work on one key at the same time.
 
@@ -95,7 +95,7 @@ impl Assignment {
         overlapping(&self.owners, span, |owned| owned.span)
     }
 
-    /// Assigns `ranges` to `members` as generation `next`. Both lists are sorted. New holds end at `deadline`.
+    /// Assigns `ranges` to `members` as generation `next`. Both are sorted. New holds end at `deadline`.
     pub(super) fn rebalance(
         &mut self,
         ranges: &[(KeySpan, RangeSeq)],

@@ -19,7 +19,7 @@ use types::cursor::SpanPosition;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
 
 use crate::read::positions;
-use crate::write::data_loss::Gaps;
+use crate::write::Gaps;
 
 /// A key span and its first unread offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,22 +6,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use peer::message::group::GroupKey;
 use storage::format::batch::Batch;
 use storage::store;
-use types::{Instant, NodeId, Offset, RangeId, SegmentId, WallTime, limits};
-use wire::Reason;
+use types::{NodeId, Offset, RangeId, SegmentId, WallTime, limits};
 use wire::response::{GroupLag, RangeLag};
+use wire::{Payload, Reason};
 
 use super::backlog::RangeBacklog;
 use super::count::{KeyLayout, count_unread};
-use super::retention_headroom::{self, Consumer};
-use super::{LAG_CONNECTION, LagRequester};
-use crate::api::action::Reply;
-use crate::api::event::RequestId;
-use crate::groups::GroupKey;
-use crate::node::{Node, StoreWaiter};
-use crate::read::reader::Location;
-use crate::replica::ReplicaResponse;
+use super::retention_headroom::{Consumer, RetentionLimits, retention_headroom_ms};
+use super::{LagTracker, backlog_of};
+use crate::api::reply::Reply;
+use crate::context::Context;
+use crate::groups::Deps;
+use crate::read::Reader;
+use crate::read::high_watermark::locate::Location;
+use crate::runtime::tags::groups::{GroupsIo, GroupsTimer, LagRequester};
+use crate::runtime::{InternalEvent, ReplicaResponse};
+use crate::write::Writer;
 
 /// Shorter than the RPC timeout of a peer that requested the measurement.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -34,7 +37,6 @@ pub(crate) struct Measurement {
     commit_rate: Option<u64>,
     /// The result includes every record acknowledged before this round.
     watermark_round: u64,
-    deadline: Instant,
     /// Number of primaries that have not yet replied.
     pending_watermarks: usize,
     /// Ranges whose high watermark could not be obtained.
@@ -119,31 +121,25 @@ impl RangeRow {
     }
 }
 
-impl Measurement {
-    pub(super) fn deadline(&self) -> Instant {
-        self.deadline
-    }
-}
-
-impl Node {
+impl LagTracker {
     /// Starts measuring a group's lag. The result goes to `requester`.
     pub(crate) fn measure_lag(
         &mut self,
+        deps: &mut Deps<'_>,
         key: GroupKey,
         requester: LagRequester,
         commit_rate: Option<u64>,
     ) -> Result<(), Reason> {
-        if self.lags.measurements.len() >= limits::LAG_QUERIES_MAX && requester != LagRequester::Sweep {
+        if self.measurements.len() >= limits::LAG_QUERIES_MAX && requester != LagRequester::Sweep {
             return Err(Reason::Overloaded);
         }
-        self.lags.next_id += 1;
-        let number = self.lags.next_id;
+        self.next_id += 1;
+        let number = self.next_id;
         let measurement = Measurement {
             key,
             requester,
             commit_rate,
-            watermark_round: self.watermarks.next_ticket(),
-            deadline: self.ctx.now.plus(MEASUREMENT_TIMEOUT),
+            watermark_round: deps.reader.next_ticket(),
             pending_watermarks: 0,
             unknown_watermarks: BTreeSet::new(),
             timed_out: false,
@@ -152,61 +148,61 @@ impl Node {
             reads_left: limits::LAG_READS_MAX,
             tried: Vec::new(),
         };
-        self.lags.measurements.insert(number, measurement);
-        self.refresh_lag_watermarks(number);
+        deps.ctx.rt.after(MEASUREMENT_TIMEOUT, GroupsTimer::Measurement(number));
+        self.refresh_lag_watermarks(deps, number, measurement);
         Ok(())
     }
 
     /// Requests the remote high watermarks that predate this measurement, or starts reading if there are
     /// none.
-    fn refresh_lag_watermarks(&mut self, number: u64) {
-        let Some(mut measurement) = self.lags.measurements.remove(&number) else { return };
-        let vnode = self.ctx.meta.state_for(measurement.key.topic);
+    fn refresh_lag_watermarks(&mut self, deps: &mut Deps<'_>, number: u64, mut measurement: Measurement) {
+        let vnode = deps.ctx.meta.state_for(measurement.key.topic);
         let ranges = vnode.ranges_of(measurement.key.topic).map(|(id, _)| id);
         let needs_refresh = |id: &RangeId| {
-            let remote = self.remote_active_segment(*id);
-            remote.is_some_and(|(segment, _)| {
-                !self.watermarks.is_fresh_for(segment, measurement.watermark_round)
-            }) && !measurement.unknown_watermarks.contains(id)
+            deps.reader.is_watermark_stale(deps.ctx, *id, measurement.watermark_round)
+                && !measurement.unknown_watermarks.contains(id)
         };
         let due: Vec<RangeId> = ranges.filter(needs_refresh).take(limits::LAG_WATERMARK_RPCS_MAX).collect();
-        let id = RequestId { connection: LAG_CONNECTION, number };
         for range in due {
-            if self.await_watermark_for_seek(id, range) {
+            if deps.reader.refresh_watermark(deps.ctx, range, number) {
                 measurement.pending_watermarks += 1;
             } else {
                 measurement.unknown_watermarks.insert(range);
             }
         }
         if measurement.pending_watermarks == 0 {
-            let positions = self.ctx.committed_positions(&measurement.key.group, measurement.key.topic);
-            measurement.rows =
-                self.backlog_of(measurement.key.topic, &positions).into_iter().map(RangeRow::new).collect();
+            measurement.rows = rows_of(deps.ctx, deps.writer, deps.reader, &measurement.key);
             if let LagRequester::Client { from_range, .. } = measurement.requester {
                 // Spend the read budget on the requested page first.
                 let page_start = measurement.rows.partition_point(|row| row.backlog.range.0 < from_range);
                 measurement.rows.rotate_left(page_start);
             }
-            self.lags.measurements.insert(number, measurement);
-            return self.continue_lag_reads(number);
+            return self.continue_lag_reads(deps, number, measurement);
         }
-        self.lags.measurements.insert(number, measurement);
+        self.measurements.insert(number, measurement);
     }
 
     /// Handles the outcome of a high watermark request.
-    pub(crate) fn on_lag_watermark(&mut self, number: u64, range: RangeId, succeeded: bool) {
-        let Some(measurement) = self.lags.measurements.get_mut(&number) else { return };
+    pub(crate) fn on_lag_watermark(
+        &mut self,
+        deps: &mut Deps<'_>,
+        number: u64,
+        range: RangeId,
+        succeeded: bool,
+    ) {
+        let Some(measurement) = self.measurements.get_mut(&number) else { return };
         measurement.pending_watermarks = measurement.pending_watermarks.saturating_sub(1);
         if !succeeded {
             measurement.unknown_watermarks.insert(range);
         }
-        if measurement.pending_watermarks == 0 {
-            self.refresh_lag_watermarks(number);
+        if measurement.pending_watermarks == 0
+            && let Some(measurement) = self.measurements.remove(&number)
+        {
+            self.refresh_lag_watermarks(deps, number, measurement);
         }
     }
 
-    fn continue_lag_reads(&mut self, number: u64) {
-        let Some(mut measurement) = self.lags.measurements.remove(&number) else { return };
+    fn continue_lag_reads(&mut self, deps: &mut Deps<'_>, number: u64, mut measurement: Measurement) {
         while let Some(row) = measurement.rows.get_mut(measurement.current_row) {
             let range = RangeId { topic: measurement.key.topic, seq: row.backlog.range };
             let next = row.next();
@@ -215,12 +211,12 @@ impl Node {
                 continue;
             };
             if next == NextRead::AppendTime(offset) && row.backlog.partial.is_empty() {
-                row.oldest = self.lags.append_times.get(&(range, offset)).copied();
+                row.oldest = self.append_times.get(&(range, offset)).copied();
                 if row.oldest.is_some() {
                     continue;
                 }
             }
-            let (segment, from) = match self.locate(range, offset) {
+            let (segment, from) = match deps.reader.locate(deps.ctx, deps.writer, range, offset) {
                 Location::Segment { segment, from, .. } if measurement.reads_left > 0 => (segment, from),
                 Location::Segment { .. } | Location::End | Location::Unknown => {
                     row.abandon();
@@ -233,31 +229,24 @@ impl Node {
                 continue;
             }
             measurement.reads_left -= 1;
-            let local = self.ctx.config.node;
-            let replica = self.next_read_replica(segment, from, &[]).unwrap_or(local);
-            self.lags.measurements.insert(number, measurement);
-            return self.send_lag_read(number, replica, segment, from);
+            let local = deps.ctx.rt.config.node;
+            let replica = deps.ctx.next_read_replica(segment, from, &[]).unwrap_or(local);
+            self.measurements.insert(number, measurement);
+            return send_lag_read(deps.ctx, number, replica, segment, from);
         }
-        self.finish_lag_measurement(measurement);
-    }
-
-    fn send_lag_read(&mut self, number: u64, replica: NodeId, segment: SegmentId, from: Offset) {
-        let request = store::Request::Read { segment, from, bytes_max: limits::LAG_READ_BYTES };
-        self.ctx.request_replica(replica, StoreWaiter::Lag { number, segment, from }, request);
+        self.finish_lag_measurement(deps.ctx, number, measurement);
     }
 
     pub(crate) fn on_lag_read(
         &mut self,
+        deps: &mut Deps<'_>,
         replica: NodeId,
-        number: u64,
-        (segment, from): (SegmentId, Offset),
+        GroupsIo { number, segment, from }: GroupsIo,
         reply: ReplicaResponse,
     ) {
-        let Some(mut measurement) = self.lags.measurements.remove(&number) else { return };
-        let layout = self.key_layout(segment.range);
-        let Some(row) = measurement.rows.get_mut(measurement.current_row) else {
-            return self.finish_lag_measurement(measurement);
-        };
+        let Some(mut measurement) = self.measurements.remove(&number) else { return };
+        let layout = key_layout(deps.ctx, segment.range);
+        let row = &mut measurement.rows[measurement.current_row];
         let batches = match reply.into_store_reply() {
             store::Reply::Read(batches) => batches,
             _ => Vec::new(),
@@ -267,112 +256,108 @@ impl Node {
             (NextRead::Count(_), Some(_), Some(layout)) => row.count_batches(&batches, layout),
             (NextRead::AppendTime(at), Some(first), _) => {
                 row.oldest = Some(first.header.append_time);
-                self.lags.cache_append_time(segment.range, at, first.header.append_time);
+                self.cache_append_time(segment.range, at, first.header.append_time);
             }
-            (NextRead::Count(_) | NextRead::AppendTime(_), ..) | (NextRead::Done, ..) => {}
+            _ => {}
         }
         if row.scanned_to > before || row.oldest.is_some() && row.next() == NextRead::Done {
             measurement.tried.clear();
         } else {
             measurement.tried.push(replica);
-            if let Some(other) = self.next_read_replica(segment, from, &measurement.tried) {
-                self.lags.measurements.insert(number, measurement);
-                return self.send_lag_read(number, other, segment, from);
+            if let Some(other) = deps.ctx.next_read_replica(segment, from, &measurement.tried) {
+                self.measurements.insert(number, measurement);
+                return send_lag_read(deps.ctx, number, other, segment, from);
             }
             row.abandon();
             measurement.tried.clear();
         }
-        self.lags.measurements.insert(number, measurement);
-        self.continue_lag_reads(number);
+        self.continue_lag_reads(deps, number, measurement);
     }
 
-    fn key_layout(&self, range: RangeId) -> Option<KeyLayout> {
-        let vnode = self.ctx.meta.state_for(range.topic);
-        let topic = vnode.topic(range.topic)?;
-        let span = vnode.range(range)?.span;
-        Some(KeyLayout { span, keyspace: topic.keyspace, hash: topic.key_hash })
-    }
-
-    /// Finishes timed-out measurements with their partial results.
-    pub(super) fn expire_lag_measurements(&mut self) {
-        let now = self.ctx.now;
-        let expired = self.lags.measurements.iter().filter(|(_, measurement)| measurement.deadline <= now);
-        for number in expired.map(|(number, _)| *number).collect::<Vec<_>>() {
-            let Some(mut measurement) = self.lags.measurements.remove(&number) else { continue };
-            if measurement.pending_watermarks > 0 {
-                let positions = self.ctx.committed_positions(&measurement.key.group, measurement.key.topic);
-                measurement.rows = self
-                    .backlog_of(measurement.key.topic, &positions)
-                    .into_iter()
-                    .map(RangeRow::new)
-                    .collect();
-                measurement.timed_out = true;
-            }
-            self.finish_lag_measurement(measurement);
-        }
-    }
-
-    fn finish_lag_measurement(&mut self, measurement: Measurement) {
+    fn finish_lag_measurement(&mut self, ctx: &mut Context, number: u64, measurement: Measurement) {
+        ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
         let Measurement { key, requester, commit_rate, unknown_watermarks, timed_out, mut rows, .. } =
             measurement;
         rows.sort_unstable_by_key(|row| row.backlog.range);
         let records = rows.iter().map(RangeRow::records).sum();
         let oldest = rows.iter().filter_map(|row| row.oldest).min();
-        let commit_rate = commit_rate.or_else(|| self.commit_rate_of(&key));
+        let commit_rate = commit_rate.or_else(|| self.commit_rate_of(ctx, &key));
         let ranges: Vec<RangeLag> =
-            rows.iter().map(|row| self.range_lag(&key, row, records, commit_rate)).collect();
+            rows.iter().map(|row| range_lag(ctx, &key, row, records, commit_rate)).collect();
         let mut lag = GroupLag {
             records,
             exact: !timed_out && unknown_watermarks.is_empty() && rows.iter().all(RangeRow::is_exact),
-            oldest_ms: oldest.map(|at| self.ctx.wall.0.saturating_sub(at.0)),
+            oldest_ms: oldest.map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
             commit_rate,
             retention_headroom_ms: ranges.iter().filter_map(|range| range.retention_headroom_ms).min(),
             ranges,
             more: false,
         };
         match requester {
-            LagRequester::Client { id, from_range, max } => {
+            LagRequester::Client { id, from_range, page_size } => {
                 lag.ranges.retain(|range| range.range >= from_range);
-                let page_size = crate::admin::inspect::page_size(max);
                 lag.more = lag.ranges.len() > page_size;
                 lag.ranges.truncate(page_size);
-                self.ctx.reply(id, Reply::GroupLag(Box::new(lag)));
+                ctx.reply(id, Reply::Ok(Payload::GroupLag(lag)));
             }
             LagRequester::Explain(_) | LagRequester::ExplainForPeer(..) => {
-                self.finish_group_explanation(requester, &key, &lag)
+                ctx.emit(InternalEvent::LagMeasured { requester, key, lag: Box::new(lag) });
             }
-            LagRequester::Sweep => self.on_sweep_lag_measured(&key, lag),
+            LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag),
         }
     }
 
-    fn range_lag(&self, key: &GroupKey, row: &RangeRow, total: u64, commit_rate: Option<u64>) -> RangeLag {
-        let id = RangeId { topic: key.topic, seq: row.backlog.range };
-        let records = row.records();
-        // Assume that the group's commit rate is split across ranges in proportion to their backlog.
-        let prorate =
-            |commit_rate: u64| u128::from(commit_rate) * u128::from(records) / u128::from(total.max(1));
-        let commit_rate =
-            commit_rate.map(|commit_rate| u64::try_from(prorate(commit_rate)).unwrap_or(u64::MAX));
-        let reader = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
-        let segments: Vec<_> =
-            self.ctx.meta.state_for(key.topic).segments_of(id).map(|(_, segment)| segment).collect();
-        let retention = self.unread_retention(key.topic);
-        let retention_headroom_ms = (records > 0)
-            .then(|| {
-                retention_headroom::retention_headroom_ms(
-                    segments.iter().copied(),
-                    reader,
-                    retention,
-                    self.ctx.wall,
-                )
-            })
-            .flatten();
-        RangeLag {
-            range: row.backlog.range.0,
-            records,
-            exact: row.is_exact(),
-            oldest_ms: row.oldest.map(|at| self.ctx.wall.0.saturating_sub(at.0)),
-            retention_headroom_ms,
+    /// Finishes a measurement with its partial result.
+    pub(crate) fn on_measurement_timeout(&mut self, deps: &mut Deps<'_>, number: u64) {
+        let mut measurement = self.measurements.remove(&number).expect("its timer ends with it");
+        if measurement.pending_watermarks > 0 {
+            measurement.rows = rows_of(deps.ctx, deps.writer, deps.reader, &measurement.key);
+            measurement.timed_out = true;
         }
+        self.finish_lag_measurement(deps.ctx, number, measurement);
     }
+}
+
+fn send_lag_read(ctx: &mut Context, number: u64, replica: NodeId, segment: SegmentId, from: Offset) {
+    let request = store::Request::Read { segment, from, bytes_max: limits::LAG_READ_BYTES };
+    ctx.request_replica(replica, GroupsIo { number, segment, from }, request);
+}
+
+fn key_layout(ctx: &Context, range: RangeId) -> Option<KeyLayout> {
+    let vnode = ctx.meta.state_for(range.topic);
+    let topic = vnode.topic(range.topic)?;
+    let span = vnode.range(range)?.span;
+    Some(KeyLayout { span, keyspace: topic.keyspace, hash: topic.key_hash })
+}
+
+fn range_lag(
+    ctx: &Context,
+    key: &GroupKey,
+    row: &RangeRow,
+    total: u64,
+    commit_rate: Option<u64>,
+) -> RangeLag {
+    let id = RangeId { topic: key.topic, seq: row.backlog.range };
+    let records = row.records();
+    // Assume that the group's commit rate is split across ranges in proportion to their backlog.
+    let prorate = |commit_rate: u64| u128::from(commit_rate) * u128::from(records) / u128::from(total.max(1));
+    let commit_rate = commit_rate.map(|commit_rate| u64::try_from(prorate(commit_rate)).unwrap_or(u64::MAX));
+    let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
+    let segments: Vec<_> =
+        ctx.meta.state_for(key.topic).segments_of(id).map(|(_, segment)| segment).collect();
+    let bounds = ctx.meta.retention_bounds(&ctx.rt.config, key.topic);
+    let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.bytes_max };
+    let headroom = || retention_headroom_ms(segments.iter().copied(), consumer, retention, ctx.rt.wall);
+    RangeLag {
+        range: row.backlog.range.0,
+        records,
+        exact: row.is_exact(),
+        oldest_ms: row.oldest.map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
+        retention_headroom_ms: (records > 0).then(headroom).flatten(),
+    }
+}
+
+fn rows_of(ctx: &Context, writer: &Writer, reader: &Reader, key: &GroupKey) -> Vec<RangeRow> {
+    let positions = ctx.meta.committed_positions(&key.group, key.topic);
+    backlog_of(ctx, writer, reader, key.topic, &positions).into_iter().map(RangeRow::new).collect()
 }

@@ -8,13 +8,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use types::{GroupName, Instant, TopicId, VnodeId};
+use peer::message::group::GroupKey;
+use types::{GroupName, TopicId, VnodeId};
 use wire::response::GroupLag;
 
-use super::LagRequester;
-use crate::groups::GroupKey;
-use crate::metadata::CLUSTER;
-use crate::node::Node;
+use super::backlog::RangeBacklog;
+use super::{LagTracker, backlog_of, committed_record_count, estimate_lag};
+use crate::context::Context;
+use crate::groups::Deps;
+use crate::groups::coordinator::Coordinator;
+use crate::read::Reader;
+use crate::runtime::scan::{Scan, Visit};
+use crate::runtime::tags::groups::{GroupsTimer, LagRequester};
+use crate::write::Writer;
 
 /// Maximum number of groups scanned per step.
 const GROUPS_PER_STEP: usize = 64;
@@ -42,25 +48,12 @@ pub struct LaggingGroup {
 
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    due: Option<Instant>,
-    phase: Phase,
-    /// Earliest time for the next step, so that unrelated events do not speed up the scan.
-    pause_until: Instant,
+    scan: Scan<(VnodeId, (TopicId, GroupName))>,
+    /// Whether the scan has finished, and the top groups are being measured one by one.
+    is_measuring: bool,
     top: BTreeSet<(u64, GroupKey)>,
     others: (usize, u64),
     results: Vec<LaggingGroup>,
-}
-
-#[derive(Debug, Default)]
-enum Phase {
-    #[default]
-    Idle,
-    /// Scanning the groups of `vnode` that sort after `after`.
-    Scanning { vnode: VnodeId, after: Option<(TopicId, GroupName)> },
-    /// Waiting for the measurement of one top group.
-    Measuring,
-    /// The next top group can be measured.
-    ReadyToMeasure,
 }
 
 impl Sweep {
@@ -74,126 +67,96 @@ impl Sweep {
     }
 }
 
-impl Node {
-    pub(super) fn next_lag_sweep(&self) -> Option<Instant> {
-        match self.lags.sweep.phase {
-            Phase::Idle => self.lags.sweep.due,
-            Phase::Scanning { .. } if self.lags.sweep.pause_until > self.ctx.now => {
-                Some(self.lags.sweep.pause_until)
-            }
-            Phase::Scanning { .. } | Phase::ReadyToMeasure => Some(self.ctx.now.plus(STEP_INTERVAL)),
-            Phase::Measuring => None,
-        }
-    }
-
-    pub(super) fn tick_lag_sweep(&mut self) {
-        if !self.is_serving() {
+impl LagTracker {
+    pub(crate) fn tick_lag_sweep(&mut self, deps: &mut Deps<'_>, coordinator: &Coordinator) {
+        if !deps.ctx.rt.is_serving() {
             return;
         }
-        let (now, every) = (self.ctx.now, self.ctx.config.lag.interval);
-        let due = *self.lags.sweep.due.get_or_insert(now.plus(every));
-        match &self.lags.sweep.phase {
-            Phase::Idle if due <= now => {
-                self.lags.sweep = Sweep { due: Some(now.plus(every)), ..Sweep::default() };
-                self.sweep_next_vnode_for_lag(None);
+        if self.sweep.is_measuring {
+            return self.measure_next_lagging_group(deps);
+        }
+        deps.ctx.rt.after(STEP_INTERVAL, GroupsTimer::LagSweep);
+        let meta = &deps.ctx.meta;
+        let groups_after = |after| {
+            meta.rows_after(
+                after,
+                |vnode| meta.leads(vnode),
+                |state, after| {
+                    // One more than a step can visit, so that it never runs on into the next vnode too early.
+                    let groups = state.groups_after(after.as_ref()).take(GROUPS_PER_STEP + 1);
+                    groups.map(|(topic, group)| ((topic, group.clone()), ())).collect::<Vec<_>>().into_iter()
+                },
+            )
+        };
+        let (mut scan, mut budget) = (std::mem::take(&mut self.sweep.scan), RANGES_PER_STEP);
+        let is_done = scan.step(&mut budget, groups_after, |(_, (topic, group)), ()| {
+            let backlog = backlog_of(
+                deps.ctx,
+                deps.writer,
+                deps.reader,
+                topic,
+                meta.state_for(topic).positions(topic, &group),
+            );
+            let (key, records) =
+                (GroupKey { topic, group }, backlog.iter().map(RangeBacklog::upper_bound).sum());
+            if coordinator.has_members(&key) {
+                self.sample_commit_rate(deps.ctx, &key);
             }
-            Phase::Scanning { vnode, after } if self.lags.sweep.pause_until <= now => {
-                let (vnode, after) = (*vnode, after.clone());
-                self.sweep_groups_for_lag(vnode, after);
-            }
-            Phase::ReadyToMeasure => self.measure_next_lagging_group(),
-            Phase::Idle | Phase::Scanning { .. } | Phase::Measuring => {}
+            self.sweep.add(key, records, deps.ctx.rt.config.lag.groups_max);
+            Visit::Cost(backlog.len().max(RANGES_PER_STEP.div_ceil(GROUPS_PER_STEP)))
+        });
+        self.sweep.scan = scan;
+        if is_done {
+            self.finish_lag_scan(deps.ctx, deps.writer, deps.reader, coordinator);
         }
     }
 
-    fn sweep_next_vnode_for_lag(&mut self, after: Option<VnodeId>) {
-        let led = self.ctx.meta.led_groups().filter(|group| *group != CLUSTER);
-        match led.filter(|vnode| after.is_none_or(|after| *vnode > after)).min() {
-            Some(vnode) => self.lags.sweep.phase = Phase::Scanning { vnode, after: None },
-            None => self.finish_lag_scan(),
-        }
-    }
-
-    fn sweep_groups_for_lag(&mut self, vnode: VnodeId, after: Option<(TopicId, GroupName)>) {
-        let state = self.ctx.meta.vnode_state(vnode);
-        let keys = self.ctx.meta.leads(vnode).then(|| state.groups_after(after.as_ref()));
-        let keys: Vec<GroupKey> = keys
-            .into_iter()
-            .flatten()
-            .map(|(topic, group)| GroupKey { topic, group: group.clone() })
-            .take(GROUPS_PER_STEP)
-            .collect();
-        let is_last = keys.len() < GROUPS_PER_STEP;
-        let (mut ranges, mut last_scanned) = (0, after);
-        for key in keys {
-            if ranges >= RANGES_PER_STEP {
-                return self.pause_lag_sweep(vnode, last_scanned);
-            }
-            let backlog = self.backlog_of(key.topic, &self.ctx.committed_positions(&key.group, key.topic));
-            ranges += backlog.len();
-            let records = backlog.iter().map(super::backlog::RangeBacklog::upper_bound).sum();
-            last_scanned = Some((key.topic, key.group.clone()));
-            if self.groups.has_members(&key) {
-                self.sample_commit_rate(&key);
-            }
-            self.lags.sweep.add(key, records, self.ctx.config.lag.groups_max);
-        }
-        match is_last {
-            true => self.sweep_next_vnode_for_lag(Some(vnode)),
-            false => self.pause_lag_sweep(vnode, last_scanned),
-        }
-    }
-
-    fn pause_lag_sweep(&mut self, vnode: VnodeId, after: Option<(TopicId, GroupName)>) {
-        self.lags.sweep.phase = Phase::Scanning { vnode, after };
-        self.lags.sweep.pause_until = self.ctx.now.plus(STEP_INTERVAL);
-    }
-
-    fn sample_commit_rate(&mut self, key: &GroupKey) {
-        let progress = self.committed_record_count(key);
-        self.lags.commit_rates.sample(key, self.ctx.now, progress);
+    fn sample_commit_rate(&mut self, ctx: &Context, key: &GroupKey) {
+        let progress = committed_record_count(ctx, key);
+        self.commit_rates.sample(key, ctx.rt.now, progress);
     }
 
     /// Ends the scan and prepares to measure the top groups one by one.
-    fn finish_lag_scan(&mut self) {
+    fn finish_lag_scan(
+        &mut self,
+        ctx: &Context,
+        writer: &Writer,
+        reader: &Reader,
+        coordinator: &Coordinator,
+    ) {
         // The scan misses groups that have members but have never committed.
-        let has_no_commit = |key: &GroupKey| self.ctx.committed_positions(&key.group, key.topic).is_empty();
+        let has_no_commit = |key: &GroupKey| ctx.meta.committed_positions(&key.group, key.topic).is_empty();
         let uncommitted: Vec<GroupKey> =
-            self.groups.with_members().filter(has_no_commit).take(GROUPS_PER_STEP).collect();
+            coordinator.with_members().filter(has_no_commit).take(GROUPS_PER_STEP).collect();
         for key in uncommitted {
-            let (records, _) = self.lag(key.topic, &[]);
-            self.lags.sweep.add(key, records, self.ctx.config.lag.groups_max);
+            let (records, _) = estimate_lag(ctx, writer, reader, key.topic, &[]);
+            self.sweep.add(key, records, ctx.rt.config.lag.groups_max);
         }
-        let top: BTreeSet<GroupKey> = self.lags.sweep.top.iter().map(|(_, key)| key.clone()).collect();
-        let groups = &self.groups;
-        self.lags.commit_rates.retain(|key| top.contains(key) || groups.has_members(key));
-        top.iter().for_each(|key| self.sample_commit_rate(key));
-        self.lags.sweep.phase = Phase::ReadyToMeasure;
+        let top: BTreeSet<GroupKey> = self.sweep.top.iter().map(|(_, key)| key.clone()).collect();
+        self.commit_rates.retain(|key| top.contains(key) || coordinator.has_members(key));
+        top.iter().for_each(|key| self.sample_commit_rate(ctx, key));
+        self.sweep.is_measuring = true;
     }
 
-    fn measure_next_lagging_group(&mut self) {
-        while let Some((_, key)) = self.lags.sweep.top.pop_last() {
-            if self.ctx.meta.state_for(key.topic).topic(key.topic).is_none() {
+    fn measure_next_lagging_group(&mut self, deps: &mut Deps<'_>) {
+        while let Some((_, key)) = self.sweep.top.pop_last() {
+            if deps.ctx.meta.state_for(key.topic).topic(key.topic).is_none() {
                 continue;
             }
-            self.lags.sweep.phase = Phase::Measuring;
-            if self.measure_lag(key, LagRequester::Sweep, None).is_ok() {
+            if self.measure_lag(deps, key, LagRequester::Sweep, None).is_ok() {
                 return;
             }
         }
-        let Sweep { results, others, .. } = std::mem::take(&mut self.lags.sweep);
-        self.lags.published = Arc::new(GroupLags { groups: results, others });
-        self.lags.sweep.due = Some(self.ctx.now.plus(self.ctx.config.lag.interval));
+        let Sweep { results, others, .. } = std::mem::take(&mut self.sweep);
+        self.published = Arc::new(GroupLags { groups: results, others });
+        deps.ctx.rt.after(deps.ctx.rt.config.lag.interval, GroupsTimer::LagSweep);
     }
 
-    pub(super) fn on_sweep_lag_measured(&mut self, key: &GroupKey, lag: GroupLag) {
-        if !matches!(self.lags.sweep.phase, Phase::Measuring) {
-            return;
-        }
+    pub(super) fn on_sweep_lag_measured(&mut self, ctx: &mut Context, key: &GroupKey, lag: GroupLag) {
         let group = types::name::escape(key.group.as_bytes());
         let lag = GroupLag { ranges: Vec::new(), ..lag };
-        let topic = self.topic_display_name(key.topic);
-        self.lags.sweep.results.push(LaggingGroup { topic, group, lag });
-        self.lags.sweep.phase = Phase::ReadyToMeasure;
+        let topic = ctx.meta.topic_display_name(key.topic);
+        self.sweep.results.push(LaggingGroup { topic, group, lag });
+        ctx.rt.timers.set(GroupsTimer::LagSweep, ctx.rt.now);
     }
 }

@@ -23,8 +23,8 @@ use std::collections::BTreeMap;
 
 use types::{Instant, KeySpan, Position, RangeSeq, limits};
 
-use super::meter::Rate;
 use crate::api::maintenance_config::{AutoSplitConfig, SplitLimit};
+use crate::write::Rate;
 
 /// A range becomes hot at this utilization.
 pub(super) const SPLIT_AT: u64 = 1000;

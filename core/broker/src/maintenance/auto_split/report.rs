@@ -9,15 +9,14 @@ use std::time::Duration;
 use metadata::vnode::RangeState;
 use peer::Message;
 use peer::message::load::Load;
-use types::record::RecordScanner;
-use types::{Instant, NodeId, Position, RangeId, RangeSeq, limits};
+use types::{Instant, NodeId, Position, RangeSeq, limits};
 
 use super::decide::load_of;
-use super::meter::Rate;
-use super::{AutoSplitter, is_enabled_for};
+use super::{AutoSplitter, is_enabled_for, is_in_use};
 use crate::api::action::Action;
-use crate::node::Node;
-use crate::write::range_writer::WriterState;
+use crate::context::Context;
+use crate::runtime::tags::maintenance::MaintenanceTimer;
+use crate::write::{Rate, Writer};
 
 /// How long a report is used for decisions.
 const REPORT_TTL: Duration = Duration::from_secs(30);
@@ -45,87 +44,71 @@ impl AutoSplitter {
     pub(super) fn evict_stale_loads(&mut self, now: Instant) {
         self.loads.retain(|_, load| now.since(load.at) < EVICT_AFTER);
     }
-}
 
-impl Node {
-    /// Samples the key of the record at `index` in a batch.
-    pub(crate) fn sample_record_key(&mut self, id: RangeId, index: usize, records: &[u8]) {
-        let Some(topic) = self.ctx.meta.state_for(id.topic).topic(id.topic) else { return };
-        let Some(Ok(record)) = RecordScanner::new(records).nth(index) else { return };
-        let position = record.key.map(|key| topic.keyspace.position(topic.key_hash, key));
-        if let Some(range) = self.ranges.get_mut(&id) {
-            range.meter.record_sample(position);
-        }
-    }
-
-    /// Reports the load of this primary's ranges, if a report is due.
-    pub(super) fn report_loads(&mut self) {
-        let (now, every) = (self.ctx.now, self.ctx.config.auto_split.report_interval);
-        let (next, last) = *self.auto_split.report.get_or_insert((now.plus(every), now));
-        if next > now {
+    /// Reports the load of this primary's ranges.
+    pub(crate) fn report_loads(&mut self, ctx: &mut Context, writer: &mut Writer) {
+        ctx.rt.after(ctx.rt.config.auto_split.report_interval, MaintenanceTimer::LoadReport);
+        if !is_in_use(ctx) {
             return;
         }
-        self.auto_split.report = Some((now.plus(every), now));
-        for (leader, loads) in self.loads_since(last) {
-            if leader == self.ctx.config.node {
-                self.on_load_report(loads);
+        let last = std::mem::replace(&mut self.reported_at, ctx.rt.now);
+        for (leader, loads) in loads_since(ctx, writer, last) {
+            if leader == ctx.rt.config.node {
+                self.on_load_report(ctx, loads);
                 continue;
             }
             for loads in loads.chunks(limits::LOADS_PER_MESSAGE_MAX).take(limits::LOADS_MESSAGES_MAX) {
-                self.ctx.out.push(Action::Send { to: leader, message: Message::Loads(loads.to_vec()) });
+                ctx.rt.out.push(Action::Send { to: leader, message: Message::Loads(loads.to_vec()) });
             }
         }
-    }
-
-    /// Range loads grouped by vnode leader, highest first.
-    fn loads_since(&mut self, last: Instant) -> BTreeMap<NodeId, Vec<Load>> {
-        let (meta, config) = (&self.ctx.meta, &self.ctx.config.auto_split);
-        let elapsed = self.ctx.now.since(last);
-        let mut loads: BTreeMap<NodeId, Vec<Load>> = BTreeMap::new();
-        for (id, range) in &mut self.ranges {
-            let WriterState::Open(_) = range.state else { continue };
-            let before = std::mem::take(&mut range.meter.rate);
-            let rate = range.meter.finish_interval(elapsed);
-            let is_quiet = before == Rate::default() && rate == before;
-            // An active root range has no sibling, so the metadata lookup can be skipped.
-            if is_quiet
-                && (id.seq == RangeSeq(0)
-                    || meta.state_for(id.topic).active_ranges_of(id.topic).nth(1).is_none())
-            {
-                continue;
-            }
-            let entry = meta.state_for(id.topic).topic(id.topic);
-            if !entry.is_some_and(|entry| is_enabled_for(meta.cluster(), config, entry)) {
-                continue;
-            }
-            let Some(leader) = meta.owner_of(id.topic).and_then(|vnode| meta.leader(vnode)) else { continue };
-            let include_keys = load_of(config, rate) >= KEY_SAMPLES_LOAD_MIN;
-            loads.entry(leader).or_default().push(Load {
-                range: *id,
-                records: rate.records,
-                bytes: rate.bytes,
-                keyless: range.meter.keyless(),
-                keys: if include_keys { range.meter.keys() } else { Vec::new() },
-            });
-        }
-        for loads in loads.values_mut() {
-            // Truncation then drops the quietest ranges, which is safe because unknown ranges are not merged.
-            loads.sort_by_key(|load| std::cmp::Reverse((load.records, load.bytes)));
-        }
-        loads
     }
 
     /// Stores the reports for active ranges whose vnode this node leads.
-    pub(crate) fn on_load_report(&mut self, loads: Vec<Load>) {
-        let at = self.ctx.now;
+    pub(crate) fn on_load_report(&mut self, ctx: &Context, loads: Vec<Load>) {
+        let at = ctx.rt.now;
         for Load { range, records, bytes, keyless, keys } in loads {
-            let meta = &self.ctx.meta;
+            let meta = &ctx.meta;
             let leads = meta.owner_of(range.topic).is_some_and(|vnode| meta.leads(vnode));
             let state = meta.state_for(range.topic).range(range).map(|range| range.state);
             if leads && state == Some(RangeState::Active) {
                 let rate = Rate { records, bytes };
-                self.auto_split.loads.insert(range, ReportedLoad { rate, keys, keyless, at });
+                self.loads.insert(range, ReportedLoad { rate, keys, keyless, at });
             }
         }
     }
+}
+
+/// Range loads grouped by vnode leader, highest first.
+fn loads_since(ctx: &Context, writer: &mut Writer, last: Instant) -> BTreeMap<NodeId, Vec<Load>> {
+    let (meta, config) = (&ctx.meta, &ctx.rt.config.auto_split);
+    let elapsed = ctx.rt.now.since(last);
+    let mut loads: BTreeMap<NodeId, Vec<Load>> = BTreeMap::new();
+    for (id, meter) in writer.open_meters() {
+        let before = std::mem::take(&mut meter.rate);
+        let rate = meter.finish_interval(elapsed);
+        let is_quiet = before == Rate::default() && rate == before;
+        // An active root range has no sibling, so the metadata lookup can be skipped.
+        if is_quiet
+            && (id.seq == RangeSeq(0) || meta.state_for(id.topic).active_ranges_of(id.topic).nth(1).is_none())
+        {
+            continue;
+        }
+        if !is_enabled_for(ctx, id.topic) {
+            continue;
+        }
+        let Some(leader) = meta.owner_of(id.topic).and_then(|vnode| meta.leader(vnode)) else { continue };
+        let include_keys = load_of(config, rate) >= KEY_SAMPLES_LOAD_MIN;
+        loads.entry(leader).or_default().push(Load {
+            range: id,
+            records: rate.records,
+            bytes: rate.bytes,
+            keyless: meter.keyless(),
+            keys: if include_keys { meter.keys() } else { Vec::new() },
+        });
+    }
+    for loads in loads.values_mut() {
+        // Truncation then drops the quietest ranges, which is safe because unknown ranges are not merged.
+        loads.sort_by_key(|load| std::cmp::Reverse((load.records, load.bytes)));
+    }
+    loads
 }

@@ -3,11 +3,11 @@
 
 use types::RangeId;
 
-use super::attribute_stored_bytes;
-use super::decide::{self, Leaf, Topic};
-use super::meter::Rate;
+use super::decide::{self, Topic};
+use super::{is_enabled_for, leaves_of};
 use crate::api::maintenance_config::SplitLimit;
-use crate::node::Node;
+use crate::context::Context;
+use crate::write::{Rate, Writer};
 
 /// How a range compares with the split threshold. Utilization is in thousandths of the threshold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,42 +22,29 @@ pub(crate) enum SplitStatus {
     Limited(u64, SplitLimit),
 }
 
-impl Node {
-    /// The range's write rate and status, or `None` if it has no open segment on this node.
-    pub(crate) fn auto_split_status(&self, id: RangeId) -> Option<(Rate, SplitStatus)> {
-        let config = &self.ctx.config.auto_split;
-        let writer = self.ranges.get(&id).filter(|range| range.open_end().is_some())?;
-        let vnode = self.ctx.meta.state_for(id.topic);
-        let (topic, range) = (vnode.topic(id.topic)?, vnode.range(id)?);
-        let rate = writer.meter.rate;
-        if !super::is_enabled_for(self.ctx.meta.cluster(), config, topic) {
-            return Some((rate, SplitStatus::Off { by_policy: config.enabled }));
-        }
-        let mut leaves: Vec<Leaf> = vnode
-            .active_ranges_of(id.topic)
-            .map(|(id, range)| Leaf {
-                seq: id.seq,
-                span: range.span,
-                rate: None,
-                keys: Default::default(),
-                stored_bytes: 0,
-                may_merge: range.load_splits > 0,
-            })
-            .collect();
-        attribute_stored_bytes(vnode, id.topic, &mut leaves);
-        let index = leaves.iter().position(|leaf| leaf.span == range.span)?;
-        leaves[index].keys = (writer.meter.keys(), writer.meter.keyless());
-        let usage = decide::utilization(config, rate, leaves[index].stored_bytes);
-        let status = if usage < decide::SPLIT_AT {
-            SplitStatus::Below(usage)
-        } else {
-            let ranges_in_cluster = self.ctx.meta.vnodes().map(metadata::vnode::Vnode::leaf_count).sum();
-            let topic = Topic { leaves: &leaves, ranges_ever: topic.next_range_seq.0, ranges_in_cluster };
-            match decide::plan_split(config, &topic, &leaves[index]) {
-                Ok(_) => SplitStatus::Above(usage),
-                Err(limit) => SplitStatus::Limited(usage, limit),
-            }
-        };
-        Some((rate, status))
+/// The range's write rate and status, or `None` if it has no open segment on this node.
+pub(crate) fn auto_split_status(ctx: &Context, writer: &Writer, id: RangeId) -> Option<(Rate, SplitStatus)> {
+    let config = &ctx.rt.config.auto_split;
+    let meter = writer.open_meter(id)?;
+    let vnode = ctx.meta.state_for(id.topic);
+    let (topic, range) = (vnode.topic(id.topic)?, vnode.range(id)?);
+    let rate = meter.rate;
+    if !is_enabled_for(ctx, id.topic) {
+        return Some((rate, SplitStatus::Off { by_policy: config.enabled }));
     }
+    let mut leaves = leaves_of(vnode, id.topic);
+    let index = leaves.iter().position(|leaf| leaf.span == range.span)?;
+    leaves[index].keys = (meter.keys(), meter.keyless());
+    let usage = decide::utilization(config, rate, leaves[index].stored_bytes);
+    let status = if usage < decide::SPLIT_AT {
+        SplitStatus::Below(usage)
+    } else {
+        let ranges_in_cluster = ctx.meta.vnodes().map(metadata::vnode::Vnode::leaf_count).sum();
+        let topic = Topic { leaves: &leaves, ranges_ever: topic.next_range_seq.0, ranges_in_cluster };
+        match decide::plan_split(config, &topic, &leaves[index]) {
+            Ok(_) => SplitStatus::Above(usage),
+            Err(limit) => SplitStatus::Limited(usage, limit),
+        }
+    };
+    Some((rate, status))
 }

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use types::{Instant, KeySpan, Position, RangeSeq};
 
 use super::decide::{Change, History, Leaf, Topic, load_of};
-use super::meter::Rate;
 use crate::api::maintenance_config::{AutoSplitConfig, SplitLimit};
+use crate::write::Rate;
 
 const SLOTS: u64 = 32;
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);

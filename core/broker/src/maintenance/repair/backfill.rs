@@ -4,17 +4,17 @@
 //! batch's offset against its own end.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use replication::sealing::BackfillResult;
 use storage::format::batch::Batch;
-use storage::store::{self, Error, Reply};
+use storage::store::{Error, Reply, Request};
 use types::{Epoch, NodeId, Offset, SegmentId};
 
-use super::RequestPurpose;
 use super::failover::replica_status;
-use crate::node::Node;
-use crate::replica::ReplicaResponse;
+use super::rate_limit::RateLimit;
+use crate::context::Context;
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::maintenance::{BackfillStep, FailoverStep, RepairIo, RepairStep};
 
 /// Maximum size of one read. A single batch may exceed it.
 pub(super) const READ_BYTES: usize = 512 * 1024;
@@ -27,9 +27,9 @@ const RESYNCS_MAX: u32 = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BackfillPurpose {
     /// A failover seal.
-    Seal { job: u64, round: u32 },
+    Seal { job: u64, round: u32, number: u64 },
     /// The repair of a sealed segment's replica.
-    Repair { job: u64 },
+    Repair,
 }
 
 /// A backfill in progress.
@@ -85,129 +85,109 @@ impl Backfill {
         self.throttled
     }
 
-    /// Whether this is background traffic. Failover is urgent; repair is not.
-    fn is_bulk(&self) -> bool {
-        matches!(self.purpose, BackfillPurpose::Repair { .. })
-    }
-}
-
-impl Node {
-    pub(super) fn start_backfill(&mut self, backfill: Backfill) {
-        let id = self.repair.allocate_id();
-        self.repair.backfills.insert(id, backfill);
-        self.send_backfill_appends(id);
+    pub(super) fn target(&self) -> NodeId {
+        self.to
     }
 
-    /// Sends buffered batches up to the in-flight limit, and advances once all are acknowledged.
-    fn send_backfill_appends(&mut self, id: u64) {
-        let Some(backfill) = self.repair.backfills.get_mut(&id) else { return };
-        let (segment, epoch, to, bulk) = (backfill.segment, backfill.epoch, backfill.to, backfill.is_bulk());
-        if backfill.failure.is_some() || backfill.resync.is_some() {
-            backfill.buffered.clear();
+    fn tag(&self, step: BackfillStep) -> RepairIo {
+        let segment = self.segment;
+        match self.purpose {
+            BackfillPurpose::Seal { job, round, number } => {
+                RepairIo::Failover { segment, job, round, step: FailoverStep::Backfill(number, step) }
+            }
+            BackfillPurpose::Repair => RepairIo::Job(segment, RepairStep::Backfill(step)),
         }
-        let mut batches = Vec::new();
-        while backfill.in_flight < APPENDS_MAX
-            && let Some(batch) = backfill.buffered.pop_front()
-        {
-            backfill.in_flight += 1;
-            batches.push(batch);
-        }
-        let has_pending = backfill.in_flight > 0 || !backfill.buffered.is_empty();
-        for batch in batches {
-            let purpose = RequestPurpose::BackfillAppend { backfill: id, end: batch.header.end_offset() };
-            self.send_repair_request(
-                to,
-                purpose,
-                bulk,
-                store::Request::Append { segment, epoch, batches: vec![batch] },
+    }
+
+    /// Reads more records, or inspects the target once it has them all. Nothing may be in flight.
+    pub(super) fn advance(&mut self, ctx: &mut Context, limit: Option<&RateLimit>) {
+        let segment = self.segment;
+        if self.next_offset >= self.end {
+            return ctx.request_replica(
+                self.to,
+                self.tag(BackfillStep::Inspect),
+                Request::Inspect { segment },
             );
         }
-        if !has_pending {
-            self.advance_backfill(id);
+        self.throttled = limit.is_some_and(|limit| !limit.admits(ctx));
+        if !self.throttled {
+            let request = Request::Read { segment, from: self.next_offset, bytes_max: READ_BYTES };
+            ctx.request_replica(self.from, self.tag(BackfillStep::Read), request);
         }
     }
 
-    /// Reads more records or finishes. Called when nothing is in flight.
-    fn advance_backfill(&mut self, id: u64) {
-        let now = self.ctx.now;
-        let Some(backfill) = self.repair.backfills.get_mut(&id) else { return };
-        if let Some(failure) = backfill.failure {
-            return self.finish_backfill(id, failure);
-        }
-        if let Some(at) = backfill.resync.take() {
-            backfill.resyncs += 1;
-            backfill.next_offset = at;
-            if backfill.resyncs > RESYNCS_MAX {
-                return self.finish_backfill(id, BackfillResult::TargetFailed);
+    /// Returns the result once the backfill has ended. No request is in flight then.
+    pub(super) fn on_reply(
+        &mut self,
+        ctx: &mut Context,
+        mut limit: Option<&mut RateLimit>,
+        step: BackfillStep,
+        reply: ReplicaResponse,
+    ) -> Option<BackfillResult> {
+        match (step, reply) {
+            (BackfillStep::Read, ReplicaResponse::Store(Reply::Read(batches))) => {
+                self.buffer(batches);
+                if let Some(limit) = &mut limit {
+                    limit.charge(ctx, self.buffered.iter().map(|batch| batch.header.frame_len()).sum());
+                }
             }
+            (BackfillStep::Read, _) => return Some(BackfillResult::SourceFailed),
+            (BackfillStep::Append { end }, reply) => self.on_appended(end, reply),
+            (BackfillStep::Inspect, ReplicaResponse::Store(Reply::Inspected(extent))) => {
+                return Some(BackfillResult::Complete(replica_status(&extent)));
+            }
+            (BackfillStep::Inspect, _) => return Some(BackfillResult::TargetFailed),
         }
-        let (segment, bulk) = (backfill.segment, backfill.is_bulk());
-        if backfill.next_offset >= backfill.end {
-            let (to, purpose) = (backfill.to, RequestPurpose::BackfillInspect { backfill: id });
-            return self.send_repair_request(to, purpose, bulk, store::Request::Inspect { segment });
+        self.send_appends(ctx);
+        if self.in_flight > 0 {
+            return None;
         }
-        backfill.throttled = bulk && self.repair.throttled_until > now;
-        if backfill.throttled {
-            return;
+        if let Some(at) = self.resync.take() {
+            (self.next_offset, self.resyncs) = (at, self.resyncs + 1);
         }
-        let (from, at) = (backfill.from, backfill.next_offset);
-        let request = store::Request::Read { segment, from: at, bytes_max: READ_BYTES };
-        self.send_repair_request(from, RequestPurpose::BackfillRead { backfill: id }, bulk, request);
+        let failure = self.failure.or((self.resyncs > RESYNCS_MAX).then_some(BackfillResult::TargetFailed));
+        if failure.is_none() {
+            self.advance(ctx, limit.as_deref());
+        }
+        failure
     }
 
-    pub(super) fn resume_throttled_backfills(&mut self) {
-        let throttled = self.repair.backfills.iter().filter(|(_, backfill)| backfill.throttled);
-        for id in throttled.map(|(id, _)| *id).collect::<Vec<_>>() {
-            if self.repair.throttled_until <= self.ctx.now {
-                self.advance_backfill(id);
-            }
-        }
-    }
-
-    pub(super) fn on_backfill_read(&mut self, id: u64, reply: ReplicaResponse) {
-        let Some(backfill) = self.repair.backfills.get_mut(&id) else { return };
-        let batches = match reply {
-            ReplicaResponse::Store(Reply::Read(batches)) => batches,
-            ReplicaResponse::Store(_) | ReplicaResponse::Unreachable | ReplicaResponse::NoReply => {
-                return self.finish_backfill(id, BackfillResult::SourceFailed);
-            }
-        };
-        let mut bytes = 0;
+    fn buffer(&mut self, batches: Vec<Batch>) {
         for batch in batches {
-            let (first, end) = (batch.header.base_offset, batch.header.end_offset());
-            if first != backfill.next_offset || end > backfill.end {
+            if batch.header.base_offset != self.next_offset || batch.header.end_offset() > self.end {
                 break;
             }
-            backfill.next_offset = end;
-            bytes += batch.header.frame_len();
-            backfill.buffered.push_back(batch);
+            self.next_offset = batch.header.end_offset();
+            self.buffered.push_back(batch);
         }
-        if backfill.buffered.is_empty() {
+        if self.buffered.is_empty() {
             // The source's batch boundaries do not match the expected offsets.
-            return self.finish_backfill(id, BackfillResult::SourceFailed);
+            self.failure = Some(BackfillResult::SourceFailed);
         }
-        if backfill.is_bulk() {
-            self.throttle_repair(bytes);
-        }
-        self.send_backfill_appends(id);
     }
 
-    /// Counts a read against the repair rate limit.
-    pub(super) fn throttle_repair(&mut self, bytes: u64) {
-        let rate = self.ctx.config.repair_bytes_per_second.max(1);
-        let pause = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate);
-        self.repair.throttled_until = self.repair.throttled_until.max(self.ctx.now).plus(pause);
+    fn send_appends(&mut self, ctx: &mut Context) {
+        if self.failure.is_some() || self.resync.is_some() {
+            self.buffered.clear();
+        }
+        while self.in_flight < APPENDS_MAX
+            && let Some(batch) = self.buffered.pop_front()
+        {
+            self.in_flight += 1;
+            let tag = self.tag(BackfillStep::Append { end: batch.header.end_offset() });
+            let request = Request::Append { segment: self.segment, epoch: self.epoch, batches: vec![batch] };
+            ctx.request_replica(self.to, tag, request);
+        }
     }
 
-    pub(super) fn on_backfill_appended(&mut self, id: u64, end: Offset, reply: ReplicaResponse) {
-        let Some(backfill) = self.repair.backfills.get_mut(&id) else { return };
-        backfill.in_flight -= 1;
+    fn on_appended(&mut self, end: Offset, reply: ReplicaResponse) {
+        self.in_flight -= 1;
         let failed = match reply {
             ReplicaResponse::Store(Reply::Appended { .. }) => None,
             // Another node is backfilling the target, or it had more than expected. The remaining in-flight
             // appends will fail in the same way.
             ReplicaResponse::Store(Reply::Failed(Error::OutOfSync { end: at })) => {
-                backfill.resync = Some(at.max(backfill.resync.unwrap_or_default()));
+                self.resync = Some(at.max(self.resync.unwrap_or_default()));
                 None
             }
             ReplicaResponse::Store(Reply::Failed(Error::Fenced { epoch })) => {
@@ -215,40 +195,13 @@ impl Node {
             }
             // The target may already be sealed at the right offset. The final inspection decides.
             ReplicaResponse::Store(Reply::Failed(Error::Sealed { end: at }))
-                if at == backfill.end || at == end =>
+                if at == self.end || at == end =>
             {
-                backfill.resync = Some(at);
+                self.resync = Some(at);
                 None
             }
-            ReplicaResponse::Store(_) | ReplicaResponse::Unreachable | ReplicaResponse::NoReply => {
-                Some(BackfillResult::TargetFailed)
-            }
+            _ => Some(BackfillResult::TargetFailed),
         };
-        if backfill.failure.is_none() {
-            backfill.failure = failed;
-        }
-        self.send_backfill_appends(id);
-    }
-
-    pub(super) fn on_backfill_inspected(&mut self, id: u64, reply: ReplicaResponse) {
-        let result = match reply {
-            ReplicaResponse::Store(Reply::Inspected(extent)) => {
-                BackfillResult::Complete(replica_status(&extent))
-            }
-            ReplicaResponse::Store(_) | ReplicaResponse::Unreachable | ReplicaResponse::NoReply => {
-                BackfillResult::TargetFailed
-            }
-        };
-        self.finish_backfill(id, result);
-    }
-
-    fn finish_backfill(&mut self, id: u64, result: BackfillResult) {
-        let Some(backfill) = self.repair.backfills.remove(&id) else { return };
-        match backfill.purpose {
-            BackfillPurpose::Seal { job, round } => {
-                self.on_failover_backfilled(backfill.segment, job, round, backfill.to, result)
-            }
-            BackfillPurpose::Repair { job } => self.on_repair_backfilled(backfill.segment, job, result),
-        }
+        self.failure = self.failure.or(failed);
     }
 }

@@ -10,7 +10,8 @@ use metadata::vnode::Segment;
 use placement::balance::{Balance, Move};
 use types::{NodeId, SegmentId};
 
-use crate::node::{Context, Node};
+use crate::context::Context;
+use crate::write::placement::eligible_nodes;
 
 /// Maximum number of moves per pass, cluster-wide.
 const MOVES_MAX: usize = 64;
@@ -22,6 +23,13 @@ const SLACK_SEGMENTS: u64 = 4;
 pub(super) struct NodeLoads(BTreeMap<NodeId, u64>);
 
 impl NodeLoads {
+    /// `None` if balancing is off or the cluster is not stable. Repairs take priority then, and would undo
+    /// the moves.
+    pub(super) fn new(ctx: &Context) -> Option<Self> {
+        let may_balance = ctx.rt.config.balance_replicas && ctx.meta.node_view(&ctx.rt).is_stable();
+        may_balance.then(|| Self(eligible_nodes(ctx).into_iter().map(|node| (node, 0)).collect()))
+    }
+
     pub(super) fn add(&mut self, entry: &Segment) {
         for node in &entry.replicas {
             self.0.entry(*node).and_modify(|bytes| *bytes += entry.sealed_bytes());
@@ -29,8 +37,8 @@ impl NodeLoads {
     }
 
     /// Call after adding every segment.
-    pub(super) fn into_plan(self, core: &Context) -> Plan {
-        let balance = Balance::new(self.0, core.config.segment_bytes.saturating_mul(SLACK_SEGMENTS));
+    pub(super) fn into_plan(self, ctx: &Context) -> Plan {
+        let balance = Balance::new(self.0, ctx.rt.config.segment_bytes.saturating_mul(SLACK_SEGMENTS));
         Plan { balance, moves: BTreeMap::new() }
     }
 }
@@ -49,23 +57,12 @@ impl Plan {
     }
 
     /// Plans a move of one of the segment's replicas, if that improves the balance.
-    pub(super) fn offer(&mut self, core: &Context, segment: SegmentId, entry: &Segment) {
-        let (set, rules) = (&entry.replicas, core.segment_rules(segment.range.topic));
+    pub(super) fn offer(&mut self, ctx: &Context, segment: SegmentId, entry: &Segment) {
+        let (set, rules) = (&entry.replicas, ctx.meta.segment_rules(segment.range.topic));
         let keeps_rules = |candidate: Move| rules.permits(set, candidate);
         // An active segment has zero sealed bytes, so it never moves.
         self.moves.extend(
             self.balance.offer(set, entry.sealed_bytes(), keeps_rules).map(|candidate| (segment, candidate)),
         );
-    }
-}
-
-impl Node {
-    /// Returns zeroed loads, or `None` if balancing is off or any node is unreachable, joining or draining.
-    /// Repairs take priority then, and would undo the moves.
-    pub(super) fn empty_node_loads(&self) -> Option<NodeLoads> {
-        let view = self.node_view();
-        let is_stable =
-            self.ctx.config.balance_replicas && view.eligible == view.members && view.draining.is_empty();
-        is_stable.then(|| NodeLoads(self.ctx.eligible_nodes().into_iter().map(|node| (node, 0)).collect()))
     }
 }

@@ -9,6 +9,10 @@ use std::time::Duration;
 use replication::repair::Failure;
 use types::{Instant, NodeId};
 
+use crate::api::action::LogEvent;
+use crate::api::repair_log::RepairLogEvent;
+use crate::context::Context;
+
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Events with the same key are throttled together.
@@ -24,8 +28,20 @@ pub(super) enum ThrottleKey {
 pub(super) struct LogThrottle(BTreeMap<ThrottleKey, (Instant, u64)>);
 
 impl LogThrottle {
+    /// Logs an event that may repeat for many segments. `event` receives the suppressed count.
+    pub(super) fn log(
+        &mut self,
+        ctx: &mut Context,
+        key: ThrottleKey,
+        event: impl FnOnce(u64) -> RepairLogEvent,
+    ) {
+        if let Some(suppressed) = self.should_log(ctx.rt.now, key) {
+            ctx.log(LogEvent::Repair(event(suppressed)));
+        }
+    }
+
     /// Returns the number of suppressed events if this one should be logged, or else `None`.
-    pub(super) fn should_log(&mut self, now: Instant, key: ThrottleKey) -> Option<u64> {
+    fn should_log(&mut self, now: Instant, key: ThrottleKey) -> Option<u64> {
         let Some((at, suppressed)) = self.0.get_mut(&key) else {
             self.0.retain(|_, (at, suppressed)| *suppressed > 0 || now.since(*at) < LOG_INTERVAL);
             self.0.insert(key, (now, 0));

@@ -1,9 +1,9 @@
 //! Automatic failover and repair: seals segments whose primary is lost, and restores the replicas of sealed
 //! segments.
 //!
-//! This module schedules the work, limits its concurrency and routes replies. `failover` seals a segment,
-//! `sealed_segment` repairs one, `backfill` copies records between replicas, and `patch` replaces single
-//! corrupt batches. The protocol decisions are in `core/replication`.
+//! This module schedules the work and routes replies. `failover` seals a segment. `survey` finds the sealed
+//! segments to check, `queue` runs the checks, and `sealed_segment` is one of them. `backfill` copies records
+//! between replicas, and `patch` replaces single corrupt batches. The decisions are in `core/replication`.
 //!
 //! All work is derived from the metadata and from replica replies. No state has to survive a restart, and it
 //! is safe to repeat the work or run it on two nodes at once.
@@ -15,30 +15,33 @@
 mod backfill;
 mod balance;
 mod failover;
-mod log_event;
 mod log_throttle;
-mod pass;
 mod patch;
-mod quorum;
-mod scan;
+mod queue;
+mod rate_limit;
 mod sealed_segment;
+mod survey;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replication::status::ReplicaStatus;
+use metadata::vnode::{Command, Segment};
 use storage::store;
-use types::{Instant, NodeId, Offset, SegmentId, VnodeId};
+use types::{Instant, NodeId, SegmentId};
 
-use crate::api::action;
-use crate::node::{Node, StoreWaiter};
-use crate::replica::ReplicaResponse;
+use self::sealed_segment::Progress;
+use super::Deps;
+use super::scrub::Scrubber;
+use crate::api::action::{LogEvent, SealCause};
+use crate::context::Context;
+use crate::runtime::tags::Proposal;
+use crate::runtime::tags::maintenance::{MaintenanceIo, RepairIo, RepairTimer};
+use crate::runtime::{InternalEvent, ReplicaResponse};
+use crate::write::Writer;
+use crate::write::placement::is_decommissioning;
 
 pub(crate) use failover::SealProgress;
-pub use log_event::{Failure, RepairLogEvent};
 
-/// Maximum number of concurrent failover seals.
-const SEALS_MAX: usize = 64;
 /// Maximum number of segments being checked or repaired at once.
 pub(crate) const REPAIRS_MAX: usize = 16;
 /// Maximum number of queued segments. The next pass finds the rest.
@@ -49,224 +52,278 @@ const FAILOVER_DELAY: Duration = Duration::from_millis(150);
 /// The failover delay for a primary that has not connected since this node started.
 const STARTUP_FAILOVER_DELAY: Duration = Duration::from_secs(10);
 const PASS_INTERVAL: Duration = Duration::from_secs(5);
+/// Per-pass limit on rechecks of healthy segments, and on newly quarantined replicas.
+const PASS_BATCH_MAX: usize = 256;
 
-/// All failover and repair work in progress.
 #[derive(Debug, Default)]
-pub(crate) struct RepairManager {
-    seals: BTreeMap<SegmentId, failover::SealJob>,
-    /// Seals waiting for a free slot.
-    queued_seals: BTreeMap<SegmentId, action::SealCause>,
-    /// Failed seals waiting to be retried.
-    seal_retries: BTreeMap<SegmentId, failover::SealRetry>,
-    jobs: BTreeMap<SegmentId, sealed_segment::RepairJob>,
-    /// Segments waiting to be checked, in FIFO order.
-    queue: VecDeque<SegmentId>,
-    /// Segments of locally led vnodes whose reachable replicas were all found complete.
-    healthy: BTreeSet<SegmentId>,
-    /// The ring version and locally led vnodes at the last pass. `None` during a ring change.
-    led_vnodes: Option<(u64, Vec<VnodeId>)>,
-    /// Segments that had too few complete replicas at their last check, and since when.
-    under_replicated: BTreeMap<SegmentId, Instant>,
-    /// Replica moves to emptier nodes, planned by the last pass.
-    moves: BTreeMap<SegmentId, placement::balance::Move>,
-    backfills: BTreeMap<u64, backfill::Backfill>,
+pub(crate) struct Repair {
+    failover: failover::Failover,
+    survey: survey::Survey,
+    queue: queue::RepairQueue,
     patches: patch::Patches,
-    /// When to seal the open segments in which a read has found corruption.
-    quarantine_check_at: Option<Instant>,
-    /// In-flight replica requests.
-    requests: BTreeMap<u64, RequestPurpose>,
-    next_id: u64,
+    limits: sealed_segment::Limits,
     /// When each disconnected peer was lost.
     disconnected: BTreeMap<NodeId, Instant>,
-    /// When to check next for segments whose primary is disconnected.
-    failover_check_at: Option<Instant>,
-    pass_at: Instant,
-    /// The current pass's scan, if it is unfinished.
-    scan: Option<scan::Scan>,
     serving_since: Option<Instant>,
-    /// The last segment that the previous scan could queue.
-    scan_cursor: Option<SegmentId>,
-    /// The last healthy segment that was picked for a periodic recheck.
-    recheck_cursor: Option<SegmentId>,
-    log_throttle: log_throttle::LogThrottle,
-    quorums: quorum::QuorumChecks,
-    /// Rate limit: repair reads wait until this time.
-    pub(crate) throttled_until: Instant,
 }
 
-/// Why a request was sent to a replica.
-#[derive(Clone, Copy, Debug)]
-enum RequestPurpose {
-    /// Fences or creates a replica during failover.
-    Fence { segment: SegmentId, job: u64, round: u32, node: NodeId },
-    /// Reads at the end of a fenced, corrupt replica, to learn whether that is its true end.
-    EndCheck { segment: SegmentId, job: u64, round: u32, node: NodeId, status: ReplicaStatus },
-    /// One step of patching the local replica.
-    Patch { segment: SegmentId },
-    /// Inspects a replica at the start of a repair.
-    Probe { segment: SegmentId, job: u64, node: NodeId },
-    /// Verifies a remaining replica before another is removed.
-    Verify { segment: SegmentId, job: u64, node: NodeId },
-    /// Checks that a replica is complete before records of its segment are acknowledged.
-    QuorumCheck { segment: SegmentId, node: NodeId },
-    /// One step of repairing a replica.
-    RepairStep { segment: SegmentId, job: u64 },
-    /// Reads from a backfill's source.
-    BackfillRead { backfill: u64 },
-    /// Appends to a backfill's target.
-    BackfillAppend { backfill: u64, end: Offset },
-    /// Inspects the target after a backfill.
-    BackfillInspect { backfill: u64 },
-    /// Quarantines a corrupt replica.
-    Quarantine { segment: SegmentId },
-    /// Deletes a replica that has left the replica set.
-    Delete { segment: SegmentId, node: NodeId },
-}
-
-impl RepairManager {
+impl Repair {
     /// The number of segments whose seal failed and is waiting for a retry.
     pub(crate) fn unavailable(&self) -> usize {
-        self.seal_retries.len()
+        self.failover.retrying()
     }
 
     /// The number of sealed segments of locally led vnodes that have too few complete replicas.
     pub(crate) fn under_replicated(&self) -> usize {
-        self.under_replicated.len()
+        self.queue.under_replicated()
     }
 
     /// The number of segments being checked or repaired, or queued for it.
     pub(crate) fn repairing(&self) -> usize {
-        self.jobs.len() + self.queue.len()
+        self.queue.len()
     }
 
-    fn allocate_id(&mut self) -> u64 {
-        self.next_id += 1;
-        self.next_id
+    /// Returns `None` if this node is not sealing the segment.
+    pub(crate) fn seal_progress(&self, segment: SegmentId) -> Option<SealProgress> {
+        self.failover.progress(segment)
+    }
+
+    /// Whether the running job has verified this replica, and may therefore remove others.
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub(crate) fn has_verified_replica(&self, segment: SegmentId, node: NodeId) -> bool {
+        self.queue.job(segment).is_some_and(|job| job.has_verified(node))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn pause_reads(&mut self, now: Instant, pause: Duration) {
+        self.limits.reads.pause(now, pause);
+    }
+
+    pub(super) fn on_event(&mut self, ctx: &mut Context, writer: &Writer, event: &InternalEvent) {
+        let now = ctx.rt.now;
+        match *event {
+            InternalEvent::Serving => {
+                self.serving_since = Some(now);
+                ctx.rt.timers.set(RepairTimer::Pass, now);
+                ctx.rt.timers.set(RepairTimer::LostPrimaries, now);
+            }
+            InternalEvent::PeerConnection { node, is_up: true } => {
+                self.disconnected.remove(&node);
+                self.failover.expedite_retries(ctx);
+                self.queue.recheck_replicas_on(ctx, node);
+            }
+            InternalEvent::PeerConnection { node, is_up: false } => {
+                self.disconnected.entry(node).or_insert(now);
+                ctx.rt.timers.set_earliest(RepairTimer::LostPrimaries, now.plus(FAILOVER_DELAY));
+            }
+            // Primaries may have failed while the vnode had no leader to commit their seals.
+            InternalEvent::BecameLeader => {
+                self.failover.expedite_retries(ctx);
+                if !self.disconnected.is_empty() {
+                    ctx.rt.timers.set(RepairTimer::LostPrimaries, now);
+                }
+            }
+            InternalEvent::FailoverNeeded(segment, cause) => self.failover.start(ctx, writer, segment, cause),
+            InternalEvent::SegmentSealed(segment) => self.on_sealed(ctx, writer, segment),
+            InternalEvent::VerificationFailed(segment) => self.patches.start(ctx, segment),
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_timer(
+        &mut self,
+        ctx: &mut Context,
+        writer: &mut Writer,
+        scrubber: &Scrubber,
+        timer: RepairTimer,
+    ) {
+        match timer {
+            RepairTimer::Stragglers(segment) => self.failover.stop_waiting(ctx, writer, segment),
+            RepairTimer::RetrySeal(segment) => {
+                if !self.finish_failover(ctx, writer, segment) {
+                    self.failover.retry(ctx, writer, segment);
+                }
+            }
+            RepairTimer::LostPrimaries if !ctx.rt.is_serving() => {}
+            RepairTimer::LostPrimaries => {
+                let lost_at = self.disconnected.values().map(|since| since.plus(FAILOVER_DELAY));
+                if let Some(next) = lost_at.filter(|at| *at > ctx.rt.now).min() {
+                    ctx.rt.timers.set(timer, next);
+                }
+                self.fail_over_lost_primaries(ctx, writer);
+            }
+            RepairTimer::Read => {
+                self.queue.resume_throttled(ctx, &self.limits.reads);
+                self.patches.resume_throttled(ctx, &self.limits.reads);
+            }
+            RepairTimer::Pass => self.run_pass(ctx, writer, scrubber),
+            RepairTimer::Survey => self.survey.step(ctx, &mut self.queue),
+        }
+    }
+
+    pub(super) fn on_replica(
+        &mut self,
+        deps: &mut Deps<'_>,
+        node: NodeId,
+        tag: RepairIo,
+        reply: ReplicaResponse,
+    ) {
+        let (Deps { ctx, writer, reader }, limits) = (deps, &mut self.limits);
+        match tag {
+            RepairIo::Failover { segment, job, round, step } => {
+                self.failover.on_reply(ctx, writer, node, (segment, job, round), step, reply)
+            }
+            RepairIo::Job(segment, step) => {
+                self.queue.advance(ctx, segment, |job, ctx| job.on_reply(ctx, limits, node, step, reply))
+            }
+            RepairIo::Patch(segment) => self.patches.on_reply(ctx, reader, &mut limits.reads, segment, reply),
+            RepairIo::Drop(segment) => {
+                // Orphan collection on that node removes the replica later.
+                if let ReplicaResponse::Store(store::Reply::Failed(error)) = reply {
+                    ctx.log(LogEvent::ReplicaDeleteFailed { segment, detail: format!("on {node}: {error}") });
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_replica_set_result(
+        &mut self,
+        ctx: &mut Context,
+        segment: SegmentId,
+        is_committed: bool,
+    ) {
+        self.queue.advance(ctx, segment, |job, ctx| {
+            if is_committed { job.on_committed(ctx) } else { Progress::Unresolved }
+        });
+    }
+
+    /// Only the metadata decides, because another node may have sealed the segment first.
+    pub(super) fn on_seal_result(&mut self, ctx: &mut Context, writer: &mut Writer, segment: SegmentId) {
+        if !self.finish_failover(ctx, writer, segment) {
+            self.failover.schedule_retry(ctx, writer, segment);
+        }
+    }
+
+    fn on_sealed(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId) {
+        self.failover.on_sealed(ctx, writer, segment);
+        self.queue.check(ctx, segment);
+    }
+
+    /// Returns `false` if the segment is still active.
+    fn finish_failover(&mut self, ctx: &mut Context, writer: &mut Writer, segment: SegmentId) -> bool {
+        let Some(entry) = ctx.meta.segment(segment) else {
+            self.failover.remove(ctx, writer, segment);
+            writer.on_seal_observed(ctx, segment);
+            return true;
+        };
+        let Some(end) = entry.end() else { return false };
+        if end == entry.start && entry.lost() == 0 {
+            ctx.propose(&Command::DeleteSegment { segment }, Proposal::Ignore);
+        }
+        // A seal that arrived in a snapshot or with a migrating topic had no event.
+        if self.failover.progress(segment).is_some() {
+            self.on_sealed(ctx, writer, segment);
+            writer.on_seal_observed(ctx, segment);
+        }
+        true
+    }
+
+    /// Takes time linear in the number of active segments. The survey covers the sealed ones incrementally.
+    fn run_pass(&mut self, ctx: &mut Context, writer: &mut Writer, scrubber: &Scrubber) {
+        ctx.rt.after(PASS_INTERVAL, RepairTimer::Pass);
+        let has_other_nodes = ctx.meta.has_other_nodes(&ctx.rt);
+        // The last node of a cluster still has to seal what the removed ones left open.
+        if has_other_nodes || ctx.meta.cluster().has_removed_nodes() {
+            self.fail_over_lost_primaries(ctx, writer);
+        }
+        if has_other_nodes {
+            roll_segments_on_draining_nodes(ctx, writer);
+            quarantine_scrub_failures(ctx, scrubber);
+            writer.seal_quarantined_segments(ctx);
+            self.queue.prune(ctx);
+            self.survey.start(ctx, &mut self.queue);
+        }
+    }
+
+    /// Starts failover for every active segment whose primary is lost.
+    fn fail_over_lost_primaries(&mut self, ctx: &mut Context, writer: &Writer) {
+        let (meta, mut lost) = (&ctx.meta, Vec::new());
+        let is_lost =
+            |segment: &Segment| segment.replicas.first().is_some_and(|node| self.is_primary_lost(ctx, *node));
+        for vnode in meta.led_groups() {
+            let active = meta.vnode_state(vnode).active_segments();
+            let ids = active.filter(|(_, segment)| is_lost(segment)).map(|(id, _)| id);
+            // A migrating topic may appear in two vnodes.
+            lost.extend(ids.filter(|id| meta.owner_of(id.range.topic) == Some(vnode)));
+        }
+        for segment in lost {
+            self.failover.start(ctx, writer, segment, SealCause::PrimaryLost);
+        }
+    }
+
+    /// Whether `node` has been disconnected for long enough to fail over its segments.
+    fn is_primary_lost(&self, ctx: &Context, node: NodeId) -> bool {
+        if ctx.rt.liveness.is_up(node) {
+            return false;
+        }
+        let now = ctx.rt.now;
+        let has_elapsed =
+            |since: Option<Instant>, delay| since.is_some_and(|since| now.since(since) >= delay);
+        match self.disconnected.get(&node) {
+            Some(since) => has_elapsed(Some(*since), FAILOVER_DELAY),
+            None if ctx.meta.cluster().is_node_removed(node) => true,
+            None => has_elapsed(self.serving_since, STARTUP_FAILOVER_DELAY),
+        }
     }
 }
 
-impl Node {
-    /// Sends a request to the replica on `node`. `bulk` requests yield to foreground traffic.
-    fn send_repair_request(
-        &mut self,
-        node: NodeId,
-        purpose: RequestPurpose,
-        bulk: bool,
-        request: store::Request,
-    ) {
-        let request_id = self.repair.allocate_id();
-        self.repair.requests.insert(request_id, purpose);
-        self.ctx.request_replica(node, StoreWaiter::Repair { step: request_id, bulk }, request);
+/// Seals this primary's segments that have a replica on a draining or removed node, so that their
+/// successors are placed elsewhere. The same goes for segments with too few replicas for a cluster that has
+/// grown: their acknowledgements would keep depending on one disk.
+fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer) {
+    let local = ctx.rt.config.node;
+    let view = ctx.meta.node_view(&ctx.rt);
+    // A node that has not registered yet is not draining.
+    if ctx.meta.cluster().node(local).is_none() && !is_decommissioning(ctx) {
+        return;
     }
+    let is_too_small = |id: SegmentId, segment: &Segment| {
+        let replicas_min = ctx.meta.replicas_min(ctx.meta.replication_factor(id.range.topic));
+        segment.replicas.len() < replicas_min && view.eligible.len() >= replicas_min
+    };
+    let must_roll = |id: SegmentId, segment: &Segment| {
+        // Include the prepared successor. It is dropped only when this segment is sealed, which may never
+        // happen on an idle range.
+        let next =
+            ctx.meta.state_for(id.range.topic).prepared_segment(id.range).map_or(&[][..], |(_, next)| next);
+        segment.is_active()
+            && segment.replicas.first() == Some(&local)
+            && (is_too_small(id, segment)
+                || segment.replicas.iter().chain(next).any(|node| !view.members.contains(node)))
+    };
+    let active = writer.range_ids().filter_map(|range| ctx.meta.state_for(range.topic).active_segment(range));
+    let to_roll: Vec<SegmentId> =
+        active.filter(|(id, entry)| must_roll(*id, entry)).map(|(id, _)| id).collect();
+    for segment in to_roll {
+        writer.roll_active_segment(ctx, segment.range, SealCause::Moved);
+    }
+}
 
-    /// Dispatches a replica's reply or RPC failure.
-    pub(crate) fn on_repair_reply(&mut self, request_id: u64, reply: ReplicaResponse) {
-        let Some(purpose) = self.repair.requests.remove(&request_id) else { return };
-        match purpose {
-            RequestPurpose::Fence { segment, job, round, node } => {
-                self.on_failover_fence_reply((segment, job), round, node, reply)
-            }
-            RequestPurpose::EndCheck { segment, job, round, node, status } => {
-                self.on_failover_end_checked((segment, job), round, (node, status), &reply)
-            }
-            RequestPurpose::Patch { segment } => self.on_patch_reply(segment, reply),
-            RequestPurpose::Probe { segment, job, node } => {
-                self.on_repair_probe_reply((segment, job), node, reply)
-            }
-            RequestPurpose::Verify { segment, job, node } => {
-                self.on_repair_verify_reply((segment, job), node, &reply)
-            }
-            RequestPurpose::QuorumCheck { segment, node } => {
-                self.on_quorum_check_reply(segment, node, &reply)
-            }
-            RequestPurpose::RepairStep { segment, job } => self.on_repair_step_reply((segment, job), reply),
-            RequestPurpose::BackfillRead { backfill } => self.on_backfill_read(backfill, reply),
-            RequestPurpose::BackfillAppend { backfill, end } => {
-                self.on_backfill_appended(backfill, end, reply)
-            }
-            RequestPurpose::BackfillInspect { backfill } => self.on_backfill_inspected(backfill, reply),
-            RequestPurpose::Quarantine { segment } => self.on_quarantine_reply(segment, &reply),
-            RequestPurpose::Delete { segment, node } => {
-                self.on_dropped_replica_deleted(segment, node, &reply)
-            }
-        }
+/// Quarantines local replicas that the scrub found corrupt, which makes the damage visible to the vnode
+/// leader. A segment's only replica is left alone.
+fn quarantine_scrub_failures(ctx: &mut Context, scrubber: &Scrubber) {
+    let has_other_replicas = |segment: &SegmentId| {
+        let entry = ctx.meta.segment(*segment);
+        entry.is_some_and(|entry| !entry.is_active() && entry.replicas.len() > 1)
+    };
+    let damaged = scrubber.damaged().filter(has_other_replicas);
+    for segment in damaged.take(PASS_BATCH_MAX).collect::<Vec<_>>() {
+        quarantine_replica(ctx, ctx.rt.config.node, segment);
     }
+}
 
-    /// Called when a peer connects or disconnects.
-    pub(crate) fn repair_on_connection_change(&mut self, node: NodeId, connected: bool) {
-        if connected {
-            self.repair.disconnected.remove(&node);
-            self.expedite_seal_retries();
-            // The peer may have lost data, so recheck its segments.
-            let meta = &self.ctx.meta;
-            let has_replica = |segment: &SegmentId| {
-                meta.state_for(segment.range.topic)
-                    .segment(*segment)
-                    .is_some_and(|entry| entry.replicas.contains(&node))
-            };
-            self.repair.healthy.retain(|segment| !has_replica(segment));
-            return;
-        }
-        self.repair.disconnected.entry(node).or_insert(self.ctx.now);
-        self.repair.failover_check_at.get_or_insert(self.ctx.now.plus(FAILOVER_DELAY));
-    }
-
-    /// Called when this node becomes a vnode's leader. Primaries may have failed while the vnode had no
-    /// leader to commit their seals.
-    pub(crate) fn repair_on_became_leader(&mut self) {
-        self.expedite_seal_retries();
-        if !self.repair.disconnected.is_empty() {
-            self.repair.failover_check_at = Some(self.ctx.now);
-        }
-    }
-
-    pub(crate) fn tick_repair(&mut self) {
-        if !self.is_serving() {
-            return;
-        }
-        let now = self.ctx.now;
-        self.repair.serving_since.get_or_insert(now);
-        self.tick_failover_seals();
-        self.resume_throttled_backfills();
-        self.resume_throttled_patches();
-        if self.repair.quarantine_check_at.take().is_some() {
-            self.seal_quarantined_segments();
-        }
-        if self.repair.failover_check_at.is_some_and(|at| at <= now) {
-            let lost_at = self.repair.disconnected.values().map(|since| since.plus(FAILOVER_DELAY));
-            self.repair.failover_check_at = lost_at.filter(|at| *at > now).min();
-            self.fail_over_lost_primaries();
-        }
-        if self.repair.pass_at <= now {
-            self.repair.pass_at = now.plus(PASS_INTERVAL);
-            self.start_repair_pass();
-        }
-        self.step_repair_scan();
-    }
-
-    pub(crate) fn next_repair_deadline(&self) -> Option<Instant> {
-        let repairs = &self.repair;
-        // A single node has nothing to repair from.
-        let had_peers = self.has_other_nodes() || self.ctx.meta.cluster().has_removed_nodes();
-        let pass = had_peers.then_some(repairs.pass_at);
-        let is_throttled = repairs.patches.is_throttled()
-            || repairs.backfills.values().any(backfill::Backfill::is_throttled);
-        let throttle = is_throttled.then_some(repairs.throttled_until);
-        let scan = repairs.scan.as_ref().map(scan::Scan::due);
-        Instant::earliest([
-            self.next_failover_deadline(),
-            pass,
-            scan,
-            throttle,
-            repairs.quarantine_check_at,
-            repairs.failover_check_at,
-        ])
-        .filter(|_| self.is_serving())
-    }
-
-    /// Whether the cluster has other nodes. A removed node counts while it is connected, because it may have
-    /// opened a segment before learning of its removal.
-    pub(crate) fn has_other_nodes(&self) -> bool {
-        self.ctx.meta.cluster().nodes().nth(1).is_some() || self.ctx.liveness.unregistered().next().is_some()
-    }
+/// Quarantines a corrupt replica. Repair then rebuilds it from the others.
+pub(crate) fn quarantine_replica(ctx: &mut Context, node: NodeId, segment: SegmentId) {
+    let request = store::Request::Quarantine { segment, reason: store::FailReason::Other };
+    ctx.request_replica(node, MaintenanceIo::Quarantine(segment), request);
 }

@@ -16,13 +16,15 @@ use storage::store::{Damage, Error, FailReason, Reply, Request};
 use types::{Instant, NodeId, Offset, SegmentId};
 
 use super::backfill::READ_BYTES;
-use super::{REPAIR_QUEUE_MAX, REPAIRS_MAX, RequestPurpose};
+use super::rate_limit::RateLimit;
+use super::{REPAIR_QUEUE_MAX, REPAIRS_MAX};
 use crate::api::action::LogEvent;
 use crate::api::maintenance_config::{self, ScrubResult};
-use crate::mutants::Mutant;
-use crate::node::Node;
-use crate::replica::ReplicaResponse;
-use crate::write::data_loss::is_data_corruption;
+use crate::context::Context;
+use crate::read::Reader;
+use crate::replica::is_data_corruption;
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::maintenance::RepairIo;
 
 /// How long a replica that lacks only lost batches is left alone.
 const RETRY_LOST_AFTER: Duration = Duration::from_secs(3600);
@@ -35,15 +37,10 @@ pub(super) struct Patches {
     retry_at: BTreeMap<SegmentId, Instant>,
 }
 
-impl Patches {
-    pub(super) fn is_throttled(&self) -> bool {
-        self.jobs.values().any(|job| matches!(job.step, Step::Throttled))
-    }
-}
-
 /// One pass over one replica. It has at most one request in flight.
 #[derive(Debug)]
 struct PatchJob {
+    segment: SegmentId,
     /// The first offset that has not been checked.
     next: Offset,
     step: Step,
@@ -63,6 +60,7 @@ enum Step {
     Reading,
     Fetching(Hole),
     Verifying,
+    Done,
 }
 
 /// A corrupt region of the local replica that includes the job's next offset.
@@ -76,19 +74,18 @@ struct Hole {
     lost_end: Option<Offset>,
 }
 
-impl Node {
+impl Patches {
     /// Starts patching a local replica that failed verification. At the concurrency limit, the next
     /// verification does.
-    pub(crate) fn patch_replica(&mut self, segment: SegmentId) {
-        let (now, patches) = (self.ctx.now, &mut self.repair.patches);
-        patches.retry_at.retain(|_, at| *at > now);
-        let may_start = patches.jobs.len() < REPAIRS_MAX
-            && !patches.jobs.contains_key(&segment)
-            && !patches.retry_at.contains_key(&segment)
-            && !self.ctx.config.has_mutant(Mutant::NeverPatch);
-        let entry = self.ctx.meta.state_for(segment.range.topic).segment(segment);
+    pub(super) fn start(&mut self, ctx: &mut Context, segment: SegmentId) {
+        self.retry_at.retain(|_, at| *at > ctx.rt.now);
+        let may_start = self.jobs.len() < REPAIRS_MAX
+            && !self.jobs.contains_key(&segment)
+            && !self.retry_at.contains_key(&segment);
+        let entry = ctx.meta.segment(segment);
         let Some(entry) = entry.filter(|entry| may_start && !entry.is_active()) else { return };
-        let job = PatchJob {
+        let mut job = PatchJob {
+            segment,
             next: entry.start,
             step: Step::Writing,
             masked: None,
@@ -96,143 +93,155 @@ impl Node {
             may_retry: false,
         };
         let request = Request::Quarantine { segment, reason: FailReason::Other };
-        self.send_patch_request(self.ctx.config.node, job, request);
+        job.send(ctx, ctx.rt.config.node, Step::Writing, request);
+        self.jobs.insert(segment, job);
     }
 
-    fn send_patch_request(&mut self, node: NodeId, job: PatchJob, request: Request) {
-        let segment = request.segment();
-        self.repair.patches.jobs.insert(segment, job);
-        self.send_repair_request(node, RequestPurpose::Patch { segment }, true, request);
+    pub(super) fn on_reply(
+        &mut self,
+        ctx: &mut Context,
+        reader: &mut Reader,
+        limit: &mut RateLimit,
+        segment: SegmentId,
+        reply: ReplicaResponse,
+    ) {
+        let mut job = self.jobs.remove(&segment).expect("a job outlives its request");
+        job.on_reply(ctx, reader, limit, reply.into_store_reply());
+        self.keep_or_finish(ctx, job);
     }
 
-    pub(super) fn on_patch_reply(&mut self, segment: SegmentId, reply: ReplicaResponse) {
-        let Some(mut job) = self.repair.patches.jobs.remove(&segment) else { return };
-        match (std::mem::replace(&mut job.step, Step::Writing), reply.into_store_reply()) {
-            (Step::Writing, Reply::Quarantined | Reply::Inspected(_)) => self.find_next_hole(segment, job),
+    pub(super) fn resume_throttled(&mut self, ctx: &mut Context, limit: &RateLimit) {
+        for mut job in std::mem::take(&mut self.jobs).into_values() {
+            if matches!(job.step, Step::Throttled) {
+                job.find_next_hole(ctx, limit);
+            }
+            self.keep_or_finish(ctx, job);
+        }
+    }
+
+    fn keep_or_finish(&mut self, ctx: &mut Context, job: PatchJob) {
+        let segment = job.segment;
+        if !matches!(job.step, Step::Done) {
+            self.jobs.insert(segment, job);
+        } else if job.found_loss {
+            let result = ScrubResult::Unrepairable;
+            ctx.rt.log_maintenance(maintenance_config::LogEvent::Scrubbed { segment, result });
+            if !job.may_retry && self.retry_at.len() < REPAIR_QUEUE_MAX {
+                self.retry_at.insert(segment, ctx.rt.now.plus(RETRY_LOST_AFTER));
+            }
+        }
+    }
+}
+
+impl PatchJob {
+    fn send(&mut self, ctx: &mut Context, node: NodeId, step: Step, request: Request) {
+        self.step = step;
+        ctx.request_replica(node, RepairIo::Patch(self.segment), request);
+    }
+
+    fn read(&mut self, ctx: &mut Context, node: NodeId, step: Step) {
+        self.send(
+            ctx,
+            node,
+            step,
+            Request::Read { segment: self.segment, from: self.next, bytes_max: READ_BYTES },
+        );
+    }
+
+    /// The job is done unless the reply leads to another step.
+    fn on_reply(&mut self, ctx: &mut Context, reader: &mut Reader, limit: &mut RateLimit, reply: Reply) {
+        if let Reply::Read(batches) = &reply {
+            limit.charge(ctx, batches.iter().map(|batch| batch.header.frame_len()).sum());
+        }
+        match (std::mem::replace(&mut self.step, Step::Done), reply) {
+            (Step::Writing, Reply::Quarantined | Reply::Inspected(_)) => self.find_next_hole(ctx, limit),
             (Step::Verifying, Reply::Verified(report)) => {
-                self.throttle_repair(report.bytes);
-                let is_further = |damage: &Damage| job.masked.is_none_or(|last| damage.offset > last.offset);
+                limit.charge(ctx, report.bytes);
+                let is_further = |damage: &Damage| self.masked.is_none_or(|last| damage.offset > last.offset);
                 if let Some(damage) = report.damage.filter(is_further) {
-                    self.find_next_hole(
-                        segment,
-                        PatchJob { next: damage.offset, masked: Some(damage), ..job },
-                    );
+                    (self.next, self.masked) = (damage.offset, Some(damage));
+                    self.find_next_hole(ctx, limit);
                 }
             }
             (Step::Reading, Reply::Read(batches)) => {
-                if let Some((damage, first)) =
-                    job.masked.filter(|damage| damage.offset == job.next).zip(batches.first())
-                {
+                let masked = self.masked.filter(|damage| damage.offset == self.next);
+                if let Some((damage, first)) = masked.zip(batches.first()) {
                     let (position, end) = (Some(damage.position), first.header.end_offset());
                     let hole = Hole { position, end, untried: Vec::new(), lost_end: None };
-                    return self.fill_hole(segment, job, &hole, batches);
+                    return self.fill_hole(ctx, limit, &hole, batches);
                 }
-                job.next = batches.last().map_or(job.next, |batch| batch.header.end_offset());
-                self.throttle_repair(batches.iter().map(|batch| batch.header.frame_len()).sum());
-                self.find_next_hole(segment, job);
+                self.next = batches.last().map_or(self.next, |batch| batch.header.end_offset());
+                self.find_next_hole(ctx, limit);
             }
             (Step::Reading, Reply::Failed(Error::Damaged(damage))) => {
-                self.on_hole_found(segment, job, damage)
+                if let Some(hole) = self.hole_at(ctx, damage) {
+                    self.fetch_hole(ctx, reader, limit, hole);
+                }
             }
-            (Step::Fetching(hole), Reply::Read(batches)) => self.fill_hole(segment, job, &hole, batches),
+            (Step::Fetching(hole), Reply::Read(batches)) => self.fill_hole(ctx, limit, &hole, batches),
             (Step::Fetching(mut hole), reply) => {
                 let corrupt_end = match reply {
-                    Reply::Failed(Error::Damaged(damage)) => corrupt_end(damage, job.next),
+                    Reply::Failed(Error::Damaged(damage)) => corrupt_end(damage, self.next),
                     _ => None,
                 };
                 hole.lost_end = hole.lost_end.zip(corrupt_end).map(|(ours, theirs)| ours.min(theirs));
-                self.fetch_hole(segment, job, hole);
+                self.fetch_hole(ctx, reader, limit, hole);
             }
             // The replica is shorter than the segment, has been removed, or its disk failed.
-            (Step::Writing | Step::Throttled | Step::Reading | Step::Verifying, _) => {
-                self.finish_patch(segment, &job)
-            }
+            _ => {}
         }
     }
 
-    pub(super) fn resume_throttled_patches(&mut self) {
-        for (segment, job) in std::mem::take(&mut self.repair.patches.jobs) {
-            if matches!(job.step, Step::Throttled) {
-                self.find_next_hole(segment, job);
-            } else {
-                self.repair.patches.jobs.insert(segment, job);
-            }
+    fn find_next_hole(&mut self, ctx: &mut Context, limit: &RateLimit) {
+        let (segment, local) = (self.segment, ctx.rt.config.node);
+        let is_at_end = ctx.meta.segment(segment).is_none_or(|entry| entry.end() <= Some(self.next));
+        match is_at_end {
+            true if self.found_loss || self.may_retry => self.step = Step::Done,
+            true => self.send(ctx, local, Step::Verifying, Request::Verify { segment }),
+            false if limit.admits(ctx) => self.read(ctx, local, Step::Reading),
+            false => self.step = Step::Throttled,
         }
     }
 
-    fn find_next_hole(&mut self, segment: SegmentId, job: PatchJob) {
-        let entry = self.ctx.meta.state_for(segment.range.topic).segment(segment);
-        if entry.is_none_or(|entry| entry.end() <= Some(job.next)) {
-            if job.found_loss || job.may_retry {
-                return self.finish_patch(segment, &job);
-            }
-            let job = PatchJob { step: Step::Verifying, ..job };
-            return self.send_patch_request(self.ctx.config.node, job, Request::Verify { segment });
-        }
-        if self.repair.throttled_until > self.ctx.now {
-            self.repair.patches.jobs.insert(segment, PatchJob { step: Step::Throttled, ..job });
-            return;
-        }
-        let request = Request::Read { segment, from: job.next, bytes_max: READ_BYTES };
-        self.send_patch_request(self.ctx.config.node, PatchJob { step: Step::Reading, ..job }, request);
-    }
-
-    fn on_hole_found(&mut self, segment: SegmentId, job: PatchJob, damage: Damage) {
-        let entry = self.ctx.meta.state_for(segment.range.topic).segment(segment);
-        let Some((entry, end)) = entry.zip(corrupt_end(damage, job.next)) else {
-            return self.finish_patch(segment, &job);
-        };
+    fn hole_at(&self, ctx: &Context, damage: Damage) -> Option<Hole> {
+        let (entry, end) = (ctx.meta.segment(self.segment)?, corrupt_end(damage, self.next)?);
         let end = end.min(entry.end().unwrap_or(end));
-        let untried = entry.replicas.iter().copied().filter(|node| *node != self.ctx.config.node).collect();
-        let position = (damage.offset == job.next).then_some(damage.position);
-        self.fetch_hole(segment, job, Hole { position, end, untried, lost_end: Some(end) });
+        let untried = entry.replicas.iter().copied().filter(|node| *node != ctx.rt.config.node).collect();
+        let position = (damage.offset == self.next).then_some(damage.position);
+        Some(Hole { position, end, untried, lost_end: Some(end) })
     }
 
     /// Asks the next replica, or moves on if none is left.
-    fn fetch_hole(&mut self, segment: SegmentId, mut job: PatchJob, mut hole: Hole) {
+    fn fetch_hole(&mut self, ctx: &mut Context, reader: &mut Reader, limit: &RateLimit, mut hole: Hole) {
         if let Some(node) = hole.untried.pop() {
-            let request = Request::Read { segment, from: job.next, bytes_max: READ_BYTES };
-            return self.send_patch_request(node, PatchJob { step: Step::Fetching(hole), ..job }, request);
+            return self.read(ctx, node, Step::Fetching(hole));
         }
+        let segment = self.segment;
         if let Some(resumes_at) = hole.lost_end {
-            self.ctx.log(LogEvent::RecordsLost { segment, end: job.next, resumes_at });
-            self.skips.record_corruption(segment, job.next, resumes_at);
-            (job.next, job.found_loss) = (resumes_at, true);
+            ctx.log(LogEvent::RecordsLost { segment, end: self.next, resumes_at });
+            reader.record_corruption(segment, self.next, resumes_at);
+            (self.next, self.found_loss) = (resumes_at, true);
         } else {
-            (job.next, job.may_retry) = (hole.end, true);
+            (self.next, self.may_retry) = (hole.end, true);
         }
-        self.find_next_hole(segment, job);
+        self.find_next_hole(ctx, limit);
     }
 
-    fn fill_hole(&mut self, segment: SegmentId, mut job: PatchJob, hole: &Hole, mut batches: Vec<Batch>) {
-        self.throttle_repair(batches.iter().map(|batch| batch.header.frame_len()).sum());
+    fn fill_hole(&mut self, ctx: &mut Context, limit: &RateLimit, hole: &Hole, mut batches: Vec<Batch>) {
         batches.retain(|batch| {
-            let fits = batch.header.base_offset == job.next && batch.header.end_offset() <= hole.end;
+            let fits = batch.header.base_offset == self.next && batch.header.end_offset() <= hole.end;
             if fits {
-                job.next = batch.header.end_offset();
+                self.next = batch.header.end_offset();
             }
             fits
         });
+        let (segment, local) = (self.segment, ctx.rt.config.node);
         match hole.position {
-            _ if batches.is_empty() => self.finish_patch(segment, &job),
-            Some(position) => self.send_patch_request(
-                self.ctx.config.node,
-                job,
-                Request::Patch { segment, position, batches },
-            ),
-            None => self.find_next_hole(segment, job),
-        }
-    }
-
-    fn finish_patch(&mut self, segment: SegmentId, job: &PatchJob) {
-        if !job.found_loss {
-            return;
-        }
-        let result = ScrubResult::Unrepairable;
-        self.ctx.log_maintenance(maintenance_config::LogEvent::Scrubbed { segment, result });
-        let retry_at = &mut self.repair.patches.retry_at;
-        if !job.may_retry && retry_at.len() < REPAIR_QUEUE_MAX {
-            retry_at.insert(segment, self.ctx.now.plus(RETRY_LOST_AFTER));
+            _ if batches.is_empty() => {}
+            Some(position) => {
+                self.send(ctx, local, Step::Writing, Request::Patch { segment, position, batches })
+            }
+            None => self.find_next_hole(ctx, limit),
         }
     }
 }

@@ -13,26 +13,28 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use metadata::vnode::{SegmentState, SetSegmentReplicas};
+use metadata::vnode::{Command, SetSegmentReplicas};
 use placement::balance::Move;
 use placement::rank::Item;
 use placement::repair as placement_repair;
 use replication::repair::{Diagnosis, Failure, Repair, RepairAction, RepairReply, SealedExtent};
 use replication::sealing::BackfillResult;
-use storage::store::{self, Error, Reply};
+use storage::store::{Error, Reply, Request};
 use types::{Instant, NodeId, SegmentId, Term, VnodeId};
 
 use super::backfill::{Backfill, BackfillPurpose};
-use super::failover::replica_status;
-use super::log_throttle::ThrottleKey;
-use super::{REPAIR_QUEUE_MAX, REPAIRS_MAX, RepairLogEvent, RequestPurpose};
+use super::failover::{create_replica_request, replica_status};
+use super::log_throttle::{LogThrottle, ThrottleKey};
+use super::quarantine_replica;
+use super::rate_limit::RateLimit;
+use crate::api::action::LogEvent;
 use crate::api::maintenance_config::{self, ScrubResult};
+use crate::api::repair_log::RepairLogEvent;
 use crate::api::trace::TraceEvent;
-use crate::metadata::MetadataError;
-use crate::mutants::Mutant;
-use crate::node::Node;
-use crate::replica::ReplicaResponse;
-use crate::write::range_writer::EPOCH_FIRST;
+use crate::context::Context;
+use crate::replica::EPOCH_FIRST;
+use crate::runtime::tags::maintenance::{MaintenanceProposal, RepairIo, RepairStep};
+use crate::runtime::{InternalEvent, ReplicaResponse};
 
 /// How many nodes outside the replica set each job probes for stray replicas.
 const STRAY_PROBES_MAX: usize = 8;
@@ -40,10 +42,31 @@ const STRAY_PROBES_MAX: usize = 8;
 /// node.
 const REPLACE_FAILING_AFTER: Duration = Duration::from_secs(30);
 
+/// What all jobs share.
+#[derive(Debug, Default)]
+pub(super) struct Limits {
+    pub(super) reads: RateLimit,
+    log: LogThrottle,
+}
+
+/// Whether a job has ended, and how. It ends only when none of its requests is in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(super) enum Progress {
+    Waiting,
+    /// All reachable replicas are complete.
+    Healthy,
+    /// The next pass checks the segment again.
+    Unresolved,
+    /// The segment has a new replica set, which has not been checked yet.
+    Changed,
+}
+
 /// The check and repair of one segment.
 #[derive(Debug)]
 pub(super) struct RepairJob {
-    number: u64,
+    segment: SegmentId,
+    under_replicated_since: Option<Instant>,
     started_at: Instant,
     /// The vnode and term when the job started. Its findings are valid only in that term.
     leadership: Option<(VnodeId, Term)>,
@@ -62,6 +85,7 @@ pub(super) struct RepairJob {
     targets: VecDeque<NodeId>,
     /// The replica being repaired.
     current: Option<(NodeId, Repair)>,
+    backfill: Option<Backfill>,
     /// Whether the current repair created the replica or copied records to it.
     backfilled: bool,
     /// Broken replicas that have been queued for an in-place rebuild.
@@ -98,7 +122,7 @@ impl RepairJob {
         self.conditions.values().filter(|condition| **condition == Condition::Complete).count()
     }
 
-    fn complete_in_set(&self) -> usize {
+    pub(super) fn complete_in_set(&self) -> usize {
         self.replicas.iter().filter(|node| self.is(**node, Condition::Complete)).count()
     }
 
@@ -119,95 +143,107 @@ impl RepairJob {
             .flat_map(|condition| others().filter(move |node| self.is(*node, condition)))
             .collect()
     }
-}
 
-impl Node {
-    /// Queues a segment for checking, if this node leads its vnode.
-    pub(super) fn enqueue_repair(&mut self, segment: SegmentId) {
-        self.repair.healthy.remove(&segment);
-        if self.leads_segment(segment) && self.has_other_nodes() && self.repair.queue.len() < REPAIR_QUEUE_MAX
-        {
-            self.repair.queue.push_back(segment);
-            self.start_queued_repairs();
+    /// Probes the replicas. Returns `None` unless the segment is sealed.
+    pub(super) fn start(
+        ctx: &mut Context,
+        segment: SegmentId,
+        planned_move: Option<Move>,
+        under_replicated_since: Option<Instant>,
+    ) -> Option<Self> {
+        let entry = ctx.meta.segment(segment)?;
+        let expected = SealedExtent { base: entry.start, end: entry.end()?, bytes: entry.sealed_bytes() };
+        let replicas = entry.replicas.clone();
+        let others = stray_probe_targets(ctx, &replicas);
+        for node in replicas.iter().chain(&others) {
+            ctx.request_replica(
+                *node,
+                RepairIo::Job(segment, RepairStep::Probe),
+                Request::Inspect { segment },
+            );
         }
-    }
-
-    /// Starts queued jobs up to the concurrency limit.
-    pub(super) fn start_queued_repairs(&mut self) {
-        while self.repair.jobs.len() < REPAIRS_MAX
-            && let Some(segment) = self.repair.queue.pop_front()
-        {
-            self.start_repair(segment);
-        }
-    }
-
-    fn start_repair(&mut self, segment: SegmentId) {
-        let entry = self.ctx.meta.state_for(segment.range.topic).segment(segment);
-        let Some(entry) = entry.filter(|_| !self.repair.jobs.contains_key(&segment)) else { return };
-        let SegmentState::Sealed(sealed) = entry.state else { return };
-        let (base, replicas) = (entry.start, entry.replicas.clone());
-        let expected = SealedExtent { base, end: base.plus(sealed.length), bytes: sealed.byte_size };
-        let number = self.repair.allocate_id();
-        let others = self.stray_probe_targets(&replicas, number);
-        let job = RepairJob {
-            started_at: self.ctx.now,
-            number,
-            leadership: self.ctx.topic_leadership(segment.range.topic),
+        Some(Self {
+            segment,
+            started_at: ctx.rt.now,
+            under_replicated_since,
+            leadership: ctx.meta.topic_leadership(segment.range.topic),
             expected,
-            awaiting: replicas.iter().chain(&others).copied().collect(),
-            replicas: replicas.clone(),
+            awaiting: replicas.iter().copied().chain(others).collect(),
+            replicas,
             conditions: BTreeMap::new(),
             strays: BTreeSet::new(),
             verified: BTreeSet::new(),
             targets: VecDeque::new(),
             current: None,
+            backfill: None,
             backfilled: false,
             rebuilt: BTreeSet::new(),
             tried: BTreeSet::new(),
             proposed_set: None,
-            planned_move: self.repair.moves.remove(&segment),
+            planned_move,
+        })
+    }
+
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub(super) fn has_verified(&self, node: NodeId) -> bool {
+        self.verified.contains(&node)
+    }
+
+    pub(super) fn on_reply(
+        &mut self,
+        ctx: &mut Context,
+        limits: &mut Limits,
+        node: NodeId,
+        step: RepairStep,
+        reply: ReplicaResponse,
+    ) -> Progress {
+        let reply = match step {
+            RepairStep::Probe => return self.on_probed(ctx, limits, node, reply),
+            RepairStep::Verify => return self.on_verified(ctx, limits, node, &reply),
+            RepairStep::Action => {
+                // Other nodes start patching when they send such a reply.
+                if let ReplicaResponse::Store(Reply::Verified(report)) = &reply
+                    && report.damage.is_some()
+                    && node == ctx.rt.config.node
+                {
+                    ctx.emit(InternalEvent::VerificationFailed(self.segment));
+                }
+                to_repair_reply(reply, self.expected)
+            }
+            RepairStep::Backfill(step) => {
+                let backfill = self.backfill.as_mut().expect("a backfill outlives its requests");
+                match backfill.on_reply(ctx, Some(&mut limits.reads), step, reply) {
+                    None => return Progress::Waiting,
+                    Some(BackfillResult::Complete(status)) => RepairReply::Status(status),
+                    Some(BackfillResult::SourceFailed) => RepairReply::SourceFailed,
+                    Some(BackfillResult::TargetFailed) => RepairReply::NoReply,
+                    Some(BackfillResult::Refused { epoch }) => RepairReply::Refused { epoch },
+                }
+            }
         };
-        self.repair.jobs.insert(segment, job);
-        for node in replicas.into_iter().chain(others) {
-            let purpose = RequestPurpose::Probe { segment, job: number, node };
-            self.send_repair_request(node, purpose, true, store::Request::Inspect { segment });
+        self.backfill = None;
+        let (_, repair) = self.current.as_mut().expect("a repair outlives its actions");
+        let action = repair.on_reply(reply);
+        self.run(ctx, limits, action)
+    }
+
+    pub(super) fn resume_throttled(&mut self, ctx: &mut Context, limit: &RateLimit) {
+        if let Some(backfill) = self.backfill.as_mut().filter(|backfill| backfill.is_throttled()) {
+            backfill.advance(ctx, Some(limit));
         }
     }
 
-    /// A rotating subset of the connected nodes outside the set, so that all are eventually probed for stray
-    /// replicas.
-    fn stray_probe_targets(&self, replicas: &[NodeId], number: u64) -> Vec<NodeId> {
-        let nodes = self.ctx.meta.cluster().nodes().map(|(node, _)| node);
-        let others: Vec<NodeId> =
-            nodes.filter(|node| !replicas.contains(node) && self.ctx.liveness.is_up(*node)).collect();
-        let count = others.len() as u64;
-        let rotation = number.checked_rem(count).unwrap_or_default();
-        let skip = usize::try_from(rotation).unwrap_or_default();
-        others.iter().cycle().skip(skip).take(others.len().min(STRAY_PROBES_MAX)).copied().collect()
-    }
-
-    /// Whether the running job has verified this replica, and may therefore remove others.
-    #[cfg(feature = "mutants")]
-    #[must_use]
-    pub fn has_verified_replica(&self, segment: SegmentId, node: NodeId) -> bool {
-        self.repair.jobs.get(&segment).is_some_and(|job| job.verified.contains(&node))
-    }
-
-    fn repair_job(&mut self, (segment, number): (SegmentId, u64)) -> Option<&mut RepairJob> {
-        self.repair.jobs.get_mut(&segment).filter(|job| job.number == number)
-    }
-
-    pub(super) fn on_repair_probe_reply(
+    fn on_probed(
         &mut self,
-        key: (SegmentId, u64),
+        ctx: &mut Context,
+        limits: &mut Limits,
         node: NodeId,
         reply: ReplicaResponse,
-    ) {
-        let Some(job) = self.repair_job(key) else { return };
+    ) -> Progress {
         let exists = matches!(reply, ReplicaResponse::Store(Reply::Inspected(_)));
         let condition = match reply {
             ReplicaResponse::Store(Reply::Inspected(extent)) => {
-                match job.expected.diagnose(&replica_status(&extent)) {
+                match self.expected.diagnose(&replica_status(&extent)) {
                     Diagnosis::Complete => Condition::Complete,
                     Diagnosis::Seal | Diagnosis::Verify | Diagnosis::Backfill => Condition::Repairable,
                     Diagnosis::Rebuild => Condition::Damaged,
@@ -220,140 +256,88 @@ impl Node {
             ReplicaResponse::Store(_) => Condition::Failed,
             ReplicaResponse::Unreachable | ReplicaResponse::NoReply => Condition::Unreachable,
         };
-        job.awaiting.remove(&node);
-        if job.replicas.contains(&node) {
-            job.conditions.insert(node, condition);
+        self.awaiting.remove(&node);
+        if self.replicas.contains(&node) {
+            self.conditions.insert(node, condition);
         } else if exists {
-            job.strays.insert(node);
+            self.strays.insert(node);
         }
-        if job.replicas.contains(&node) && matches!(condition, Condition::Repairable | Condition::Damaged) {
-            job.targets.push_back(node);
+        if self.replicas.contains(&node) && matches!(condition, Condition::Repairable | Condition::Damaged) {
+            self.targets.push_back(node);
         }
-        if job.awaiting.is_empty() {
-            self.repair_next_replica(key);
-        }
+        if self.awaiting.is_empty() { self.repair_next_replica(ctx, limits) } else { Progress::Waiting }
     }
 
     /// Repairs the next target, or chooses the new replica set if none is left.
-    fn repair_next_replica(&mut self, key: (SegmentId, u64)) {
-        let segment = key.0;
-        let current_set =
-            self.ctx.meta.state_for(segment.range.topic).segment(segment).map(|entry| entry.replicas.clone());
-        let Some(job) = self.repair_job(key) else { return };
+    fn repair_next_replica(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
         // The replica set changed concurrently, or the segment was deleted.
-        if current_set.as_ref() != Some(&job.replicas) {
-            return self.finish_repair(segment, false);
+        if ctx.meta.segment(self.segment).map(|entry| &entry.replicas) != Some(&self.replicas) {
+            return Progress::Unresolved;
         }
-        let Some(target) = job.targets.pop_front() else { return self.choose_replica_set(key) };
+        let Some(target) = self.targets.pop_front() else { return self.choose_replica_set(ctx, limits) };
         // Reads prefer the first replica, so reorder the set before deleting that one for a rebuild.
-        if job.is(target, Condition::Damaged)
-            && job.replicas.first() == Some(&target)
-            && job.complete_count() > 0
+        if self.is(target, Condition::Damaged)
+            && self.replicas.first() == Some(&target)
+            && self.complete_count() > 0
         {
-            let mut set = job.replicas.clone();
-            set.sort_by_key(|node| !job.is(*node, Condition::Complete));
-            return self.propose_replica_set(key, set);
+            let mut set = self.replicas.clone();
+            set.sort_by_key(|node| !self.is(*node, Condition::Complete));
+            return self.propose(ctx, set);
         }
-        let sources = job.sources(target);
-        let repair = Repair::new(job.expected, target, sources, EPOCH_FIRST.next());
-        let mut repair = if job.rebuilt.contains(&target) { repair.rebuild_in_place() } else { repair };
+        let sources = self.sources(target);
+        let repair = Repair::new(self.expected, target, sources, EPOCH_FIRST.next());
+        let mut repair = if self.rebuilt.contains(&target) { repair.rebuild_in_place() } else { repair };
         let action = repair.start();
-        job.current = Some((target, repair));
-        job.backfilled = false;
-        self.run_repair_action(key, action);
+        self.current = Some((target, repair));
+        self.backfilled = false;
+        self.run(ctx, limits, action)
     }
 
-    fn run_repair_action(&mut self, key: (SegmentId, u64), action: RepairAction) {
-        let (segment, number) = key;
-        let purpose = RequestPurpose::RepairStep { segment, job: number };
-        let Some(job) = self.repair_job(key) else { return };
-        match action {
-            RepairAction::Fence { node, epoch } => {
-                self.send_repair_request(node, purpose, true, store::Request::Fence { segment, epoch });
-            }
-            RepairAction::Create { node, epoch } => {
-                job.backfilled = true;
-                let request = self.create_replica_request(segment, epoch, true);
-                self.send_repair_request(node, purpose, true, request);
-            }
-            RepairAction::Remove { node } => {
-                self.send_repair_request(node, purpose, true, store::Request::Delete { segment })
-            }
-            RepairAction::Verify { node } => {
-                self.send_repair_request(node, purpose, true, store::Request::Verify { segment })
-            }
-            RepairAction::Seal { node } => {
-                let expected = job.expected;
-                let truncate = self.ctx.config.has_mutant(Mutant::TrimBelowSeal);
-                let (end, at) = (if truncate { expected.base } else { expected.end }, self.ctx.wall);
-                self.send_repair_request(node, purpose, true, store::Request::Seal { segment, end, at });
-            }
+    fn run(&mut self, ctx: &mut Context, limits: &mut Limits, action: RepairAction) -> Progress {
+        let (segment, end) = (self.segment, self.expected.end);
+        self.backfilled |= matches!(action, RepairAction::Create { .. } | RepairAction::Backfill { .. });
+        let (node, request) = match action {
+            RepairAction::Fence { node, epoch } => (node, Request::Fence { segment, epoch }),
+            RepairAction::Create { node, epoch } => (node, create_replica_request(ctx, segment, epoch, true)),
+            RepairAction::Remove { node } => (node, Request::Delete { segment }),
+            RepairAction::Verify { node } => (node, Request::Verify { segment }),
+            RepairAction::Seal { node } => (node, Request::Seal { segment, end, at: ctx.rt.wall }),
             RepairAction::Backfill { from, to, at, epoch } => {
-                job.backfilled = true;
-                let end = job.expected.end;
-                let purpose = BackfillPurpose::Repair { job: number };
-                self.start_backfill(Backfill::new(segment, purpose, (from, to), (at, end), epoch));
+                let backfill = Backfill::new(segment, BackfillPurpose::Repair, (from, to), (at, end), epoch);
+                self.backfill.insert(backfill).advance(ctx, Some(&limits.reads));
+                return Progress::Waiting;
             }
-            RepairAction::Complete => self.on_replica_repair_finished(key, None),
-            RepairAction::Failed(failure) => self.on_replica_repair_finished(key, Some(failure)),
-        }
-    }
-
-    pub(super) fn on_repair_step_reply(&mut self, key: (SegmentId, u64), reply: ReplicaResponse) {
-        let local = self.ctx.config.node;
-        let Some(job) = self.repair_job(key) else { return };
-        let expected = job.expected;
-        // Other nodes start patching when they send such a reply.
-        if matches!(&reply, ReplicaResponse::Store(Reply::Verified(report)) if report.damage.is_some())
-            && job.current.as_ref().is_some_and(|(_, repair)| repair.verifying() == Some(local))
-        {
-            self.patch_replica(key.0);
-        }
-        self.advance_repair(key, to_repair_reply(reply, expected));
-    }
-
-    pub(super) fn on_repair_backfilled(&mut self, segment: SegmentId, number: u64, result: BackfillResult) {
-        let reply = match result {
-            BackfillResult::Complete(status) => RepairReply::Status(status),
-            BackfillResult::SourceFailed => RepairReply::SourceFailed,
-            BackfillResult::TargetFailed => RepairReply::NoReply,
-            BackfillResult::Refused { epoch } => RepairReply::Refused { epoch },
+            RepairAction::Complete => return self.on_repaired(ctx, limits, None),
+            RepairAction::Failed(failure) => return self.on_repaired(ctx, limits, Some(failure)),
         };
-        self.advance_repair((segment, number), reply);
+        ctx.request_replica(node, RepairIo::Job(segment, RepairStep::Action), request);
+        Progress::Waiting
     }
 
-    fn advance_repair(&mut self, key: (SegmentId, u64), reply: RepairReply) {
-        let Some((_, repair)) = self.repair_job(key).and_then(|job| job.current.as_mut()) else { return };
-        let action = repair.on_reply(reply);
-        self.run_repair_action(key, action);
-    }
-
-    fn on_replica_repair_finished(&mut self, key: (SegmentId, u64), failure: Option<Failure>) {
-        let segment = key.0;
-        let is_overdue = self.is_repair_overdue(segment);
-        let Some(job) = self.repair_job(key) else { return };
-        let Some((node, _)) = job.current.take() else { return };
+    fn on_repaired(&mut self, ctx: &mut Context, limits: &mut Limits, failure: Option<Failure>) -> Progress {
+        let segment = self.segment;
+        let (node, _) = self.current.take().expect("a replica is being repaired");
         let condition = match failure {
             None => Condition::Complete,
             Some(Failure::OutOfService | Failure::Inconsistent) => Condition::Broken,
             // Stay `Damaged`, so that the replica does not become a preferred source.
-            Some(Failure::NoSource | Failure::Target) if job.is(node, Condition::Damaged) => {
+            Some(Failure::NoSource | Failure::Target) if self.is(node, Condition::Damaged) => {
                 Condition::Damaged
             }
             Some(Failure::NoSource | Failure::Target) => Condition::Failed,
         };
-        let was_damaged = job.conditions.insert(node, condition) == Some(Condition::Damaged);
-        let RepairJob { backfilled, started_at, expected, .. } = *job;
+        let was_damaged = self.conditions.insert(node, condition) == Some(Condition::Damaged);
+        let RepairJob { backfilled, started_at, expected, .. } = *self;
         // Corrupt replicas first get time to patch each other.
         let is_unrepairable = failure == Some(Failure::NoSource)
-            && is_overdue
-            && job
+            && self.is_overdue(ctx.rt.now)
+            && self
                 .conditions
                 .values()
                 .all(|condition| matches!(condition, Condition::Damaged | Condition::Broken));
         if was_damaged || backfilled || failure.is_some() {
-            let (records, elapsed) = (expected.end.since(expected.base), self.ctx.now.since(started_at));
-            self.ctx.trace(|| TraceEvent::Repaired {
+            let (records, elapsed) = (expected.end.since(expected.base), ctx.rt.now.since(started_at));
+            ctx.rt.trace(|| TraceEvent::Repaired {
                 segment,
                 records,
                 bytes: expected.bytes,
@@ -363,64 +347,57 @@ impl Node {
         }
         if was_damaged && (failure.is_none() || is_unrepairable) {
             let result = if is_unrepairable { ScrubResult::Unrepairable } else { ScrubResult::Repaired };
-            self.ctx.log_maintenance(maintenance_config::LogEvent::Scrubbed { segment, result });
+            ctx.rt.log_maintenance(maintenance_config::LogEvent::Scrubbed { segment, result });
         }
         match failure {
-            None if backfilled => self.log_repair_event(RepairLogEvent::Repaired { segment, node }),
+            None if backfilled => ctx.log(LogEvent::Repair(RepairLogEvent::Repaired { segment, node })),
             None => {}
             Some(failure) => {
                 let event = |suppressed| RepairLogEvent::RepairFailed { segment, node, failure, suppressed };
-                self.log_repair_event_throttled(ThrottleKey::RepairFailed(node, failure), event);
+                limits.log.log(ctx, ThrottleKey::RepairFailed(node, failure), event);
             }
         }
-        self.repair_next_replica(key);
+        self.repair_next_replica(ctx, limits)
     }
 
-    fn is_repair_overdue(&self, segment: SegmentId) -> bool {
-        let since = self.repair.under_replicated.get(&segment);
-        since.is_some_and(|at| self.ctx.now.since(*at) >= REPLACE_FAILING_AFTER)
+    fn is_overdue(&self, now: Instant) -> bool {
+        self.under_replicated_since.is_some_and(|at| now.since(at) >= REPLACE_FAILING_AFTER)
     }
 
     /// Decides which nodes should hold the segment, once all possible repairs are done.
-    fn choose_replica_set(&mut self, key: (SegmentId, u64)) {
-        let segment = key.0;
-        let (view, rf) = (self.node_view(), self.ctx.replication_factor(segment.range.topic));
-        let rules = self.ctx.segment_rules(segment.range.topic);
+    fn choose_replica_set(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
+        let segment = self.segment;
+        let (view, rf) = (ctx.meta.node_view(&ctx.rt), ctx.meta.replication_factor(segment.range.topic));
+        let rules = ctx.meta.segment_rules(segment.range.topic);
         // Only a policy lowers the factor of existing segments. One node's settings may be a mistake.
-        let may_shrink = self.ctx.policy_of(segment.range.topic).placement.replicas.value().is_some();
-        let spreads = !self.ctx.config.has_mutant(Mutant::NeverSpread);
-        let allows_all = self.ctx.config.has_mutant(Mutant::RepairOnExcluded);
-        let is_overdue = self.is_repair_overdue(segment);
-        let replace_failing = is_overdue && !self.ctx.config.has_mutant(Mutant::KeepFailing);
-        let Some(job) = self.repair_job(key) else { return };
+        let may_shrink = ctx.meta.policy_of(segment.range.topic).placement.replicas.value().is_some();
+        let replace_failing = self.is_overdue(ctx.rt.now);
         let is_broken = |node: &NodeId| {
-            job.is(*node, Condition::Broken)
-                || (replace_failing && job.is(*node, Condition::Failed) && job.replicas.contains(node))
+            self.is(*node, Condition::Broken)
+                || (replace_failing && self.is(*node, Condition::Failed) && self.replicas.contains(node))
         };
-        let broken: BTreeSet<NodeId> = job.conditions.keys().copied().filter(is_broken).collect();
-        let stays = |node: &NodeId| {
-            view.members.contains(node) && !view.lost.contains(node) && !broken.contains(node)
-        };
-        let keep: Vec<NodeId> = job.replicas.iter().copied().filter(stays).collect();
+        let broken: BTreeSet<NodeId> = self.conditions.keys().copied().filter(is_broken).collect();
+        let stays = |node: &NodeId| view.keeps(*node) && !broken.contains(node);
+        let keep: Vec<NodeId> = self.replicas.iter().copied().filter(stays).collect();
         let usable = |node: &NodeId| {
-            !broken.contains(node) && (!job.tried.contains(node) || job.is(*node, Condition::Complete))
+            !broken.contains(node) && (!self.tried.contains(node) || self.is(*node, Condition::Complete))
         };
         let eligible = view.eligible.iter().copied().filter(usable);
         let mut alive: BTreeSet<NodeId> = keep.iter().copied().chain(eligible).collect();
         // A constraint that leaves no replacement is no reason to drop a replica.
-        let unconstrained = alive.len().min(job.replicas.len());
-        alive.retain(|node| rules.allows(*node) || keep.contains(node) || allows_all);
+        let unconstrained = alive.len().min(self.replicas.len());
+        alive.retain(|node| rules.allows(*node) || keep.contains(node));
         let replicas_min = rf.min(alive.len().max(unconstrained));
         let item = Item::Segment(segment);
         let repaired = placement_repair::repaired_set(item, &keep, &alive, rf, rules.domains.as_ref());
         // Complete replicas move only when nothing else is wrong with the set.
         let all_healthy =
-            job.replicas.iter().all(|node| keep.contains(node) && job.is(*node, Condition::Complete));
+            self.replicas.iter().all(|node| keep.contains(node) && self.is(*node, Condition::Complete));
         let improved = rules
             .shrink(item, &repaired, rf)
             .filter(|_| may_shrink)
             .or_else(|| rules.improve(item, &repaired, &alive))
-            .filter(|_| all_healthy && spreads);
+            .filter(|_| all_healthy);
         let is_allowed = |planned: &Move| {
             all_healthy
                 && repaired.contains(&planned.from)
@@ -429,199 +406,152 @@ impl Node {
                 && rules.permits(&repaired, *planned)
         };
         let desired = improved
-            .or_else(|| job.planned_move.filter(is_allowed).map(|planned| planned.apply_to(&repaired)))
+            .or_else(|| self.planned_move.filter(is_allowed).map(|planned| planned.apply_to(&repaired)))
             .unwrap_or(repaired);
         let added: Vec<NodeId> = desired.iter().copied().filter(|node| !keep.contains(node)).collect();
         let missing: Vec<NodeId> =
-            added.iter().copied().filter(|node| !job.is(*node, Condition::Complete)).collect();
+            added.iter().copied().filter(|node| !self.is(*node, Condition::Complete)).collect();
         // A damaged replica counts, because the last one may be quarantined over a single failed read.
-        let has_source = job
+        let has_source = self
             .conditions
             .values()
             .any(|condition| matches!(condition, Condition::Complete | Condition::Damaged));
         if !missing.is_empty() && has_source {
-            job.tried.extend(missing.iter().copied());
-            job.targets = missing.into();
-            return self.repair_next_replica(key);
+            self.tried.extend(missing.iter().copied());
+            self.targets = missing.into();
+            return self.repair_next_replica(ctx, limits);
         }
         let mut set: Vec<NodeId> = desired
             .into_iter()
-            .filter(|node| keep.contains(node) || job.is(*node, Condition::Complete))
+            .filter(|node| keep.contains(node) || self.is(*node, Condition::Complete))
             .collect();
-        let removed: Vec<NodeId> = job.replicas.iter().copied().filter(|node| !set.contains(node)).collect();
+        let removed: Vec<NodeId> = self.replicas.iter().copied().filter(|node| !set.contains(node)).collect();
         // Without a replacement, a replica that may still be useful is better than none.
-        let shortfall = rf.min(job.replicas.len()).saturating_sub(set.len());
+        let shortfall = rf.min(self.replicas.len()).saturating_sub(set.len());
         let kept: Vec<NodeId> =
             removed.iter().copied().filter(|node| view.members.contains(node)).take(shortfall).collect();
         set.extend(&kept);
-        let complete = set.iter().filter(|node| job.is(**node, Condition::Complete)).count();
+        let complete = set.iter().filter(|node| self.is(**node, Condition::Complete)).count();
         // An unreachable replica may be complete, and one that failed midway may lack only its seal.
         let possibly_complete = [Condition::Complete, Condition::Unreachable, Condition::Failed];
         let drops_complete =
-            removed.iter().any(|node| possibly_complete.iter().any(|condition| job.is(*node, *condition)));
+            removed.iter().any(|node| possibly_complete.iter().any(|condition| self.is(*node, *condition)));
         let enough =
             if drops_complete { complete == set.len() && complete >= replicas_min } else { complete > 0 };
-        if !enough && job.queue_rebuilds(broken.intersection(&view.eligible)) {
-            return self.repair_next_replica(key);
+        if !enough && self.queue_rebuilds(broken.intersection(&view.eligible)) {
+            return self.repair_next_replica(ctx, limits);
         }
-        if !enough && complete > job.complete_in_set() && job.complete_in_set() < 2 {
+        if !enough && complete > self.complete_in_set() && self.complete_in_set() < 2 {
             // No replica may leave yet, but the set has at most one complete replica, so add the new ones
             // now.
-            set.retain(|node| job.is(*node, Condition::Complete));
-            let rest: Vec<NodeId> = job.replicas.iter().copied().filter(|node| !set.contains(node)).collect();
+            set.retain(|node| self.is(*node, Condition::Complete));
+            let rest: Vec<NodeId> =
+                self.replicas.iter().copied().filter(|node| !set.contains(node)).collect();
             set.extend(rest);
-            return self.propose_replica_set(key, set);
+            return self.propose(ctx, set);
         }
         if !enough {
-            return self.finish_repair(segment, false);
+            return Progress::Unresolved;
         }
-        if set.first().is_some_and(|first| !job.is(*first, Condition::Complete)) {
+        if set.first().is_some_and(|first| !self.is(*first, Condition::Complete)) {
             // Put complete replicas first, where reads start. The sort is stable.
-            let conditions = &job.conditions;
+            let conditions = &self.conditions;
             set.sort_by_key(|node| conditions.get(node) != Some(&Condition::Complete));
         }
         // Propose even an unchanged set before deleting strays: if another set was committed, they may be
         // members of it.
-        let deletes_strays = job.strays.iter().any(|node| !set.contains(node)) && complete == set.len();
-        let unverified = set.iter().copied().filter(|node| !job.verified.contains(node));
+        let deletes_strays = self.strays.iter().any(|node| !set.contains(node)) && complete == set.len();
+        let unverified = set.iter().copied().filter(|node| !self.verified.contains(node));
         // Even a corrupt or short replica may be the only one that has some batch intact.
-        let drops_any = job.replicas.iter().any(|node| !set.contains(node));
+        let drops_any = self.replicas.iter().any(|node| !set.contains(node));
         let must_verify = |node: &NodeId| {
-            drops_complete || deletes_strays || (drops_any && job.is(*node, Condition::Complete))
+            drops_complete || deletes_strays || (drops_any && self.is(*node, Condition::Complete))
         };
         let unverified: BTreeSet<NodeId> = unverified.filter(must_verify).collect();
         if !unverified.is_empty() {
             // Verify first, so that silently corrupt replicas are not all that remains.
-            let number = job.number;
-            job.awaiting.clone_from(&unverified);
-            for node in unverified {
-                let purpose = RequestPurpose::Verify { segment, job: number, node };
-                self.send_repair_request(node, purpose, true, store::Request::Verify { segment });
-            }
-            return;
+            let tag = RepairIo::Job(segment, RepairStep::Verify);
+            unverified.iter().for_each(|node| ctx.request_replica(*node, tag, Request::Verify { segment }));
+            self.awaiting = unverified;
+            return Progress::Waiting;
         }
-        if set == job.replicas && !deletes_strays {
-            if job.queue_rebuilds(kept.iter().filter(|node| broken.contains(node))) {
-                return self.repair_next_replica(key);
+        if set == self.replicas && !deletes_strays {
+            if self.queue_rebuilds(kept.iter().filter(|node| broken.contains(node))) {
+                return self.repair_next_replica(ctx, limits);
             }
-            let healthy = job
+            let healthy = self
                 .conditions
                 .values()
                 .all(|condition| matches!(condition, Condition::Complete | Condition::Unreachable));
             for node in kept {
-                self.log_repair_event_throttled(ThrottleKey::NoReplacement(node), |suppressed| {
+                limits.log.log(ctx, ThrottleKey::NoReplacement(node), |suppressed| {
                     RepairLogEvent::NoReplacement { segment, node, suppressed }
                 });
             }
-            return self.finish_repair(segment, healthy);
+            return if healthy { Progress::Healthy } else { Progress::Unresolved };
         }
-        self.propose_replica_set(key, set);
+        self.propose(ctx, set)
     }
 
     /// Handles the verification result of a replica that is to remain.
-    pub(super) fn on_repair_verify_reply(
+    fn on_verified(
         &mut self,
-        key: (SegmentId, u64),
+        ctx: &mut Context,
+        limits: &mut Limits,
         node: NodeId,
         reply: &ReplicaResponse,
-    ) {
-        let segment = key.0;
-        let Some(job) = self.repair_job(key) else { return };
-        job.awaiting.remove(&node);
-        let last = job.awaiting.is_empty();
-        let length = job.expected.end.since(job.expected.base);
+    ) -> Progress {
+        let segment = self.segment;
+        self.awaiting.remove(&node);
+        let length = self.expected.end.since(self.expected.base);
         match reply {
             ReplicaResponse::Store(Reply::Verified(report)) => {
-                let exact = (report.records, report.bytes) == (length, job.expected.bytes);
+                let exact = (report.records, report.bytes) == (length, self.expected.bytes);
                 if exact && report.damage.is_none() {
-                    job.verified.insert(node);
+                    self.verified.insert(node);
                 } else {
-                    job.conditions.insert(node, Condition::Damaged);
-                    self.quarantine_replica(node, segment);
+                    self.conditions.insert(node, Condition::Damaged);
+                    quarantine_replica(ctx, node, segment);
                 }
             }
-            ReplicaResponse::Store(_) | ReplicaResponse::Unreachable | ReplicaResponse::NoReply => {
-                job.conditions.insert(node, Condition::Failed);
+            _ => {
+                self.conditions.insert(node, Condition::Failed);
             }
         }
-        if last {
-            self.choose_replica_set(key);
-        }
+        if self.awaiting.is_empty() { self.choose_replica_set(ctx, limits) } else { Progress::Waiting }
     }
 
-    fn propose_replica_set(&mut self, key: (SegmentId, u64), set: Vec<NodeId>) {
-        let leadership = self.ctx.topic_leadership(key.0.range.topic);
-        let Some(job) = self.repair_job(key) else { return };
-        if leadership.is_some() && leadership != job.leadership {
-            return self.finish_repair(key.0, false);
+    fn propose(&mut self, ctx: &mut Context, set: Vec<NodeId>) -> Progress {
+        let (segment, leadership) = (self.segment, ctx.meta.topic_leadership(self.segment.range.topic));
+        if leadership.is_some() && leadership != self.leadership {
+            return Progress::Unresolved;
         }
-        job.proposed_set = Some(set.clone());
-        let expected = job.replicas.clone();
-        if self.ctx.config.has_mutant(Mutant::DeleteBeforeCommit) {
-            self.delete_dropped_replicas(key.0, &expected, &set);
-        }
-        self.ctx.set_replicas(SetSegmentReplicas { segment: key.0, expected, replicas: set });
+        self.proposed_set = Some(set.clone());
+        let change = SetSegmentReplicas { segment, expected: self.replicas.clone(), replicas: set };
+        ctx.propose_as_leader(
+            &Command::SetSegmentReplicas(change),
+            MaintenanceProposal::SetReplicas(segment),
+        );
+        Progress::Waiting
     }
 
-    /// Deletes the dropped replicas if the new set was committed, and finishes the job.
-    pub(crate) fn on_replica_set_result(&mut self, segment: SegmentId, result: Result<(), MetadataError>) {
-        let Some(job) = self.repair.jobs.get(&segment) else { return };
-        let (Some(set), Ok(())) = (job.proposed_set.clone(), result) else {
-            return self.finish_repair(segment, false);
-        };
-        let before = job.replicas.clone();
+    /// Deletes the replicas that the committed set has dropped.
+    pub(super) fn on_committed(&mut self, ctx: &mut Context) -> Progress {
+        let (segment, before) = (self.segment, &self.replicas);
+        let set = self.proposed_set.take().expect("the job has proposed a set");
+        let all_complete = set.iter().all(|node| self.is(*node, Condition::Complete));
+        let strays = self.strays.iter().filter(|_| all_complete);
+        for node in before.iter().chain(strays).filter(|node| !set.contains(node)) {
+            ctx.request_replica(*node, RepairIo::Drop(segment), Request::Delete { segment });
+        }
+        if *before == set {
+            return Progress::Unresolved;
+        }
         let is_reorder = before.len() == set.len() && before.iter().all(|node| set.contains(node));
-        let all_complete = set.iter().all(|node| job.is(*node, Condition::Complete));
-        let strays = job.strays.iter().copied().filter(|_| all_complete);
-        let with_data: Vec<NodeId> = before.iter().copied().chain(strays).collect();
-        let is_same = before == set;
-        self.delete_dropped_replicas(segment, &with_data, &set);
         if !is_reorder {
-            self.log_repair_event(RepairLogEvent::Moved { segment, replicas: set });
+            ctx.log(LogEvent::Repair(RepairLogEvent::Moved { segment, replicas: set }));
         }
-        self.finish_repair(segment, false);
-        // The new set has not been checked yet.
-        if !is_same {
-            self.enqueue_repair(segment);
-        }
-    }
-
-    fn delete_dropped_replicas(&mut self, segment: SegmentId, before: &[NodeId], set: &[NodeId]) {
-        for node in before.iter().copied().filter(|node| !set.contains(node)) {
-            self.send_repair_request(
-                node,
-                RequestPurpose::Delete { segment, node },
-                true,
-                store::Request::Delete { segment },
-            );
-        }
-    }
-
-    /// Logs a failed deletion. Orphan collection on that node removes the replica later.
-    pub(super) fn on_dropped_replica_deleted(
-        &mut self,
-        segment: SegmentId,
-        node: NodeId,
-        reply: &ReplicaResponse,
-    ) {
-        if let ReplicaResponse::Store(Reply::Failed(error)) = reply {
-            let detail = format!("on {node}: {error}");
-            self.ctx.log(crate::api::action::LogEvent::ReplicaDeleteFailed { segment, detail });
-        }
-    }
-
-    fn finish_repair(&mut self, segment: SegmentId, healthy: bool) {
-        let desired =
-            self.ctx.replication_factor(segment.range.topic).min(self.ctx.meta.cluster().nodes().count());
-        if self.repair.jobs.remove(&segment).is_some_and(|job| job.complete_in_set() < desired) {
-            self.repair.under_replicated.entry(segment).or_insert(self.ctx.now);
-        } else {
-            self.repair.under_replicated.remove(&segment);
-        }
-        if healthy {
-            self.repair.healthy.insert(segment);
-        }
-        self.start_queued_repairs();
+        Progress::Changed
     }
 }
 
@@ -640,8 +570,16 @@ fn to_repair_reply(reply: ReplicaResponse, expected: SealedExtent) -> RepairRepl
         {
             RepairReply::Verified { records: report.records, bytes: report.bytes }
         }
-        ReplicaResponse::Store(_) | ReplicaResponse::Unreachable | ReplicaResponse::NoReply => {
-            RepairReply::NoReply
-        }
+        _ => RepairReply::NoReply,
     }
+}
+
+/// A random subset of the connected nodes outside the set, so that all are eventually probed for stray
+/// replicas.
+fn stray_probe_targets(ctx: &mut Context, replicas: &[NodeId]) -> Vec<NodeId> {
+    let nodes = ctx.meta.cluster().nodes().map(|(node, _)| node);
+    let others: Vec<NodeId> =
+        nodes.filter(|node| !replicas.contains(node) && ctx.rt.liveness.is_up(*node)).collect();
+    let skip = (ctx.rt.random() as usize).checked_rem(others.len()).unwrap_or_default();
+    others.iter().cycle().skip(skip).take(others.len().min(STRAY_PROBES_MAX)).copied().collect()
 }

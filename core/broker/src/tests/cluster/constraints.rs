@@ -6,7 +6,6 @@ use wire::request::NodeChange;
 use super::operator::change_node;
 use super::placement::RackedCluster;
 use super::*;
-use crate::api::event::PolicyRequest;
 
 fn require(selector: &str) -> Constraints {
     Constraints { require: Setting::Value(selector.parse().unwrap()), ..Constraints::default() }
@@ -16,25 +15,30 @@ impl RackedCluster {
     /// One node in each of the racks a to e, and a topic `t` with several segments of two replicas.
     fn with_records() -> Self {
         let mut racked = Self::new(&["a", "b", "c", "d", "e"], |config| config.segment_bytes = 150);
-        assert_eq!(racked.cluster.call(0, create("t")), Reply::Created);
-        (0..7).for_each(|_| assert_eq!(racked.cluster.call(0, produce("t", &["x"])), Reply::Stored(1)));
+        assert_eq!(racked.cluster.call(0, create("t")), Reply::DONE);
+        (0..7).for_each(|_| assert_eq!(racked.cluster.call(0, produce("t", &["x"])), produced(1)));
         racked
     }
 
     /// Applies the constraints to `t`, and returns the warnings.
     fn constrain(&mut self, constraints: Constraints) -> Vec<String> {
         let policy = Policy { placement: Box::new(constraints), ..Policy::default() };
-        let mut call = |request| self.cluster.call(0, Request::Policies(request));
-        assert_eq!(call(PolicyRequest::Define { name: "p".into(), policy }), Reply::Done);
-        assert_eq!(call(PolicyRequest::Bind { topic: name("t"), name: name("p") }), Reply::Done);
-        let Reply::Policy(effective) = call(PolicyRequest::Get { topic: name("t") }) else { panic!() };
+        let mut call = |request: Request| self.cluster.call(0, request);
+        assert_eq!(call(Request::DefinePolicy { name: "p".into(), policy }), Reply::DONE);
+        assert_eq!(
+            call(wire::Request::BindTopicPolicy { topic: name("t"), name: name("p") }.into()),
+            Reply::DONE
+        );
+        let Reply::Policy(effective) = call(wire::Request::GetPolicy { topic: name("t") }.into()) else {
+            panic!()
+        };
         self.cluster.advance(Duration::from_secs(40));
         effective.warnings
     }
 
     #[track_caller]
     fn assert_stored_in(&mut self, racks: &[&'static str]) {
-        assert_eq!(self.cluster.call(0, produce("t", &["x"])), Reply::Stored(1));
+        assert_eq!(self.cluster.call(0, produce("t", &["x"])), produced(1));
         let actual: BTreeSet<_> = self.racks_of("t").into_iter().collect();
         assert_eq!(actual, [racks.iter().copied().collect()].into());
     }
@@ -67,7 +71,7 @@ fn unsatisfiable_constraint_is_reported_and_drops_no_replica() {
     let mut racked = RackedCluster::with_records();
     let warnings = racked.constrain(Constraints { prefer: require("gpu").require, ..Constraints::default() });
     assert_eq!(warnings, ["no node satisfies \"gpu\"; other nodes are used"]);
-    assert_eq!(racked.cluster.call(0, produce("t", &["x"])), Reply::Stored(1));
+    assert_eq!(racked.cluster.call(0, produce("t", &["x"])), produced(1));
     assert_eq!(racked.constrain(require("gpu")), ["no node satisfies \"gpu\"; writes are refused"]);
     assert_eq!(racked.cluster.call(0, produce("t", &["x"])), failed(Reason::InsufficientDomains));
     let before = racked.racks_of("t");
@@ -95,7 +99,7 @@ fn new_cluster_spreads_its_vnodes_over_the_matching_nodes() {
     assert_eq!(voters, [1, 1, 2, 2, 3, 3].map(id));
     // Every node still has hints from before the moves.
     for (index, topic) in ["a", "b", "c", "d", "e", "f", "g", "h"].into_iter().enumerate() {
-        assert_eq!(racked.cluster.call(index % 4, create(topic)), Reply::Created);
+        assert_eq!(racked.cluster.call(index % 4, create(topic)), Reply::DONE);
         for node in 0..4 {
             assert!(matches!(racked.cluster.call(node, Request::Fetch(fetch(topic))), Reply::Fetched(_)));
         }
@@ -106,10 +110,10 @@ fn new_cluster_spreads_its_vnodes_over_the_matching_nodes() {
 fn node_that_a_hard_constraint_needs_cannot_be_stopped() {
     let mut racked = RackedCluster::with_records();
     racked.constrain(Constraints { replicas: Setting::Value(3), ..require("rack in (d,e)") });
-    assert_eq!(racked.cluster.call(0, produce("t", &["x"])), Reply::Stored(1));
+    assert_eq!(racked.cluster.call(0, produce("t", &["x"])), produced(1));
     let topic = racked.cluster.segments(0, "t")[0].0.range.topic;
     let ctx = &racked.cluster.nodes[0].node.ctx;
-    assert_eq!([2, 3, 4].map(|node| ctx.placement_needs(topic, id(node))), [false, true, true]);
+    assert_eq!([2, 3, 4].map(|node| placement_needs(ctx, topic, id(node))), [false, true, true]);
 }
 
 #[test]
@@ -118,12 +122,12 @@ fn topics_without_a_policy_expire_while_the_policies_are_unreadable() {
         (config.vnode_replicas, config.segment_bytes) = (1, 1);
     });
     for topic in ["t", "unbound"] {
-        assert_eq!(racked.cluster.call(0, create(topic)), Reply::Created);
-        assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), Reply::Stored(1));
+        assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
+        assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), produced(1));
     }
     racked.constrain(Constraints::default());
     racked.cluster.isolate(0);
-    racked.cluster.nodes[0].node.ctx.config.retention.bytes_max = Some(0);
+    racked.cluster.nodes[0].node.ctx.rt.config.retention.bytes_max = Some(0);
     racked.cluster.advance(Duration::from_secs(130));
     let sealed =
         |topic| racked.cluster.segments(0, topic).iter().filter(|(_, it)| it.sealed_bytes() > 0).count();

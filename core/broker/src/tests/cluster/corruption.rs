@@ -5,13 +5,13 @@ use super::*;
 
 /// A sealed segment with the records `a` and `b` on three nodes. Also returns its replica nodes.
 fn with_sealed_segment() -> (Cluster, Vec<usize>) {
-    let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for value in ["a", "b"] {
-        assert_eq!(cluster.call(0, produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, produce("t", &[value])), produced(1));
     }
-    let split = Request::Admin(AdminRequest::SplitRange { topic: name("t"), range: 0 });
-    assert!(matches!(cluster.call(0, split), Reply::Split { .. }));
+    let split = Request::Wire(wire::Request::SplitRange { topic: name("t"), range: 0 });
+    assert!(matches!(cluster.call(0, split), Reply::Ok(Payload::Split { .. })));
     cluster.wait_until("the segment is sealed and fully replicated", |cluster| {
         cluster.is_fully_replicated(0, "t", 3)
     });
@@ -68,7 +68,7 @@ fn batch_corrupt_in_every_replica_is_skipped() {
     for (node, byte) in replica_nodes.iter().zip([IN_B, IN_B + 3, IN_B + 70]) {
         cluster.nodes[*node].log.flip(".log", byte);
     }
-    assert_eq!(cluster.call(0, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["c"])), produced(1));
     for node in 0..3 {
         assert_eq!(cluster.read_all(node, "t"), ["a", "c"]);
     }

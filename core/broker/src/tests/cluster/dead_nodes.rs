@@ -11,7 +11,7 @@ const BOTH: [VnodeId; 2] = [CLUSTER, FIRST_VNODE];
 fn cluster_with_timeout(count: usize, replace_after: Duration) -> Cluster {
     let mut cluster = Cluster::with_nodes(count);
     for node in &mut cluster.nodes {
-        node.node.ctx.config.replace_after = replace_after;
+        node.node.ctx.rt.config.replace_after = replace_after;
     }
     cluster
 }
@@ -70,9 +70,9 @@ fn dead_member_is_replaced_after_a_timeout() {
         cluster.nodes[dead].node.ctx.meta.group(FIRST_VNODE).is_none()
     });
     let other = (dead + 1) % 5;
-    assert_eq!(cluster.call(other, create("t")), Reply::Created);
+    assert_eq!(cluster.call(other, create("t")), Reply::DONE);
     cluster.wait_until("it observes the vnode", |cluster| cluster.has_topic(dead, "t"));
-    assert_eq!(cluster.call(dead, create("u")), Reply::Created);
+    assert_eq!(cluster.call(dead, create("u")), Reply::DONE);
 }
 
 #[test]
@@ -114,9 +114,8 @@ fn lease_expiry_ignores_wall_clocks() {
 #[test]
 fn node_that_suspects_all_peers_opens_no_segment() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    for (status, reply) in [(Status::Suspect, failed(Reason::Unavailable)), (Status::Alive, Reply::Stored(1))]
-    {
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    for (status, reply) in [(Status::Suspect, failed(Reason::Unavailable)), (Status::Alive, produced(1))] {
         (1..3).for_each(|other| gossip_status(&mut cluster, other, status));
         assert_eq!(cluster.call(0, produce("t", &["a"])), reply);
     }

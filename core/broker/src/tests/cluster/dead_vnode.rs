@@ -7,8 +7,8 @@ use super::explain::{as_explanation, text};
 use super::repair::node_index;
 use super::*;
 use crate::api::config::OrphanPolicy;
-use crate::api::event::{ClusterRequest, Subscribe};
-use crate::write::replica_placement::AvoidedNodes;
+use crate::api::request::Subscribe;
+use crate::runtime::{InternalEvent, Phase};
 
 const UNAVAILABLE: Reply = Reply::Failed(Reason::Unavailable);
 
@@ -27,8 +27,8 @@ struct Outage {
 }
 
 impl Outage {
-    fn prepare() -> Self {
-        let mut cluster = Cluster::with_nodes(5);
+    fn prepare(backend: Backend) -> Self {
+        let mut cluster = Cluster::with_nodes_on(backend, 5);
         cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
         cluster.reshard(4);
         cluster.advance(Duration::from_secs(5));
@@ -47,10 +47,10 @@ impl Outage {
         let (mut lost, healthy) = (names(dead), names(*other));
         let unused = lost.pop().unwrap();
         for topic in lost.iter().chain(&healthy) {
-            assert_eq!(cluster.call(0, create(topic)), Reply::Created);
+            assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
         }
         for topic in &lost {
-            assert_eq!(cluster.call(0, produce(topic, &["old"])), Reply::Stored(1));
+            assert_eq!(cluster.call(0, produce(topic, &["old"])), produced(1));
         }
         let up = (0..5).filter(|node| !down.contains(node)).collect();
         Self { cluster, down, up, dead, lost, unused, healthy }
@@ -74,7 +74,7 @@ impl Outage {
             (0..5).for_each(|node| assert_eq!(self.cluster.read_all(node, topic), ["old"]));
             // An observer that receives its own registration in a snapshot asks the client to retry.
             let mut replies = (0..2).map(|_| self.cluster.call(index % 5, produce(topic, &["new"])));
-            assert_eq!(replies.find(|reply| *reply != UNAVAILABLE), Some(Reply::Stored(1)));
+            assert_eq!(replies.find(|reply| *reply != UNAVAILABLE), Some(produced(1)));
         }
     }
 
@@ -89,11 +89,11 @@ impl Outage {
     fn use_healthy_topics(&mut self, node: usize) {
         for topic in self.healthy.clone() {
             self.cluster.nodes[node].send(group_fetch(self.lost[0]));
-            assert_eq!(self.call_promptly(node, produce(topic, &["a"])), Reply::Stored(1));
+            assert_eq!(self.call_promptly(node, produce(topic, &["a"])), produced(1));
             let reply = self.call_promptly(node, group_fetch(topic));
             let Reply::Fetched(fetched) = reply else { panic!("{reply:?}") };
             assert_eq!(fetched.count, 1);
-            assert_eq!(self.call_promptly(node, commit(topic, "g", &fetched.cursor)), Reply::Committed);
+            assert_eq!(self.call_promptly(node, commit(topic, "g", &fetched.cursor)), Reply::DONE);
         }
     }
 
@@ -103,22 +103,22 @@ impl Outage {
             produce(topic, &["refused"]),
             Request::Fetch(Fetch { wait_ms: 5000, ..fetch(topic) }),
             group_fetch(topic),
-            Request::Routes { topic: name(topic) },
-            Request::NewProducer { topic: name(topic) },
+            Request::Wire(wire::Request::Routes { topic: name(topic) }),
+            Request::Wire(wire::Request::NewProducer { topic: name(topic) }),
             Request::OpenStream(Subscribe {
                 consumer: Membership { topic: name(topic), ..member("g", "m") },
                 window: 1,
                 max: 1,
                 notices: false,
             }),
-            Request::Admin(AdminRequest::DescribeTopic { topic: name(topic), from_range: 0, max: 1 }),
-            Request::Admin(AdminRequest::DeleteTopic { topic: name(topic) }),
+            Request::Wire(wire::Request::DescribeTopic { topic: name(topic), from_range: 0, max: 1 }),
+            Request::Wire(wire::Request::DeleteTopic { topic: name(topic) }),
         ];
         for request in requests {
             assert_eq!(self.call_promptly(node, request.clone()), UNAVAILABLE, "{request:?}");
         }
-        let explain = ClusterRequest::Explain(Subject::Range { topic: name(topic), range: 0 });
-        let explanation = as_explanation(self.call_promptly(node, Request::Cluster(explain)));
+        let explain = wire::Request::Explain(Subject::Range { topic: name(topic), range: 0 });
+        let explanation = as_explanation(self.call_promptly(node, Request::Wire(explain)));
         assert!(
             text(&explanation.text).starts_with(&format!("vnode {} has no quorum", self.dead)),
             "{explanation:?}"
@@ -132,7 +132,7 @@ fn group_fetch(topic: &'static str) -> Request {
 
 #[test]
 fn healthy_topics_never_wait_for_the_dead_vnode() {
-    let mut outage = Outage::prepare();
+    let mut outage = Outage::prepare(OnDisk);
     outage.begin();
     // First before the nodes have given up on the vnode, then after.
     for wait_ms in [1000, 30_000] {
@@ -147,7 +147,7 @@ fn healthy_topics_never_wait_for_the_dead_vnode() {
 
 #[test]
 fn requests_that_need_the_dead_vnode_fail_promptly() {
-    let mut outage = Outage::prepare();
+    let mut outage = Outage::prepare(InMemory);
     let mut topics = outage.lost.iter().copied();
     let orphaned =
         topics.find(|topic| outage.down.contains(&forwarding::primary(&mut outage.cluster, topic))).unwrap();
@@ -164,7 +164,7 @@ fn requests_that_need_the_dead_vnode_fail_promptly() {
 #[test]
 fn restarted_member_or_observer_serves_the_other_vnodes() {
     for index in 0..3 {
-        let mut outage = Outage::prepare();
+        let mut outage = Outage::prepare(OnDisk);
         outage.begin();
         outage.cluster.advance(Duration::from_secs(5));
         let node = outage.up[index];
@@ -173,8 +173,8 @@ fn restarted_member_or_observer_serves_the_other_vnodes() {
         assert!(outage.cluster.nodes[node].ready);
         outage.up.clone().into_iter().for_each(|node| outage.use_healthy_topics(node));
         outage.assert_unavailable(node, outage.lost[0]);
-        let list = AdminRequest::ListTopics { prefix: None, after: None, max: 100 };
-        assert_eq!(outage.call_promptly(node, Request::Admin(list)), UNAVAILABLE);
+        let list = wire::Request::ListTopics { prefix: None, after: None, max: 100 };
+        assert_eq!(outage.call_promptly(node, Request::Wire(list)), UNAVAILABLE);
         outage.end();
     }
 }
@@ -182,10 +182,10 @@ fn restarted_member_or_observer_serves_the_other_vnodes() {
 /// The dead vnode's last member declines to open its segments, which says nothing about other topics.
 #[test]
 fn refusals_for_the_dead_vnode_exclude_no_node_from_placement() {
-    let mut outage = Outage::prepare();
+    let mut outage = Outage::prepare(InMemory);
     for topic in &outage.lost {
-        let split = AdminRequest::SplitRange { topic: name(topic), range: 0 };
-        assert!(matches!(outage.cluster.call(0, Request::Admin(split)), Reply::Split { .. }));
+        let split = wire::Request::SplitRange { topic: name(topic), range: 0 };
+        assert!(matches!(outage.cluster.call(0, split), Reply::Ok(Payload::Split { .. })));
     }
     outage.cluster.advance(Duration::from_secs(1));
     outage.begin();
@@ -194,26 +194,30 @@ fn refusals_for_the_dead_vnode_exclude_no_node_from_placement() {
         for topic in outage.lost.clone() {
             assert_eq!(outage.call_promptly(node, produce(topic, &["refused"])), UNAVAILABLE);
         }
-        assert_eq!(outage.cluster.nodes[node].node.ctx.eligible_nodes().len(), 3);
+        assert_eq!(eligible_nodes(&outage.cluster.nodes[node].node.ctx).len(), 3);
     }
 }
 
 #[test]
 fn new_segments_avoid_a_connected_node_that_does_not_serve() {
-    let mut outage = Outage::prepare();
+    let mut outage = Outage::prepare(InMemory);
     outage.begin();
     outage.cluster.advance(Duration::from_secs(5));
-    outage.cluster.nodes[outage.up[0]].node.suspend();
+    let rt = &mut outage.cluster.nodes[outage.up[0]].node.ctx.rt;
+    rt.phase = Phase::Suspended;
+    rt.emit(InternalEvent::Suspended);
     for topic in outage.healthy.clone() {
-        assert_eq!(outage.call_promptly(outage.up[1], produce(topic, &["a"])), Reply::Stored(1));
-        outage.cluster.nodes[outage.up[1]].node.ctx.avoided_nodes = AvoidedNodes::default();
+        assert_eq!(outage.call_promptly(outage.up[1], produce(topic, &["a"])), produced(1));
+        // Ends the avoidance that an earlier refusal would have caused.
+        let ctx = &mut outage.cluster.nodes[outage.up[1]].node.ctx;
+        ctx.replicas.avoid(ctx.rt.now, id(outage.up[0]), Duration::ZERO);
     }
 }
 
 /// The restarted observer gets no state of the dead vnode, so all of that vnode's replicas look like orphans.
 #[test]
 fn replicas_of_an_unloaded_vnode_are_not_collected() {
-    let mut outage = Outage::prepare();
+    let mut outage = Outage::prepare(InMemory);
     let (dead, nodes) = (outage.dead, &mut outage.cluster.nodes);
     let node = *outage.up.iter().find(|node| !nodes[**node].node.ctx.meta.hosts_group(dead)).unwrap();
     let config = &mut nodes[node].config;
@@ -221,7 +225,7 @@ fn replicas_of_an_unloaded_vnode_are_not_collected() {
     (config.orphan_sweep.interval, config.orphan_sweep.min_age) = (Duration::from_secs(1), Duration::ZERO);
     outage.cluster.unobservable = Some(dead);
     outage.restart(node);
-    let replicas = outage.cluster.nodes[node].node.ctx.store().replicas().count();
+    let replicas = outage.cluster.nodes[node].node.ctx.replicas.store().replicas().count();
     outage.cluster.advance(Duration::from_secs(60));
     let broker = &outage.cluster.nodes[node];
     assert!(broker.ready && replicas > 0);

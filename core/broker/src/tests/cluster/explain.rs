@@ -8,26 +8,25 @@ use wire::response::{Explanation, ReplicaHealth, SegmentInfo, Verdict};
 use super::operator::change_node;
 use super::repair::{gossip_status, node_index};
 use super::*;
-use crate::api::event::ClusterRequest;
 
 pub(super) fn explain_range(range: u64) -> Request {
-    Request::Cluster(ClusterRequest::Explain(Subject::Range { topic: name("t"), range }))
+    Request::Wire(wire::Request::Explain(Subject::Range { topic: name("t"), range }))
 }
 
 pub(super) fn explain_node(node: usize) -> Request {
-    Request::Cluster(ClusterRequest::Explain(Subject::Node { node: id(node) }))
+    Request::Wire(wire::Request::Explain(Subject::Node { node: id(node) }))
 }
 
 pub(super) fn explain_group(group: &'static str) -> Request {
-    Request::Cluster(ClusterRequest::Explain(Subject::Group { topic: name("t"), group: name(group) }))
+    Request::Wire(wire::Request::Explain(Subject::Group { topic: name("t"), group: name(group) }))
 }
 
-fn list_segments(from: (u64, u64), max: u32, depth: Depth) -> Request {
-    Request::Cluster(ClusterRequest::Segments { topic: name("t"), from, max, depth })
+fn list_segments((from_range, from_segment): (u64, u64), max: u32, depth: Depth) -> Request {
+    Request::Wire(wire::Request::ListSegments { topic: name("t"), from_range, from_segment, max, depth })
 }
 
 pub(super) fn as_explanation(reply: Reply) -> Explanation {
-    let Reply::Explained(explanation) = reply else { panic!("{reply:?}") };
+    let Reply::Ok(Payload::Explanation(explanation)) = reply else { panic!("{reply:?}") };
     *explanation
 }
 
@@ -43,7 +42,7 @@ impl Cluster {
     fn all_segments(&mut self, node: usize, depth: Depth) -> Vec<SegmentInfo> {
         let (mut all, mut from) = (Vec::<SegmentInfo>::new(), (0, 0));
         loop {
-            let Reply::Segments(page) = self.call(node, list_segments(from, 1, depth)) else {
+            let Reply::Ok(Payload::Segments(page)) = self.call(node, list_segments(from, 1, depth)) else {
                 panic!("segments")
             };
             let more = page.more;
@@ -64,13 +63,13 @@ impl Cluster {
 }
 
 /// A cluster of `count` nodes with one record in topic `t`, and its replica nodes, primary first.
-pub(super) fn with_record(count: usize) -> (Cluster, Vec<usize>) {
-    let mut cluster = Cluster::with_nodes(count);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+pub(super) fn with_record(backend: Backend, count: usize) -> (Cluster, Vec<usize>) {
+    let mut cluster = Cluster::with_nodes_on(backend, count);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| {
         (0..count).all(|node| cluster.has_topic(node, "t"))
     });
-    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     cluster.advance(Duration::from_millis(400));
     let (_, segment_meta) = cluster.segments(0, "t")[0].clone();
     (cluster, segment_meta.replicas.iter().map(|node| node_index(*node)).collect())
@@ -78,7 +77,7 @@ pub(super) fn with_record(count: usize) -> (Cluster, Vec<usize>) {
 
 #[test]
 fn any_node_explains_a_writable_range() {
-    let (mut cluster, replica_nodes) = with_record(4);
+    let (mut cluster, replica_nodes) = with_record(InMemory, 4);
     for node in 0..4 {
         let explanation = cluster.explain(node, explain_range(0));
         assert_eq!(
@@ -99,10 +98,10 @@ fn any_node_explains_a_writable_range() {
 
 #[test]
 fn unreachable_follower_is_named() {
-    let (mut cluster, replica_nodes) = with_record(3);
+    let (mut cluster, replica_nodes) = with_record(InMemory, 3);
     cluster.disconnect(replica_nodes[0], replica_nodes[2]);
     cluster.advance(Duration::from_millis(300));
-    assert_eq!(cluster.call(replica_nodes[0], produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(cluster.call(replica_nodes[0], produce("t", &["b"])), produced(1));
     let explanation = cluster.explain(replica_nodes[0], explain_range(0));
     assert_eq!(
         (explanation.verdict, text(&explanation.cause)),
@@ -117,9 +116,9 @@ fn unreachable_follower_is_named() {
 
 #[test]
 fn follower_with_a_slow_disk_is_reported_as_lagging() {
-    let (mut cluster, replica_nodes) = with_record(3);
+    let (mut cluster, replica_nodes) = with_record(OnDisk, 3);
     cluster.nodes[replica_nodes[2]].log.stalled = true;
-    assert_eq!(cluster.call(replica_nodes[0], produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(cluster.call(replica_nodes[0], produce("t", &["b"])), produced(1));
     let explanation = cluster.explain(replica_nodes[0], explain_range(0));
     let healths: Vec<ReplicaHealth> =
         explanation.segment.unwrap().replicas.iter().map(|replica| replica.health).collect();
@@ -135,7 +134,7 @@ fn follower_with_a_slow_disk_is_reported_as_lagging() {
 
 #[test]
 fn rebuilding_replica_is_reported() {
-    let (mut cluster, replica_nodes) = with_record(3);
+    let (mut cluster, replica_nodes) = with_record(InMemory, 3);
     cluster.restart(replica_nodes[0]);
     cluster.wait_until("the segment is sealed and fully replicated", |cluster| {
         cluster.is_fully_replicated(0, "t", 3)
@@ -145,7 +144,7 @@ fn rebuilding_replica_is_reported() {
     cluster
         .nodes
         .iter_mut()
-        .for_each(|node| node.node.repair.throttled_until = node.now.plus(Duration::from_secs(40)));
+        .for_each(|node| node.node.maintenance.repair_mut().pause_reads(node.now, Duration::from_secs(40)));
     cluster.nodes[1].quarantine(segment, FailReason::Other);
     cluster.wait_until("the rebuild starts", |cluster| {
         cluster.extent(1, segment).is_some_and(|extent| extent.rebuilding)
@@ -159,7 +158,7 @@ fn rebuilding_replica_is_reported() {
 
 #[test]
 fn append_without_a_quorum_is_explained() {
-    let (mut cluster, replica_nodes) = with_record(3);
+    let (mut cluster, replica_nodes) = with_record(OnDisk, 3);
     replica_nodes[1..].iter().for_each(|node| cluster.nodes[*node].log.stalled = true);
     let pending = cluster.nodes[replica_nodes[0]].send(produce("t", &["b"]));
     cluster.advance(Duration::from_millis(1500));
@@ -184,7 +183,7 @@ fn append_without_a_quorum_is_explained() {
 
 #[test]
 fn blocked_seal_names_the_unreachable_replicas() {
-    let (mut cluster, replica_nodes) = with_record(5);
+    let (mut cluster, replica_nodes) = with_record(InMemory, 5);
     cluster.isolate(replica_nodes[0]);
     cluster.isolate(replica_nodes[1]);
     let others: Vec<usize> =
@@ -217,8 +216,8 @@ fn blocked_seal_names_the_unreachable_replicas() {
 
 #[test]
 fn sealed_segment_reports_each_replicas_health() {
-    let (mut cluster, _) = with_record(3);
-    assert_eq!(cluster.call(0, split(0)), Reply::Split { left: 1, right: 2 });
+    let (mut cluster, _) = with_record(OnDisk, 3);
+    assert_eq!(cluster.call(0, split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     cluster.wait_until("the segment is fully replicated", |cluster| cluster.is_fully_replicated(0, "t", 3));
     let explanation = cluster.explain(1, explain_range(0));
     assert_eq!(
@@ -246,15 +245,16 @@ fn sealed_segment_reports_each_replicas_health() {
 
 #[test]
 fn segment_list_is_paginated() {
-    let (mut cluster, _) = with_record(1);
+    let (mut cluster, _) = with_record(InMemory, 1);
     for range in 0..5 {
-        assert!(matches!(cluster.call(0, split(range)), Reply::Split { .. }));
+        assert!(matches!(cluster.call(0, split(range)), Reply::Ok(Payload::Split { .. })));
         let records: Vec<(String, String)> = (0..20).map(|n| (format!("k{n}"), format!("v{n}"))).collect();
         let records: Vec<(&str, &str)> = records.iter().map(|(key, value)| (&key[..], &value[..])).collect();
-        assert_eq!(cluster.call(0, produce_keyed("t", &records)), Reply::Stored(20));
+        assert_eq!(cluster.call(0, produce_keyed("t", &records)), produced(20));
     }
     let one_by_one = cluster.all_segments(0, Depth::Replicas);
-    let Reply::Segments(page) = cluster.call(0, list_segments((0, 0), 0, Depth::Replicas)) else {
+    let Reply::Ok(Payload::Segments(page)) = cluster.call(0, list_segments((0, 0), 0, Depth::Replicas))
+    else {
         panic!("a page")
     };
     assert_eq!((page.segments, page.more), (one_by_one.clone(), false));
@@ -266,13 +266,13 @@ fn segment_list_is_paginated() {
 #[test]
 fn failed_only_replica_is_explained() {
     let mut broker = TestBroker::new();
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let explanation = as_explanation(broker.call(explain_range(0)));
     assert_eq!(
         (explanation.verdict, text(&explanation.cause), explanation.segment),
         (Verdict::Progressing, "idle", None)
     );
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let (segment, ..) = broker.node.ctx.meta.active_segments().next().unwrap();
     broker.quarantine(segment, FailReason::Other);
     broker.restart();
@@ -287,7 +287,7 @@ fn failed_only_replica_is_explained() {
 
 #[test]
 fn draining_suspect_and_dead_nodes_are_explained() {
-    let (mut cluster, replica_nodes) = with_record(4);
+    let (mut cluster, replica_nodes) = with_record(InMemory, 4);
     let explanation = cluster.explain(0, explain_node(1));
     assert_eq!(
         (text(&explanation.cause), explanation.reported_by),
@@ -295,7 +295,10 @@ fn draining_suspect_and_dead_nodes_are_explained() {
         "the node reports on itself"
     );
     let outside = (0..4).find(|node| !replica_nodes.contains(node)).unwrap();
-    assert!(matches!(cluster.call(0, change_node(outside, NodeChange::Drain, false)), Reply::NodeChanged(_)));
+    assert!(matches!(
+        cluster.call(0, change_node(outside, NodeChange::Drain, false)),
+        Reply::Ok(Payload::NodeChanged(_))
+    ));
     let explanation = cluster.explain(replica_nodes[0], explain_node(outside));
     assert!(["draining", "drained"].contains(&text(&explanation.cause)), "{explanation:?}");
 
@@ -322,7 +325,7 @@ fn draining_suspect_and_dead_nodes_are_explained() {
 
 #[test]
 fn group_without_active_consumers_is_explained() {
-    let (mut cluster, _) = with_record(1);
+    let (mut cluster, _) = with_record(InMemory, 1);
     let explanation = cluster.explain(0, explain_group("g"));
     assert_eq!(
         (explanation.verdict, text(&explanation.cause)),
@@ -331,9 +334,9 @@ fn group_without_active_consumers_is_explained() {
     );
     let Reply::Fetched(fetched) = cluster.call(0, Request::Fetch(fetch("t"))) else { panic!("records") };
     let cursor = fetched.cursor;
-    assert_eq!(cluster.call(0, commit("t", "g", &cursor)), Reply::Committed);
+    assert_eq!(cluster.call(0, commit("t", "g", &cursor)), Reply::DONE);
     assert_eq!(text(&cluster.explain(0, explain_group("g")).cause), "caught_up");
-    assert_eq!(cluster.call(0, produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
     let explanation = cluster.explain(0, explain_group("g"));
     assert_eq!(
         (explanation.verdict, text(&explanation.cause)),
@@ -355,7 +358,7 @@ fn group_without_active_consumers_is_explained() {
 #[test]
 fn explain_requires_admin() {
     let mut broker = TestBroker::new();
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let user = Permissions { produce: true, consume: true, ..NO_PERMISSIONS };
     for request in
         [explain_range(0), explain_node(0), explain_group("g"), list_segments((0, 0), 0, Depth::Metadata)]
@@ -367,9 +370,9 @@ fn explain_requires_admin() {
 /// Both the node and the blocked range report the full volume.
 #[test]
 fn full_volume_is_reported_until_a_write_succeeds() {
-    let mut cluster = Cluster::with_nodes(1);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 1);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     assert_eq!(text(&cluster.explain(0, explain_node(0)).cause), "alive");
     cluster.nodes[0].log.fail_writes = Some(storage::disk::ErrorKind::Full);
     for _ in 0..3 {
@@ -391,7 +394,7 @@ fn full_volume_is_reported_until_a_write_succeeds() {
     assert_eq!(Page::decode(fetched).values, ["a"], "reads still work");
     cluster.nodes[0].log.fail_writes = None;
     cluster.advance(Duration::from_secs(6));
-    assert_eq!(cluster.call(0, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["c"])), produced(1));
     assert_eq!(text(&cluster.explain(0, explain_node(0)).cause), "alive");
     assert_eq!(text(&cluster.explain(0, explain_range(0)).cause), "open");
 }

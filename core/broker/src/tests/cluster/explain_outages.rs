@@ -26,7 +26,7 @@ fn fact<'a>(explanation: &'a Explanation, name: &str) -> Option<&'a str> {
 #[test]
 fn cut_off_node_says_that_its_view_is_stale() {
     for node in 0..4 {
-        let ((mut cluster, _), other) = (with_record(4), (node + 1) % 4);
+        let ((mut cluster, _), other) = (with_record(InMemory, 4), (node + 1) % 4);
         cluster.isolate(node);
         cluster.advance(Duration::from_secs(6));
         for request in [explain_node(node), explain_node(other), explain_range(0), explain_group("g")] {
@@ -46,7 +46,7 @@ fn cut_off_node_says_that_its_view_is_stale() {
 
 #[test]
 fn vnode_without_a_quorum_stalls_its_topics_but_not_the_nodes() {
-    let (mut cluster, _) = with_record(5);
+    let (mut cluster, _) = with_record(InMemory, 5);
     cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
     let members = cluster.nodes[0].node.ctx.meta.placement(FIRST_VNODE);
     let down = [node_index(members[0]), node_index(members[1])];
@@ -68,7 +68,7 @@ fn vnode_without_a_quorum_stalls_its_topics_but_not_the_nodes() {
 #[test]
 fn broken_link_is_neither_a_healthy_peer_nor_a_lost_quorum() {
     for (one, other) in [(0, 1), (1, 2), (2, 0)] {
-        let (mut cluster, _) = with_record(3);
+        let (mut cluster, _) = with_record(InMemory, 3);
         (0..3).for_each(|node| gossip_status(&mut cluster, node, Status::Alive));
         cluster.disconnect(one, other);
         cluster.advance(Duration::from_secs(6));
@@ -85,7 +85,7 @@ fn broken_link_is_neither_a_healthy_peer_nor_a_lost_quorum() {
 
 #[test]
 fn frozen_peer_is_not_called_healthy() {
-    let (mut cluster, _) = with_record(3);
+    let (mut cluster, _) = with_record(InMemory, 3);
     let node = &mut cluster.nodes[0];
     let request = node.send(explain_node(1));
     let Some(Action::SendRequest { rpc, .. }) = node.outgoing.pop() else { panic!("expected a forward") };
@@ -95,7 +95,7 @@ fn frozen_peer_is_not_called_healthy() {
 
 #[test]
 fn dead_node_is_explained_by_what_can_replace_it() {
-    let (mut cluster, _) = with_record(3);
+    let (mut cluster, _) = with_record(InMemory, 3);
     cluster.isolate(2);
     gossip_status(&mut cluster, 2, Status::Down);
     cluster.advance(Duration::from_secs(6));
@@ -121,8 +121,8 @@ fn producers_are_told_that_the_cluster_is_full_until_space_returns() {
     for (count, full) in clusters {
         for has_reserve in [true, false] {
             let case = format!("{full:?} of {count}, reserve: {has_reserve}");
-            let (mut cluster, _) = with_record(count);
-            assert_eq!(cluster.call(0, create("new")), Reply::Created);
+            let (mut cluster, _) = with_record(OnDisk, count);
+            assert_eq!(cluster.call(0, create("new")), Reply::DONE);
             cluster.advance(Duration::from_secs(1));
             full.iter().for_each(|node| set_full(&mut cluster.nodes[*node], true, has_reserve));
             let attempts =
@@ -141,7 +141,7 @@ fn producers_are_told_that_the_cluster_is_full_until_space_returns() {
             cluster.nodes.iter_mut().for_each(|node| set_full(node, false, has_reserve));
             cluster.advance(Duration::from_secs(12));
             for (topic, via) in attempts() {
-                assert_eq!(cluster.call(via, produce(topic, &[&value])), Reply::Stored(1), "{case}");
+                assert_eq!(cluster.call(via, produce(topic, &[&value])), produced(1), "{case}");
             }
             cluster.advance(Duration::from_secs(1));
             assert_eq!(
@@ -156,9 +156,9 @@ fn producers_are_told_that_the_cluster_is_full_until_space_returns() {
 #[test]
 fn one_full_node_of_three_is_named_but_stops_nothing() {
     for node in 0..3 {
-        let (mut cluster, _) = with_record(3);
+        let (mut cluster, _) = with_record(OnDisk, 3);
         set_full(&mut cluster.nodes[node], true, true);
-        assert_eq!(cluster.call(0, produce("t", &[&"x".repeat(2000)])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, produce("t", &[&"x".repeat(2000)])), produced(1));
         cluster.advance(Duration::from_secs(3));
         expect(&mut cluster, 0, explain_node(node), "full");
         let range = as_explanation(cluster.call(0, explain_range(0)));

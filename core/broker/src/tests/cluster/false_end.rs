@@ -1,19 +1,20 @@
 //! A node that may lack acknowledged records never reports the end of a topic.
 
+use crate::api::request::Subscribe;
+
 use super::*;
-use crate::api::event::Subscribe;
 
 const UNAVAILABLE: Reply = Reply::Failed(Reason::Unavailable);
 
 /// Returns a cluster whose topic has one record, and a fetch from behind that record.
-fn read_to_the_end(nodes: usize) -> (Cluster, Fetch) {
-    let mut cluster = Cluster::with_nodes(nodes);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert_eq!(cluster.call(0, produce("t", &["old"])), Reply::Stored(1));
+pub(super) fn read_to_the_end(backend: Backend, nodes: usize) -> (Cluster, Fetch) {
+    let mut cluster = Cluster::with_nodes_on(backend, nodes);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["old"])), produced(1));
     let Reply::Fetched(fetched) = cluster.call(0, Request::Fetch(fetch("t"))) else { panic!() };
     let cursor = Some(fetched.cursor);
-    let commit = crate::Commit { topic: name("t"), group: name("g"), cursor: cursor.clone() };
-    assert!(!matches!(cluster.call(0, Request::Commit(commit)), Reply::Failed(_)));
+    let commit = Commit { topic: name("t"), group: name("g"), cursor: cursor.clone() };
+    assert!(!matches!(cluster.call(0, wire::Request::Commit(commit)), Reply::Failed(_)));
     (cluster, Fetch { cursor, ..fetch("t") })
 }
 
@@ -25,19 +26,19 @@ fn values(reply: Reply) -> Vec<String> {
 #[test]
 fn cut_off_node_reports_no_end_whether_or_not_it_has_noticed() {
     for (node, has_noticed) in (0..3).flat_map(|node| [(node, false), (node, true)]) {
-        let (mut cluster, at_end) = read_to_the_end(3);
+        let (mut cluster, at_end) = read_to_the_end(OnDisk, 3);
         assert!(values(cluster.call(node, Request::Fetch(at_end.clone()))).is_empty());
         cluster.isolate(node);
         cluster.in_flight.retain(|(to, ..)| has_noticed || *to != node);
         cluster.deliver_all();
-        assert_eq!(cluster.call((node + 1) % 3, produce("t", &["new"])), Reply::Stored(1));
+        assert_eq!(cluster.call((node + 1) % 3, produce("t", &["new"])), produced(1));
         let requests = [
             Request::Fetch(at_end.clone()),
             Request::Fetch(Fetch { wait_ms: 100, ..at_end.clone() }),
             Request::Fetch(Fetch { group: name("g"), ..fetch("t") }),
             Request::Fetch(Fetch { group: name("g"), member: name("m"), ..fetch("t") }),
-            Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms: u64::MAX }),
-            Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms: u64::MAX - 1 }),
+            Request::Wire(wire::Request::SeekTime { topic: name("t"), at_ms: u64::MAX }),
+            Request::Wire(wire::Request::SeekTime { topic: name("t"), at_ms: u64::MAX - 1 }),
         ];
         let ids = requests.map(|request| cluster.nodes[node].send(request));
         cluster.advance(Duration::from_secs(if has_noticed { 7 } else { 20 }));
@@ -54,7 +55,7 @@ fn cut_off_node_reports_no_end_whether_or_not_it_has_noticed() {
 #[test]
 fn idle_readers_fail_on_the_minority_side_only() {
     for (nodes, minority) in [(3, &[0][..]), (3, &[1]), (3, &[2]), (5, &[0, 4])] {
-        let (mut cluster, at_end) = read_to_the_end(nodes);
+        let (mut cluster, at_end) = read_to_the_end(OnDisk, nodes);
         let start = |broker: &mut TestBroker| {
             let consumer = Membership { topic: name("t"), group: name("g"), member: None };
             let stream =
@@ -78,10 +79,10 @@ fn idle_readers_fail_on_the_minority_side_only() {
 #[test]
 fn records_that_only_the_followers_have_fsynced_are_awaited() {
     for node in 0..3 {
-        let (mut cluster, at_end) = read_to_the_end(3);
+        let (mut cluster, at_end) = read_to_the_end(OnDisk, 3);
         let primary = forwarding::primary(&mut cluster, "t");
         cluster.nodes[primary].log.stalled = true;
-        assert_eq!(cluster.call(primary, produce("t", &["new"])), Reply::Stored(1));
+        assert_eq!(cluster.call(primary, produce("t", &["new"])), produced(1));
         let id = cluster.nodes[node].send(Request::Fetch(at_end));
         cluster.advance(Duration::from_millis(100));
         cluster.nodes[primary].log.stalled = false;

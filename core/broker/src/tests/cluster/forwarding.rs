@@ -37,37 +37,42 @@ fn fetch_values(cluster: &mut Cluster, node: usize, topic: &'static str) -> Vec<
 }
 
 /// Three nodes with one record in topic `t`. Also returns its primary and another node.
-fn setup() -> (Cluster, usize, usize) {
-    setup_with_replicas(3)
+fn setup(backend: Backend) -> (Cluster, usize, usize) {
+    setup_with_replicas(backend, 3)
 }
 
 /// Like [`setup`], with a replication factor of `replicas`.
-fn setup_with_replicas(replicas: usize) -> (Cluster, usize, usize) {
-    let mut cluster = Cluster::with_nodes(3);
+fn setup_with_replicas(backend: Backend, replicas: usize) -> (Cluster, usize, usize) {
+    let mut cluster = Cluster::with_nodes_on(backend, 3);
     for node in &mut cluster.nodes {
         node.config.segment_replicas = replicas;
-        node.node.ctx.config.segment_replicas = replicas;
+        node.node.ctx.rt.config.segment_replicas = replicas;
     }
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
-    assert_eq!(cluster.call(0, produce("t", &["first"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["first"])), produced(1));
     let primary = primary(&mut cluster, "t");
     (cluster, primary, (primary + 1) % 3)
+}
+
+fn forwards_nothing(node: &Node) -> bool {
+    let mut ranges = node.ctx.meta.all_topics().flat_map(|(state, topic, _)| state.ranges_of(topic));
+    ranges.all(|(range, _)| node.writer.queue_depths(range).is_none())
 }
 
 /// Runs `action` directly on a node and performs the resulting actions.
 fn with_node(broker: &mut TestBroker, action: impl FnOnce(&mut crate::Node)) {
     action(&mut broker.node);
-    let actions = std::mem::take(&mut broker.node.ctx.out);
+    let actions = std::mem::take(&mut broker.node.ctx.rt.out);
     broker.perform(actions);
     broker.step(Event::Timer);
 }
 
 #[test]
 fn any_node_serves_produces_and_fetches() {
-    let (mut cluster, ..) = setup();
+    let (mut cluster, ..) = setup(InMemory);
     for (node, value) in ["a", "b", "c"].into_iter().enumerate() {
-        assert_eq!(cluster.call(node, produce("t", &[value, "x"])), Reply::Stored(2));
+        assert_eq!(cluster.call(node, produce("t", &[value, "x"])), produced(2));
         // Every node immediately returns all acknowledged records.
         for reader in 0..3 {
             let read = fetch_values(&mut cluster, reader, "t");
@@ -82,22 +87,22 @@ fn any_node_serves_produces_and_fetches() {
 
 #[test]
 fn pipelined_records_of_one_client_keep_their_order() {
-    let (mut cluster, _, other) = setup();
+    let (mut cluster, _, other) = setup(OnDisk);
     let count = 3 * types::limits::FORWARD_SUB_BATCHES_MAX;
     let numbers: Vec<String> = (0..count).map(|number| number.to_string()).collect();
     let ids: Vec<RequestId> =
         numbers.iter().map(|number| cluster.nodes[other].send(produce("t", &[number]))).collect();
     cluster.advance(Duration::from_millis(100));
     for id in ids {
-        assert_eq!(cluster.nodes[other].reply(id), Some(Reply::Stored(1)));
+        assert_eq!(cluster.nodes[other].reply(id), Some(produced(1)));
     }
     assert_eq!(fetch_values(&mut cluster, other, "t")[1..], numbers);
-    assert!(cluster.nodes[other].node.forwarders.is_empty());
+    assert!(forwards_nothing(&cluster.nodes[other].node));
 }
 
 #[test]
 fn long_poll_wakes_on_a_remote_append() {
-    let (mut cluster, primary, other) = setup();
+    let (mut cluster, primary, other) = setup(InMemory);
     let cursor = match cluster.call(other, Request::Fetch(fetch("t"))) {
         Reply::Fetched(fetched) => fetched.cursor,
         reply => panic!("{reply:?}"),
@@ -106,7 +111,7 @@ fn long_poll_wakes_on_a_remote_append() {
     let pending = cluster.nodes[other].send(poll.clone());
     cluster.advance(Duration::from_secs(25));
     assert_eq!(cluster.nodes[other].reply(pending), None, "there is nothing yet, and time left");
-    assert_eq!(cluster.call(primary, produce("t", &["late"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["late"])), produced(1));
     cluster.deliver_all();
     assert_eq!(values(cluster.nodes[other].reply(pending).expect("the long poll completed")), ["late"]);
     // A long poll from the start returns the existing records without waiting for its timeout.
@@ -126,13 +131,13 @@ fn long_poll_wakes_on_a_remote_append() {
 
 #[test]
 fn long_poll_on_an_empty_topic_works_on_any_node() {
-    let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
     let poll = || Request::Fetch(Fetch { wait_ms: 30_000, ..fetch("t") });
     let pending: Vec<RequestId> = (0..3).map(|node| cluster.nodes[node].send(poll())).collect();
     cluster.advance(Duration::from_millis(200));
-    assert_eq!(cluster.call(1, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(cluster.call(1, produce("t", &["a"])), produced(1));
     cluster.advance(Duration::from_millis(500));
     for (node, id) in pending.into_iter().enumerate() {
         assert_eq!(
@@ -145,9 +150,9 @@ fn long_poll_on_an_empty_topic_works_on_any_node() {
 
 #[test]
 fn stream_survives_a_restart_of_the_remote_primary() {
-    let (mut cluster, primary, other) = setup();
+    let (mut cluster, primary, other) = setup(InMemory);
     let membership = Membership { topic: name("t"), group: name("g"), member: None };
-    let subscribe = Request::Subscribe(crate::api::event::Subscribe {
+    let subscribe = Request::Subscribe(crate::api::request::Subscribe {
         consumer: membership,
         window: 100,
         max: 10,
@@ -161,12 +166,12 @@ fn stream_survives_a_restart_of_the_remote_primary() {
         pushes.into_iter().flat_map(|(_, fetched)| Page::decode(fetched).values).collect::<Vec<_>>()
     };
     assert_eq!(pushed(&mut cluster), ["first"]);
-    assert_eq!(cluster.call(primary, produce("t", &["second"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["second"])), produced(1));
     cluster.advance(Duration::from_millis(100));
     assert_eq!(pushed(&mut cluster), ["second"]);
     cluster.restart(primary);
     cluster.wait_until("the primary is ready again", |cluster| cluster.nodes[primary].ready);
-    assert_eq!(cluster.call(other, produce("t", &["third"])), Reply::Stored(1));
+    assert_eq!(cluster.call(other, produce("t", &["third"])), produced(1));
     cluster.advance(Duration::from_secs(1));
     assert_eq!(pushed(&mut cluster), ["third"]);
     assert!(cluster.nodes[other].ended_streams.is_empty());
@@ -174,14 +179,14 @@ fn stream_survives_a_restart_of_the_remote_primary() {
 
 #[test]
 fn group_resumes_on_another_node() {
-    let (mut cluster, primary, other) = setup();
+    let (mut cluster, primary, other) = setup(InMemory);
     let third = 3 - primary - other;
-    assert_eq!(cluster.call(primary, produce("t", &["second"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["second"])), produced(1));
     let group_fetch = || Request::Fetch(Fetch { group: name("g"), max: 1, ..fetch("t") });
     let Reply::Fetched(fetched) = cluster.call(other, group_fetch()) else {
         panic!("expected a fetch reply")
     };
-    assert_eq!(cluster.call(other, commit("t", "g", &fetched.cursor)), Reply::Committed);
+    assert_eq!(cluster.call(other, commit("t", "g", &fetched.cursor)), Reply::DONE);
     assert_eq!(Page::decode(fetched).values, ["first"]);
     cluster.advance(Duration::from_millis(500));
     assert_eq!(values(cluster.call(third, group_fetch())), ["second"]);
@@ -189,15 +194,17 @@ fn group_resumes_on_another_node() {
 
 #[test]
 fn seek_by_time_works_on_any_node() {
-    let (mut cluster, _, other) = setup();
+    let (mut cluster, _, other) = setup(InMemory);
     cluster.advance(Duration::from_secs(2));
     let later = cluster.nodes[other].wall;
     cluster.advance(Duration::from_secs(2));
-    assert_eq!(cluster.call(other, produce("t", &["second"])), Reply::Stored(1));
+    assert_eq!(cluster.call(other, produce("t", &["second"])), produced(1));
     for node in 0..3 {
         let mut from = |at_ms: u64| {
-            let seek = Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms });
-            let Reply::Cursor(cursor) = cluster.call(node, seek) else { panic!("expected a cursor") };
+            let seek = Request::Wire(wire::Request::SeekTime { topic: name("t"), at_ms });
+            let Reply::Ok(Payload::Cursor(cursor)) = cluster.call(node, seek) else {
+                panic!("expected a cursor")
+            };
             values(cluster.call(node, Request::Fetch(Fetch { cursor: Some(cursor), ..fetch("t") })))
         };
         assert_eq!(from(0), ["first", "second"]);
@@ -208,7 +215,7 @@ fn seek_by_time_works_on_any_node() {
 
 #[test]
 fn unreachable_only_replica_is_unavailable_until_it_returns() {
-    let (mut cluster, primary, other) = setup_with_replicas(1);
+    let (mut cluster, primary, other) = setup_with_replicas(OnDisk, 1);
     cluster.isolate(primary);
     cluster.wait_until("another node leads", |cluster| {
         (0..3).any(|node| node != primary && cluster.nodes[node].node.ctx.meta.leads(FIRST_VNODE))
@@ -228,7 +235,7 @@ fn unreachable_only_replica_is_unavailable_until_it_returns() {
     cluster.advance(Duration::from_secs(1));
     cluster.reconnect(primary);
     cluster.advance(Duration::from_secs(2));
-    assert_eq!(cluster.nodes[other].reply(stored), Some(Reply::Stored(1)));
+    assert_eq!(cluster.nodes[other].reply(stored), Some(produced(1)));
     let Some(reply) = cluster.nodes[other].reply(pending) else {
         panic!("the long poll should have completed")
     };
@@ -238,7 +245,7 @@ fn unreachable_only_replica_is_unavailable_until_it_returns() {
 
 #[test]
 fn lost_reply_is_an_unknown_outcome_and_is_not_resent() {
-    let (mut cluster, primary, other) = setup();
+    let (mut cluster, primary, other) = setup(OnDisk);
     let request_id = cluster.nodes[other].send(produce("t", &["maybe"]));
     // Deliver the request to the primary, and drop the reply.
     for action in std::mem::take(&mut cluster.nodes[other].outgoing) {
@@ -257,23 +264,23 @@ fn lost_reply_is_an_unknown_outcome_and_is_not_resent() {
     cluster.connect(primary, other);
     cluster.advance(Duration::from_secs(1));
     assert_eq!(fetch_values(&mut cluster, other, "t"), ["first", "maybe"]);
-    assert!(cluster.nodes[other].node.forwarders.is_empty());
+    assert!(forwards_nothing(&cluster.nodes[other].node));
 }
 
 #[test]
 fn records_follow_a_split_of_another_nodes_range() {
-    let (mut cluster, primary, other) = setup();
+    let (mut cluster, primary, other) = setup(InMemory);
     let third = 3 - primary - other;
     let keys: Vec<String> = (0..40).map(|key| format!("k{key}")).collect();
     let produce_round = |cluster: &mut Cluster, node: usize, value: &str| {
         let records: Vec<(&str, &str)> = keys.iter().map(|key| (key.as_str(), value)).collect();
-        assert_eq!(cluster.call(node, produce_keyed("t", &records)), Reply::Stored(40));
+        assert_eq!(cluster.call(node, produce_keyed("t", &records)), produced(40));
     };
     produce_round(&mut cluster, other, "0");
-    assert_eq!(cluster.call(third, split(0)), Reply::Split { left: 1, right: 2 });
+    assert_eq!(cluster.call(third, split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     produce_round(&mut cluster, other, "1");
     produce_round(&mut cluster, primary, "2");
-    assert!(matches!(cluster.call(other, merge(1, 2)), Reply::Merged { .. }));
+    assert!(matches!(cluster.call(other, merge(1, 2)), Reply::Ok(Payload::Merged(_))));
     produce_round(&mut cluster, third, "3");
     cluster.advance(Duration::from_secs(1));
     for node in 0..3 {
@@ -289,14 +296,14 @@ fn records_follow_a_split_of_another_nodes_range() {
 /// Each range of a topic may have a different primary.
 #[test]
 fn fetch_spans_ranges_on_all_nodes() {
-    let (mut cluster, ..) = setup();
+    let (mut cluster, ..) = setup(InMemory);
     for (node, range) in [0, 1, 2, 3, 4, 5, 6].into_iter().enumerate() {
-        assert!(matches!(cluster.call(node % 3, split(range)), Reply::Split { .. }), "{range}");
+        assert!(matches!(cluster.call(node % 3, split(range)), Reply::Ok(Payload::Split { .. })), "{range}");
     }
     let keys: Vec<String> = (0..200).map(|key| format!("k{key}")).collect();
     let records: Vec<(&str, &str)> = keys.iter().map(|key| (key.as_str(), "v")).collect();
     for node in 0..3 {
-        assert_eq!(cluster.call(node, produce_keyed("t", &records)), Reply::Stored(200));
+        assert_eq!(cluster.call(node, produce_keyed("t", &records)), produced(200));
     }
     let primary_nodes: BTreeSet<usize> =
         primaries(&cluster, 0, "t").into_iter().map(|(_, node)| node).collect();
@@ -308,7 +315,7 @@ fn fetch_spans_ranges_on_all_nodes() {
 
 #[test]
 fn isolated_incomplete_replica_is_not_reported_as_damaged() {
-    let (mut cluster, primary, _) = setup_with_replicas(3);
+    let (mut cluster, primary, _) = setup_with_replicas(InMemory, 3);
     let (segment, _) = primaries(&cluster, 0, "t")[0];
     let segment_meta =
         cluster.nodes[primary].node.ctx.meta.state_for(segment.range.topic).segment(segment).unwrap();
@@ -317,10 +324,9 @@ fn isolated_incomplete_replica_is_not_reported_as_damaged() {
     // Isolate the follower that readers try first.
     let (lagging, other) = (replica_nodes[1], replica_nodes[2]);
     cluster.isolate(lagging);
-    assert_eq!(cluster.call(primary, produce("t", &["second"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["second"])), produced(1));
     with_node(&mut cluster.nodes[primary], |node| {
-        node.drain_segment(segment.range, crate::api::action::SealCause::Age);
-        node.seal_if_drained(segment.range);
+        node.writer.roll_active_segment(&mut node.ctx, segment.range, crate::SealCause::Age);
     });
     // The follower learns of the seal, but is disconnected again before it can be backfilled.
     cluster.connect(lagging, other);
@@ -339,14 +345,14 @@ fn isolated_incomplete_replica_is_not_reported_as_damaged() {
     );
     cluster.reconnect(lagging);
     cluster.wait_until("the follower is reconnected", |cluster| {
-        cluster.nodes[lagging].node.ctx.liveness.is_up(id(primary))
+        cluster.nodes[lagging].node.ctx.rt.liveness.is_up(id(primary))
     });
     assert_eq!(fetch_values(&mut cluster, lagging, "t"), ["first", "second"]);
 }
 
 #[test]
 fn former_primary_reads_from_the_new_one() {
-    let (mut cluster, primary, other) = setup_with_replicas(1);
+    let (mut cluster, primary, other) = setup_with_replicas(OnDisk, 1);
     let start_poll = |cluster: &mut Cluster, node: usize| {
         let Reply::Fetched(fetched) = cluster.call(node, Request::Fetch(fetch("t"))) else { panic!() };
         let poll = Fetch { cursor: Some(fetched.cursor), wait_ms: 30_000, ..fetch("t") };
@@ -357,20 +363,18 @@ fn former_primary_reads_from_the_new_one() {
     let range = primaries(&cluster, 0, "t")[0].0.range;
     assert_eq!(range, RangeId { topic: range.topic, seq: RangeSeq(0) });
     with_node(&mut cluster.nodes[primary], |node| {
-        node.drain_segment(range, crate::api::action::SealCause::Age);
-        node.seal_if_drained(range);
+        node.writer.roll_active_segment(&mut node.ctx, range, crate::SealCause::Age);
     });
     cluster.wait_until("the segment is sealed", |cluster| {
         (0..3).all(|node| primaries(cluster, node, "t").is_empty())
     });
     with_node(&mut cluster.nodes[other], |node| {
-        node.ensure_range(range);
-        node.open_next_segment(range);
+        node.writer.claim_range(&mut node.ctx, range);
     });
     cluster.wait_until("another node is primary", |cluster| {
         (0..3).all(|node| primaries(cluster, node, "t").first().is_some_and(|(_, node)| *node == other))
     });
-    assert_eq!(cluster.call(primary, produce("t", &["second"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["second"])), produced(1));
     cluster.advance(Duration::from_millis(500));
     let reply = cluster.nodes[primary].reply(long_poll).expect("the long poll completed");
     assert_eq!(values(reply), ["second"]);
@@ -381,12 +385,12 @@ fn former_primary_reads_from_the_new_one() {
 
 #[test]
 fn children_of_an_unreachable_parent_wait_with_a_timeout() {
-    let (mut cluster, primary, other) = setup_with_replicas(1);
+    let (mut cluster, primary, other) = setup_with_replicas(InMemory, 1);
     cluster.isolate(primary);
     cluster.wait_until("another node leads", |cluster| {
         (0..3).any(|node| node != primary && cluster.nodes[node].node.ctx.meta.leads(FIRST_VNODE))
     });
-    assert_eq!(cluster.call(other, split(0)), Reply::Split { left: 1, right: 2 });
+    assert_eq!(cluster.call(other, split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     let started_at = cluster.nodes[other].now;
     assert_eq!(cluster.call(other, produce("t", &["b"])), failed(Reason::Unavailable));
     assert!(cluster.nodes[other].now >= started_at.plus(Duration::from_secs(10)));
@@ -395,14 +399,14 @@ fn children_of_an_unreachable_parent_wait_with_a_timeout() {
     assert_eq!(cluster.nodes[other].reply(pending), None);
     cluster.reconnect(primary);
     cluster.advance(Duration::from_secs(2));
-    assert_eq!(cluster.nodes[other].reply(pending), Some(Reply::Stored(1)));
+    assert_eq!(cluster.nodes[other].reply(pending), Some(produced(1)));
     assert_eq!(fetch_values(&mut cluster, other, "t"), ["first", "c"]);
 }
 
 /// The expected cost is one message to the primary, one to each follower, and one reply to each.
 #[test]
 fn event_batch_of_small_produces_uses_one_message_per_hop() {
-    let (mut cluster, primary, other) = setup();
+    let (mut cluster, primary, other) = setup(OnDisk);
     let ids: Vec<RequestId> =
         (0..5).map(|_| cluster.nodes[other].send_without_flush(produce("t", &["a"]))).collect();
     cluster.nodes[other].step(Event::Timer);
@@ -410,7 +414,7 @@ fn event_batch_of_small_produces_uses_one_message_per_hop() {
     cluster.nodes[other].step(Event::Timer);
     cluster.deliver_all();
     for id in ids {
-        assert_eq!(cluster.nodes[other].reply(id), Some(Reply::Stored(1)));
+        assert_eq!(cluster.nodes[other].reply(id), Some(produced(1)));
     }
     let kind = |message: &peer::Message| match message {
         peer::Message::Append(append) => Some(("parts", append.sub_batches.len())),
@@ -435,7 +439,7 @@ fn event_batch_of_small_produces_uses_one_message_per_hop() {
 #[test]
 fn each_sub_batch_gets_its_own_outcome() {
     use peer::message::primary::{AppendReply, Outcome, Refusal};
-    let (mut cluster, _, other) = setup();
+    let (mut cluster, _, other) = setup(OnDisk);
     let sub_batches = [["a"].as_slice(), &["b", "b"], &["c", "c", "c"], &["d", "d", "d", "d"]];
     let ids: Vec<RequestId> =
         sub_batches.iter().map(|values| cluster.nodes[other].send(produce("t", values))).collect();
@@ -467,23 +471,23 @@ fn each_sub_batch_gets_its_own_outcome() {
     let outcomes = [refused, Outcome::Stored { count: 3 }, Outcome::Stored { count: 4 }];
     respond(&mut cluster, &rest[0], &outcomes);
     let replies: Vec<_> = ids.iter().map(|id| cluster.nodes[other].reply(*id)).collect();
-    let stored = |count| Some(Reply::Stored(count));
+    let stored = |count| Some(produced(count));
     assert_eq!(replies, [stored(1), Some(failed(Reason::Unavailable)), stored(3), stored(4)]);
-    assert!(cluster.nodes[other].node.forwarders.is_empty());
+    assert!(forwards_nothing(&cluster.nodes[other].node));
 }
 
 /// A node with stale metadata must not reject a range that it has merely not seen yet.
 #[test]
 fn cursor_is_rejected_only_after_a_read_barrier() {
-    let (mut cluster, primary, other) = setup();
+    let (mut cluster, primary, other) = setup(InMemory);
     let third = 3 - primary - other;
-    assert!(matches!(cluster.call(other, split(0)), Reply::Split { .. }));
-    assert_eq!(cluster.call(other, produce_keyed("t", &[("a", "1"), ("b", "2")])), Reply::Stored(2));
+    assert!(matches!(cluster.call(other, split(0)), Reply::Ok(Payload::Split { .. })));
+    assert_eq!(cluster.call(other, produce_keyed("t", &[("a", "1"), ("b", "2")])), produced(2));
     // A cursor in the new ranges.
     let Reply::Fetched(fetched) = cluster.call(other, Request::Fetch(fetch("t"))) else { panic!() };
     let cursor = Some(fetched.cursor);
     // Forge a cursor that looks as if it came from a split this node has not applied.
-    let may_lag = |cluster: &Cluster| cluster.nodes[third].node.metadata_may_be_stale();
+    let may_lag = |cluster: &Cluster| cluster.nodes[third].node.ctx.meta.may_be_stale();
     assert!(may_lag(&cluster));
     let unknown = types::cursor::Cursor::decode(cursor.as_ref().unwrap()).unwrap();
     let mut positions = unknown.positions.clone();
@@ -507,10 +511,10 @@ fn cursor_is_rejected_only_after_a_read_barrier() {
 
 #[test]
 fn cursor_works_on_a_node_with_stale_metadata() {
-    let (mut cluster, primary, other) = setup();
+    let (mut cluster, primary, other) = setup(InMemory);
     let third = 3 - primary - other;
-    assert_eq!(cluster.call(other, create("late")), Reply::Created);
-    assert_eq!(cluster.call(other, produce("late", &["a", "b"])), Reply::Stored(2));
+    assert_eq!(cluster.call(other, create("late")), Reply::DONE);
+    assert_eq!(cluster.call(other, produce("late", &["a", "b"])), produced(2));
     let page = Request::Fetch(Fetch { max: 1, ..fetch("late") });
     let Reply::Fetched(fetched) = cluster.call(other, page) else { panic!() };
     // This works whether or not the node has applied the topic's creation.
@@ -520,10 +524,10 @@ fn cursor_works_on_a_node_with_stale_metadata() {
 
 #[test]
 fn routes_name_the_primary_and_other_nodes_forward() {
-    let (mut cluster, primary, other) = setup();
+    let (mut cluster, primary, other) = setup(InMemory);
     let routes = |cluster: &mut Cluster, node: usize| {
-        let reply = cluster.call(node, Request::Routes { topic: name("t") });
-        let Reply::Routes(routes) = reply else { panic!("{reply:?}") };
+        let reply = cluster.call(node, wire::Request::Routes { topic: name("t") });
+        let Reply::Ok(Payload::Routes(routes)) = reply else { panic!("{reply:?}") };
         (routes.brokers, routes.routes)
     };
     let keyspace_end = 1 << 16;
@@ -531,10 +535,10 @@ fn routes_name_the_primary_and_other_nodes_forward() {
     let address = Bytes::from(format!("n{primary}:4040"));
     assert_eq!(routes(&mut cluster, primary), (Vec::new(), route_to(None)), "this node is the primary");
     assert_eq!(routes(&mut cluster, other), (vec![address.clone()], route_to(Some(0))));
-    assert_eq!(cluster.call(other, produce("t", &["second"])), Reply::Stored(1));
-    let split_range = Request::Admin(AdminRequest::SplitRange { topic: name("t"), range: 0 });
+    assert_eq!(cluster.call(other, produce("t", &["second"])), produced(1));
+    let split_range = Request::Wire(wire::Request::SplitRange { topic: name("t"), range: 0 });
     // The children may have different primaries, but the routes cover the whole keyspace.
-    assert!(matches!(cluster.call(other, split_range), Reply::Split { .. }));
+    assert!(matches!(cluster.call(other, split_range), Reply::Ok(Payload::Split { .. })));
     let (brokers, halves) = routes(&mut cluster, other);
     assert_eq!(halves.last().map(|route| route.key_end), Some(keyspace_end));
     let known = |route: &wire::response::Route| route.broker.is_none_or(|at| usize::from(at) < brokers.len());
@@ -544,9 +548,13 @@ fn routes_name_the_primary_and_other_nodes_forward() {
     let (brokers, _) = routes(&mut cluster, other);
     assert!(!brokers.contains(&address));
 
-    let denied = cluster.nodes[other].call_as(NO_PERMISSIONS, Request::Routes { topic: name("t") });
+    let denied = cluster.nodes[other]
+        .call_as(NO_PERMISSIONS, Request::Wire(wire::Request::Routes { topic: name("t") }));
     assert_eq!(denied, failed(Reason::PermissionDenied));
-    assert_eq!(cluster.call(other, Request::Routes { topic: name("unknown") }), failed(Reason::NoSuchTopic));
+    assert_eq!(
+        cluster.call(other, wire::Request::Routes { topic: name("unknown") }),
+        failed(Reason::NoSuchTopic)
+    );
 }
 
 /// A node's clock may be wrong by days. The time it gives to producers must not leak into another primary's
@@ -556,10 +564,10 @@ fn fast_clock_neither_skews_append_times_nor_blocks_producers() {
     use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime};
 
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.advance(Duration::from_secs(5));
-    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
-    let topic = cluster.nodes[0].node.topic(&Bytes::from_static(b"t")).unwrap();
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    let topic = cluster.nodes[0].node.ctx.meta.topic(&Bytes::from_static(b"t")).unwrap();
     let range = types::RangeId { topic, seq: types::RangeSeq(0) };
     let state = cluster.nodes[0].node.ctx.meta.state_for(topic);
     let primary = state.active_segment(range).unwrap().1.replicas[0];
@@ -567,10 +575,12 @@ fn fast_clock_neither_skews_append_times_nor_blocks_producers() {
     let primary_node = (0..3).find(|node| cluster.nodes[*node].config.node == primary).unwrap();
     cluster.nodes[entry_node].wall.0 += types::limits::PRODUCER_CLOCK_SKEW_MS + 3_600_000;
     let new_producer = |cluster: &mut Cluster| {
-        let Reply::Producer { id, now } = cluster.call(entry_node, Request::NewProducer { topic: name("t") })
+        let Reply::Ok(Payload::Producer { id, now_ms }) =
+            cluster.call(entry_node, wire::Request::NewProducer { topic: name("t") })
         else {
             panic!("expected a producer id")
         };
+        let (id, now) = (types::ProducerId(id), WallTime(now_ms));
         (id, now)
     };
     let send = |cluster: &mut Cluster, (id, created_at): (ProducerId, WallTime)| {
@@ -589,8 +599,8 @@ fn fast_clock_neither_skews_append_times_nor_blocks_producers() {
     assert!(first.1 > cluster.nodes[primary_node].wall, "the producer got the skewed time");
     assert_eq!(send(&mut cluster, first), failed(Reason::ProducerForgotten), "nothing was stored");
     let second = new_producer(&mut cluster);
-    assert_eq!(send(&mut cluster, second), Reply::Stored(1), "the node has corrected the time it gives out");
-    let appended_at = cluster.nodes[primary_node].node.ranges[&range].appended_at;
+    assert_eq!(send(&mut cluster, second), produced(1), "the node has corrected the time it gives out");
+    let appended_at = cluster.nodes[primary_node].node.writer.appended_at(range);
     let wall = cluster.nodes[primary_node].wall;
     assert!(appended_at.0 <= wall.0 + types::limits::PRODUCER_CLOCK_SKEW_MS, "{appended_at:?} at {wall:?}");
 }

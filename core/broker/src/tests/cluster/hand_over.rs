@@ -1,11 +1,12 @@
 //! Ranges that change hands, and resets under running consumers, with the members on any node.
 
+use crate::api::request::Subscribe;
+
 use wire::request::ResetGroup;
 use wire::response::Assignment;
 
 use super::members::{as_member, cluster_with_four_ranges, coordinator, fetch_page, produce_numbered};
 use super::*;
-use crate::api::event::Subscribe;
 
 /// A member's stream, and what it has been told.
 struct Subscriber {
@@ -64,18 +65,16 @@ impl Subscriber {
     }
 }
 
-fn describe(cluster: &mut Cluster, node: usize) -> crate::GroupInfo {
-    match cluster
-        .call(node, Request::Admin(AdminRequest::DescribeGroup { topic: name("t"), group: name("g") }))
-    {
-        Reply::Group(info) => info,
+fn describe(cluster: &mut Cluster, node: usize) -> wire::response::GroupInfo {
+    match cluster.call(node, wire::Request::DescribeGroup { topic: name("t"), group: name("g") }) {
+        Reply::Ok(Payload::Group(info)) => info,
         reply => panic!("{reply:?}"),
     }
 }
 
 fn rewind(cluster: &mut Cluster, node: usize, force: bool) -> Reply {
-    let seek = Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms: 0 });
-    let Reply::Cursor(start) = cluster.call(node, seek) else { panic!("no cursor") };
+    let seek = Request::Wire(wire::Request::SeekTime { topic: name("t"), at_ms: 0 });
+    let Reply::Ok(Payload::Cursor(start)) = cluster.call(node, seek) else { panic!("no cursor") };
     let reset = ResetGroup {
         topic: name("t"),
         group: name("g"),
@@ -84,13 +83,13 @@ fn rewind(cluster: &mut Cluster, node: usize, force: bool) -> Reply {
         force,
         dry_run: false,
     };
-    cluster.call(node, Request::Admin(AdminRequest::ResetGroup(reset)))
+    cluster.call(node, wire::Request::ResetGroup(reset))
 }
 
 /// Runs `test` on a topic of 40 records, once with each node as the first of two.
 fn on_every_node(test: impl Fn(&mut Cluster, usize, usize)) {
     for node in 0..3 {
-        let mut cluster = cluster_with_four_ranges();
+        let mut cluster = cluster_with_four_ranges(InMemory);
         produce_numbered(&mut cluster, 0, 0..40);
         test(&mut cluster, node, (node + 1) % 3);
     }
@@ -124,7 +123,7 @@ fn new_owner_waits_for_the_previous_owners_commit() {
 fn hand_over_waits_for_a_live_member_and_ends_its_stream_before_giving_up() {
     for is_silent in [false, true] {
         on_every_node(|cluster, node, other| {
-            for config in cluster.nodes.iter_mut().map(|broker| &mut broker.node.ctx.config) {
+            for config in cluster.nodes.iter_mut().map(|broker| &mut broker.node.ctx.rt.config) {
                 config.group_session_timeout = Duration::from_secs(5);
                 config.group_hand_over_timeout = Duration::from_secs(if is_silent { 300 } else { 10 });
             }
@@ -180,7 +179,7 @@ fn member_that_reconnects_to_another_node_causes_no_rebalance() {
 
 #[test]
 fn new_coordinator_keeps_the_assignment() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     let old = coordinator(&cluster);
     let mut members = [(1, "d"), (2, "a"), (1, "c"), (2, "b")]
         .map(|(offset, name)| Subscriber::open(&mut cluster, (old + offset) % 3, name));
@@ -199,7 +198,7 @@ fn stream_follows_a_forced_reset_and_cannot_undo_it() {
         let mut running = Subscriber::open(cluster, node, "a");
         running.ack(cluster);
         assert_eq!(rewind(cluster, other, false), failed(Reason::GroupActive));
-        assert!(matches!(rewind(cluster, other, true), Reply::GroupReset { .. }));
+        assert!(matches!(rewind(cluster, other, true), Reply::Ok(Payload::GroupReset { .. })));
         running.ack(cluster);
         running.read(cluster);
         assert_eq!((running.resets, running.records, describe(cluster, node).lag), (1, 80, 40));
@@ -212,9 +211,9 @@ fn stream_follows_a_forced_reset_and_cannot_undo_it() {
 fn consumer_without_a_member_name_blocks_even_a_forced_reset() {
     on_every_node(|cluster, node, other| {
         let page = fetch_page(cluster, node, &fetch("t"));
-        assert_eq!(cluster.call(node, commit("t", "g", &page.cursor)), Reply::Committed);
+        assert_eq!(cluster.call(node, commit("t", "g", &page.cursor)), Reply::DONE);
         assert_eq!(rewind(cluster, other, true), failed(Reason::GroupActive));
         cluster.nodes[node].step(Event::Disconnected(ConnectionId(1)));
-        assert!(matches!(rewind(cluster, other, false), Reply::GroupReset { .. }));
+        assert!(matches!(rewind(cluster, other, false), Reply::Ok(Payload::GroupReset { .. })));
     });
 }

@@ -4,7 +4,6 @@ use wire::request::Subject;
 
 use super::members::{cluster_with_four_ranges, commit_cursor, coordinator, fetch_page, produce_numbered};
 use super::*;
-use crate::api::event::ClusterRequest;
 use crate::tests::lag::lag_request;
 
 fn as_member(member_id: &'static str) -> Fetch {
@@ -13,7 +12,7 @@ fn as_member(member_id: &'static str) -> Fetch {
 
 #[test]
 fn every_node_reports_the_same_lag() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     produce_numbered(&mut cluster, 0, 0..60);
     produce_numbered(&mut cluster, 1, 60..90);
     let read = fetch_page(&mut cluster, 2, &as_member("a"));
@@ -23,12 +22,14 @@ fn every_node_reports_the_same_lag() {
     // These records were just acknowledged, so other nodes must query the primaries to see them.
     produce_numbered(&mut cluster, 2, 90..100);
     for node in 0..3 {
-        let Reply::GroupLag(lag) = cluster.call(node, lag_request("g")) else { panic!("no group") };
+        let Reply::Ok(Payload::GroupLag(lag)) = cluster.call(node, lag_request("g")) else {
+            panic!("no group")
+        };
         assert_eq!((lag.records, lag.exact), (unread + 10, true), "node {node}");
         assert!(lag.oldest_ms.is_some());
         let subject = Subject::Group { topic: name("t"), group: name("g") };
-        let Reply::Explained(explanation) =
-            cluster.call(node, Request::Cluster(ClusterRequest::Explain(subject)))
+        let Reply::Ok(Payload::Explanation(explanation)) =
+            cluster.call(node, wire::Request::Explain(subject))
         else {
             panic!("not explained")
         };
@@ -41,7 +42,7 @@ fn every_node_reports_the_same_lag() {
 
 #[test]
 fn explain_shows_a_remote_members_long_poll() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     let remote = (coordinator(&cluster) + 1) % 3;
     produce_numbered(&mut cluster, 0, 0..8);
     let read = fetch_page(&mut cluster, remote, &Fetch { max: 1000, ..as_member("a") });
@@ -51,8 +52,8 @@ fn explain_shows_a_remote_members_long_poll() {
     cluster.nodes[remote].send(Request::Fetch(waiting));
     cluster.advance(Duration::from_secs(9));
     let subject = Subject::Group { topic: name("t"), group: name("g") };
-    let reply = cluster.call(remote, Request::Cluster(ClusterRequest::Explain(subject)));
-    let Reply::Explained(explanation) = reply else { panic!("{reply:?}") };
+    let reply = cluster.call(remote, wire::Request::Explain(subject));
+    let Reply::Ok(Payload::Explanation(explanation)) = reply else { panic!("{reply:?}") };
     let member = explanation.facts.iter().find(|(name, _)| &name[..] == b"member");
     let member = String::from_utf8_lossy(&member.unwrap().1).into_owned();
     let reported_ms: u64 = member.split(" for ").last().unwrap().split(' ').next().unwrap().parse().unwrap();

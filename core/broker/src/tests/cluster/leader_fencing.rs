@@ -4,7 +4,8 @@ use metadata::vnode::{Command, CreateTopic, SetSegmentReplicas};
 use types::{RangeId, RangeSeq, SegmentId, SegmentSeq, Term, TopicId};
 
 use super::*;
-use crate::metadata::{MetadataError, MetadataEvent};
+use crate::metadata::MetadataError;
+use crate::runtime::{Completion, tags};
 
 impl Cluster {
     /// Transfers leadership of `group` to another node and returns the old term.
@@ -12,7 +13,7 @@ impl Cluster {
         let leader = self.leader(group).unwrap();
         let term = self.term(leader, group);
         let target = id((leader + 1) % self.nodes.len());
-        self.with_context(leader, |core| core.transfer_leadership(group, Some(target)));
+        self.with_context(leader, |core| core.meta.transfer_leadership(&mut core.rt, group, Some(target)));
         self.wait_until("another node leads", |cluster| {
             cluster.leader(group).is_some_and(|other| other != leader && cluster.term(other, group) > term)
         });
@@ -20,10 +21,10 @@ impl Cluster {
     }
 
     /// Runs `action` directly on a node's context and performs the resulting actions.
-    fn with_context(&mut self, node: usize, action: impl FnOnce(&mut crate::node::Context)) {
+    fn with_context(&mut self, node: usize, action: impl FnOnce(&mut crate::context::Context)) {
         let broker = &mut self.nodes[node];
         action(&mut broker.node.ctx);
-        let actions = std::mem::take(&mut broker.node.ctx.out);
+        let actions = std::mem::take(&mut broker.node.ctx.rt.out);
         broker.perform(actions);
     }
 
@@ -50,14 +51,18 @@ fn command_from_a_stale_term_has_no_effect() {
     let observer = (0..5).find(|node| !cluster.nodes[*node].node.ctx.meta.hosts_group(FIRST_VNODE)).unwrap();
     for (via, (number, name)) in [(leader, (1, "late")), (observer, (2, "later"))] {
         let command = create_topic_command(number, name).encode();
-        cluster.with_context(via, |core| core.propose_in_term(FIRST_VNODE, stale_term, &command));
+        cluster.with_context(via, |core| {
+            core.meta.propose_bytes(&mut core.rt, FIRST_VNODE, Some(stale_term), &command)
+        });
     }
     for number in 3..9 {
         // Retry, since a leader drops proposals during a transfer. Duplicate creates are harmless.
         let leader = cluster.leader(FIRST_VNODE).unwrap();
         let (current_term, command) =
             (cluster.term(leader, FIRST_VNODE), create_topic_command(number, "timely").encode());
-        cluster.with_context(leader, |core| core.propose_in_term(FIRST_VNODE, current_term, &command));
+        cluster.with_context(leader, |core| {
+            core.meta.propose_bytes(&mut core.rt, FIRST_VNODE, Some(current_term), &command)
+        });
         cluster.advance(Duration::from_secs(2));
     }
     cluster.wait_until("the current leader's command is applied", |cluster| {
@@ -72,17 +77,15 @@ fn command_from_a_stale_term_has_no_effect() {
 #[test]
 fn non_leader_cannot_propose_leader_only_commands() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let other = &mut cluster.nodes[(leader + 1) % 3].node.ctx;
     let topic = other.meta.topic_by_name(&TopicName::new(b"t").unwrap()).unwrap().0;
     let segment = SegmentId { range: RangeId { topic, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
-    other.set_replicas(SetSegmentReplicas { segment, expected: vec![id(0)], replicas: vec![id(1)] });
-    let events = other.meta.take_events();
-    assert!(
-        matches!(&events[..], [MetadataEvent::ReplicasSet { segment: target_segment, result: Err(MetadataError::Unavailable) }] if *target_segment == segment),
-        "{events:?}"
-    );
+    let change = SetSegmentReplicas { segment, expected: vec![id(0)], replicas: vec![id(1)] };
+    other.propose_as_leader(&Command::SetSegmentReplicas(change), tags::Proposal::Ignore);
+    let Some(Completion::Proposal(_, Err(error))) = other.rt.next_completion() else { panic!("not refused") };
+    assert!(matches!(error.into(), MetadataError::Unavailable));
 }
 
 #[test]
@@ -91,14 +94,18 @@ fn proposals_survive_a_leadership_transfer() {
     for (number, via) in (0..3).enumerate() {
         let leader = cluster.leader(FIRST_VNODE).unwrap();
         let target = (leader + 1) % 3;
-        cluster.with_context(leader, |core| core.transfer_leadership(FIRST_VNODE, Some(id(target))));
+        cluster.with_context(leader, |core| {
+            core.meta.transfer_leadership(&mut core.rt, FIRST_VNODE, Some(id(target)))
+        });
         assert!(cluster.nodes[leader].node.ctx.meta.group(FIRST_VNODE).unwrap().is_transferring_leadership());
         let name: &'static str = ["first", "second", "third"][number];
-        assert_eq!(cluster.call((leader + via) % 3, create(name)), Reply::Created);
+        assert_eq!(cluster.call((leader + via) % 3, create(name)), Reply::DONE);
     }
     // The proposal also succeeds if the transfer target is unreachable.
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     cluster.isolate((leader + 1) % 3);
-    cluster.with_context(leader, |core| core.transfer_leadership(FIRST_VNODE, Some(id((leader + 1) % 3))));
-    assert_eq!(cluster.call((leader + 2) % 3, create("fourth")), Reply::Created);
+    cluster.with_context(leader, |core| {
+        core.meta.transfer_leadership(&mut core.rt, FIRST_VNODE, Some(id((leader + 1) % 3)))
+    });
+    assert_eq!(cluster.call((leader + 2) % 3, create("fourth")), Reply::DONE);
 }

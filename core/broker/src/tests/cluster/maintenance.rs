@@ -15,7 +15,7 @@ fn cluster_with_retention(age: Duration) -> Cluster {
     };
     let mut cluster = Cluster::new_with(configure);
     for at in 1..3 {
-        cluster.nodes.push(TestBroker::started(|config| {
+        cluster.nodes.push(TestBroker::started(cluster.nodes[0].backend(), |config| {
             set_identity(config, at);
             config.bootstrap = BootstrapMode::Join;
             configure(config);
@@ -26,7 +26,7 @@ fn cluster_with_retention(age: Duration) -> Cluster {
     cluster.wait_until("the Raft groups have three voters", |cluster| {
         [CLUSTER, FIRST_VNODE].iter().all(|group| cluster.voters(*group) == 3)
     });
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster
 }
 
@@ -38,7 +38,7 @@ impl Cluster {
 
     /// The total number of replicas on all nodes.
     fn replica_count(&self) -> usize {
-        self.nodes.iter().map(|node| node.node.ctx.store().replicas().count()).sum()
+        self.nodes.iter().map(|node| node.node.ctx.replicas.store().replicas().count()).sum()
     }
 
     fn count_events(&self, node: usize, filter: impl Fn(&MaintenanceEvent) -> bool) -> usize {
@@ -51,7 +51,7 @@ impl Cluster {
 fn expired_segments_are_deleted_on_every_node() {
     let mut cluster = cluster_with_retention(Duration::from_secs(20));
     for value in ["a", "b", "c"] {
-        assert_eq!(cluster.call(0, produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, produce("t", &[value])), produced(1));
     }
     cluster.wait_until("all are sealed", |cluster| cluster.sealed(0) == 3);
     cluster.advance(Duration::from_secs(5));
@@ -68,7 +68,7 @@ fn expired_segments_are_deleted_on_every_node() {
 fn isolated_leader_expires_nothing_and_collects_orphans_later() {
     let mut cluster = cluster_with_retention(Duration::from_secs(30));
     for value in ["a", "b", "c"] {
-        assert_eq!(cluster.call(0, produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, produce("t", &[value])), produced(1));
     }
     cluster.wait_until("all segments are sealed and fully replicated", |cluster| {
         cluster.sealed(0) == 3 && cluster.replica_count() == 9
@@ -80,7 +80,7 @@ fn isolated_leader_expires_nothing_and_collects_orphans_later() {
         others.iter().all(|node| cluster.sealed(*node) == 0)
     });
     assert_eq!(cluster.sealed(leader), 3, "the isolated leader expires nothing");
-    let replicas = cluster.nodes[leader].node.ctx.store().replicas().count();
+    let replicas = cluster.nodes[leader].node.ctx.replicas.store().replicas().count();
     assert_eq!(replicas, 3, "the isolated leader removes nothing");
     // Add enough entries that the old leader catches up by snapshot.
     for _ in 0..25 {

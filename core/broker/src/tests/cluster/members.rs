@@ -5,11 +5,11 @@ use wire::request::NodeChange;
 use super::*;
 
 /// Three nodes with a topic `t` of four ranges.
-pub(super) fn cluster_with_four_ranges() -> Cluster {
-    let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+pub(super) fn cluster_with_four_ranges(backend: Backend) -> Cluster {
+    let mut cluster = Cluster::with_nodes_on(backend, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for range in 0..3 {
-        assert!(matches!(cluster.call(0, split(range)), Reply::Split { .. }));
+        assert!(matches!(cluster.call(0, split(range)), Reply::Ok(Payload::Split { .. })));
     }
     cluster.wait_until("every node has all ranges", |cluster| (0..3).all(|node| ranges(cluster, node) == 4));
     // Wait for leadership to stabilize.
@@ -42,7 +42,7 @@ pub(super) fn produce_numbered(cluster: &mut Cluster, node: usize, numbers: std:
     let keys: Vec<(String, String)> = numbers.map(|n| (format!("k{n}"), n.to_string())).collect();
     let records: Vec<(&str, &str)> = keys.iter().map(|(key, value)| (&**key, &**value)).collect();
     let count = u32::try_from(records.len()).unwrap();
-    assert_eq!(cluster.call(node, produce_keyed("t", &records)), Reply::Stored(count));
+    assert_eq!(cluster.call(node, produce_keyed("t", &records)), produced(count));
 }
 
 /// Fetches a page, retrying like a client while there is no coordinator.
@@ -62,7 +62,7 @@ pub(super) fn fetch_page(cluster: &mut Cluster, node: usize, request: &Fetch) ->
 pub(super) fn commit_cursor(cluster: &mut Cluster, node: usize, cursor: &Bytes) {
     for _ in 0..100 {
         match cluster.call(node, commit("t", "g", cursor)) {
-            Reply::Committed => return,
+            Reply::DONE => return,
             Reply::Failed(Reason::NotOwner | Reason::Unavailable | Reason::Timeout) => {
                 cluster.advance(Duration::from_millis(200));
             }
@@ -110,7 +110,7 @@ pub(super) const MEMBERS: [(usize, &str); 6] = [(0, "a"), (1, "b"), (2, "c"), (0
 
 #[test]
 fn members_on_three_nodes_receive_disjoint_records() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     join(&mut cluster, &MEMBERS);
     for turn in 0..3 {
         produce_numbered(&mut cluster, turn, turn * 60..turn * 60 + 60);
@@ -137,12 +137,12 @@ fn members_on_three_nodes_receive_disjoint_records() {
 
 #[test]
 fn any_node_can_describe_the_group() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     join(&mut cluster, &MEMBERS);
     produce_numbered(&mut cluster, 0, 0..9);
     for node in 0..3 {
-        let describe = Request::Admin(AdminRequest::DescribeGroup { topic: name("t"), group: name("g") });
-        let Reply::Group(info) = cluster.call(node, describe) else { panic!("no group") };
+        let describe = Request::Wire(wire::Request::DescribeGroup { topic: name("t"), group: name("g") });
+        let Reply::Ok(Payload::Group(info)) = cluster.call(node, describe) else { panic!("no group") };
         let names: Vec<&[u8]> = info.members.iter().map(|member| &member.name[..]).collect();
         assert_eq!(names, [b"a", b"b", b"c", b"d", b"e", b"f"]);
         assert_eq!(info.members.iter().map(|member| member.ranges).sum::<u32>(), 4);
@@ -151,7 +151,7 @@ fn any_node_can_describe_the_group() {
 
 #[test]
 fn long_polls_take_over_from_a_member_that_leaves_remotely() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     join(&mut cluster, &[(0, "a"), (1, "b"), (2, "c")]);
     produce_numbered(&mut cluster, 0, 0..90);
     let mut read = Vec::new();
@@ -165,7 +165,7 @@ fn long_polls_take_over_from_a_member_that_leaves_remotely() {
     cluster.deliver_all();
     wait_for_rebalance(&mut cluster);
     // Leave through a node that the member never used.
-    assert_eq!(cluster.call(2, Request::LeaveGroup(member("g", "b"))), Reply::LeftGroup);
+    assert_eq!(cluster.call(2, leave("b")), Reply::DONE);
     wait_for_rebalance(&mut cluster);
     for (node, id) in waiting {
         if let Some(Reply::Fetched(fetched)) = cluster.nodes[node].reply(id) {
@@ -177,7 +177,7 @@ fn long_polls_take_over_from_a_member_that_leaves_remotely() {
 
 #[test]
 fn stale_assignment_does_not_commit_reassigned_ranges() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     join(&mut cluster, &[(1, "a")]);
     produce_numbered(&mut cluster, 0, 0..100);
     let everything = fetch_page(&mut cluster, 1, &as_member("a"));
@@ -205,7 +205,7 @@ fn stale_assignment_does_not_commit_reassigned_ranges() {
 
 #[test]
 fn ranges_of_members_on_a_lost_node_are_reassigned() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     let leader = coordinator(&cluster);
     let (isolated, other) = ((leader + 1) % 3, (leader + 2) % 3);
     join(&mut cluster, &[(leader, "a"), (isolated, "b"), (isolated, "c"), (other, "d")]);
@@ -221,12 +221,12 @@ fn ranges_of_members_on_a_lost_node_are_reassigned() {
     // The isolated node must not serve from its stale assignments.
     let reply = cluster.call(isolated, Request::Fetch(as_member("b")));
     assert_eq!(reply, Reply::Failed(Reason::NotOwner));
-    assert_eq!(cluster.call(isolated, Request::LeaveGroup(member("g", "b"))), Reply::LeftGroup);
+    assert_eq!(cluster.call(isolated, leave("b")), Reply::DONE);
 }
 
 #[test]
 fn members_survive_a_coordinator_restart() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     let leader = coordinator(&cluster);
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let survivors = [(others[0], "a"), (others[1], "b"), (others[0], "d"), (others[1], "e")];
@@ -261,7 +261,7 @@ fn members_survive_a_coordinator_restart() {
 /// assignments, so nothing is read twice, and new members wait briefly.
 #[test]
 fn new_coordinator_delays_the_first_rebalance() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     let leader = coordinator(&cluster);
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let survivors = [(others[0], "a"), (others[1], "b"), (others[0], "d"), (others[1], "e")];
@@ -296,7 +296,7 @@ fn new_coordinator_delays_the_first_rebalance() {
 
 #[test]
 fn deposed_coordinator_forwards_to_the_new_one() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     join(&mut cluster, &MEMBERS);
     for turn in 0..3 {
         let leader = coordinator(&cluster);
@@ -317,7 +317,7 @@ fn deposed_coordinator_forwards_to_the_new_one() {
 
 #[test]
 fn members_keep_their_positions_across_splits_and_merges() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     join(&mut cluster, &MEMBERS);
     let mut read = Vec::new();
     let mut halves = None;
@@ -325,12 +325,12 @@ fn members_keep_their_positions_across_splits_and_merges() {
         produce_numbered(&mut cluster, turn % 3, turn * 20..turn * 20 + 20);
         halves = match halves {
             None => match cluster.call(turn % 3, split(3)) {
-                Reply::Split { left, right } => Some((left, right)),
+                Reply::Ok(Payload::Split { left, right }) => Some((left, right)),
                 reply => panic!("{reply:?}"),
             },
             Some((left, right)) => match cluster.call(turn % 3, merge(left, right)) {
-                Reply::Merged { child } => match cluster.call((turn + 1) % 3, split(child)) {
-                    Reply::Split { left, right } => Some((left, right)),
+                Reply::Ok(Payload::Merged(child)) => match cluster.call((turn + 1) % 3, split(child)) {
+                    Reply::Ok(Payload::Split { left, right }) => Some((left, right)),
                     reply => panic!("{reply:?}"),
                 },
                 reply => panic!("{reply:?}"),
@@ -349,7 +349,7 @@ fn members_keep_their_positions_across_splits_and_merges() {
 
 #[test]
 fn group_is_limited_to_a_thousand_members() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(OnDisk);
     let names: Vec<&'static str> = (0..1000).map(|n| &*Box::leak(format!("m{n}").into_boxed_str())).collect();
     let requests: Vec<_> = (0..)
         .zip(&names)
@@ -381,12 +381,12 @@ fn group_is_limited_to_a_thousand_members() {
 #[test]
 fn removed_node_does_not_act_as_coordinator() {
     let mut cluster = Cluster::with_nodes(2);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert!(matches!(cluster.call(0, split(0)), Reply::Split { .. }));
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert!(matches!(cluster.call(0, split(0)), Reply::Ok(Payload::Split { .. })));
     cluster.call(0, operator::change_node(1, NodeChange::Drain, false));
     cluster.advance(Duration::from_secs(10));
     let removed = cluster.call(0, operator::change_node(1, NodeChange::Remove, false));
-    assert!(matches!(removed, Reply::NodeChanged(_)), "{removed:?}");
+    assert!(matches!(removed, Reply::Ok(Payload::NodeChanged(_))), "{removed:?}");
     cluster.wait_until("the removed node applies its removal", |cluster| {
         cluster.nodes[1].node.ctx.meta.cluster().nodes().map(|(node, _)| node).eq([id(0)])
     });

@@ -22,15 +22,15 @@ impl Cluster {
 /// Three nodes with record `a`. Returns the primary and both followers. With `lagging`, the last follower's
 /// disk is stalled, so it never stores the record.
 fn with_record(lagging: bool) -> (Cluster, [usize; 3]) {
-    let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
     let node = &cluster.nodes[0].node;
     let (topic, _) = node.ctx.meta.topic_by_name(&TopicName::new(b"t").unwrap()).unwrap();
-    let primary = node_index(node.preferred_primary(types::RangeId { topic, seq: types::RangeSeq(0) }));
+    let primary = node_index(preferred_primary(&node.ctx, types::RangeId { topic, seq: types::RangeSeq(0) }));
     let replica_nodes = [primary, (primary + 2) % 3, (primary + 1) % 3];
     cluster.nodes[replica_nodes[2]].log.stalled = lagging;
-    assert_eq!(cluster.call(primary, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["a"])), produced(1));
     assert_eq!(cluster.only_segment(primary).1.replicas[0], id(primary));
     (cluster, replica_nodes)
 }
@@ -66,8 +66,8 @@ fn removed_and_empty_replicas_are_no_quorum_for_a_seal() {
 fn never_created_replicas_do_not_block_a_seal() {
     let (mut cluster, [primary, other, third]) = with_record(false);
     // Register the next segment while no node can create its replica.
-    let split = Request::Admin(AdminRequest::SplitRange { topic: name("t"), range: 0 });
-    assert!(matches!(cluster.call(primary, split), Reply::Split { .. }));
+    let split = Request::Wire(wire::Request::SplitRange { topic: name("t"), range: 0 });
+    assert!(matches!(cluster.call(primary, split), Reply::Ok(Payload::Split { .. })));
     (0..3).for_each(|node| cluster.nodes[node].log.stalled = true);
     let request_id = cluster.nodes[primary].send(produce("t", &["b"]));
     cluster.advance(Duration::from_secs(1));
@@ -84,7 +84,7 @@ fn never_created_replicas_do_not_block_a_seal() {
     cluster.wait_until("the other nodes seal the segment", |cluster| {
         active(cluster, survivor).is_none_or(|(id, _)| id != segment)
     });
-    assert_eq!(cluster.call(survivor, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(cluster.call(survivor, produce("t", &["c"])), produced(1));
 }
 
 /// Once every node reports its replica missing, the range resumes after all offsets that may have been used.
@@ -106,7 +106,7 @@ fn segment_with_all_replicas_removed_is_sealed_with_data_loss() {
     });
     let (_, segment_meta) = cluster.segments(0, "t").into_iter().find(|(id, _)| *id == segment).unwrap();
     assert!(segment_meta.end() == Some(Offset(0)) && segment_meta.lost() > 0, "{segment_meta:?}");
-    assert_eq!(cluster.call(0, produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
     assert_eq!(cluster.read_all(1, "t"), ["b"]);
 }
 
@@ -114,7 +114,7 @@ fn segment_with_all_replicas_removed_is_sealed_with_data_loss() {
 fn all_replicas_corrupt_seals_at_the_true_end() {
     let (mut cluster, replica_nodes) = with_record(false);
     for value in ["b", "c", "d"] {
-        assert_eq!(cluster.call(replica_nodes[0], produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(cluster.call(replica_nodes[0], produce("t", &[value])), produced(1));
     }
     cluster.advance(Duration::from_secs(2));
     let (segment, _) = cluster.only_segment(0);
@@ -134,11 +134,11 @@ fn all_replicas_corrupt_seals_at_the_true_end() {
     });
     let (_, segment_meta) = cluster.segments(0, "t").into_iter().find(|(id, _)| *id == segment).unwrap();
     assert!(segment_meta.end() == Some(Offset(4)) && segment_meta.lost() == 0, "{segment_meta:?}");
-    assert_eq!(cluster.call(0, produce("t", &["e"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["e"])), produced(1));
     for node in 0..3 {
         assert_eq!(cluster.read_all(node, "t"), ["a", "b", "c", "d", "e"]);
     }
-    let status = cluster.nodes[replica_nodes[1]].node.ctx.local_replica(segment);
+    let status = cluster.nodes[replica_nodes[1]].node.ctx.replicas.local(segment);
     assert!(
         matches!(status, Some(Status::Present(extent)) if matches!(extent.state, State::Quarantined(_) | State::Sealed))
     );
@@ -147,13 +147,13 @@ fn all_replicas_corrupt_seals_at_the_true_end() {
 /// Regression: seed 3215 of the `loss` world.
 #[test]
 fn offsets_are_not_reused_if_a_replica_is_removed_before_its_seal_commits() {
-    let mut broker = TestBroker::with(|config| config.segment_bytes = 1000);
-    assert_eq!(broker.call(create("t")), Reply::Created);
-    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 1000);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     broker.raft.stalled = true;
-    assert_eq!(broker.call(produce("t", &[&"b".repeat(1000)])), Reply::Stored(1));
+    assert_eq!(broker.call(produce("t", &[&"b".repeat(1000)])), produced(1));
     broker.advance(Duration::from_secs(1));
-    let (segment, status) = broker.node.ctx.store().replicas().next().unwrap();
+    let (segment, status) = broker.node.ctx.replicas.store().replicas().next().unwrap();
     assert!(matches!(status, Status::Present(extent) if extent.state == State::Sealed), "{status:?}");
     broker.log.remove(&segment.to_string());
     broker.raft.stalled = false;

@@ -7,41 +7,40 @@ use wire::response::{
 };
 
 use super::*;
-use crate::api::event::ClusterRequest;
 
 fn status(after: Option<NodeId>, max: u32) -> Request {
-    Request::Cluster(ClusterRequest::Status { after, max })
+    Request::Wire(wire::Request::ClusterStatus { after, max })
 }
 
 fn ring(from_token: u32, max: u32) -> Request {
-    Request::Cluster(ClusterRequest::Ring { from_token, max })
+    Request::Wire(wire::Request::DescribeRing { from_token, max })
 }
 
 pub(super) fn change_node(node: usize, change: NodeChange, dry_run: bool) -> Request {
-    Request::Cluster(ClusterRequest::ChangeNode { node: id(node), change, dry_run })
+    Request::Wire(wire::Request::ChangeNode { node: id(node), change, dry_run })
 }
 
 pub(super) fn reshard(to: u32, dry_run: bool) -> Request {
-    Request::Cluster(ClusterRequest::Reshard { to, dry_run })
+    Request::Wire(wire::Request::Reshard { to, dry_run })
 }
 
 fn as_status(reply: Reply) -> ClusterStatus {
-    let Reply::ClusterStatus(status) = reply else { panic!("{reply:?}") };
+    let Reply::Ok(Payload::ClusterStatus(status)) = reply else { panic!("{reply:?}") };
     *status
 }
 
 fn as_ring(reply: Reply) -> RingPage {
-    let Reply::Ring(page) = reply else { panic!("{reply:?}") };
+    let Reply::Ok(Payload::Ring(page)) = reply else { panic!("{reply:?}") };
     page
 }
 
 fn as_changed(reply: Reply) -> NodeChanged {
-    let Reply::NodeChanged(changed) = reply else { panic!("{reply:?}") };
+    let Reply::Ok(Payload::NodeChanged(changed)) = reply else { panic!("{reply:?}") };
     changed
 }
 
 pub(super) fn as_resharding(reply: Reply) -> Resharding {
-    let Reply::Resharding(resharding) = reply else { panic!("{reply:?}") };
+    let Reply::Ok(Payload::Resharding(resharding)) = reply else { panic!("{reply:?}") };
     resharding
 }
 
@@ -74,7 +73,7 @@ fn single_node_reports_itself_and_cannot_be_removed() {
         config.identity.attributes = [("rack".into(), "r1".into())].into();
         config.bootstrap = BootstrapMode::Create { vnodes: 4 };
     });
-    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let report = as_status(broker.call(status(None, 0)));
     assert_eq!((report.responder, report.leader, report.lease), (id(0), Some(id(0)), None));
     assert_eq!(
@@ -263,7 +262,7 @@ fn member_with_a_failed_log_is_reported_as_stopped() {
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let faulty = (leader + 1) % 3;
     cluster.nodes[faulty].raft.fail_writes = Some(ErrorKind::Full);
-    assert_eq!(cluster.call(leader, create("t")), Reply::Created);
+    assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
     cluster.wait_until("the Raft replica stops", |cluster| {
         cluster.nodes[faulty]
             .node
@@ -279,8 +278,8 @@ fn member_with_a_failed_log_is_reported_as_stopped() {
     }
     assert!(cluster.nodes[faulty].node.gauges().cluster.failed > 0);
     let subject = wire::request::Subject::Node { node: id(faulty) };
-    let explained = cluster.call(leader, Request::Cluster(ClusterRequest::Explain(subject)));
-    let Reply::Explained(report) = explained else { panic!("{explained:?}") };
+    let explained = cluster.call(leader, wire::Request::Explain(subject));
+    let Reply::Ok(Payload::Explanation(report)) = explained else { panic!("{explained:?}") };
     assert_eq!((&report.cause[..], report.reported_by), (&b"raft_log_failed"[..], id(faulty)), "{report:?}");
 }
 
@@ -353,7 +352,7 @@ fn a_node_is_drained_and_removed() {
         failed(Reason::NoSuchNode),
         "a removed node id cannot return"
     );
-    assert_eq!(cluster.call(via, create("t")), Reply::Created);
+    assert_eq!(cluster.call(via, create("t")), Reply::DONE);
 }
 
 #[test]
@@ -369,8 +368,8 @@ fn drain_can_be_undone() {
 #[test]
 fn node_with_replicas_is_removed_only_by_force() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(2, create("t")), Reply::Created);
-    assert_eq!(cluster.call(2, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(cluster.call(2, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(2, produce("t", &["a"])), produced(1));
     as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
     let drained = cluster.wait_until_drained(0, 2);
     assert_eq!(drained.segments, 1, "records do not move yet");
@@ -384,45 +383,46 @@ fn node_with_replicas_is_removed_only_by_force() {
 #[test]
 fn range_resumes_after_its_only_replica_is_force_removed() {
     let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.segment_replicas = 1);
-    assert_eq!(cluster.call(2, create("t")), Reply::Created);
-    assert_eq!(cluster.call(2, produce("t", &["a"])), Reply::Stored(1));
-    let replica_node =
-        (0..3).find(|node| cluster.nodes[*node].node.ctx.store().replicas().next().is_some()).unwrap();
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 1);
+    assert_eq!(cluster.call(2, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(2, produce("t", &["a"])), produced(1));
+    let replica_node = (0..3)
+        .find(|node| cluster.nodes[*node].node.ctx.replicas.store().replicas().next().is_some())
+        .unwrap();
     let other = (replica_node + 1) % 3;
     cluster.isolate(replica_node);
     cluster.advance(Duration::from_secs(30));
     assert_eq!(cluster.call(other, produce("t", &["b"])), failed(Reason::Unavailable), "it may come back");
     as_changed(cluster.call(other, change_node(replica_node, NodeChange::ForceRemove, false)));
     cluster.advance(Duration::from_secs(30));
-    assert_eq!(cluster.call(other, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(cluster.call(other, produce("t", &["c"])), produced(1));
     let Reply::Fetched(fetched) = cluster.call(other, Request::Fetch(fetch("t"))) else { panic!("no page") };
     assert_eq!(fetched.lost, wire::response::Page::LOST_UNKNOWN);
     assert_eq!(Page::decode(fetched).values, ["c"]);
 
-    let lag = AdminRequest::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 };
-    let Reply::GroupLag(lag) = cluster.call(other, Request::Admin(lag)) else { panic!("no lag") };
+    let lag = wire::Request::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 };
+    let Reply::Ok(Payload::GroupLag(lag)) = cluster.call(other, lag) else { panic!("no lag") };
     assert_eq!(lag.records, 1, "reserved offsets are not records");
-    cluster.nodes[other].node.ctx.config.retention.stop_at_loss = true;
+    cluster.nodes[other].node.ctx.rt.config.retention.stop_at_loss = true;
     assert_eq!(cluster.call(other, Request::Fetch(fetch("t"))), failed(Reason::DataLoss));
 }
 
 #[test]
 fn readers_pass_a_sealed_segment_only_after_its_node_is_force_removed() {
     let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.segment_replicas = 1);
-    assert_eq!(cluster.call(2, create("t")), Reply::Created);
-    assert_eq!(cluster.call(2, produce("t", &["a", "b"])), Reply::Stored(2));
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 1);
+    assert_eq!(cluster.call(2, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(2, produce("t", &["a", "b"])), produced(2));
     let holder = super::repair::node_index(cluster.segments(2, "t")[0].1.replicas[0]);
     let other = (holder + 1) % 3;
     cluster.restart(holder);
     cluster.wait_until("the segment is sealed", |cluster| !cluster.segments(other, "t")[0].1.is_active());
     cluster.isolate(holder);
     cluster.advance(Duration::from_secs(30));
-    assert_eq!(cluster.call(other, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(cluster.call(other, produce("t", &["c"])), produced(1));
     let explain = |cluster: &mut Cluster| {
         let subject = wire::request::Subject::Range { topic: name("t"), range: 0 };
-        format!("{:?}", cluster.call(other, Request::Cluster(ClusterRequest::Explain(subject))))
+        format!("{:?}", cluster.call(other, wire::Request::Explain(subject)))
     };
     assert_eq!(cluster.call(other, Request::Fetch(fetch("t"))), failed(Reason::Unavailable));
     assert!(explain(&mut cluster).contains("no_replica"));
@@ -474,7 +474,7 @@ fn registration_conflicts_are_logged_once() {
     let mut cluster = Cluster::with_nodes(3);
     // Join with a name that is already registered.
     let at = cluster.nodes.len();
-    cluster.nodes.push(TestBroker::started(|config| {
+    cluster.nodes.push(TestBroker::started(cluster.nodes[0].backend(), |config| {
         set_identity(config, at);
         config.identity.name = "n1".into();
         config.bootstrap = BootstrapMode::Join;
@@ -493,7 +493,10 @@ fn registration_conflicts_are_logged_once() {
     cluster.restart(2);
     cluster.advance(Duration::from_secs(10));
     assert_eq!(unlisted_events(&cluster, 2), [RegistrationConflict::Renamed { registered: "n2".to_owned() }]);
-    assert!(matches!(cluster.call(0, change_node(1, NodeChange::ForceRemove, false)), Reply::NodeChanged(_)));
+    assert!(matches!(
+        cluster.call(0, change_node(1, NodeChange::ForceRemove, false)),
+        Reply::Ok(Payload::NodeChanged(_))
+    ));
     cluster.advance(Duration::from_secs(10));
     assert_eq!(unlisted_events(&cluster, 1), [RegistrationConflict::Removed]);
     assert!(unlisted_events(&cluster, 0).is_empty());

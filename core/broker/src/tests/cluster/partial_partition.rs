@@ -25,8 +25,8 @@ fn pick_non_leader_primary(cluster: &mut Cluster) -> (usize, usize, Vec<&'static
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let mut by_primary = BTreeMap::<usize, Vec<&'static str>>::new();
     for topic in TOPICS {
-        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
-        assert_eq!(cluster.call(0, produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
+        assert_eq!(cluster.call(0, produce(topic, &["a"])), produced(1));
         by_primary.entry(forwarding::primary(cluster, topic)).or_default().push(topic);
     }
     let (primary, topics) = by_primary
@@ -46,7 +46,7 @@ fn primary_cut_from_the_leader_learns_of_the_seal_via_a_third_node() {
     // The leader seals the segments, and other nodes become primary.
     cluster.advance(Duration::from_millis(100));
     for topic in &topics {
-        assert_eq!(cluster.call(leader, produce(topic, &["b"])), Reply::Stored(1));
+        assert_eq!(cluster.call(leader, produce(topic, &["b"])), produced(1));
     }
     // Produces for topics that moved to the leader must fail fast, so that the client can try another node.
     let by_leader =
@@ -57,9 +57,9 @@ fn primary_cut_from_the_leader_learns_of_the_seal_via_a_third_node() {
     for topic in topics {
         let started_at = cluster.nodes[primary].now;
         // The old primary's replica accepts the append, but the third node's refuses it.
-        assert_eq!(cluster.call(primary, produce(topic, &["c"])), Reply::Stored(1));
+        assert_eq!(cluster.call(primary, produce(topic, &["c"])), produced(1));
         assert!(cluster.nodes[primary].now.since(started_at) < REPLY_DEADLINE, "{topic}");
-        assert_eq!(cluster.call(third, produce(topic, &["d"])), Reply::Stored(1));
+        assert_eq!(cluster.call(third, produce(topic, &["d"])), produced(1));
         assert_eq!(range_state(&cluster, primary, topic), range_state(&cluster, third, topic));
         let Reply::Fetched(fetched) = cluster.call(third, Request::Fetch(fetch(topic))) else { panic!() };
         assert_eq!(Page::decode(fetched).values, ["a", "b", "c", "d"]);
@@ -74,12 +74,12 @@ fn primary_cut_from_the_leader_learns_of_the_seal_via_a_third_node() {
         let meta = &cluster.nodes[primary].node.ctx.meta;
         !meta.is_isolated_from(FIRST_VNODE) && meta.group(FIRST_VNODE).unwrap().leader() == Some(id(leader))
     });
-    assert_eq!(cluster.call(primary, create("after")), Reply::Created);
+    assert_eq!(cluster.call(primary, create("after")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| {
         (0..3).all(|node| cluster.has_topic(node, "after"))
     });
     for topic in TOPICS {
-        assert_eq!(cluster.call(primary, produce(topic, &["e"])), Reply::Stored(1));
+        assert_eq!(cluster.call(primary, produce(topic, &["e"])), produced(1));
     }
 }
 
@@ -90,8 +90,8 @@ fn writes_resume_quickly_after_losing_the_leader_and_primary() {
     let failed_node = cluster.leader(FIRST_VNODE).unwrap();
     let mut owned = Vec::new();
     for topic in TOPICS {
-        assert_eq!(cluster.call(failed_node, create(topic)), Reply::Created);
-        assert_eq!(cluster.call(failed_node, produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(failed_node, create(topic)), Reply::DONE);
+        assert_eq!(cluster.call(failed_node, produce(topic, &["a"])), produced(1));
         owned.extend((forwarding::primary(&mut cluster, topic) == failed_node).then_some(topic));
     }
     assert!(!owned.is_empty());
@@ -101,7 +101,7 @@ fn writes_resume_quickly_after_losing_the_leader_and_primary() {
     let started_at = cluster.nodes[(failed_node + 1) % 3].now;
     for (at, topic) in owned.into_iter().enumerate() {
         let entry_node = (failed_node + 1 + at % 2) % 3;
-        assert_eq!(cluster.call(entry_node, produce(topic, &["b"])), Reply::Stored(1));
+        assert_eq!(cluster.call(entry_node, produce(topic, &["b"])), produced(1));
     }
     let entry_node = (failed_node + 1) % 3;
     // Allow for an election, 200 ms of delay, sealing the segments and opening new ones.

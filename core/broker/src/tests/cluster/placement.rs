@@ -8,7 +8,6 @@ use wire::response::{FlagEnabled, Flags, Rebalancing};
 
 use super::operator::change_node;
 use super::*;
-use crate::api::event::ClusterRequest;
 
 /// A cluster with a rack for each node.
 pub(super) struct RackedCluster {
@@ -30,7 +29,7 @@ impl RackedCluster {
 
     fn join(&mut self, rack: &'static str) -> usize {
         let (at, configure) = (self.racks.len(), self.configure);
-        self.cluster.nodes.push(TestBroker::started(|config| {
+        self.cluster.nodes.push(TestBroker::started(self.cluster.nodes[0].backend(), |config| {
             set_identity(config, at);
             config.bootstrap = BootstrapMode::Join;
             set_rack(config, rack, configure);
@@ -44,7 +43,7 @@ impl RackedCluster {
         let count = self.racks.len();
         self.cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
         self.cluster.wait_until("every node sees all nodes as eligible", |cluster| {
-            let active = |node: &TestBroker| node.node.ctx.eligible_nodes().len() == count;
+            let active = |node: &TestBroker| eligible_nodes(&node.node.ctx).len() == count;
             cluster.nodes.iter().all(active)
         });
     }
@@ -58,8 +57,8 @@ impl RackedCluster {
 
     fn rebalance(&mut self, dry_run: bool) -> Rebalancing {
         let leader = self.cluster.leader(CLUSTER).unwrap();
-        let request = Request::Cluster(ClusterRequest::Rebalance { dry_run });
-        let Reply::Rebalancing(plan) = self.cluster.call(leader, request) else {
+        let request = Request::Wire(wire::Request::Rebalance { dry_run });
+        let Reply::Ok(Payload::Rebalancing(plan)) = self.cluster.call(leader, request) else {
             panic!("expected a rebalance plan")
         };
         plan
@@ -102,7 +101,7 @@ fn node_index(node: NodeId) -> usize {
 }
 
 fn seal(topic: &'static str) -> Request {
-    Request::Admin(AdminRequest::SealTopic { topic: name(topic) })
+    Request::Wire(wire::Request::SealTopic { topic: name(topic) })
 }
 
 const TOPICS: [&str; 6] = ["t0", "t1", "t2", "t3", "t4", "t5"];
@@ -111,8 +110,8 @@ const TOPICS: [&str; 6] = ["t0", "t1", "t2", "t3", "t4", "t5"];
 fn replicas_are_spread_across_racks() {
     let mut racked = RackedCluster::new(&["a", "a", "a", "b"], |_| {});
     for topic in TOPICS {
-        assert_eq!(racked.cluster.call(0, create(topic)), Reply::Created);
-        assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), Reply::Stored(1));
+        assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
+        assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), produced(1));
         assert_eq!(racked.racks_of(topic), [BTreeSet::from(["a", "b"])], "{topic}");
     }
 }
@@ -129,14 +128,15 @@ fn soft_domain_violations_are_counted_once() {
         config.placement.min_domains = Some(MinDomains { count: 2, policy: Policy::Soft });
     });
     for topic in ["t0", "t1"] {
-        assert_eq!(racked.cluster.call(0, create(topic)), Reply::Created);
-        assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), Reply::Stored(1));
+        assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
+        assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), produced(1));
     }
     racked.cluster.advance(Duration::from_secs(1));
     assert_eq!(domain_violations(&racked), (2, 1), "both segments, and the only vnode");
     // Without a minimum there are no violations.
     for node in &mut racked.cluster.nodes {
-        node.node.ctx.config.placement.min_domains = None;
+        node.node.ctx.rt.config.placement.min_domains = None;
+        node.step(Event::Timer);
     }
     assert_eq!(domain_violations(&racked), (0, 0));
 }
@@ -147,7 +147,7 @@ fn hard_domain_minimum_refuses_produces() {
         config.placement.min_domains = Some(MinDomains { count: 2, policy: Policy::Hard });
     });
     for topic in TOPICS {
-        assert_eq!(racked.cluster.call(0, create(topic)), Reply::Created);
+        assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
         for node in 0..2 {
             let reply = racked.cluster.call(node, produce(topic, &["x"]));
             assert_eq!(reply, Reply::Failed(Reason::InsufficientDomains), "{topic} at {node}");
@@ -157,7 +157,7 @@ fn hard_domain_minimum_refuses_produces() {
     racked.join("b");
     racked.wait_until_ready();
     for topic in TOPICS {
-        assert_eq!(racked.cluster.call(1, produce(topic, &["x"])), Reply::Stored(1));
+        assert_eq!(racked.cluster.call(1, produce(topic, &["x"])), produced(1));
         assert_eq!(racked.racks_of(topic), [BTreeSet::from(["a", "b"])]);
     }
 }
@@ -175,10 +175,10 @@ fn topic_policy_overrides_the_spread_attribute() {
         let define = Command::DefinePolicy { name: Bytes::from(topic), policy };
         let leader = racked.cluster.leader(CLUSTER).unwrap();
         let broker = &mut racked.cluster.nodes[leader];
-        broker.node.ctx.propose_cluster(&define, crate::node::cluster_events::Continuation::ExpireLockouts);
-        let actions = std::mem::take(&mut broker.node.ctx.out);
+        broker.node.ctx.propose_cluster(&define, crate::runtime::tags::ClusterProposal::Ignore);
+        let actions = std::mem::take(&mut broker.node.ctx.rt.out);
         broker.perform(actions);
-        assert_eq!(racked.cluster.call(0, create(topic)), Reply::Created);
+        assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
         let leader = racked.cluster.leader(FIRST_VNODE).unwrap();
         let broker = &mut racked.cluster.nodes[leader];
         let id = broker.node.ctx.meta.topic_by_name(&TopicName::new(topic.as_bytes()).unwrap()).unwrap().0;
@@ -191,16 +191,16 @@ fn topic_policy_overrides_the_spread_attribute() {
     // All nodes share one hall. Without an attribute, each node is its own failure domain.
     let reply = racked.cluster.call(0, produce("t0", &["x"]));
     assert_eq!(reply, Reply::Failed(Reason::InsufficientDomains));
-    assert_eq!(racked.cluster.call(0, produce("t1", &["x"])), Reply::Stored(1));
+    assert_eq!(racked.cluster.call(0, produce("t1", &["x"])), produced(1));
 }
 
 #[test]
 fn replicas_spread_out_when_a_rack_is_added() {
     let mut racked = RackedCluster::new(&["a", "a"], |_| {});
     for topic in TOPICS {
-        assert_eq!(racked.cluster.call(0, create(topic)), Reply::Created);
-        assert_eq!(racked.cluster.call(0, produce(topic, &["x", "y"])), Reply::Stored(2));
-        assert_eq!(racked.cluster.call(0, seal(topic)), Reply::Done);
+        assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
+        assert_eq!(racked.cluster.call(0, produce(topic, &["x", "y"])), produced(2));
+        assert_eq!(racked.cluster.call(0, seal(topic)), Reply::DONE);
         racked.cluster.wait_until("the segment is fully replicated", |cluster| {
             cluster.is_fully_replicated(0, topic, 2)
         });
@@ -240,7 +240,7 @@ fn manual_rebalance_moves_vnodes() {
     racked.join("b");
     racked.wait_until_ready();
     let other = (racked.cluster.leader(CLUSTER).unwrap() + 1) % 5;
-    let refused = racked.cluster.call(other, Request::Cluster(ClusterRequest::Rebalance { dry_run: false }));
+    let refused = racked.cluster.call(other, wire::Request::Rebalance { dry_run: false });
     assert_eq!(refused, Reply::Failed(Reason::NotLeaseHolder));
     racked.cluster.advance(Duration::from_secs(20));
     let plan = racked.rebalance(true);
@@ -305,7 +305,7 @@ fn drained_member_stays_until_it_is_replaced() {
     racked.cluster.advance(Duration::from_secs(2));
     let leader = racked.cluster.leader(CLUSTER).unwrap();
     let drain = change_node(node_index(draining), wire::request::NodeChange::Drain, false);
-    assert!(matches!(racked.cluster.call(leader, drain), Reply::NodeChanged(_)));
+    assert!(matches!(racked.cluster.call(leader, drain), Reply::Ok(Payload::NodeChanged(_))));
     racked.cluster.advance(Duration::from_secs(20));
     assert_eq!(racked.voters().unwrap()[&FIRST_VNODE], before);
     racked.cluster.reconnect(spare);
@@ -320,14 +320,14 @@ fn drained_member_stays_until_it_is_replaced() {
 }
 
 fn flags(reply: Reply) -> Flags {
-    let Reply::Flags(flags) = reply else { panic!("{reply:?}") };
+    let Reply::Ok(Payload::Flags(flags)) = reply else { panic!("{reply:?}") };
     flags
 }
 
 #[test]
 fn feature_flag_requires_support_on_every_node() {
-    let list = || Request::Cluster(ClusterRequest::ListFlags);
-    let enable = |dry_run| Request::Cluster(ClusterRequest::EnableFlag { flag: name("wide"), dry_run });
+    let list = || Request::Wire(wire::Request::ListFlags);
+    let enable = |dry_run| Request::Wire(wire::Request::EnableFlag { flag: name("wide"), dry_run });
     let mut cluster = Cluster::with_nodes(3);
     let support = |cluster: &mut Cluster, node: usize, support: bool| {
         let known = support.then(|| Arc::from("wide"));
@@ -342,15 +342,17 @@ fn feature_flag_requires_support_on_every_node() {
     assert_eq!((shown.len(), shown[0].known, shown[0].enabled), (1, true, false));
     assert_eq!(shown[0].unsupported_by, ["n2"]);
     assert!(flags(cluster.call(2, list())).flags.is_empty(), "this node supports no flags");
-    let Reply::FlagEnabled(FlagEnabled { refusal, unsupported_by }) = cluster.call(0, enable(true)) else {
+    let Reply::Ok(Payload::FlagEnabled(FlagEnabled { refusal, unsupported_by })) =
+        cluster.call(0, enable(true))
+    else {
         panic!()
     };
     assert_eq!((refusal, unsupported_by), (name("flag_unsupported"), vec![Bytes::from_static(b"n2")]));
     assert_eq!(cluster.call(1, enable(false)), Reply::Failed(Reason::FlagUnsupported));
-    let invalid = Request::Cluster(ClusterRequest::EnableFlag { flag: name("Wide!"), dry_run: true });
+    let invalid = Request::Wire(wire::Request::EnableFlag { flag: name("Wide!"), dry_run: true });
     assert_eq!(cluster.call(0, invalid), Reply::Failed(Reason::InvalidFlag));
     support(&mut cluster, 2, true);
-    let done = Reply::FlagEnabled(FlagEnabled { refusal: None, unsupported_by: Vec::new() });
+    let done = Reply::Ok(Payload::FlagEnabled(FlagEnabled { refusal: None, unsupported_by: Vec::new() }));
     assert_eq!(cluster.call(2, enable(true)), done);
     assert!(!flags(cluster.call(2, list())).flags[0].enabled, "a dry run changes nothing");
     assert_eq!(cluster.call(2, enable(false)), done);

@@ -16,9 +16,9 @@ fn values(reply: Reply) -> Vec<String> {
 #[test]
 fn group_fetch_sees_a_commit_made_on_another_node() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
-    assert_eq!(cluster.call(0, produce("t", &["a", "b", "c"])), Reply::Stored(3));
+    assert_eq!(cluster.call(0, produce("t", &["a", "b", "c"])), produced(3));
     let primary = primary(&mut cluster, "t");
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let lagging = (0..3).find(|node| *node != primary && *node != leader).unwrap();
@@ -28,7 +28,7 @@ fn group_fetch_sees_a_commit_made_on_another_node() {
     };
     cluster.isolate(lagging);
     cluster.deliver_all();
-    assert_eq!(cluster.call(leader, commit("t", "g", &two)), Reply::Committed);
+    assert_eq!(cluster.call(leader, commit("t", "g", &two)), Reply::DONE);
     cluster.reconnect_without_catching_up(lagging);
     let is_stale = cluster.nodes[lagging]
         .node
@@ -43,7 +43,7 @@ fn group_fetch_sees_a_commit_made_on_another_node() {
 #[test]
 fn isolated_node_does_not_tell_a_group_that_the_topic_is_empty() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let isolated = (leader + 1) % 3;

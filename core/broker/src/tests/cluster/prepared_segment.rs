@@ -21,7 +21,7 @@ impl Cluster {
     }
 
     fn has_replica(&self, node: usize, segment: SegmentId) -> bool {
-        self.nodes[node].node.ctx.local_replica(segment).is_some()
+        self.nodes[node].node.ctx.replicas.local(segment).is_some()
     }
 
     fn orphan_count(&self) -> usize {
@@ -36,16 +36,16 @@ impl Cluster {
 
 /// Three nodes and a nearly full segment whose successor is prepared. Also returns the primary and the stored
 /// values.
-fn nearly_full() -> (Cluster, usize, Vec<String>) {
-    let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.segment_bytes = ROLL_AT);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.prepare_segments = true);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+fn nearly_full(backend: Backend) -> (Cluster, usize, Vec<String>) {
+    let mut cluster = Cluster::with_nodes_on(backend, 3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_bytes = ROLL_AT);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.prepare_segments = true);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     let mut values = Vec::new();
     while cluster.prepared(0).is_none() {
         let value = format!("v{}", values.len());
         assert!(values.len() < 50, "nothing was prepared");
-        assert_eq!(cluster.call(0, produce("t", &[&value])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, produce("t", &[&value])), produced(1));
         cluster.advance(Duration::from_millis(100));
         values.push(value);
     }
@@ -62,12 +62,12 @@ fn fill(cluster: &mut Cluster, primary: usize, values: &mut Vec<String>) {
 
 #[test]
 fn roll_into_the_prepared_segment_takes_one_raft_entry() {
-    let (mut cluster, primary, mut values) = nearly_full();
+    let (mut cluster, primary, mut values) = nearly_full(OnDisk);
     let next = cluster.prepared(0).unwrap();
     assert!((0..3).all(|node| !cluster.has_replica(node, next)), "its base offset is not known yet");
     let before = cluster.applied(primary);
     fill(&mut cluster, primary, &mut values);
-    assert_eq!(cluster.call(primary, produce("t", &["after"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["after"])), produced(1));
     values.push("after".to_owned());
     assert_eq!(cluster.applied(primary) - before, 1, "the seal, and nothing else");
     let end = Offset(values.len() as u64 - 1);
@@ -85,13 +85,13 @@ fn roll_into_the_prepared_segment_takes_one_raft_entry() {
 /// A failover seal does not activate the prepared segment.
 #[test]
 fn lost_primarys_prepared_segment_is_discarded() {
-    let (mut cluster, primary, values) = nearly_full();
+    let (mut cluster, primary, values) = nearly_full(InMemory);
     let next = cluster.prepared(0).unwrap();
     let other = (primary + 1) % 3;
     cluster.isolate(primary);
     let sealed = |cluster: &Cluster| cluster.active_of(other).is_none() && cluster.prepared(other).is_none();
     cluster.wait_until("the other nodes seal the segment", sealed);
-    assert_eq!(cluster.call(other, produce("t", &["after"])), Reply::Stored(1));
+    assert_eq!(cluster.call(other, produce("t", &["after"])), produced(1));
     assert!(
         cluster.active_of(other).is_some_and(|(active, _)| active.seq > next.seq),
         "segment numbers are never reused"
@@ -110,7 +110,7 @@ fn lost_primarys_prepared_segment_is_discarded() {
 /// The primary fails after its followers create the next segment's replicas, but before the seal.
 #[test]
 fn replicas_of_a_discarded_prepared_segment_are_removed() {
-    let (mut cluster, primary, mut values) = nearly_full();
+    let (mut cluster, primary, mut values) = nearly_full(OnDisk);
     let next = cluster.prepared(0).unwrap();
     let other = (primary + 1) % 3;
     cluster.nodes[primary].log.stalled = true;
@@ -122,7 +122,7 @@ fn replicas_of_a_discarded_prepared_segment_are_removed() {
     cluster.isolate(primary);
     cluster.wait_until("the other nodes seal the segment", |cluster| cluster.prepared(other).is_none());
     cluster.nodes[primary].log.stalled = false;
-    assert_eq!(cluster.call(other, produce("t", &["after"])), Reply::Stored(1));
+    assert_eq!(cluster.call(other, produce("t", &["after"])), produced(1));
     cluster.reconnect(primary);
     let removed = |cluster: &Cluster| (0..3).all(|node| !cluster.has_replica(node, next));
     cluster.wait_until("its replicas are removed", removed);
@@ -132,11 +132,11 @@ fn replicas_of_a_discarded_prepared_segment_are_removed() {
 
 #[test]
 fn split_discards_the_prepared_segment() {
-    let (mut cluster, primary, mut values) = nearly_full();
+    let (mut cluster, primary, mut values) = nearly_full(InMemory);
     let next = cluster.prepared(0).unwrap();
-    let split = Request::Admin(AdminRequest::SplitRange { topic: name("t"), range: 0 });
-    assert!(matches!(cluster.call(primary, split), Reply::Split { .. }));
-    assert_eq!(cluster.call(primary, produce("t", &["after"])), Reply::Stored(1));
+    let split = Request::Wire(wire::Request::SplitRange { topic: name("t"), range: 0 });
+    assert!(matches!(cluster.call(primary, split), Reply::Ok(Payload::Split { .. })));
+    assert_eq!(cluster.call(primary, produce("t", &["after"])), produced(1));
     values.push("after".to_owned());
     assert_eq!(cluster.prepared(primary), None);
     assert!((0..3).all(|node| !cluster.has_replica(node, next)));
@@ -146,12 +146,12 @@ fn split_discards_the_prepared_segment() {
 /// A roll must not wait for a follower that failed after the segment was prepared.
 #[test]
 fn prepared_segment_with_an_unreachable_follower_is_discarded() {
-    let (mut cluster, primary, mut values) = nearly_full();
+    let (mut cluster, primary, mut values) = nearly_full(OnDisk);
     let next = cluster.prepared(0).unwrap();
     cluster.isolate((primary + 1) % 3);
     cluster.deliver_all();
     fill(&mut cluster, primary, &mut values);
-    assert_eq!(cluster.call(primary, produce("t", &["after"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["after"])), produced(1));
     values.push("after".to_owned());
     assert!(cluster.active_of(primary).is_some_and(|(active, _)| active != next));
     assert_eq!(cluster.prepared(primary), None);

@@ -8,6 +8,7 @@ use wire::request::NodeChange;
 use super::operator::change_node;
 use super::*;
 use crate::JoinCheck;
+use crate::admin::cluster::segments_at_risk;
 use crate::metadata::recovery::LocalReplica;
 use crate::metadata::salvage::Catalog;
 
@@ -18,14 +19,14 @@ fn salvage(broker: &TestBroker) -> SalvagedLog {
 
 /// Starts a new cluster from `log` and a copy of the replicas of `old`. Every record has the key `key`.
 fn recover(old: &TestBroker, log: SalvagedLog, key: Option<&'static str>) -> Cluster {
-    let replicas = old.node.ctx.store().replicas().filter_map(|(id, status)| {
+    let replicas = old.node.ctx.replicas.store().replicas().filter_map(|(id, status)| {
         let Status::Present(extent) = status else { return None };
         let sample_key = key.map(Bytes::from);
         let local = LocalReplica { base: extent.base, end: extent.end, bytes: extent.bytes, sample_key };
         (extent.end > extent.base).then_some((id, local))
     });
     let recovered = Catalog::new(log).recover(old.config.node, replicas, old.wall, 1).unwrap();
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::new_on(OnDisk, |_| {});
     let new = &mut cluster.nodes[0];
     (new.log, new.raft, new.wall) = (old.log.clone(), Disk::with_files(&recovered.files), old.wall);
     for dir in old.log.dirs() {
@@ -51,17 +52,17 @@ fn for_each_hole(old: &TestBroker, more: u64, mut check: impl FnMut(SalvagedLog)
 
 #[test]
 fn segments_behind_lost_entries_are_registered_from_their_replicas() {
-    let mut old = TestBroker::with_topic();
+    let mut old = TestBroker::with_topic_on(OnDisk);
     for value in ["a", "b", "c"] {
         old.restart();
-        assert_eq!(old.call(produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(old.call(produce("t", &[value])), produced(1));
     }
     for more in [0, 2, 100] {
         let mut served = 0;
         for_each_hole(&old, more, |log| {
             let mut new = recover(&old, log, None);
             if new.has_topic(0, "t") {
-                assert_eq!(new.call(0, produce("t", &["d"])), Reply::Stored(1));
+                assert_eq!(new.call(0, produce("t", &["d"])), produced(1));
                 assert_eq!(new.read_all(0, "t"), ["a", "b", "c", "d"]);
                 served += 1;
             }
@@ -75,7 +76,7 @@ fn topic_whose_ranges_are_misnumbered_after_a_lost_split_is_not_served() {
     let mut refused = 0;
     // In one of the two orders, the key is in the half whose split is lost.
     for splits in [[0, 1, 2], [0, 2, 1]] {
-        let mut old = TestBroker::with_topic();
+        let mut old = TestBroker::with_topic_on(OnDisk);
         for range in splits {
             old.call(split(range));
         }
@@ -86,7 +87,7 @@ fn topic_whose_ranges_are_misnumbered_after_a_lost_split_is_not_served() {
                 refused += 1;
                 return;
             }
-            assert_eq!(new.call(0, produce_keyed("t", &[("k", "b")])), Reply::Stored(1));
+            assert_eq!(new.call(0, produce_keyed("t", &[("k", "b")])), produced(1));
             let ranges: BTreeSet<_> = new.segments(0, "t").iter().map(|(id, _)| id.range).collect();
             assert_eq!(ranges.len(), 1, "a key stays in its range");
         });
@@ -96,14 +97,14 @@ fn topic_whose_ranges_are_misnumbered_after_a_lost_split_is_not_served() {
 
 #[test]
 fn position_beyond_the_recovered_end_does_not_skip_new_records() {
-    let mut old = TestBroker::with_topic();
+    let mut old = TestBroker::with_topic_on(OnDisk);
     old.call(produce("t", &["a", "b"]));
     let cursor = old.fetch_page(fetch("t")).cursor;
     old.call(commit("t", "g", &cursor));
     let mut log = salvage(&old);
     let vnode = log.groups.get_mut(&FIRST_VNODE).unwrap();
     vnode.entries.remove(&(vnode.last.0 - 1));
-    let mut new = recover(&TestBroker::new(), log, None);
+    let mut new = recover(&TestBroker::new_on(OnDisk, |_| {}), log, None);
     assert!(new.segments(0, "t").is_empty());
     new.call(0, produce("t", &["c", "d", "e"]));
     assert_eq!(new.nodes[0].fetch_page(Fetch { group: name("g"), ..fetch("t") }).values, ["c", "d", "e"]);
@@ -111,16 +112,16 @@ fn position_beyond_the_recovered_end_does_not_skip_new_records() {
 
 const TOPICS: [&str; 8] = ["t0", "t1", "t2", "t3", "t4", "t5", "t6", "t7"];
 
-fn cluster_with_records(nodes: usize, vnodes: u32) -> Cluster {
-    let mut cluster = Cluster::new_with(|config| config.bootstrap = BootstrapMode::Create { vnodes });
+fn cluster_with_records(backend: Backend, nodes: usize, vnodes: u32) -> Cluster {
+    let mut cluster = Cluster::new_on(backend, |config| config.bootstrap = BootstrapMode::Create { vnodes });
     for _ in 1..nodes {
         let node = cluster.join();
         cluster.wait_for_join_check(node);
     }
     cluster.advance(Duration::from_secs(5));
     for topic in TOPICS {
-        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
-        assert_eq!(cluster.call(0, produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
+        assert_eq!(cluster.call(0, produce(topic, &["a"])), produced(1));
     }
     cluster
 }
@@ -128,12 +129,12 @@ fn cluster_with_records(nodes: usize, vnodes: u32) -> Cluster {
 #[test]
 fn survivor_serves_what_it_has_and_accepts_writes() {
     for (nodes, vnodes) in [(3, 1), (5, 4)] {
-        let old = cluster_with_records(nodes, vnodes);
+        let old = cluster_with_records(OnDisk, nodes, vnodes);
         let mut new = recover(&old.nodes[0], salvage(&old.nodes[0]), None);
         new.advance(Duration::from_secs(1));
         assert!((1..nodes).all(|node| new.nodes[0].node.ctx.meta.cluster().is_node_removed(id(node))));
         for topic in TOPICS {
-            assert_eq!(new.call(0, produce(topic, &["b"])), Reply::Stored(1), "{topic} of {nodes}");
+            assert_eq!(new.call(0, produce(topic, &["b"])), produced(1), "{topic} of {nodes}");
             let is_local = old.segments(0, topic)[0].1.replicas.contains(&id(0));
             assert_eq!(new.read_all(0, topic), ["a", "b"][usize::from(!is_local)..], "{topic} of {nodes}");
         }
@@ -142,12 +143,12 @@ fn survivor_serves_what_it_has_and_accepts_writes() {
 
 #[test]
 fn segment_that_a_lagging_survivor_had_not_heard_of_ends_in_a_gap() {
-    let mut old = Cluster::with_nodes(3);
+    let mut old = Cluster::with_nodes_on(OnDisk, 3);
     old.call(0, create("t"));
     let stale = salvage(&old.nodes[0]);
     old.call(0, produce("t", &["a"]));
     let mut new = recover(&old.nodes[0], stale, None);
-    assert_eq!(new.call(0, produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(new.call(0, produce("t", &["b"])), produced(1));
     assert_eq!(new.read_all(0, "t"), ["a", "b"]);
     assert!(new.segments(0, "t")[0].1.lost() > 0, "the other two may have acknowledged more");
 }
@@ -158,7 +159,7 @@ impl Cluster {
         let (mut check, mut problem) = (JoinCheck::default(), None);
         for _ in 0..600 {
             let mut queries = Vec::new();
-            problem = check.poll(&self.nodes[node].node, &mut queries);
+            problem = self.nodes[node].node.poll_join(&mut check, &mut queries);
             if problem.is_none() {
                 return;
             }
@@ -187,13 +188,13 @@ impl Cluster {
 fn each_node_can_be_destroyed_as_soon_as_the_last_replacement_is_ready() {
     // After the longer pause, the groups and replica sets have shrunk and no longer name the old node.
     for (nodes, vnodes, pause) in [(3, 1, 0), (3, 2, 30), (5, 4, 0)] {
-        let mut cluster = cluster_with_records(nodes, vnodes);
+        let mut cluster = cluster_with_records(InMemory, nodes, vnodes);
         for old in 0..nodes {
             cluster.isolate(old);
             cluster.advance(Duration::from_secs(3));
-            assert_eq!(cluster.nodes[old + 1].node.segments_at_risk(id(old)), 0);
+            assert_eq!(segments_at_risk(&cluster.nodes[old + 1].node.ctx, id(old)), 0);
             let removed = cluster.call(old + 1, change_node(old, NodeChange::ForceRemove, false));
-            assert!(matches!(removed, Reply::NodeChanged(_)), "{removed:?}");
+            assert!(matches!(removed, Reply::Ok(Payload::NodeChanged(_))), "{removed:?}");
             cluster.advance(Duration::from_secs(pause));
             let new = cluster.join_without(&Vec::from_iter(0..=old));
             for (_, segment) in TOPICS.iter().flat_map(|topic| cluster.segments(new, topic)) {
@@ -201,7 +202,7 @@ fn each_node_can_be_destroyed_as_soon_as_the_last_replacement_is_ready() {
             }
         }
         for topic in TOPICS {
-            assert_eq!(cluster.call(nodes, produce(topic, &["b"])), Reply::Stored(1));
+            assert_eq!(cluster.call(nodes, produce(topic, &["b"])), produced(1));
             assert_eq!(cluster.read_all(nodes, topic), ["a", "b"]);
         }
     }
@@ -209,7 +210,7 @@ fn each_node_can_be_destroyed_as_soon_as_the_last_replacement_is_ready() {
 
 #[test]
 fn records_written_before_the_cluster_grew_are_replicated_when_it_is_ready() {
-    let mut cluster = cluster_with_records(1, 1);
+    let mut cluster = cluster_with_records(InMemory, 1, 1);
     cluster.join_without(&[]);
     cluster.join_without(&[]);
     cluster.isolate(0);
@@ -219,12 +220,15 @@ fn records_written_before_the_cluster_grew_are_replicated_when_it_is_ready() {
 
 #[test]
 fn vnode_without_a_quorum_does_not_keep_a_new_node_unready() {
-    let mut cluster = cluster_with_records(5, 1);
+    let mut cluster = cluster_with_records(InMemory, 5, 1);
     cluster.isolate(0);
     cluster.isolate(1);
     cluster.advance(Duration::from_secs(3));
-    assert!(cluster.nodes[4].node.segments_at_risk(id(0)) > 0);
-    assert!(matches!(cluster.call(4, change_node(0, NodeChange::ForceRemove, false)), Reply::NodeChanged(_)));
+    assert!(segments_at_risk(&cluster.nodes[4].node.ctx, id(0)) > 0);
+    assert!(matches!(
+        cluster.call(4, change_node(0, NodeChange::ForceRemove, false)),
+        Reply::Ok(Payload::NodeChanged(_))
+    ));
     cluster.join_without(&[0, 1]);
     assert_eq!(cluster.leader(FIRST_VNODE), None);
 }

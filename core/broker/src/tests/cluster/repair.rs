@@ -23,7 +23,7 @@ impl Cluster {
 
     /// The extent of `node`'s replica of `segment`.
     pub(super) fn extent(&self, node: usize, segment: SegmentId) -> Option<store::Extent> {
-        match self.nodes[node].node.ctx.local_replica(segment) {
+        match self.nodes[node].node.ctx.replicas.local(segment) {
             Some(store::Status::Present(extent)) => Some(extent),
             _ => None,
         }
@@ -89,14 +89,14 @@ pub(super) fn gossip_status(cluster: &mut Cluster, node: usize, status: Status) 
 }
 
 /// A topic with one sealed, fully replicated segment of two records.
-fn with_sealed_segment(count: usize, replica_count: usize) -> Cluster {
-    let mut cluster = Cluster::with_nodes(count);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+fn with_sealed_segment(backend: Backend, count: usize, replica_count: usize) -> Cluster {
+    let mut cluster = Cluster::with_nodes_on(backend, count);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for value in ["a", "b"] {
-        assert_eq!(cluster.call(0, produce("t", &[value])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, produce("t", &[value])), produced(1));
     }
-    let split = Request::Admin(AdminRequest::SplitRange { topic: name("t"), range: 0 });
-    assert!(matches!(cluster.call(0, split), Reply::Split { .. }));
+    let split = Request::Wire(wire::Request::SplitRange { topic: name("t"), range: 0 });
+    assert!(matches!(cluster.call(0, split), Reply::Ok(Payload::Split { .. })));
     cluster.wait_until("the segment is sealed and fully replicated", |cluster| {
         cluster.is_fully_replicated(0, "t", replica_count)
     });
@@ -105,7 +105,7 @@ fn with_sealed_segment(count: usize, replica_count: usize) -> Cluster {
 
 #[test]
 fn sealed_segment_reaches_the_replication_factor() {
-    let mut cluster = with_sealed_segment(4, 3);
+    let mut cluster = with_sealed_segment(InMemory, 4, 3);
     for node in 0..4 {
         assert_eq!(cluster.read_all(node, "t"), ["a", "b"]);
     }
@@ -113,7 +113,7 @@ fn sealed_segment_reaches_the_replication_factor() {
 
 #[test]
 fn removed_replica_is_rebuilt() {
-    let mut cluster = with_sealed_segment(3, 3);
+    let mut cluster = with_sealed_segment(OnDisk, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     for node in 0..3 {
         cluster.nodes[node].log.wipe();
@@ -129,16 +129,16 @@ fn removed_replica_is_rebuilt() {
 /// The log file stays open, so appends succeed, but the replica's metadata can no longer be written.
 #[test]
 fn replica_removed_from_a_running_node_is_rebuilt_after_the_seal() {
-    let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     cluster.advance(Duration::from_secs(1));
     let (_, segment_meta) = cluster.segments(0, "t")[0].clone();
     let victim = node_index(segment_meta.replicas[1]);
     cluster.nodes[victim].log.wipe();
-    assert_eq!(cluster.call(0, produce("t", &["b"])), Reply::Stored(1));
-    let split = Request::Admin(AdminRequest::SplitRange { topic: name("t"), range: 0 });
-    assert!(matches!(cluster.call(0, split), Reply::Split { .. }));
+    assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
+    let split = Request::Wire(wire::Request::SplitRange { topic: name("t"), range: 0 });
+    assert!(matches!(cluster.call(0, split), Reply::Ok(Payload::Split { .. })));
     cluster.wait_until("the replica is rebuilt", |cluster| cluster.is_fully_replicated(0, "t", 3));
     cluster
         .wait_until("there is one directory again", |cluster| cluster.nodes[victim].stored_replicas() == 1);
@@ -149,17 +149,17 @@ fn replica_removed_from_a_running_node_is_rebuilt_after_the_seal() {
 #[test]
 fn append_times_stay_monotonic_after_a_primary_with_a_fast_clock() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     cluster.advance(Duration::from_secs(1));
     let primary = node_index(cluster.segments(0, "t")[0].1.replicas[0]);
     cluster.nodes[primary].wall.0 += 3_600_000;
-    assert_eq!(cluster.call(primary, produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["b"])), produced(1));
     cluster.advance(Duration::from_secs(1));
     cluster.isolate(primary);
     cluster.deliver_all();
     let other = (primary + 1) % 3;
-    assert_eq!(cluster.call(other, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(cluster.call(other, produce("t", &["c"])), produced(1));
     let Reply::Fetched(fetched) = cluster.call(other, Request::Fetch(Fetch { max: 1000, ..fetch("t") }))
     else {
         panic!("expected a fetch reply")
@@ -170,7 +170,7 @@ fn append_times_stay_monotonic_after_a_primary_with_a_fast_clock() {
 
 #[test]
 fn quarantined_replica_is_rebuilt_from_a_complete_one() {
-    let mut cluster = with_sealed_segment(3, 3);
+    let mut cluster = with_sealed_segment(InMemory, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     for node in 0..3 {
         cluster.nodes[node].quarantine(segment, store::FailReason::Other);
@@ -189,12 +189,12 @@ fn quarantined_replica_is_rebuilt_from_a_complete_one() {
 /// The old directory must be removed before the new replica can be created.
 #[test]
 fn unreadable_replica_is_rebuilt() {
-    let mut cluster = with_sealed_segment(3, 3);
+    let mut cluster = with_sealed_segment(OnDisk, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     for node in 0..3 {
         cluster.nodes[node].log.flip("copy.meta", 20);
         cluster.restart(node);
-        let status = |cluster: &Cluster| cluster.nodes[node].node.ctx.local_replica(segment);
+        let status = |cluster: &Cluster| cluster.nodes[node].node.ctx.replicas.local(segment);
         assert_eq!(status(&cluster), Some(store::Status::Unreadable));
         cluster.wait_until("the replica is rebuilt", |cluster| {
             cluster.is_fully_replicated((node + 1) % 3, "t", 3)
@@ -210,7 +210,7 @@ fn unreadable_replica_is_rebuilt() {
 /// A damaged replica is never deleted without an intact replacement.
 #[test]
 fn replicas_are_kept_when_all_are_corrupt() {
-    let mut cluster = with_sealed_segment(3, 3);
+    let mut cluster = with_sealed_segment(OnDisk, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     for node in 0..3 {
         cluster.nodes[node].log.flip("s0/00000000000000000000.log", 77);
@@ -234,7 +234,7 @@ fn replicas_are_kept_when_all_are_corrupt() {
 
 #[test]
 fn quarantined_but_intact_replicas_repair_each_other() {
-    let mut cluster = with_sealed_segment(3, 3);
+    let mut cluster = with_sealed_segment(InMemory, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     for node in 0..3 {
         cluster.nodes[node].quarantine(segment, store::FailReason::Other);
@@ -246,7 +246,7 @@ fn quarantined_but_intact_replicas_repair_each_other() {
 
 #[test]
 fn replica_on_a_failing_disk_moves_to_another_node() {
-    let mut cluster = with_sealed_segment(4, 3);
+    let mut cluster = with_sealed_segment(InMemory, 4, 3);
     let (segment, segment_meta) = cluster.segments(0, "t")[0].clone();
     let broken = node_index(segment_meta.replicas[0]);
     let spare = (0..4).find(|node| !segment_meta.replicas.contains(&id(*node))).unwrap();
@@ -260,7 +260,7 @@ fn replica_on_a_failing_disk_moves_to_another_node() {
 /// For example, the disk was full and has free space again.
 #[test]
 fn failed_replica_is_rebuilt_in_place_without_a_spare_node() {
-    let mut cluster = with_sealed_segment(3, 3);
+    let mut cluster = with_sealed_segment(InMemory, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     for node in 0..3 {
         cluster.nodes[node].quarantine(segment, store::FailReason::Enospc);
@@ -274,9 +274,9 @@ fn failed_replica_is_rebuilt_in_place_without_a_spare_node() {
 
 #[test]
 fn dead_nodes_replicas_are_replaced_after_a_timeout() {
-    let mut cluster = with_sealed_segment(4, 3);
+    let mut cluster = with_sealed_segment(InMemory, 4, 3);
     for node in &mut cluster.nodes {
-        node.node.ctx.config.replace_after = Duration::from_secs(20);
+        node.node.ctx.rt.config.replace_after = Duration::from_secs(20);
     }
     let (_, segment_meta) = cluster.segments(0, "t")[0].clone();
     let dead = node_index(segment_meta.replicas[1]);
@@ -304,18 +304,18 @@ fn dead_nodes_replicas_are_replaced_after_a_timeout() {
 /// Latent corruption must be found before deleting a replica that could repair it.
 #[test]
 fn replica_is_dropped_only_after_the_others_are_verified() {
-    let mut cluster = with_sealed_segment(3, 3);
+    let mut cluster = with_sealed_segment(OnDisk, 3, 3);
     let (segment, segment_meta) = cluster.segments(0, "t")[0].clone();
     let (leaving, corrupted) = (node_index(segment_meta.replicas[0]), node_index(segment_meta.replicas[1]));
     cluster.nodes[corrupted].log.flip(".log", 100);
     assert!(matches!(
         cluster.call(corrupted, change_node(leaving, NodeChange::Drain, false)),
-        Reply::NodeChanged(_)
+        Reply::Ok(Payload::NodeChanged(_))
     ));
     cluster.wait_until("the drained node has no replicas", |cluster| {
-        cluster.nodes[leaving].node.ctx.store().replicas().next().is_none()
+        cluster.nodes[leaving].node.ctx.replicas.store().replicas().next().is_none()
     });
-    let repaired = crate::maintenance::repair::RepairLogEvent::Repaired { segment, node: id(corrupted) };
+    let repaired = crate::api::repair_log::RepairLogEvent::Repaired { segment, node: id(corrupted) };
     let has_logged = |node: &TestBroker| node.log_events.contains(&LogEvent::Repair(repaired.clone()));
     assert!(cluster.nodes.iter().any(has_logged));
     assert_eq!(cluster.read_all(corrupted, "t"), ["a", "b"]);
@@ -323,13 +323,13 @@ fn replica_is_dropped_only_after_the_others_are_verified() {
 
 #[test]
 fn drained_node_has_no_replicas_and_can_be_removed() {
-    let mut cluster = with_sealed_segment(4, 3);
+    let mut cluster = with_sealed_segment(InMemory, 4, 3);
     let (_, segment_meta) = cluster.segments(0, "t")[0].clone();
     let leaving = node_index(segment_meta.replicas[0]);
     let via = (leaving + 1) % 4;
     assert!(matches!(
         cluster.call(via, change_node(leaving, NodeChange::Drain, false)),
-        Reply::NodeChanged(_)
+        Reply::Ok(Payload::NodeChanged(_))
     ));
     cluster.wait_until("its replicas have moved", |cluster| {
         cluster.is_fully_replicated(via, "t", 3)
@@ -339,11 +339,13 @@ fn drained_node_has_no_replicas_and_can_be_removed() {
                 .all(|(_, segment_meta)| !segment_meta.replicas.contains(&id(leaving)))
     });
     cluster.wait_until("the drained node has no replicas", |cluster| {
-        cluster.nodes[leaving].node.ctx.store().replicas().next().is_none()
+        cluster.nodes[leaving].node.ctx.replicas.store().replicas().next().is_none()
     });
     for _ in 0..600 {
-        if matches!(cluster.call(via, change_node(leaving, NodeChange::Remove, false)), Reply::NodeChanged(_))
-        {
+        if matches!(
+            cluster.call(via, change_node(leaving, NodeChange::Remove, false)),
+            Reply::Ok(Payload::NodeChanged(_))
+        ) {
             assert_eq!(cluster.read_all(via, "t"), ["a", "b"]);
             return assert_opens_no_segment(&mut cluster, leaving, via);
         }
@@ -355,16 +357,16 @@ fn drained_node_has_no_replicas_and_can_be_removed() {
 /// A removed node must not become primary even when it avoids all other nodes, because no reader would look
 /// there.
 fn assert_opens_no_segment(cluster: &mut Cluster, removed: usize, other: usize) {
-    assert_eq!(cluster.call(other, create("later")), Reply::Created);
+    assert_eq!(cluster.call(other, create("later")), Reply::DONE);
     cluster.wait_until("the removed node applies both changes", |cluster| {
         let core = &cluster.nodes[removed].node.ctx;
         core.meta.cluster().is_node_removed(id(removed)) && cluster.has_topic(removed, "later")
     });
     for node in (0..4).filter(|node| *node != removed) {
-        cluster.nodes[removed].node.ctx.avoid(id(node));
+        avoid(&mut cluster.nodes[removed].node.ctx, id(node));
     }
     let reply = cluster.call(removed, produce("later", &["x"]));
-    assert!(!matches!(reply, Reply::Stored(_)), "{reply:?}");
+    assert!(!matches!(reply, Reply::Ok(Payload::Stored(_))), "{reply:?}");
     cluster.advance(Duration::from_secs(1));
     let segments = cluster.segments(other, "later");
     assert!(
@@ -376,8 +378,8 @@ fn assert_opens_no_segment(cluster: &mut Cluster, removed: usize, other: usize) 
 /// Three nodes that all replicate the active segment of `t`. Also returns the primary.
 fn with_active_segment() -> (Cluster, usize) {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert_eq!(cluster.call(0, produce("t", &["0"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["0"])), produced(1));
     cluster.wait_until("the segment is registered", |cluster| {
         (0..3).all(|node| !cluster.segments(node, "t").is_empty())
     });
@@ -391,7 +393,7 @@ fn lost_primary_fails_over_to_another_node() {
     let mut stored = vec!["0".to_owned()];
     for round in 1..4 {
         let value = format!("{round}");
-        assert_eq!(cluster.call(primary, produce("t", &[value.as_str()])), Reply::Stored(1));
+        assert_eq!(cluster.call(primary, produce("t", &[value.as_str()])), produced(1));
         stored.push(value);
     }
     cluster.isolate(primary);
@@ -402,13 +404,13 @@ fn lost_primary_fails_over_to_another_node() {
     });
     let elapsed = cluster.nodes[other].now.since(started);
     assert!(elapsed < Duration::from_secs(12), "{elapsed:?}: should take little more than an election");
-    assert_eq!(cluster.call(other, produce("t", &["after"])), Reply::Stored(1));
+    assert_eq!(cluster.call(other, produce("t", &["after"])), produced(1));
     stored.push("after".to_owned());
     assert_eq!(cluster.read_all(other, "t"), stored);
     cluster.reconnect(primary);
     cluster
         .wait_until("the segment is fully replicated", |cluster| cluster.is_fully_replicated(other, "t", 3));
-    assert_eq!(cluster.call(primary, produce("t", &["back"])), Reply::Stored(1));
+    assert_eq!(cluster.call(primary, produce("t", &["back"])), produced(1));
     stored.push("back".to_owned());
     assert_eq!(cluster.read_all(primary, "t"), stored);
 }
@@ -418,7 +420,7 @@ fn restarted_primary_seals_its_segments() {
     let (mut cluster, primary) = with_active_segment();
     for round in 1..4 {
         let value = format!("{round}");
-        assert_eq!(cluster.call(primary, produce("t", &[value.as_str()])), Reply::Stored(1));
+        assert_eq!(cluster.call(primary, produce("t", &[value.as_str()])), produced(1));
         cluster.restart(primary);
         cluster.wait_until("the primary is ready", |cluster| cluster.nodes[primary].ready);
     }
@@ -432,8 +434,8 @@ fn restarted_primary_seals_its_segments() {
 /// The primary may apply the seal and the deletion in the same step.
 #[test]
 fn isolated_primary_recovers_after_its_empty_segment_is_deleted() {
-    let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
     // Register the segment while no replica can store a record.
     cluster.nodes.iter_mut().for_each(|node| node.log.stalled = true);
@@ -456,7 +458,7 @@ fn isolated_primary_recovers_after_its_empty_segment_is_deleted() {
         cluster.segments(primary, "t").iter().all(|(other_id, _)| *other_id != segment)
     });
     for node in 0..3 {
-        assert_eq!(cluster.call(node, produce("t", &["a"])), Reply::Stored(1), "{node}");
+        assert_eq!(cluster.call(node, produce("t", &["a"])), produced(1), "{node}");
     }
 }
 
@@ -483,14 +485,14 @@ fn one_of_three_replicas_cannot_seal_a_segment() {
 /// This bounds the produce latency during a failover.
 #[test]
 fn failover_follows_quickly_after_a_disconnect() {
-    let mut cluster = Cluster::with_nodes(3);
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     // Create enough topics that one has a primary other than the vnode leader.
     let topics = ["t0", "t1", "t2", "t3", "t4", "t5", "t6", "t7"];
     let other = (leader + 1) % 3;
     for topic in topics {
-        assert_eq!(cluster.call(other, create(topic)), Reply::Created);
-        assert_eq!(cluster.call(other, produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(other, create(topic)), Reply::DONE);
+        assert_eq!(cluster.call(other, produce(topic, &["a"])), produced(1));
     }
     let primary_of = |cluster: &Cluster, topic| node_index(cluster.segments(leader, topic)[0].1.replicas[0]);
     let topic = topics.into_iter().find(|topic| primary_of(&cluster, topic) != leader).unwrap();
@@ -506,7 +508,7 @@ fn failover_follows_quickly_after_a_disconnect() {
             break reply;
         }
     };
-    assert_eq!(reply, Reply::Stored(1));
+    assert_eq!(reply, produced(1));
     let elapsed = cluster.nodes[third].now.since(before);
     assert!(elapsed <= Duration::from_millis(500), "{elapsed:?}");
     assert_eq!(cluster.read_all(third, topic), ["a", "b"]);
@@ -514,11 +516,11 @@ fn failover_follows_quickly_after_a_disconnect() {
 
 #[test]
 fn repair_is_rate_limited() {
-    let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.segment_bytes = 1);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_bytes = 1);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for _ in 0..40 {
-        assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     }
     cluster.wait_until("all replicas are complete", |cluster| cluster.is_fully_replicated(0, "t", 3));
     let segments = cluster.segments(0, "t");
@@ -526,7 +528,7 @@ fn repair_is_rate_limited() {
     cluster.restart(2);
     // Limit repair to one segment per second.
     let bytes = segments[0].1.sealed_bytes();
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.repair_bytes_per_second = bytes);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.repair_bytes_per_second = bytes);
     let complete =
         |cluster: &Cluster| segments.iter().filter(|segment| cluster.is_complete(2, segment)).count();
     cluster.wait_until("repair starts", |cluster| complete(cluster) > 0);
@@ -550,15 +552,15 @@ fn rebalancing_works_with_small_scan_batches() {
 fn check_rebalance(scan_batch_max: usize) {
     let mut cluster = Cluster::with_nodes(3);
     let set = |config: &mut Config| (config.segment_bytes, config.scan_batch_max) = (1, scan_batch_max);
-    cluster.nodes.iter_mut().for_each(|node| set(&mut node.node.ctx.config));
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    cluster.nodes.iter_mut().for_each(|node| set(&mut node.node.ctx.rt.config));
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for _ in 0..20 {
-        assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     }
     let new = cluster.join();
-    set(&mut cluster.nodes[new].node.ctx.config);
+    set(&mut cluster.nodes[new].node.ctx.rt.config);
     let replica_count =
-        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.store().replicas().count();
+        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.replicas.store().replicas().count();
     cluster.wait_until("the new node has about a quarter of the replicas", |cluster| {
         replica_count(cluster, new) >= 14
             && (0..4).map(|node| replica_count(cluster, node)).sum::<usize>() == 60
@@ -573,14 +575,14 @@ fn check_rebalance(scan_batch_max: usize) {
 #[test]
 fn stale_delete_spares_a_replica_that_a_new_leader_relies_on() {
     use peer::message::replica::{ReplicaRequest, Request as ReplicaOp};
-    let mut cluster = with_sealed_segment(3, 3);
+    let mut cluster = with_sealed_segment(InMemory, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     let (old_leader, new_leader, replica_node) = (0, 1, &mut cluster.nodes[2]);
     let mut exists_after = |from: usize, request| {
         let message = peer::Message::Replica(ReplicaRequest { segment, bulk: false, request });
         replica_node.step(Event::Peer(id(from), PeerEvent::Request { call: CallId(0), message }));
         replica_node.run_to_idle();
-        replica_node.node.ctx.local_replica(segment).is_some()
+        replica_node.node.ctx.replicas.local(segment).is_some()
     };
     for claim in [ReplicaOp::Verify, ReplicaOp::Fence { epoch: types::Epoch(9) }] {
         assert!(exists_after(old_leader, ReplicaOp::Inspect));
@@ -592,12 +594,12 @@ fn stale_delete_spares_a_replica_that_a_new_leader_relies_on() {
 
 #[test]
 fn single_replica_ranges_move_off_a_full_node() {
-    let mut cluster = Cluster::with_nodes(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.segment_replicas = 1);
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_replicas = 1);
     cluster.nodes[1].log.fail_creates_matching = Some("-r0-s");
     for topic in ["t0", "t1", "t2", "t3", "t4", "t5", "t6", "t7"] {
-        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
-        assert_eq!(cluster.call(0, produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
+        assert_eq!(cluster.call(0, produce(topic, &["a"])), produced(1));
     }
     assert!(
         cluster.nodes[1]
@@ -609,12 +611,12 @@ fn single_replica_ranges_move_off_a_full_node() {
 
 #[test]
 fn volumes_at_their_reserve_refuse_produces_and_back_off() {
-    let mut cluster = Cluster::with_nodes(3);
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
     let value = "x".repeat(2000);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for node in &mut cluster.nodes {
         node.log.at_reserve = true;
-        (0..3).for_each(|other| node.node.ctx.avoid(id(other)));
+        (0..3).for_each(|other| avoid(&mut node.node.ctx, id(other)));
     }
     for _ in 0..10 {
         assert_eq!(cluster.call(0, produce("t", &[&value])), Reply::Failed(Reason::StorageFull));
@@ -623,7 +625,7 @@ fn volumes_at_their_reserve_refuse_produces_and_back_off() {
     assert!(log_events.filter(|log_event| matches!(log_event, LogEvent::SegmentOpened { .. })).count() <= 2);
     cluster.nodes.iter_mut().for_each(|node| node.log.at_reserve = false);
     cluster.advance(Duration::from_secs(1));
-    assert_eq!(cluster.call(0, produce("t", &[&value])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &[&value])), produced(1));
 }
 
 /// The leader must not wait for the next periodic pass, which can be five seconds away.
@@ -641,7 +643,8 @@ fn new_leader_immediately_seals_segments_of_a_lost_primary() {
         cluster.wait_until("one of them leads", |cluster| leads(cluster, one) || leads(cluster, other));
         cluster.advance(Duration::from_millis(300));
         let (segment, segment_meta) = &cluster.segments(one, "t")[0];
-        let sealing = [one, other].map(|node| cluster.nodes[node].node.repair.seal_progress(*segment));
+        let sealing =
+            [one, other].map(|node| cluster.nodes[node].node.maintenance.repair().seal_progress(*segment));
         assert!(!segment_meta.is_active(), "after {seconds} s: {sealing:?}");
     }
 }

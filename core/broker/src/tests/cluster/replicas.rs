@@ -22,7 +22,7 @@ impl Cluster {
     }
 
     fn produce_one(&mut self, node: usize, value: &str) {
-        assert_eq!(self.call(node, produce("t", &[value])), Reply::Stored(1), "{value}");
+        assert_eq!(self.call(node, produce("t", &[value])), produced(1), "{value}");
     }
 
     /// Advances time just enough for in-flight work to finish.
@@ -32,9 +32,9 @@ impl Cluster {
 }
 
 /// A cluster of `count` nodes with the record `first` in topic `t`. Also returns the primary.
-fn with_primary(count: usize) -> (Cluster, usize) {
-    let mut cluster = Cluster::with_nodes(count);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+fn with_primary(backend: Backend, count: usize) -> (Cluster, usize) {
+    let mut cluster = Cluster::with_nodes_on(backend, count);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| {
         (0..count).all(|node| cluster.has_topic(node, "t"))
     });
@@ -50,7 +50,7 @@ fn values(count: usize) -> Vec<String> {
 #[test]
 fn records_reach_the_replication_factor() {
     for (count, replicas) in [(1, 1), (2, 2), (3, 3), (5, 3)] {
-        let (mut cluster, _) = with_primary(count);
+        let (mut cluster, _) = with_primary(InMemory, count);
         for n in 0..20 {
             cluster.produce_one(n % count, &format!("v{n}"));
         }
@@ -66,7 +66,7 @@ fn records_reach_the_replication_factor() {
 
 #[test]
 fn unreachable_follower_does_not_block_and_catches_up() {
-    let (mut cluster, primary) = with_primary(3);
+    let (mut cluster, primary) = with_primary(InMemory, 3);
     let isolated = (primary + 1) % 3;
     cluster.isolate(isolated);
     for n in 0..30 {
@@ -89,7 +89,7 @@ fn unreachable_follower_does_not_block_and_catches_up() {
 /// The followers would keep forming a quorum, but readers would get nothing during the stall.
 #[test]
 fn primary_with_a_stalled_disk_fails_over() {
-    let (mut cluster, slow) = with_primary(3);
+    let (mut cluster, slow) = with_primary(OnDisk, 3);
     let before = cluster.active(slow, "t").unwrap();
     let other = (slow + 1) % 3;
     cluster.nodes[slow].log.stalled = true;
@@ -110,7 +110,7 @@ fn primary_with_a_stalled_disk_fails_over() {
 /// The follower's disk stalls for far more batches than the replication window holds.
 #[test]
 fn slow_follower_catches_up_from_the_primarys_log() {
-    let (mut cluster, primary) = with_primary(3);
+    let (mut cluster, primary) = with_primary(OnDisk, 3);
     let slow = (primary + 1) % 3;
     let active = cluster.active(primary, "t").unwrap();
     cluster.nodes[slow].log.stalled = true;
@@ -130,7 +130,7 @@ fn slow_follower_catches_up_from_the_primarys_log() {
 
 #[test]
 fn removed_active_replica_is_rebuilt() {
-    let (mut cluster, primary) = with_primary(3);
+    let (mut cluster, primary) = with_primary(OnDisk, 3);
     for n in 0..10 {
         cluster.produce_one(primary, &format!("v{n}"));
     }
@@ -148,7 +148,7 @@ fn removed_active_replica_is_rebuilt() {
 
 #[test]
 fn two_replicas_must_both_acknowledge() {
-    let (mut cluster, primary) = with_primary(2);
+    let (mut cluster, primary) = with_primary(OnDisk, 2);
     let before = cluster.active(primary, "t").unwrap();
     assert_eq!(before.1.replicas.len(), 2);
     // A two-node Raft group also needs both nodes, so stall only the follower's log disk.
@@ -159,13 +159,13 @@ fn two_replicas_must_both_acknowledge() {
     assert_eq!(cluster.nodes[primary].reply(waiting), None, "one replica is not a quorum");
     cluster.nodes[other].log.stalled = false;
     cluster.wait_briefly();
-    assert_eq!(cluster.nodes[primary].reply(waiting), Some(Reply::Stored(1)));
+    assert_eq!(cluster.nodes[primary].reply(waiting), Some(produced(1)));
     assert_eq!(cluster.read_all(other, "t"), values(1));
 }
 
 #[test]
 fn failed_follower_is_replaced_transparently() {
-    let (mut cluster, primary) = with_primary(4);
+    let (mut cluster, primary) = with_primary(OnDisk, 4);
     let before = cluster.active(primary, "t").unwrap();
     let failing = node_index(before.1.replicas[1]);
     cluster.nodes[failing].log.fail_writes = Some(ErrorKind::Full);
@@ -183,7 +183,7 @@ fn failed_follower_is_replaced_transparently() {
 
 #[test]
 fn unreachable_follower_is_replaced_by_a_spare_node() {
-    let (mut cluster, primary) = with_primary(4);
+    let (mut cluster, primary) = with_primary(InMemory, 4);
     let before = cluster.active(primary, "t").unwrap();
     let isolated = node_index(before.1.replicas[1]);
     cluster.isolate(isolated);
@@ -204,7 +204,7 @@ fn unreachable_follower_is_replaced_by_a_spare_node() {
 
 #[test]
 fn unreachable_follower_causes_no_seal_without_a_spare_node() {
-    let (mut cluster, primary) = with_primary(3);
+    let (mut cluster, primary) = with_primary(InMemory, 3);
     let before = cluster.active(primary, "t").unwrap();
     cluster.isolate((primary + 1) % 3);
     for n in 0..5 {
@@ -216,7 +216,7 @@ fn unreachable_follower_causes_no_seal_without_a_spare_node() {
 
 #[test]
 fn joining_node_receives_replicas() {
-    let (mut cluster, primary) = with_primary(2);
+    let (mut cluster, primary) = with_primary(InMemory, 2);
     assert_eq!(cluster.active(primary, "t").unwrap().1.replicas.len(), 2);
     cluster.join();
     cluster.wait_until("the new node is ready", |cluster| cluster.nodes[2].ready);
@@ -228,8 +228,8 @@ fn joining_node_receives_replicas() {
 
 #[test]
 fn full_segment_is_sealed_at_the_same_offset_on_all_replicas() {
-    let (mut cluster, primary) = with_primary(3);
-    cluster.nodes[primary].node.ctx.config.segment_bytes = 1000;
+    let (mut cluster, primary) = with_primary(InMemory, 3);
+    cluster.nodes[primary].node.ctx.rt.config.segment_bytes = 1000;
     let value = "x".repeat(200);
     for _ in 0..12 {
         cluster.produce_one(primary, &value);
@@ -254,7 +254,7 @@ fn full_segment_is_sealed_at_the_same_offset_on_all_replicas() {
 
 #[test]
 fn primary_disk_failure_loses_no_acked_record() {
-    let (mut cluster, primary) = with_primary(3);
+    let (mut cluster, primary) = with_primary(OnDisk, 3);
     for n in 0..5 {
         cluster.produce_one(primary, &format!("v{n}"));
     }
@@ -264,7 +264,7 @@ fn primary_disk_failure_loses_no_acked_record() {
     cluster.wait_until("the produce gets a reply", |cluster| {
         cluster.nodes[other].replies.iter().any(|(id, _)| *id == request_id)
     });
-    let stored = cluster.nodes[other].reply(request_id) == Some(Reply::Stored(1));
+    let stored = cluster.nodes[other].reply(request_id) == Some(produced(1));
     cluster.nodes[primary].log.fail_writes = None;
     let all = cluster.read_all(other, "t");
     assert!(all.starts_with(&values(5)), "{all:?}");
@@ -273,21 +273,21 @@ fn primary_disk_failure_loses_no_acked_record() {
 
 #[test]
 fn full_primary_excludes_itself_until_it_has_space() {
-    let (mut cluster, primary) = with_primary(3);
+    let (mut cluster, primary) = with_primary(OnDisk, 3);
     cluster.produce_one(primary, "v0");
     cluster.nodes[primary].log.fail_writes = Some(ErrorKind::Full);
     let other = (primary + 1) % 3;
     // The first produce may have an unknown outcome.
     let first = cluster.call(other, produce("t", &["v1"]));
-    assert!(matches!(first, Reply::Stored(1) | Reply::Failed(_)), "{first:?}");
+    assert!(matches!(first, Reply::Ok(Payload::Stored(1)) | Reply::Failed(_)), "{first:?}");
     for n in 2..6 {
-        assert_eq!(cluster.call(other, produce("t", &[format!("v{n}").as_str()])), Reply::Stored(1));
-        assert_eq!(cluster.call(primary, produce("t", &[format!("w{n}").as_str()])), Reply::Stored(1));
+        assert_eq!(cluster.call(other, produce("t", &[format!("v{n}").as_str()])), produced(1));
+        assert_eq!(cluster.call(primary, produce("t", &[format!("w{n}").as_str()])), produced(1));
     }
     cluster.nodes[primary].log.fail_writes = None;
     cluster.advance(Duration::from_secs(70));
     assert!(
-        cluster.nodes[primary].node.ctx.eligible_nodes().contains(&id(primary)),
+        eligible_nodes(&cluster.nodes[primary].node.ctx).contains(&id(primary)),
         "the node is eligible again"
     );
     let all = cluster.read_all(primary, "t");
@@ -297,7 +297,7 @@ fn full_primary_excludes_itself_until_it_has_space() {
 /// One of two replicas is enough to seal a segment, but not to acknowledge a record.
 #[test]
 fn record_on_one_of_two_replicas_is_not_acked_by_a_seal() {
-    let (mut cluster, primary) = with_primary(2);
+    let (mut cluster, primary) = with_primary(OnDisk, 2);
     let other = 1 - primary;
     // The third node has no replica of this segment. It only keeps the metadata quorum available.
     let third = cluster.join();
@@ -346,10 +346,9 @@ struct PrimaryFailure {
     client_on_primary: bool,
 }
 
-fn check_primary_failure(failure: PrimaryFailure, configure: impl Fn(&mut Config)) {
+fn check_primary_failure(failure: PrimaryFailure) {
     let PrimaryFailure { count, steps, restarts, slow, client_on_primary } = failure;
-    let (mut cluster, primary) = with_primary(count);
-    cluster.nodes.iter_mut().for_each(|node| configure(&mut node.node.ctx.config));
+    let (mut cluster, primary) = with_primary(OnDisk, count);
     let (_, segment_meta) = cluster.active(primary, "t").unwrap();
     let slow: Vec<usize> =
         segment_meta.replicas.iter().skip(1).take(slow).map(|node| node_index(*node)).collect();
@@ -382,7 +381,7 @@ fn check_primary_failure(failure: PrimaryFailure, configure: impl Fn(&mut Config
         .into_iter()
         .map(|(value, request_id)| {
             let outcome = match cluster.nodes[client].reply(request_id).unwrap() {
-                Reply::Stored(1) => Outcome::Stored,
+                Reply::Ok(Payload::Stored(1)) => Outcome::Stored,
                 Reply::Failed(reason) => Outcome::Failed(reason.effect()),
                 reply => panic!("{reply:?}"),
             };
@@ -392,13 +391,13 @@ fn check_primary_failure(failure: PrimaryFailure, configure: impl Fn(&mut Config
     let client = other;
     let mut last = cluster.call(client, produce("t", &["last"]));
     for _ in 0..20 {
-        if last == Reply::Stored(1) {
+        if last == produced(1) {
             break;
         }
         cluster.advance(Duration::from_secs(1));
         last = cluster.call(client, produce("t", &["last"]));
     }
-    assert_eq!(last, Reply::Stored(1), "the range is writable again");
+    assert_eq!(last, produced(1), "the range is writable again");
     let all = cluster.read_all(client, "t");
     let context = format!("{failure:?}: {outcomes:?} {all:?}");
     assert_eq!(all.first().map(String::as_str), Some("first"), "{context}");
@@ -442,10 +441,13 @@ impl Cluster {
 fn acked_records_survive_primary_loss_at_any_step() {
     for (count, slow) in [(3, 0), (3, 1), (3, 2), (5, 0), (5, 1)] {
         for steps in 0..30 {
-            check_primary_failure(
-                PrimaryFailure { count, steps, restarts: false, slow, client_on_primary: false },
-                |_| {},
-            );
+            check_primary_failure(PrimaryFailure {
+                count,
+                steps,
+                restarts: false,
+                slow,
+                client_on_primary: false,
+            });
         }
     }
 }
@@ -454,10 +456,13 @@ fn acked_records_survive_primary_loss_at_any_step() {
 fn acked_records_survive_followers_losing_unwritten_data() {
     for slow in [1, 2] {
         for steps in 0..30 {
-            check_primary_failure(
-                PrimaryFailure { count: 3, steps, restarts: false, slow, client_on_primary: true },
-                |_| {},
-            );
+            check_primary_failure(PrimaryFailure {
+                count: 3,
+                steps,
+                restarts: false,
+                slow,
+                client_on_primary: true,
+            });
         }
     }
 }
@@ -466,10 +471,13 @@ fn acked_records_survive_followers_losing_unwritten_data() {
 fn acked_records_survive_a_primary_restart_at_any_step() {
     for (count, slow) in [(2, 0), (2, 1), (3, 0), (3, 1)] {
         for steps in 0..30 {
-            check_primary_failure(
-                PrimaryFailure { count, steps, restarts: true, slow, client_on_primary: false },
-                |_| {},
-            );
+            check_primary_failure(PrimaryFailure {
+                count,
+                steps,
+                restarts: true,
+                slow,
+                client_on_primary: false,
+            });
         }
     }
 }
@@ -477,7 +485,7 @@ fn acked_records_survive_a_primary_restart_at_any_step() {
 /// An isolated primary keeps appending locally for a while, but must not acknowledge.
 #[test]
 fn isolated_primary_acks_nothing_and_is_truncated() {
-    let (mut cluster, primary) = with_primary(3);
+    let (mut cluster, primary) = with_primary(OnDisk, 3);
     let old = cluster.active(primary, "t").unwrap();
     cluster.isolate(primary);
     let lost = cluster.nodes[primary].send(produce("t", &["lost"]));
@@ -498,34 +506,19 @@ fn isolated_primary_acks_nothing_and_is_truncated() {
     assert_eq!(cluster.read_all(primary, "t"), values(1));
     let sealed = cluster.extent(primary, old.0).unwrap();
     assert_eq!((sealed.end, sealed.state), (Offset(1), State::Sealed));
-    assert!(matches!(cluster.nodes[primary].node.ctx.local_replica(old.0), Some(store::Status::Present(_))));
-}
-
-/// Each of these mutants loses an acknowledged record, which the checks above must detect.
-#[test]
-fn early_ack_mutants_are_detected() {
-    use crate::mutants::Mutant;
-    for mutant in [Mutant::AckUnreplicated, Mutant::CountPrimaryTwice] {
-        let found = (0..60).any(|steps| {
-            let failure =
-                PrimaryFailure { count: 3, steps, restarts: false, slow: 2, client_on_primary: true };
-            std::panic::catch_unwind(|| check_primary_failure(failure, |config| config.mutant = Some(mutant)))
-                .is_err()
-        });
-        assert!(found, "{mutant:?} was not detected");
-    }
+    assert!(matches!(cluster.nodes[primary].node.ctx.replicas.local(old.0), Some(store::Status::Present(_))));
 }
 
 #[test]
 fn avoided_node_is_preferred_to_a_single_replica() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
     for node in 0..3 {
         let others = (0..3).filter(|other| *other != node).map(id);
-        others.for_each(|other| cluster.nodes[node].node.ctx.avoid(other));
+        others.for_each(|other| avoid(&mut cluster.nodes[node].node.ctx, other));
     }
-    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     let meta = &cluster.nodes[0].node.ctx.meta;
     let (topic, _) = meta.topic_by_name(&TopicName::new(b"t").unwrap()).unwrap();
     let of_topic = meta.state_for(topic).segments().find(|(segment, _)| segment.range.topic == topic);

@@ -84,7 +84,8 @@ impl Cluster {
 }
 
 fn single_node(vnodes: u32) -> TestBroker {
-    let mut broker = TestBroker::started(|config| config.bootstrap = BootstrapMode::Create { vnodes });
+    let mut broker =
+        TestBroker::started(InMemory, |config| config.bootstrap = BootstrapMode::Create { vnodes });
     for _ in 0..100 {
         if broker.ready {
             break;
@@ -104,9 +105,9 @@ fn page_of(fetched: Reply) -> Page {
 fn a_fresh_node_spreads_topics_over_its_vnodes() {
     let mut broker = single_node(8);
     for topic in TOPICS {
-        assert_eq!(broker.call(create(topic)), Reply::Created);
+        assert_eq!(broker.call(create(topic)), Reply::DONE);
         assert_eq!(broker.call(create(topic)), Reply::Failed(Reason::AlreadyExists));
-        assert_eq!(broker.call(produce(topic, &[topic])), Reply::Stored(1));
+        assert_eq!(broker.call(produce(topic, &[topic])), produced(1));
     }
     let counts = broker.topic_counts();
     assert!(counts.iter().sum::<usize>() == 16 && counts.iter().all(|topics| *topics < 8), "{counts:?}");
@@ -127,7 +128,7 @@ fn three_nodes_spread_topics_over_the_vnodes() {
     cluster.join();
     cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
     for (at, topic) in TOPICS.into_iter().enumerate() {
-        assert_eq!(cluster.call(at % 3, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(at % 3, create(topic)), Reply::DONE);
     }
     cluster.wait_until("every vnode has three voters", |cluster| {
         (0..8).all(|vnode| cluster.voters(VnodeId(vnode)) == 3)
@@ -146,11 +147,11 @@ fn three_nodes_spread_topics_over_the_vnodes() {
 fn single_node_reshards_up_and_down() {
     let mut broker = single_node(1);
     for topic in TOPICS {
-        assert_eq!(broker.call(create(topic)), Reply::Created);
-        assert_eq!(broker.call(produce(topic, &["a", "b"])), Reply::Stored(2));
+        assert_eq!(broker.call(create(topic)), Reply::DONE);
+        assert_eq!(broker.call(produce(topic, &["a", "b"])), produced(2));
     }
     let first = page_of(broker.call(Request::Fetch(Fetch { max: 1, ..fetch("t3") })));
-    assert_eq!(broker.call(commit("t3", "g", &first.cursor)), Reply::Committed);
+    assert_eq!(broker.call(commit("t3", "g", &first.cursor)), Reply::DONE);
     for to in [5_u32, 2, 8, 1] {
         let plan = as_resharding(broker.call(reshard(to, false)));
         assert_eq!((plan.to, plan.refusal), (to, None));
@@ -167,7 +168,7 @@ fn single_node_reshards_up_and_down() {
         let groups = broker.node.gauges().cluster.groups;
         assert_eq!(groups, to as usize + 1);
         for topic in TOPICS {
-            assert_eq!(broker.call(produce(topic, &["c"])), Reply::Stored(1));
+            assert_eq!(broker.call(produce(topic, &["c"])), produced(1));
         }
         let group_fetch = Fetch { group: name("g"), max: 1, ..fetch("t3") };
         assert_eq!(page_of(broker.call(Request::Fetch(group_fetch))).values, ["b"]);
@@ -186,14 +187,14 @@ fn single_node_reshards_up_and_down() {
 fn cluster_reshards_up_and_down_between_produces() {
     let mut cluster = Cluster::with_nodes(3);
     for (at, topic) in TOPICS.into_iter().enumerate() {
-        assert_eq!(cluster.call(at % 3, create(topic)), Reply::Created);
-        assert_eq!(cluster.call(at % 3, produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(at % 3, create(topic)), Reply::DONE);
+        assert_eq!(cluster.call(at % 3, produce(topic, &["a"])), produced(1));
     }
     for to in [4_u32, 3, 1, 2] {
         cluster.reshard(to);
         cluster.assert_topics_spread(to as usize);
         for (at, topic) in TOPICS.into_iter().enumerate() {
-            assert_eq!(cluster.call(at % 3, produce(topic, &["b"])), Reply::Stored(1));
+            assert_eq!(cluster.call(at % 3, produce(topic, &["b"])), produced(1));
         }
         cluster.wait_until("removed Raft groups are deleted and the rest are healthy", |cluster| {
             let topology = cluster.nodes[0].node.ctx.meta.cluster().topology().unwrap();
@@ -218,7 +219,7 @@ fn ring_change_survives_lease_holder_failure() {
     for step in 0..12_u64 {
         let mut cluster = Cluster::with_nodes(3);
         for (at, topic) in TOPICS.into_iter().enumerate() {
-            assert_eq!(cluster.call(at % 3, create(topic)), Reply::Created);
+            assert_eq!(cluster.call(at % 3, create(topic)), Reply::DONE);
         }
         let leader = cluster.leader(CLUSTER).unwrap();
         cluster.call(leader, reshard(2, false));
@@ -240,7 +241,7 @@ fn ring_change_survives_lease_holder_failure() {
 /// A restarting node may be told to bootstrap a new vnode's Raft group before it has read its own Raft log.
 #[test]
 fn node_restarting_during_a_ring_change_recovers_its_log_first() {
-    let mut cluster = Cluster::with_nodes(3);
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
     let leader = cluster.leader(CLUSTER).unwrap();
     let late = (leader + 1) % 3;
     let is_founder = |cluster: &Cluster, node: usize| {
@@ -298,7 +299,7 @@ fn exactly_the_routed_vnode_owns_a_topic_name() {
 fn requests_succeed_while_topics_move() {
     let mut cluster = Cluster::with_nodes(3);
     for topic in TOPICS {
-        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
     }
     cluster.assert_topics_spread(1);
     let leader = cluster.leader(CLUSTER).unwrap();
@@ -312,11 +313,11 @@ fn requests_succeed_while_topics_move() {
             let cursor = types::cursor::Cursor::for_missing_topic().encode();
             let request = match round % 4 {
                 0 => {
-                    Request::Admin(AdminRequest::DescribeTopic { topic: name(topic), from_range: 0, max: 1 })
+                    Request::Wire(wire::Request::DescribeTopic { topic: name(topic), from_range: 0, max: 1 })
                 }
-                1 => Request::Admin(AdminRequest::SplitRange { topic: name(topic), range: 0 }),
+                1 => Request::Wire(wire::Request::SplitRange { topic: name(topic), range: 0 }),
                 2 => commit(topic, "g", &cursor),
-                _ => Request::Admin(AdminRequest::SeekTime { topic: name(topic), at_ms: 0 }),
+                _ => Request::Wire(wire::Request::SeekTime { topic: name(topic), at_ms: 0 }),
             };
             requests.push((at, topic, cluster.nodes[at].send(request)));
             cluster.advance(Duration::from_millis(20));
@@ -343,15 +344,15 @@ fn stale_vnode_state_does_not_roll_back_a_moved_topic() {
     let late = cluster.join();
     cluster.wait_until("the node is ready", |cluster| cluster.nodes[late].ready);
     for topic in TOPICS {
-        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
     }
     cluster.assert_topics_spread(2);
     cluster.observes_only_first_vnode = Some(late);
     cluster.advance(Duration::from_secs(10));
     cluster.reshard(1);
     for topic in TOPICS {
-        let split = Request::Admin(AdminRequest::SplitRange { topic: name(topic), range: 0 });
-        assert_eq!(cluster.call(0, split), Reply::Split { left: 1, right: 2 });
+        let split = Request::Wire(wire::Request::SplitRange { topic: name(topic), range: 0 });
+        assert_eq!(cluster.call(0, split), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     }
     let ranges = |cluster: &Cluster| -> usize {
         let topics = cluster.nodes[late].node.ctx.meta.all_topics();
@@ -375,20 +376,17 @@ fn log_replay_on_a_new_raft_replica_resurrects_no_topic() {
         cluster.wait_until("the node is ready", |cluster| cluster.nodes[node].ready);
     }
     for topic in TOPICS {
-        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
     }
     cluster.reshard(4);
     for topic in TOPICS {
-        assert_eq!(
-            cluster.call(0, Request::Admin(AdminRequest::DeleteTopic { topic: name(topic) })),
-            Reply::Done
-        );
+        assert_eq!(cluster.call(0, wire::Request::DeleteTopic { topic: name(topic) }), Reply::DONE);
     }
     let is_member =
         |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.meta.group(FIRST_VNODE).is_some();
     let outside = (0..4).find(|node| !is_member(&cluster, *node)).unwrap();
     let drain = super::operator::change_node((outside + 1) % 4, wire::request::NodeChange::Drain, false);
-    assert!(matches!(cluster.call(outside, drain), Reply::NodeChanged(_)));
+    assert!(matches!(cluster.call(outside, drain), Reply::Ok(Payload::NodeChanged(_))));
     cluster.wait_until("it is a member", |cluster| is_member(cluster, outside));
     cluster.advance(Duration::from_secs(10));
     assert_eq!(cluster.nodes[outside].node.ctx.meta.all_topics().count(), 0);

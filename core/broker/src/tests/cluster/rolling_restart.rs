@@ -26,7 +26,7 @@ impl Cluster {
 
 #[test]
 fn each_record_reaches_one_member_within_two_seconds() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     let (mut members, mut next) = (MEMBERS, 0);
     join(&mut cluster, &members);
     let mut run_load = |cluster: &mut Cluster, via: usize, members: &[(usize, &'static str)]| {
@@ -56,7 +56,7 @@ fn each_record_reaches_one_member_within_two_seconds() {
 
 #[test]
 fn busy_members_of_a_stopped_coordinator_keep_their_ranges() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     let stopped = coordinator(&cluster);
     let survivor = [((stopped + 1) % 3, "a")];
     join(&mut cluster, &[survivor[0], (stopped, "b"), (stopped, "c")]);
@@ -71,7 +71,7 @@ fn busy_members_of_a_stopped_coordinator_keep_their_ranges() {
 /// No connection closes, and no periodic heartbeat is due, so only the announcement makes proxies report.
 #[test]
 fn no_range_has_two_owners_after_a_leadership_transfer() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     let first = coordinator(&cluster);
     join(&mut cluster, &MEMBERS);
     produce_numbered(&mut cluster, 0, 0..40);
@@ -85,7 +85,7 @@ fn no_range_has_two_owners_after_a_leadership_transfer() {
 
 #[test]
 fn returning_leader_coordinates_while_it_recovers_its_replicas() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(OnDisk);
     let node = coordinator(&cluster);
     let members = [((node + 1) % 3, "a"), ((node + 2) % 3, "b")];
     cluster.shut_down(node);

@@ -7,7 +7,6 @@ use types::{Epoch, Offset, SegmentId, WallTime};
 use wire::request::Subject;
 
 use super::*;
-use crate::api::event::ClusterRequest;
 use crate::api::maintenance_config::ScrubResult;
 
 const RECORDS: usize = 20;
@@ -46,13 +45,13 @@ fn restart_all(cluster: &mut Cluster) {
 
 impl Scenario {
     fn new(nodes: usize, batches: usize, found: Found) -> Self {
-        let mut cluster = Cluster::with_nodes(nodes);
+        let mut cluster = Cluster::with_nodes_on(OnDisk, nodes);
         cluster.nodes.iter_mut().for_each(|node| node.config.store.tail_cache_bytes = 0);
         restart_all(&mut cluster);
-        assert_eq!(cluster.call(0, create("t")), Reply::Created);
+        assert_eq!(cluster.call(0, create("t")), Reply::DONE);
         for values in (0..batches).map(values) {
             let values: Vec<&str> = values.iter().map(String::as_str).collect();
-            assert_eq!(cluster.call(0, produce("t", &values)), Reply::Stored(20));
+            assert_eq!(cluster.call(0, produce("t", &values)), produced(20));
         }
         cluster.advance(Duration::from_secs(3));
         if found == Found::AfterSeal {
@@ -95,7 +94,7 @@ impl Scenario {
         let sealed = cluster.segments(0, "t").remove(0).1;
         let end = (batches * RECORDS) as u64;
         assert_eq!(sealed.end(), Some(Offset(end)), "{found:?}");
-        assert_eq!(cluster.call(0, produce("t", &["next"])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, produce("t", &["next"])), produced(1));
         let intact = (0..batches).filter(|batch| !lost.contains(batch));
         let expected: Vec<String> = intact.flat_map(values).chain(["next".to_owned()]).collect();
         // Before and after the repair.
@@ -114,7 +113,7 @@ impl Scenario {
             assert_eq!(Vec::from_iter(logged), lost, "{found:?}");
         }
         let subject = Subject::Range { topic: name("t"), range: 0 };
-        let Reply::Explained(explained) = cluster.call(0, Request::Cluster(ClusterRequest::Explain(subject)))
+        let Reply::Ok(Payload::Explanation(explained)) = cluster.call(0, wire::Request::Explain(subject))
         else {
             panic!("expected an explanation")
         };

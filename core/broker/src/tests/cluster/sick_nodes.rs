@@ -3,14 +3,13 @@
 use wire::request::Subject;
 
 use super::*;
-use crate::api::event::ClusterRequest;
 
 const TOPICS: [&str; 8] = ["t0", "t1", "t2", "t3", "t4", "t5", "t6", "t7"];
 
-fn loaded() -> Cluster {
-    let mut cluster = Cluster::with_nodes(3);
+fn loaded(backend: Backend) -> Cluster {
+    let mut cluster = Cluster::with_nodes_on(backend, 3);
     for topic in TOPICS {
-        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
     }
     assert_writable(&mut cluster, 0);
     cluster
@@ -19,15 +18,14 @@ fn loaded() -> Cluster {
 fn assert_writable(cluster: &mut Cluster, via: usize) {
     let deadline = cluster.nodes[via].now.plus(Duration::from_secs(1));
     for topic in TOPICS {
-        assert_eq!(cluster.call(via, produce(topic, &["a"])), Reply::Stored(1), "{topic}");
+        assert_eq!(cluster.call(via, produce(topic, &["a"])), produced(1), "{topic}");
     }
     assert!(cluster.nodes[via].now <= deadline);
 }
 
 fn assert_explained(cluster: &mut Cluster, via: usize, node: usize, cause: &str, text: &str) {
-    let reply =
-        cluster.call(via, Request::Cluster(ClusterRequest::Explain(Subject::Node { node: id(node) })));
-    let Reply::Explained(report) = reply else { panic!("{reply:?}") };
+    let reply = cluster.call(via, wire::Request::Explain(Subject::Node { node: id(node) }));
+    let Reply::Ok(Payload::Explanation(report)) = reply else { panic!("{reply:?}") };
     assert!(report.cause == cause && String::from_utf8_lossy(&report.text).contains(text), "{report:?}");
 }
 
@@ -42,7 +40,7 @@ fn sick_node_loses_its_work_and_returns_when_it_can() {
     ];
     for (fault, seconds, text) in faults {
         for sick in 0..3 {
-            let (mut cluster, via) = (loaded(), (sick + 1) % 3);
+            let (mut cluster, via) = (loaded(OnDisk), (sick + 1) % 3);
             fault(&mut cluster.nodes[sick], true);
             cluster.nodes[via].send(create("metadata-write"));
             cluster.nodes[via].send(produce("t0", &["b"]));
@@ -50,7 +48,7 @@ fn sick_node_loses_its_work_and_returns_when_it_can() {
             assert_writable(&mut cluster, via);
             assert_explained(&mut cluster, via, sick, "withdrawn", text);
             let ctx = &cluster.nodes[via].node.ctx;
-            assert!(ctx.liveness.is_dead(id(sick)) && !ctx.eligible_nodes().contains(&id(sick)));
+            assert!(ctx.rt.liveness.is_dead(id(sick)) && !eligible_nodes(ctx).contains(&id(sick)));
 
             fault(&mut cluster.nodes[sick], false);
             cluster.isolate(sick);
@@ -62,7 +60,7 @@ fn sick_node_loses_its_work_and_returns_when_it_can() {
                 cluster.restart(sick);
                 cluster.advance(Duration::from_secs(5));
             }
-            assert!(cluster.nodes[via].node.ctx.liveness.is_usable(id(sick)), "{text}");
+            assert!(cluster.nodes[via].node.ctx.rt.liveness.is_usable(id(sick)), "{text}");
             assert_writable(&mut cluster, sick);
         }
     }
@@ -75,12 +73,12 @@ fn mute(cluster: &mut Cluster, node: usize) {
 
 #[test]
 fn silent_core_is_excluded_even_if_it_reconnects() {
-    let mut cluster = loaded();
+    let mut cluster = loaded(InMemory);
     let (stuck, links) = (forwarding::primary(&mut cluster, "t0"), cluster.links.clone());
     let via = (stuck + 1) % 3;
     mute(&mut cluster, stuck);
     cluster.advance(Duration::from_secs(8));
-    assert!(cluster.nodes[via].node.ctx.liveness.is_up(id(stuck)), "a slow node keeps its work");
+    assert!(cluster.nodes[via].node.ctx.rt.liveness.is_up(id(stuck)), "a slow node keeps its work");
     cluster.nodes[via].step(Event::Peer(id(stuck), PeerEvent::Down));
     cluster.nodes[via].step(Event::Peer(id(stuck), PeerEvent::Up));
     cluster.advance(Duration::from_secs(5));
@@ -96,7 +94,7 @@ fn silence_of_an_older_build_or_during_a_local_pause_is_no_fault() {
     let mut cluster = Cluster::with_nodes(3);
     cluster.nodes[0].now = cluster.nodes[0].now.plus(Duration::from_secs(60));
     cluster.nodes[0].step(Event::Timer);
-    assert!(cluster.nodes[0].node.ctx.liveness.is_up(id(1)));
+    assert!(cluster.nodes[0].node.ctx.rt.liveness.is_up(id(1)));
     mute(&mut cluster, 1);
     cluster.nodes[0].step(Event::PeerWithoutHeartbeats(id(1)));
     cluster.advance(Duration::from_secs(15));
@@ -105,7 +103,7 @@ fn silence_of_an_older_build_or_during_a_local_pause_is_no_fault() {
 
 #[test]
 fn nobody_withdraws_when_most_nodes_are_sick() {
-    let mut cluster = loaded();
+    let mut cluster = loaded(InMemory);
     for node in &mut cluster.nodes[..2] {
         node.step(Event::VolumeTested(Volume::Raft, Some("failed".to_owned())));
     }

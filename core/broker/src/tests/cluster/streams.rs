@@ -1,8 +1,9 @@
 //! Streams in a cluster. A stream has no timeout, so a missed wake-up would stall it forever.
 
+use crate::api::request::Subscribe;
+
 use super::members::{cluster_with_four_ranges, coordinator, produce_numbered};
 use super::*;
-use crate::api::event::Subscribe;
 
 fn open(cluster: &mut Cluster, node: usize, member: wire::Str) -> RequestId {
     let membership = Membership { topic: name("t"), group: name("g"), member };
@@ -42,15 +43,15 @@ fn stream_starts_when_a_snapshot_creates_its_topic() {
 
 #[test]
 fn stream_ends_when_a_snapshot_deletes_its_topic() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     let stream = open(&mut cluster, 2, None);
-    apply_via_snapshot(&mut cluster, Request::Admin(AdminRequest::DeleteTopic { topic: name("t") }));
+    apply_via_snapshot(&mut cluster, Request::Wire(wire::Request::DeleteTopic { topic: name("t") }));
     assert_eq!(cluster.nodes[2].ended_streams, [(stream, Reason::NoSuchTopic)]);
 }
 
 #[test]
 fn ack_commits_across_a_coordinator_change() {
-    let mut cluster = cluster_with_four_ranges();
+    let mut cluster = cluster_with_four_ranges(InMemory);
     produce_numbered(&mut cluster, 0, 0..1);
     let before = coordinator(&cluster);
     let node = (before + 1) % 3;
@@ -62,7 +63,6 @@ fn ack_commits_across_a_coordinator_change() {
     let ack = Request::AckStream { stream: stream.number, cursor, count: 1 };
     assert_eq!(cluster.call(node, ack), Reply::Acked);
     cluster.advance(Duration::from_secs(1));
-    let reply = cluster
-        .call(node, Request::Admin(AdminRequest::DescribeGroup { topic: name("t"), group: name("g") }));
-    assert!(matches!(&reply, Reply::Group(info) if info.lag == 0), "{reply:?}");
+    let reply = cluster.call(node, wire::Request::DescribeGroup { topic: name("t"), group: name("g") });
+    assert!(matches!(&reply, Reply::Ok(Payload::Group(info)) if info.lag == 0), "{reply:?}");
 }

@@ -3,10 +3,10 @@
 use wire::response::{UpgradeBlocker, UpgradeStatus};
 
 use super::*;
-use crate::{Build, ClusterRequest, MachineVersion};
+use crate::{Build, MachineVersion};
 
 const OLD: MachineVersion = Build::CURRENT.version();
-const FINALIZE: Request = Request::Cluster(ClusterRequest::FinalizeUpgrade);
+const FINALIZE: Request = Request::Wire(wire::Request::FinalizeUpgrade);
 
 fn install(cluster: &mut Cluster, node: usize, build: Build, pin: Option<MachineVersion>) {
     let config = &mut cluster.nodes[node].config;
@@ -17,14 +17,14 @@ fn install(cluster: &mut Cluster, node: usize, build: Build, pin: Option<Machine
 }
 
 fn status(cluster: &mut Cluster, stop: Option<NodeId>) -> UpgradeStatus {
-    match cluster.call(0, Request::Cluster(ClusterRequest::UpgradeStatus { stop })) {
-        Reply::UpgradeStatus(status) => *status,
+    match cluster.call(0, wire::Request::UpgradeStatus { stop }) {
+        Reply::Ok(Payload::UpgradeStatus(status)) => *status,
         other => panic!("{other:?}"),
     }
 }
 
 fn enable(flag: &'static str) -> Request {
-    Request::Cluster(ClusterRequest::EnableFlag { flag: name(flag), dry_run: false })
+    Request::Wire(wire::Request::EnableFlag { flag: name(flag), dry_run: false })
 }
 
 fn all_run(cluster: &Cluster, version: MachineVersion) -> bool {
@@ -69,9 +69,9 @@ fn finalizing_needs_every_node_upgraded_unpinned_and_alive() {
     assert_blocked(&mut cluster, UpgradeBlocker::Down);
     cluster.reconnect(2);
     cluster.advance(Duration::from_secs(10));
-    assert_eq!(cluster.call(1, FINALIZE), Reply::Done);
+    assert_eq!(cluster.call(1, FINALIZE), Reply::DONE);
     cluster.wait_until("all groups follow", |cluster| all_run(cluster, Build::CANARY.version()));
-    assert!(matches!(cluster.call(2, enable("canary-command")), Reply::FlagEnabled(_)));
+    assert!(matches!(cluster.call(2, enable("canary-command")), Reply::Ok(Payload::FlagEnabled(_))));
     assert_eq!(status(&mut cluster, None).floor, Build::CANARY.release);
 }
 
@@ -81,16 +81,16 @@ fn node_left_behind_withdraws_until_it_is_upgraded() {
     for topics in [0, 30] {
         let mut cluster = Cluster::with_nodes(3);
         (0..3).for_each(|node| install(&mut cluster, node, Build::CANARY, None));
-        assert_eq!(cluster.call(0, FINALIZE), Reply::Done);
+        assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
         for topic in 0..topics {
-            assert_eq!(cluster.call(0, create(format!("t{topic}").leak())), Reply::Created);
+            assert_eq!(cluster.call(0, create(format!("t{topic}").leak())), Reply::DONE);
         }
         install(&mut cluster, 2, Build::CURRENT, None);
         let behind = &cluster.nodes[2];
         assert!(behind.suspended && behind.stop.is_none() && behind.node.gauges().cluster.left_behind);
         assert!(!status(&mut cluster, None).nodes[2].alive);
-        assert_eq!(cluster.call(0, create("t")), Reply::Created);
-        assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+        assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
         install(&mut cluster, 2, Build::CANARY, None);
         assert!(cluster.nodes[2].ready);
         assert_eq!(cluster.nodes[2].node.gauges().topics, topics + 1);
@@ -104,7 +104,7 @@ fn flag_raises_the_format_and_the_floor() {
     assert_eq!(cluster.call(0, enable("build.format.2")), failed(Reason::InvalidFlag));
     let before = status(&mut cluster, None);
     assert_ne!(before.floor, before.flags[0].floor);
-    assert!(matches!(cluster.call(0, enable("canary")), Reply::FlagEnabled(_)));
+    assert!(matches!(cluster.call(0, enable("canary")), Reply::Ok(Payload::FlagEnabled(_))));
     cluster.advance(Duration::from_secs(2));
     assert!(cluster.nodes.iter().all(|node| node.config.format == Build::CANARY.format()));
     let after = status(&mut cluster, None);
@@ -115,8 +115,8 @@ fn flag_raises_the_format_and_the_floor() {
 #[test]
 fn second_stopped_replica_puts_a_segment_at_risk() {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, create("t")), Reply::Created);
-    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
     assert_eq!(status(&mut cluster, Some(id(1))).segments_at_risk, 0);
     cluster.isolate(2);
     cluster.deliver_all();

@@ -1,9 +1,11 @@
 //! Tests the forwarder's ordering and flow control.
 
 use bytes::Bytes;
+use types::RangeSeq;
 
 use super::*;
 use crate::api::event::{ConnectionId, RequestId};
+use crate::api::trace::Requester;
 
 fn id() -> RangeId {
     RangeId { topic: TopicId(7), seq: RangeSeq(0) }
@@ -26,7 +28,7 @@ fn with_sent(count: u64) -> Forwarders {
     let mut forwarders = Forwarders::default();
     for number in 1..=count {
         forwarders.insert(id(), sub_batch(number));
-        forwarders.stage(id(), NodeId(2), RpcId(number)).unwrap();
+        forwarders.stage(id(), NodeId(2), RpcId(number));
         assert_eq!(forwarders.outgoing.remove(&id()).unwrap().sub_batches[0].count, 1);
     }
     forwarders
@@ -36,7 +38,6 @@ fn orders(queue: impl IntoIterator<Item = Queued>) -> Vec<u64> {
     queue.into_iter().map(|queued| queued.order).collect()
 }
 
-/// Regression test for seed 30240 of the `loss` world.
 #[test]
 fn requeued_sub_batches_precede_queued_ones() {
     let mut forwarders = Forwarders::default();
@@ -52,7 +53,7 @@ fn requeued_sub_batches_precede_queued_ones() {
 fn refused_sub_batches_are_retried_first() {
     let mut forwarders = with_sent(3);
     forwarders.insert(id(), sub_batch(4));
-    assert_eq!(forwarders.complete_next(RpcId(2)), Some((id(), 1)));
+    assert_eq!(forwarders.complete_next(id(), RpcId(2)), Some(1));
     let forwarder = forwarders.ranges.get_mut(&id()).unwrap();
     (forwarder.sent[1].refused, forwarder.refused) = (true, true);
     forwarder.requeue_refused(Instant(9));
@@ -62,7 +63,7 @@ fn refused_sub_batches_are_retried_first() {
     forwarder.requeue_refused(Instant(9));
     assert_eq!((forwarder.sent.len(), forwarder.sent_bytes, forwarder.resume_at), (0, 0, Instant(9)));
     assert_eq!(orders(forwarders.remove(id())), [2, 3, 4]);
-    assert!(forwarders.is_empty());
+    assert!(forwarders.ranges.is_empty());
 }
 
 #[test]
@@ -83,11 +84,11 @@ fn window_opens_after_first_acceptance() {
     forwarders.ranges.get_mut(&id()).unwrap().last_stored = Some(1);
     assert!(forwarders.can_send(id(), NodeId(2), 7));
     assert!(!forwarders.can_send(id(), NodeId(2), limits::FORWARD_BYTES_MAX));
-    assert_eq!(forwarders.complete_next(RpcId(1)), Some((id(), 0)));
-    assert_eq!(forwarders.complete_next(RpcId(1)), None);
+    assert_eq!(forwarders.complete_next(id(), RpcId(1)), Some(0));
     assert!(forwarders.loads.is_empty());
     let forwarder = forwarders.ranges.get_mut(&id()).unwrap();
     assert_eq!(orders(forwarder.take_sent(0)), [1]);
+    assert_eq!(forwarders.complete_next(id(), RpcId(1)), None);
     assert!(
         forwarders.can_send(id(), NodeId(2), limits::FORWARD_BYTES_MAX + 1),
         "an oversized sub-batch may be sent alone"
@@ -100,5 +101,5 @@ fn queue_is_ordered_and_expires() {
     [5, 2, 9].into_iter().for_each(|number| forwarders.insert(id(), sub_batch(number)));
     assert_eq!(orders(forwarders.take_due(|_, at| at <= Instant(4))), [2]);
     assert_eq!(orders(forwarders.take_due(|_, at| at <= Instant(9))), [5, 9]);
-    assert!(forwarders.is_empty() && forwarders.next_retry().is_none());
+    assert!(forwarders.ranges.is_empty() && forwarders.waiting.is_empty());
 }

@@ -1,35 +1,40 @@
 //! The primary's write state for one range.
+//!
+//! ```text
+//! Idle ─▶ (Blocked ─▶) Registering ─▶ Creating ─▶ Open ─▶ Sealing ─▶ Idle
+//!                                       ▲ ▼                 ▲ │
+//!                                   CreateFailed     Stale ─┘ └▶ Stopped
+//! ```
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use storage::format::batch::Seed;
-use types::{Instant, Offset, SegmentId, WallTime, limits};
+use types::{Instant, NodeId, Offset, RangeId, SegmentId, WallTime, limits};
 
+use super::idempotence::ProducerState;
+use super::{Env, Error, Meter, ReplicaSet, Sealer, append_times};
+use crate::api::trace::Requester;
 use crate::cluster_clock::FUTURE_MS;
-use crate::maintenance::auto_split::Meter;
-use crate::write::idempotence::ProducerState;
-use crate::write::produce::Requester;
+use crate::context::Context;
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::write::{WriteIo, WriteStep};
 use crate::write::records::Records;
-use crate::write::replication::ReplicaSet;
-use crate::write::sealer::Sealer;
 
 /// A range's active segment, queued requests and producer state.
 #[derive(Debug)]
 pub(crate) struct RangeWriter {
-    /// The topic's name, used to wake long polls.
-    pub(crate) topic: Bytes,
+    pub(super) id: RangeId,
     pub(crate) state: WriterState,
     /// Replication state of the active segment, if it has followers.
     pub(crate) replica_set: Option<Box<ReplicaSet>>,
     /// Admitted requests waiting for an open segment, in arrival order.
     pub(crate) waiting: VecDeque<PendingAppend>,
     /// Lower bound for the next batch's append time.
-    pub(crate) appended_at: WallTime,
+    pub(super) appended_at: WallTime,
     /// When requests started waiting for the range's parents to be sealed.
     pub(crate) paused_at: Option<Instant>,
     /// When the current roll started. Cleared once the next segment opens.
-    pub(crate) rolled_at: Option<Instant>,
+    pub(super) rolled_at: Option<Instant>,
     /// Deduplication state for idempotent producers.
     pub(crate) producers: Box<ProducerState>,
     /// Write load, for auto split.
@@ -116,18 +121,94 @@ impl PendingAppend {
     }
 }
 
+impl WriterState {
+    /// The unacknowledged appends and the high watermark, if this process opened the segment.
+    pub(super) fn progress_mut(&mut self) -> Option<(&mut VecDeque<InFlightAppend>, &mut Offset)> {
+        match self {
+            Self::Open(open) => Some((&mut open.in_flight, &mut open.committed_end)),
+            Self::Sealing(sealer) => Some((&mut sealer.in_flight, sealer.committed_end.as_mut()?)),
+            _ => None,
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn expect_open(&mut self) -> &mut OpenSegment {
+        let Self::Open(open) = self else { unreachable!("the segment is not open") };
+        open
+    }
+
+    #[track_caller]
+    pub(super) fn expect_sealing(&mut self) -> &mut Sealer {
+        let Self::Sealing(sealer) = self else { unreachable!("the segment is not being sealed") };
+        sealer
+    }
+}
+
 impl RangeWriter {
-    pub(crate) fn new(topic: Bytes, state: WriterState, appended_at: WallTime) -> Self {
-        let (waiting, producers, meter) = (VecDeque::new(), Box::default(), Meter::default());
-        let (replica_set, paused_at, rolled_at) = (None, None, None);
-        Self { topic, state, replica_set, waiting, appended_at, paused_at, rolled_at, producers, meter }
+    pub(super) fn new(ctx: &Context, id: RangeId) -> Self {
+        Self {
+            id,
+            state: WriterState::Idle,
+            replica_set: None,
+            waiting: VecDeque::new(),
+            appended_at: append_times::recorded_floor(ctx, id),
+            paused_at: None,
+            rolled_at: None,
+            producers: Box::default(),
+            meter: Meter::default(),
+        }
+    }
+
+    /// A response can arrive after the range has moved on, so each handler first checks that it is expected.
+    pub(super) fn on_replica(
+        &mut self,
+        env: &mut Env<'_>,
+        node: NodeId,
+        tag: WriteIo,
+        response: ReplicaResponse,
+    ) {
+        let WriteIo(segment, step) = tag;
+        if let WriteStep::Replicate { follower, round, .. } = step {
+            return self.on_follower_reply(env, segment, follower, round, response);
+        }
+        let reply = response.into_store_reply();
+        match step {
+            WriteStep::Create => self.on_replica_created(env, segment, reply),
+            WriteStep::Append { from, end } => self.on_append_completed(env, segment, from..end, reply),
+            WriteStep::CatchUpRead { follower, round } => {
+                self.on_catch_up_read(env, segment, follower, round, reply)
+            }
+            WriteStep::Fence | WriteStep::Seal => self.on_seal_reply(env, tag, reply),
+            WriteStep::VerifyLoss => self.on_loss_verified(env, segment, reply),
+            WriteStep::RecoverProducers => self.on_recovery_read(env, node, segment, reply),
+            _ => unreachable!("{step:?} has been handled"),
+        }
+    }
+
+    /// Fails all requests of a deleted topic's range.
+    pub(super) fn close(mut self, env: &mut Env<'_>) {
+        for index in [&mut env.shared.stale, &mut env.shared.recovering, &mut env.shared.replicated] {
+            index.remove(&self.id);
+        }
+        if let Some((in_flight, _)) = self.state.progress_mut() {
+            in_flight.iter().for_each(|append| env.complete_append(self.id, append, Err(Error::NoSuchTopic)));
+        }
+        self.fail_blocked(env, Error::NoSuchTopic);
+    }
+
+    pub(crate) fn open(&self) -> Option<&OpenSegment> {
+        if let WriterState::Open(open) = &self.state { Some(open) } else { None }
+    }
+
+    pub(super) fn sealer(&self) -> Option<&Sealer> {
+        if let WriterState::Sealing(sealer) = &self.state { Some(sealer) } else { None }
     }
 
     /// The latest first-send time that the range accepts when the clock shows `wall`.
     ///
     /// An append time is never earlier than the request's first-send time, so without this limit a producer
     /// could push append times arbitrarily far ahead.
-    pub(crate) fn latest_send_time(&self, wall: WallTime) -> WallTime {
+    pub(super) fn latest_send_time(&self, wall: WallTime) -> WallTime {
         // Producers that took their time from the wrong clock must not carry the range ahead again.
         let is_rewound = self.producers.rewound_from > wall;
         let ahead_ms = if is_rewound { FUTURE_MS } else { limits::PRODUCER_CLOCK_SKEW_MS };
@@ -135,26 +216,21 @@ impl RangeWriter {
     }
 
     /// The latest time that affects the next append.
-    pub(crate) fn latest_time(&self) -> WallTime {
+    pub(super) fn latest_time(&self) -> WallTime {
         self.appended_at.max(self.producers.started_at)
     }
 
     /// Whether this node has a segment open or opening for the range, or has requests queued for it.
-    pub(crate) fn is_writing(&self) -> bool {
+    pub(super) fn is_writing(&self) -> bool {
         match &self.state {
             WriterState::Open(_) | WriterState::Registering | WriterState::Creating { .. } => true,
-            WriterState::Idle
-            | WriterState::Blocked
-            | WriterState::CreateFailed { .. }
-            | WriterState::Stale { .. }
-            | WriterState::Sealing(_)
-            | WriterState::Stopped => !self.waiting.is_empty(),
+            _ => !self.waiting.is_empty(),
         }
     }
 
     /// Whether the range has an open replicated segment in which every replica is caught up and nothing is in
     /// flight.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         let WriterState::Open(open) = &self.state else { return false };
         let all_acked = open.in_flight.is_empty() && open.committed_end == open.appended_end;
         all_acked && self.replica_set.as_ref().is_some_and(|replica_set| replica_set.primary.is_idle())
@@ -162,55 +238,28 @@ impl RangeWriter {
 
     /// The segment that this node is creating, writing or sealing.
     pub(crate) fn segment(&self) -> Option<SegmentId> {
-        match &self.state {
-            WriterState::CreateFailed { segment, .. }
-            | WriterState::Creating { segment, .. }
-            | WriterState::Stale { segment, .. } => Some(*segment),
-            WriterState::Open(open) => Some(open.segment),
-            WriterState::Sealing(sealer) => Some(sealer.segment),
-            WriterState::Idle | WriterState::Blocked | WriterState::Registering | WriterState::Stopped => {
-                None
-            }
-        }
+        self.segment_and_base().map(|(segment, _)| segment)
     }
 
-    /// Base offset of the current [`segment`](Self::segment).
-    pub(crate) fn segment_base(&self) -> Option<Offset> {
-        match &self.state {
-            WriterState::CreateFailed { base, .. }
-            | WriterState::Creating { base, .. }
-            | WriterState::Stale { base, .. } => Some(*base),
-            WriterState::Open(open) => Some(open.base),
-            WriterState::Sealing(sealer) => Some(sealer.base),
-            WriterState::Idle | WriterState::Blocked | WriterState::Registering | WriterState::Stopped => {
-                None
-            }
-        }
-    }
-
-    /// Whether writes are blocked on an overdue delegated seal.
-    pub(crate) fn is_awaiting_failover(&self) -> bool {
-        match &self.state {
-            WriterState::Sealing(sealer) => sealer.is_stuck() && sealer.is_delegated(),
-            _ => false,
-        }
-    }
-
-    /// The high watermark, if the segment is open.
-    pub(crate) fn open_end(&self) -> Option<Offset> {
-        match &self.state {
-            WriterState::Open(open) => Some(open.committed_end),
+    pub(super) fn segment_and_base(&self) -> Option<(SegmentId, Offset)> {
+        match self.state {
+            WriterState::CreateFailed { segment, base, .. }
+            | WriterState::Creating { segment, base }
+            | WriterState::Stale { segment, base }
+            | WriterState::Open(OpenSegment { segment, base, .. })
+            | WriterState::Sealing(Sealer { segment, base, .. }) => Some((segment, base)),
             _ => None,
         }
     }
 
-    /// The unacknowledged appends.
-    pub(crate) fn into_in_flight(self) -> VecDeque<InFlightAppend> {
-        match self.state {
-            WriterState::Open(open) => open.in_flight,
-            WriterState::Sealing(sealer) => sealer.in_flight,
-            _ => VecDeque::new(),
-        }
+    /// Whether writes are blocked on an overdue delegated seal.
+    pub(super) fn is_awaiting_failover(&self) -> bool {
+        self.sealer().is_some_and(|sealer| sealer.is_stuck() && sealer.is_delegated())
+    }
+
+    /// Whether the active segment cannot be sealed for now.
+    pub(super) fn is_seal_stuck(&self) -> bool {
+        matches!(self.state, WriterState::Stopped) || self.sealer().is_some_and(Sealer::is_stuck)
     }
 
     /// The high watermark of the active segment. `None` if there is no such segment or only its replica knows
@@ -220,11 +269,7 @@ impl RangeWriter {
             WriterState::Open(open) => Some(open.committed_end),
             WriterState::Sealing(sealer) => sealer.committed_end,
             WriterState::Creating { base, .. } | WriterState::CreateFailed { base, .. } => Some(*base),
-            WriterState::Idle
-            | WriterState::Blocked
-            | WriterState::Registering
-            | WriterState::Stale { .. }
-            | WriterState::Stopped => None,
+            _ => None,
         }
     }
 }

@@ -50,7 +50,7 @@ fn any_permissions() -> impl Strategy<Value = Permissions> {
 }
 
 fn any_role() -> impl Strategy<Value = Option<Role>> {
-    (0..4_u8).prop_map(|byte| Role::from_byte(byte).unwrap())
+    (0..4_usize).prop_map(|index| Role::ALL.get(index).copied())
 }
 
 fn any_hash() -> impl Strategy<Value = PasswordHash> {

@@ -171,7 +171,7 @@ impl RaftLog {
             return Ok(());
         }
         let scan = std::mem::take(&mut recovery.scan);
-        recovery.outcome = replay::replay(scan, self.truncates_at_first_bad());
+        recovery.outcome = replay::replay(scan);
         let referenced = |(id, group): (&VnodeId, &replay::ReplayedGroup)| {
             let needed = group.damage.is_none() && !group.forgotten && group.snapshot().index.0 > 0;
             needed.then(|| (*id, group.snapshot()))
@@ -260,7 +260,7 @@ impl RaftLog {
         let from = if durable.file == end.file { durable.at.min(end.at) } else { 0 };
         rewrite(file, &data, from, end.at, steps);
         let len = (data.len() as u64).max(self.config.file_bytes).saturating_sub(end.at);
-        if len > 0 && !self.skips_zeroing() {
+        if len > 0 {
             steps.push(Step::Zero { file, at: end.at, len });
         }
         steps.push(Step::Sync(file));
@@ -366,27 +366,5 @@ impl RaftLog {
             Some(state) => state.status == Status::Intact && state.snapshot().index != index,
             None => group == MARK_GROUP || self.forgotten.contains_key(&group) || !self.unlisted_possible,
         }
-    }
-
-    #[cfg(feature = "mutants")]
-    fn truncates_at_first_bad(&self) -> bool {
-        self.config.mutants.truncate_at_first_bad
-    }
-
-    #[cfg(feature = "mutants")]
-    fn skips_zeroing(&self) -> bool {
-        self.config.mutants.skip_zeroing
-    }
-
-    #[cfg(not(feature = "mutants"))]
-    #[allow(clippy::unused_self)]
-    fn truncates_at_first_bad(&self) -> bool {
-        false
-    }
-
-    #[cfg(not(feature = "mutants"))]
-    #[allow(clippy::unused_self)]
-    fn skips_zeroing(&self) -> bool {
-        false
     }
 }

@@ -71,9 +71,9 @@ pub(super) struct RecoveredState {
     pub(super) entries: VecDeque<StoredEntry>,
 }
 
-/// Replays the scanned items. `truncate_at_first_bad` is a mutant that ends the log at the first bad record.
-pub(super) fn replay(scan: Scan, truncate_at_first_bad: bool) -> ReplayOutcome {
-    let tail_start = find_tail_start(&scan, truncate_at_first_bad);
+/// Replays the scanned items.
+pub(super) fn replay(scan: Scan) -> ReplayOutcome {
+    let tail_start = find_tail_start(&scan);
     let mut outcome = ReplayOutcome { durable: scan.durable, ..ReplayOutcome::default() };
     let (kept, dropped) = scan.items.split_at(tail_start);
     outcome.end = dropped.first().map(Item::start).or_else(|| kept.last().map(end_of));
@@ -113,9 +113,9 @@ fn end_of(item: &Item) -> LogPosition {
 }
 
 /// Index of the first item that belongs to an incomplete flush or to the unused space at the end of the log.
-fn find_tail_start(scan: &Scan, truncate_at_first_bad: bool) -> usize {
+fn find_tail_start(scan: &Scan) -> usize {
     let starts_tail = |(at, item): (usize, &Item)| {
-        let durable = item.start() < scan.durable && !truncate_at_first_bad;
+        let durable = item.start() < scan.durable;
         !item.is_intact() && !durable && !is_file_padding(&scan.items, at)
     };
     scan.items.iter().enumerate().position(starts_tail).unwrap_or(scan.items.len())

@@ -99,7 +99,7 @@ impl SalvagedLog {
         if !scan.items.iter().any(Item::is_intact) {
             self.problems.push("the Raft log is missing or has no intact record".to_owned());
         }
-        let outcome = replay(scan, false);
+        let outcome = replay(scan);
         for event in outcome.damage {
             if let LogEvent::Damage { file, position, .. } = event {
                 self.problems.push(format!("Raft log file {file} is corrupt at byte {position}"));

@@ -160,6 +160,22 @@ fn idle_group_does_not_pin_old_files() {
 }
 
 #[test]
+fn files_are_reclaimed_after_a_failed_removal() {
+    let mut world = World::new();
+    world.disk.fail_removals = true;
+    for _ in 0..600 {
+        world.add(A, "an entry that the snapshot below makes obsolete");
+    }
+    world.commit(A, 600);
+    assert_eq!(world.snapshot(A, 600, 1), Reply::SnapshotSaved);
+    world.mark();
+    assert!(world.disk.logs().len() > 10);
+    world.disk.fail_removals = false;
+    world.mark();
+    assert!(world.disk.logs().len() <= world.config.files_max + 2);
+}
+
+#[test]
 fn large_live_state_is_kept_without_repeated_compaction() {
     let mut world = World::new();
     for _ in 0..600 {

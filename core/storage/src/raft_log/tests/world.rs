@@ -27,6 +27,7 @@ pub(super) struct MemoryDisk {
     pub(super) full: bool,
     /// Fail every file creation.
     pub(super) fail_creates: bool,
+    pub(super) fail_removals: bool,
     pub(super) creations_failed: usize,
 }
 
@@ -81,6 +82,7 @@ impl MemoryDisk {
                 let inode = self.names.remove(&name(&from)).ok_or(ErrorKind::NotFound)?;
                 self.names.insert(name(&to), inode);
             }
+            Step::Remove(_) if self.fail_removals => return Err(ErrorKind::Io),
             Step::Remove(path) => drop(self.names.remove(&name(&path)).ok_or(ErrorKind::NotFound)?),
             Step::Read { file, at, len } => {
                 let bytes = &self.contents[self.open.get(&file).ok_or(ErrorKind::NotOpen)?];

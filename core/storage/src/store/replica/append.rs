@@ -7,21 +7,20 @@ use super::log::{BufferedFrame, FrameBoundary, Log, PendingAppend};
 use super::{Replica, Task, reason_of};
 use crate::disk::{self, FileId, Output, Step};
 use crate::format::batch::Batch;
-use crate::mutants::Mutant;
 use crate::segment::index::Entry;
 use crate::store::shared_state::{JobOwner, SharedState};
 use crate::store::{Error, FailReason, LogEvent, Reply, RequestId};
 
 impl Replica {
     /// The error for an append with `epoch`, or `None` if the replica accepts it.
-    fn append_error(&self, shared: &SharedState, epoch: Epoch) -> Option<Error> {
+    fn append_error(&self, epoch: Epoch) -> Option<Error> {
         if let Some(reason) = self.meta.quarantined {
             return Some(Error::Quarantined(reason));
         }
         if self.meta.sealed_at.is_some() {
             return Some(Error::Sealed { end: self.meta.durable_end });
         }
-        if epoch < self.meta.epoch && !shared.config.has_mutant(Mutant::AppendPastFence) {
+        if epoch < self.meta.epoch {
             return Some(Error::Fenced { epoch: self.meta.epoch });
         }
         self.log.as_ref().and_then(|log| log.stopped).map(Error::Quarantined)
@@ -34,7 +33,7 @@ impl Replica {
         epoch: Epoch,
         batches: Vec<Batch>,
     ) {
-        if let Some(error) = self.append_error(shared, epoch) {
+        if let Some(error) = self.append_error(epoch) {
             return shared.reply(id, Reply::Failed(error));
         }
         let (segment, identity) = (self.meta.segment, self.meta.identity());
@@ -117,9 +116,7 @@ impl Replica {
         if zeros > 0 {
             steps.push(Step::Zero { file, at: boundary.position, len: zeros });
         }
-        if !shared.config.has_mutant(Mutant::SkipSync) {
-            steps.push(Step::Sync(file));
-        }
+        steps.push(Step::Sync(file));
         log.allocated = log.allocated.max(boundary.position + zeros);
         if boundary.position > log.submitted.position {
             log.file_only = boundary.position;
@@ -269,7 +266,7 @@ impl Replica {
 }
 
 /// Whether `batches` is non-empty, starts at `end` and has no gaps.
-fn is_contiguous(end: Offset, batches: &[Batch]) -> bool {
+pub(in crate::store) fn is_contiguous(end: Offset, batches: &[Batch]) -> bool {
     let mut next = end;
     let follows = |batch: &Batch| {
         let fits = batch.header.base_offset == next;

@@ -10,7 +10,6 @@ use super::log::{FrameBoundary, Log};
 use super::{Replica, Task};
 use crate::disk::{self, ErrorKind, FileId, Name, Output, Step};
 use crate::format::meta::Meta;
-use crate::mutants::Mutant;
 use crate::segment::index::SparseIndex;
 use crate::segment::layout;
 use crate::store::shared_state::{JobOwner, SharedState};
@@ -98,12 +97,15 @@ impl Replica {
                     JobOwner::BestEffort,
                     vec![marker, Step::SyncDir(None), Step::SyncDir(Some(dir.clone()))],
                 );
+                // If that removal cannot be made durable, the log and `copy.meta` must stay as they are.
+                steps.push(Step::SyncDir(None));
             }
             shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::meta_tmp(segment))]);
             // The failed attempt may have been for another base.
             let failed = shared.half_created.get(&segment).copied();
             for base in failed.into_iter().chain([self.meta.base]) {
-                shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::log(segment, base))]);
+                let remove = Step::Remove(layout::log(segment, base));
+                shared.submit(JobOwner::BestEffort, [&steps[..], &[remove]].concat());
             }
         }
         steps.extend(self.meta_steps(shared));
@@ -115,17 +117,14 @@ impl Replica {
             }
             None => steps.push(Step::Create { file: task.file, path: log.clone() }),
         }
-        let syncs = !shared.config.has_mutant(Mutant::SkipDirSync);
-        if syncs {
-            steps.push(Step::SyncDir(Some(dir)));
-            steps.push(Step::SyncDir(None));
-        }
+        steps.push(Step::SyncDir(Some(dir)));
+        steps.push(Step::SyncDir(None));
         // Create the marker only after the replica's directory is durable. Otherwise a power loss could leave
         // a marker for a replica that never existed.
         if !shared.markers.contains(&segment) {
             task.marker_step = Some(steps.len());
             steps.push(Step::CreateDir(layout::marker(segment)));
-            steps.extend(syncs.then_some(Step::SyncDir(None)));
+            steps.push(Step::SyncDir(None));
         }
         if task.recycled.is_some() {
             steps.push(Step::Open { file: task.file, path: log });
@@ -171,13 +170,7 @@ impl Replica {
             (CreateStage::ListDir, Ok(Output::Done | Output::Length(_) | Output::Data(_))) => {
                 self.fail_create(shared, &task, Error::Exists);
             }
-            (
-                CreateStage::AwaitDescriptor { .. }
-                | CreateStage::All
-                | CreateStage::ListDir
-                | CreateStage::Files,
-                Err(error),
-            ) => {
+            (_, Err(error)) => {
                 let is_full = error.kind == ErrorKind::Full;
                 if is_full {
                     shared.on_disk_full();

@@ -9,7 +9,6 @@ use super::{Replica, Task};
 use crate::disk::{self, ErrorKind, FileId, Output, Step};
 use crate::format::batch::Nonce;
 use crate::format::meta::{META_BYTES, Meta};
-use crate::mutants::Mutant;
 use crate::segment::layout;
 use crate::store::replay::ReplaysByNonce;
 use crate::store::shared_state::{JobOwner, SharedState};
@@ -82,9 +81,6 @@ impl Replica {
     pub(in crate::store) fn load_meta(&mut self, shared: &mut SharedState, meta: Meta) {
         self.meta = meta;
         self.meta_state = MetaState::Loaded;
-        if shared.config.has_mutant(Mutant::ForgetFence) {
-            self.meta.epoch = Epoch(1);
-        }
         if meta.deleting {
             self.delete(shared, None);
         }

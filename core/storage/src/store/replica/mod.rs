@@ -30,6 +30,7 @@ use std::collections::VecDeque;
 
 use types::Offset;
 
+pub(super) use self::append::is_contiguous;
 use self::create::CreateTask;
 pub(super) use self::log::FrameBoundary;
 use self::log::Log;
@@ -48,7 +49,6 @@ use super::{Damage, Error, FailReason, LogEvent, Reply, Request, RequestId};
 use crate::disk::{self, ErrorKind, FileId, Output, Step};
 use crate::format::batch::Nonce;
 use crate::format::meta::Meta;
-use crate::mutants::Mutant;
 use crate::segment::layout;
 
 /// One segment replica. Its log, task and queue are allocated on demand, which keeps idle replicas small.
@@ -97,17 +97,7 @@ enum Task {
 impl Task {
     /// Whether the task opens or creates the log file.
     fn opens_file(&self) -> bool {
-        match self {
-            Self::Create(_) | Self::Open(_) => true,
-            Self::ReadMeta(_)
-            | Self::Fence(_)
-            | Self::TruncateTail
-            | Self::Seal(_)
-            | Self::Rebuilt(_)
-            | Self::Quarantine(_)
-            | Self::Patch(_)
-            | Self::Delete(_) => false,
-        }
+        matches!(self, Self::Create(_) | Self::Open(_))
     }
 }
 
@@ -334,17 +324,14 @@ impl Replica {
     fn meta_steps(&self, shared: &mut SharedState) -> Vec<Step> {
         let segment = self.meta.segment;
         let (tmp, file) = (layout::meta_tmp(segment), shared.new_file());
-        let mut steps = vec![
+        vec![
             Step::Create { file, path: tmp.clone() },
             Step::Write { file, at: 0, data: vec![self.meta.encode()] },
             Step::Sync(file),
             Step::Close(file),
             Step::Rename { from: tmp, to: layout::meta(segment) },
-        ];
-        if !shared.config.has_mutant(Mutant::SkipDirSync) {
-            steps.push(Step::SyncDir(Some(layout::dir(segment))));
-        }
-        steps
+            Step::SyncDir(Some(layout::dir(segment))),
+        ]
     }
 
     /// Counts the replica as corrupt once, however many reads and verifications find it so.
@@ -441,11 +428,6 @@ fn reason_of(error: &disk::Error) -> FailReason {
         ErrorKind::Full => FailReason::Enospc,
         ErrorKind::Io => FailReason::Eio,
         ErrorKind::ReadOnly => FailReason::Erofs,
-        ErrorKind::NotFound
-        | ErrorKind::Exists
-        | ErrorKind::NotEmpty
-        | ErrorKind::Poisoned
-        | ErrorKind::NotOpen
-        | ErrorKind::Other => FailReason::Other,
+        _ => FailReason::Other,
     }
 }

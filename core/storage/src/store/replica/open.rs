@@ -183,8 +183,8 @@ impl Replica {
     fn on_log_missing(&mut self, shared: &mut SharedState, context: OpenContext) {
         let segment = self.meta.segment;
         let path = layout::log(segment, self.meta.base);
-        // The marker is created after the log, which may have acknowledged records before its first checkpoint.
-        // A rebuilding replica can have inherited its marker.
+        // The marker is created after the log, which may have acknowledged records before its first
+        // checkpoint. A rebuilding replica can have inherited its marker.
         let existed =
             self.meta.durable_position > 0 || shared.markers.contains(&segment) && !self.meta.rebuilding;
         if !existed && self.meta.sealed_at.is_none() && self.meta.quarantined.is_none() {
@@ -213,7 +213,7 @@ impl Replica {
         let file = context.file;
         if self.meta.sealed_at.is_none() {
             let replay = self.replay.as_deref().cloned().unwrap_or_default();
-            let recovery = Recovery::new(&shared.config, self.meta, file, file_len, replay);
+            let recovery = Recovery::new(self.meta, file, file_len, replay);
             return self.recover(shared, context, Box::new(recovery));
         }
         if file_len > self.meta.durable_position && self.meta.quarantined.is_none() {

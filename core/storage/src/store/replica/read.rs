@@ -4,7 +4,6 @@ use types::{Offset, WallTime};
 
 use super::Replica;
 use crate::disk::{self, Output, Step};
-use crate::mutants::Mutant;
 use crate::segment::index::Entry;
 use crate::segment::read::{BatchReader, Progress};
 use crate::segment::scan::{ResyncSearch, Scan, Stop};
@@ -42,6 +41,7 @@ enum ReadKind {
         /// The end of the last frame appended before `at`. Corrupt frames after it may be newer, so the
         /// result must not skip them.
         older_end: Offset,
+        end: Offset,
         found: bool,
         bad_hint: bool,
     },
@@ -96,17 +96,25 @@ impl Replica {
 
     pub(super) fn start_seek(&mut self, shared: &mut SharedState, request: RequestId, at: WallTime) {
         let start = self.log.as_ref().and_then(|log| log.index.before(at));
-        self.seek(shared, request, start.unwrap_or(self.log_start()), at);
+        self.seek(shared, request, start.unwrap_or(self.log_start()), at, self.extent().end);
     }
 
-    fn seek(&mut self, shared: &mut SharedState, request: RequestId, start: Entry, at: WallTime) {
+    fn seek(
+        &mut self,
+        shared: &mut SharedState,
+        request: RequestId,
+        start: Entry,
+        at: WallTime,
+        end: Offset,
+    ) {
         let scan = Scan::new(self.meta.identity(), start.position, start.offset, self.file_end());
         let kind = ReadKind::Time {
             scan,
             at,
             older_end: start.offset,
+            end,
             found: false,
-            bad_hint: start.position > 0 && !shared.config.has_mutant(Mutant::TrustTimeIndex),
+            bad_hint: start.position > 0,
         };
         self.continue_read(shared, Box::new(ReadOp { request, start: start.position, kind }));
     }
@@ -156,11 +164,7 @@ impl Replica {
                 ReadKind::Batches { reader, from, bytes_max, skipped_damage } => match reader.feed(data) {
                     Progress::More => self.continue_read(shared, op),
                     Progress::Done(batches) => shared.reply(op.request, Reply::Read(batches)),
-                    Progress::Damaged(_)
-                        if op.start > 0
-                            && skipped_damage.is_none()
-                            && !shared.config.has_mutant(Mutant::TrustIndex) =>
-                    {
+                    Progress::Damaged(_) if op.start > 0 && skipped_damage.is_none() => {
                         // The index entry may be wrong, so rescan from the start of the log.
                         let (from, bytes_max) = (*from, *bytes_max);
                         self.read_batches(shared, op.request, self.log_start(), (from, bytes_max), None);
@@ -183,7 +187,7 @@ impl Replica {
                         shared.reply(op.request, Reply::Failed(Error::Damaged(damage)));
                     }
                 }
-                ReadKind::Time { scan, at, older_end, found, bad_hint } => {
+                ReadKind::Time { scan, at, older_end, found, bad_hint, .. } => {
                     let (time, start) = (*at, op.start);
                     scan.feed(data, &mut |frame| {
                         let reached = frame.header.append_time >= time;
@@ -222,25 +226,26 @@ impl Replica {
                 let damage = Damage { resume_at: Some(extent.end), ..damage };
                 shared.reply(op.request, Reply::Failed(Error::Damaged(damage)));
             }
-            ReadKind::Time { mut scan, at, older_end, found, bad_hint } => {
+            ReadKind::Time { mut scan, at, older_end, end, found, bad_hint } => {
                 let bad = match scan.stop() {
                     Some(Stop::Bad(damage)) => Some(damage),
                     Some(Stop::Limit { .. }) | None => None,
                 };
                 if op.start > 0 && (bad_hint || bad.is_some()) {
-                    return self.seek(shared, op.request, self.log_start(), at);
+                    return self.seek(shared, op.request, self.log_start(), at, end);
                 }
                 if let Some(damage) = bad {
                     self.quarantine_damaged(shared, damage);
                 }
                 if scan.skip_damage() {
-                    let kind = ReadKind::Time { scan, at, older_end, found, bad_hint };
+                    let kind = ReadKind::Time { scan, at, older_end, end, found, bad_hint };
                     return self.continue_read(shared, Box::new(ReadOp { kind, ..op }));
                 }
                 let reply = match self.damage.filter(|_| !found && !self.knows_end()) {
                     _ if found || bad.is_some() => Reply::OffsetForTime(older_end),
                     Some(damage) => Reply::Failed(Error::Damaged(damage)),
-                    None => Reply::OffsetForTime(extent.end),
+                    // Not the current end: the scan has not seen what was appended since it started.
+                    None => Reply::OffsetForTime(end),
                 };
                 shared.reply(op.request, reply);
             }

@@ -13,7 +13,6 @@
 use super::{Replica, Task};
 use crate::disk::{self, ErrorKind, Name, Output, Step};
 use crate::format::meta::Meta;
-use crate::mutants::Mutant;
 use crate::segment::layout;
 use crate::store::prealloc_pool::RecycledFile;
 use crate::store::removals::{Garbage, ReclaimChunk};
@@ -87,12 +86,6 @@ impl Replica {
             (DeleteStage::Queued, _) => unreachable!("no job was submitted"),
             (DeleteStage::Recycle(name, len), Ok(_)) => {
                 shared.recycled.push_back(RecycledFile { name, len, since: shared.now });
-                self.remove_meta(shared, request);
-            }
-            (DeleteStage::Recycle(..), Err(error))
-                if error.kind == ErrorKind::NotFound
-                    && shared.config.has_mutant(Mutant::ForgetFailedRename) =>
-            {
                 self.remove_meta(shared, request);
             }
             // If recycling or truncation fails, fall back to unlinking.

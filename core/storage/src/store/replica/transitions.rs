@@ -293,14 +293,7 @@ impl Replica {
                     let (position, offset, class) = (0, self.meta.base, DamageClass::Meta);
                     Error::Damaged(Damage { position, offset, class, resume_at: None })
                 }
-                ErrorKind::Full
-                | ErrorKind::Io
-                | ErrorKind::ReadOnly
-                | ErrorKind::Exists
-                | ErrorKind::NotEmpty
-                | ErrorKind::Poisoned
-                | ErrorKind::NotOpen
-                | ErrorKind::Other => Error::Storage(error),
+                _ => Error::Storage(error),
             }
         })
     }

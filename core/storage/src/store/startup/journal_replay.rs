@@ -13,7 +13,6 @@ use types::SegmentId;
 use super::{PARALLEL, StartupJob};
 use crate::disk::{self, ErrorKind, FileId, Output, Step};
 use crate::format::journal::{FILE_HEADER_BYTES, SECOND_HEADER_AT};
-use crate::mutants::Mutant;
 use crate::store::journal::Journal;
 use crate::store::replay::JournalContents;
 use crate::store::replica::Replica;
@@ -95,8 +94,7 @@ impl Store {
     /// Parses the journal and hands each replica its frames.
     fn replay_journal(&mut self) {
         let files = std::mem::take(&mut self.startup.replay.bytes);
-        let contents =
-            JournalContents::read(files, self.shared.config.has_mutant(Mutant::TruncateCorruption));
+        let contents = JournalContents::read(files);
         let progress = &mut self.startup.replay;
         progress.sequence = progress.sequence.max(contents.sequence);
         progress.in_progress = true;
@@ -111,9 +109,6 @@ impl Store {
             }
         }
         for (segment, replays) in contents.segments {
-            if self.shared.config.has_mutant(Mutant::SkipReplay) {
-                break;
-            }
             let Some(replica) = self.replicas.get_mut(&segment) else { continue };
             // This replica's frames cannot be replayed now and may exist only in the journal.
             progress.keep_journal |= replica.is_meta_unavailable();

@@ -11,10 +11,8 @@ use types::SegmentId;
 
 use super::StartupJob;
 use crate::disk::{self, Dir, Entry, FileId, Name, Output, Path, Step};
-use crate::mutants::Mutant;
 use crate::segment::layout;
 use crate::store::Store;
-use crate::store::prealloc_pool::RecycledFile;
 use crate::store::shared_state::JobOwner;
 
 /// The stage of inspecting a directory that has no `copy.meta`.
@@ -37,10 +35,6 @@ impl Store {
         let names =
             entries.into_iter().filter(|entry| !entry.is_dir).filter_map(|entry| Name::new(&entry.name));
         for name in names.filter(|name| name.as_str().ends_with(".log")) {
-            if self.shared.config.has_mutant(Mutant::ReuseFoundFiles) {
-                self.shared.recycled.push_back(RecycledFile { name, len: 0, since: self.shared.now });
-                continue;
-            }
             self.shared.submit(JobOwner::BestEffort, vec![Step::Remove(self.shared.recycle_path(name))]);
         }
     }

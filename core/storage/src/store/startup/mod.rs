@@ -25,7 +25,6 @@ use super::shared_state::JobOwner;
 use super::{Action, LogEvent, Store};
 use crate::disk::{self, Entry, ErrorKind, FileId, Output, Step};
 use crate::format::meta::Meta;
-use crate::mutants::Mutant;
 use crate::segment::layout;
 
 /// Replicas processed concurrently.
@@ -123,10 +122,7 @@ impl Store {
             let Some(segment) = self.startup.waiting.pop_front() else { break };
             self.startup.in_flight += 1;
             let file = self.shared.new_file();
-            let mut steps = read_meta(segment, file);
-            if self.shared.config.has_mutant(Mutant::AdoptUnsyncedNames) {
-                steps.remove(0);
-            }
+            let steps = read_meta(segment, file);
             self.shared.submit(JobOwner::Startup(StartupJob::Meta(segment, file)), steps);
         }
         if self.startup.in_flight == 0 && self.startup.waiting.is_empty() && !self.startup.done {
@@ -207,6 +203,7 @@ fn entries(output: Output) -> Vec<Entry> {
 mod tests {
     use super::*;
     use crate::store::Config;
+    use crate::store::SegmentStore;
 
     #[test]
     fn store_that_cannot_list_its_directory_does_not_start() {

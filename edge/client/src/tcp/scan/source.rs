@@ -13,8 +13,9 @@ use wire::{Page, Payload, Reason, Request, Str};
 
 use super::Selection;
 use crate::backoff::Backoff;
-use crate::tcp::client::{string, unexpected_payload};
-use crate::tcp::stream_consumer::SILENCE_MAX;
+use crate::consumer::SILENCE_MAX;
+use crate::link::unexpected_payload;
+use crate::tcp::client::string;
 use crate::{Client, Error, Event, Loss, LossCause, RetryState, batch_codec};
 
 /// The most records that a broker returns for `fetch_span`.

@@ -9,13 +9,11 @@ use types::{TopicName, limits};
 use wire::request::ResetGroup;
 use wire::{Reason, Request, Str, features};
 
-use super::inbox::Inbox;
-use super::member::Member;
-use super::outage::Outage;
-use super::poller::Poller;
 use super::{Shared, StreamConsumer};
+use crate::consumer::{CommitMode, Config, Inbox, Member, Outage, Poller};
 use crate::tcp::client::string;
-use crate::tcp::consumer::{MEMBER_HEARTBEAT, generate_member_name};
+use crate::tcp::clock::Clock;
+use crate::tcp::consumer::generate_member_name;
 use crate::{Client, Error};
 
 /// Where a [`StreamConsumer`] starts, unless its group already exists.
@@ -32,17 +30,6 @@ pub enum Start {
     Cursor(Bytes),
 }
 
-/// When a [`StreamConsumer`] in a group commits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum CommitMode {
-    /// In the background, once the application asks for the event after the records. This is at-least-once
-    /// only if it finishes each event first, which stream adapters such as `buffered` do not.
-    #[default]
-    Auto,
-    /// Only in [`StreamConsumer::commit`] and [`StreamConsumer::commit_through`].
-    Manual,
-}
-
 /// Configures a [`StreamConsumer`]. Created by [`Client::stream_consumer`].
 #[derive(Clone, Debug)]
 #[must_use]
@@ -51,38 +38,6 @@ pub struct StreamConsumerBuilder {
     start: Start,
     reconnect_timeout: Option<Duration>,
     config: Config,
-}
-
-/// The settings of a running consumer. The builder's methods describe them.
-#[derive(Clone, Debug)]
-pub(super) struct Config {
-    pub(super) topic: String,
-    pub(super) group: Str,
-    pub(super) member: Str,
-    pub(super) commit_mode: CommitMode,
-    pub(super) fail_on_loss: bool,
-    pub(super) follow: bool,
-    pub(super) limit: u64,
-    pub(super) max: u32,
-    pub(super) window: Option<u32>,
-    pub(super) heartbeat: Duration,
-}
-
-impl Config {
-    pub(super) fn new(topic: &str) -> Self {
-        Self {
-            topic: topic.to_owned(),
-            group: None,
-            member: None,
-            commit_mode: CommitMode::Auto,
-            fail_on_loss: false,
-            follow: true,
-            limit: u64::MAX,
-            max: limits::FETCH_RECORDS_MAX,
-            window: None,
-            heartbeat: MEMBER_HEARTBEAT,
-        }
-    }
 }
 
 impl Client {
@@ -183,11 +138,12 @@ impl StreamConsumerBuilder {
         // No event can reach the application yet, so this wait is never unlimited by default.
         let mut outage =
             Outage::new(self.reconnect_timeout.unwrap_or(options.reconnect_timeout), options.seed);
+        let clock = Clock::start();
         let cursor = loop {
             match self.resolve_start().await {
                 Ok(cursor) => break cursor,
                 Err(Error::Refused(Reason::NoSuchTopic)) => break None,
-                Err(error) => tokio::time::sleep(outage.retry_delay(&error).ok_or(error)?).await,
+                Err(error) => tokio::time::sleep(outage.retry_delay(&error, clock.now()).ok_or(error)?).await,
             }
         };
 
@@ -199,10 +155,15 @@ impl StreamConsumerBuilder {
         let (open, closed) = oneshot::channel();
         let member = config.member.clone();
         let task = match member {
-            Some(_) => tokio::spawn(Member::new(options, config, Arc::clone(&shared), outage).run(closed)),
-            None => {
-                tokio::spawn(Poller::new(options, config, Arc::clone(&shared), outage, cursor).run(closed))
+            Some(_) => {
+                tokio::spawn(super::member::run(Member::new(outage), options, Arc::clone(&shared), closed))
             }
+            None => tokio::spawn(super::poller::run(
+                Poller::new(outage, cursor),
+                options,
+                Arc::clone(&shared),
+                closed,
+            )),
         };
         Ok(StreamConsumer { shared, member, open, task })
     }

@@ -4,30 +4,23 @@
 //! The application touches only the inbox, so it can cancel any call and stay busy for any time.
 
 mod builder;
-mod inbox;
 mod member;
-mod outage;
 mod poller;
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
-pub use self::builder::{CommitMode, Start, StreamConsumerBuilder};
-use self::inbox::Inbox;
+pub use self::builder::{Start, StreamConsumerBuilder};
+use crate::consumer::{Inbox, Waiter};
 use crate::{Error, Event, Records};
 
-/// How long a broker may take over a request that needs no disk. Keepalive frames do not extend it, because
-/// they still arrive when only the path to the broker is cut.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
-
-/// Reads one topic as a [`Stream`](futures_core::Stream) of [`Event`]s, with at-least-once delivery. Created by
-/// [`Client::stream_consumer`](crate::Client::stream_consumer).
+/// Reads one topic as a [`Stream`](futures_core::Stream) of [`Event`]s, with at-least-once delivery. Created
+/// by [`Client::stream_consumer`](crate::Client::stream_consumer).
 ///
 /// It reconnects by itself, so an error is the stream's last item. A Tokio task sends a member's heartbeats:
 /// the application may take any time over an event, as long as it does not block the runtime.
@@ -51,13 +44,23 @@ impl Shared {
     }
 }
 
+impl Waiter for oneshot::Sender<Result<(), Error>> {
+    fn complete(self: Box<Self>, result: Result<(), Error>) {
+        drop(self.send(result));
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.is_closed()
+    }
+}
+
 impl StreamConsumer {
     /// Waits for the next event. Cancel safe.
     ///
-    /// With [`CommitMode::Auto`], the call declares that all earlier records are processed.
+    /// With [`CommitMode::Auto`](crate::CommitMode::Auto), this declares all earlier records processed.
     ///
-    /// Fails with [`Error::TopicDeleted`], with [`Error::RecordsLost`] if so configured, with a refusal such as
-    /// `permission_denied`, or with the last error of an outage that outlasted the reconnect timeout.
+    /// Fails with [`Error::TopicDeleted`], with [`Error::RecordsLost`] if so configured, with a refusal such
+    /// as `permission_denied`, or with the last error of an outage that outlasted the reconnect timeout.
     pub async fn next(&mut self) -> Option<Result<Event, Error>> {
         std::future::poll_fn(|context| self.poll_event(context)).await
     }
@@ -87,7 +90,7 @@ impl StreamConsumer {
             return Err(Error::InvalidUsage("commit requires a consumer group"));
         }
         let (sender, committed) = oneshot::channel();
-        self.shared.inbox().request_commit(records, sender);
+        self.shared.inbox().request_commit(records, Box::new(sender));
         self.shared.changed.notify_one();
         committed.await.unwrap_or(Err(Error::Closed))
     }

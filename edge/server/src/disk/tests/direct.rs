@@ -115,10 +115,10 @@ fn queued_appends_share_one_direct_write_and_fd_cache_is_bounded() {
     let files: Vec<FileId> = (1..=2 * DIRECT_DESCRIPTORS_MAX as u64).map(FileId).collect();
     for &file in &files {
         fixture.create(file);
-        let before = fixture.volume.shared.counters.snapshot();
+        let before = fixture.counters();
         let jobs = (0..5).map(|number| append(file, number * 3, vec!["abc".into()], 0)).collect();
         assert_eq!(fixture.run(jobs), vec![DONE; 5]);
-        let after = fixture.volume.shared.counters.snapshot();
+        let after = fixture.counters();
         assert_eq!((after.write_calls - before.write_calls, after.syncs - before.syncs), (1, 1));
     }
     assert_eq!(direct(), expected_fds);

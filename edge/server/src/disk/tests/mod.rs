@@ -11,12 +11,14 @@ use std::sync::{Arc, Mutex, mpsc};
 
 use bytes::Bytes;
 use rustix::fs::{MemfdFlags, Mode, OFlags, SealFlags};
+use storage::disk::scheduler::Batch;
 use storage::disk::{Completion, ErrorKind, FileId, Job, JobId, Name, Output, Path, Step};
 use tempfile::TempDir;
 
 use super::file::OpenFile;
 use super::volume::{Shared, Volume};
-use super::{Options, RealDisk, flush, root};
+use super::writer::Writer;
+use super::{Options, RealDisk, Snapshot, root};
 
 fn path(name: &str) -> Path {
     Path { dir: None, name: Name::new(name).expect("the name is valid") }
@@ -48,7 +50,7 @@ const DONE: Outcome = Ok(Output::Done);
 
 /// A volume driven synchronously, without threads.
 struct Fixture {
-    volume: Volume,
+    writer: Writer,
     root: TempDir,
 }
 
@@ -60,11 +62,16 @@ impl Fixture {
     fn with_direct_io(direct: bool) -> Self {
         let root = tempfile::tempdir().expect("a temporary directory can be created");
         let opened = root::open(root.path()).expect("the directory can be opened");
-        Self { volume: Volume::new(Arc::new(Shared::new(opened, direct)), 0), root }
+        let volume = Volume::new(Arc::new(Shared::new(opened, direct)), 0);
+        Self { writer: Writer { volume, sync_pool: Arc::default() }, root }
+    }
+
+    fn counters(&self) -> Snapshot {
+        self.writer.volume.shared.counters.snapshot()
     }
 
     fn register(&self, file: FileId, fd: OwnedFd) {
-        self.volume.register(file, OpenFile::new(fd, path(&format!("f{}", file.0)), false));
+        self.writer.volume.register(file, OpenFile::new(fd, path(&format!("f{}", file.0)), false));
     }
 
     fn create(&mut self, file: FileId) {
@@ -80,7 +87,7 @@ impl Fixture {
         while !queued.is_empty() {
             let complete = |completion: Completion| done.lock().expect("no panic").push(completion);
             let count = queued.len();
-            flush::run_next(&self.volume, &mut queued, count, &complete);
+            self.writer.run(Batch::take(&mut queued, count), &complete);
         }
         let done = done.into_inner().expect("no panic");
         assert!(done.iter().map(|completion| completion.job.0).eq(0..done.len() as u64), "out of order");
@@ -103,12 +110,12 @@ fn queued_appends_share_one_write_and_one_fsync() {
     let mut fixture = Fixture::new();
     fixture.create(A);
     fixture.create(B);
-    let before = fixture.volume.shared.counters.snapshot();
+    let before = fixture.counters();
     let mut jobs: Vec<_> = (0..50).map(|at| vec![write(A, at * 3, b"abc"), Step::Sync(A)]).collect();
     jobs.insert(20, vec![write(B, 0, b"b"), write(B, 1, b"b"), Step::Sync(B)]);
     jobs.insert(21, vec![Step::Zero { file: B, at: 2, len: 5 }, Step::Sync(B)]);
     assert!(fixture.run(jobs).iter().all(|outcome| *outcome == DONE));
-    let after = fixture.volume.shared.counters.snapshot();
+    let after = fixture.counters();
     assert_eq!((after.flushes - before.flushes, after.flushed_jobs - before.flushed_jobs), (1, 52));
     assert_eq!((after.write_calls - before.write_calls, after.syncs - before.syncs), (2, 2));
     assert_eq!(after.written_bytes - before.written_bytes, 150 + 2 + 5);
@@ -128,7 +135,7 @@ fn only_durable_data_flushes_are_timed() {
         (vec![write(A, 1, b"a"), Step::Sync(A)], 1),
     ] {
         fixture.run(vec![steps]);
-        assert_eq!(fixture.volume.shared.counters.snapshot().flush_durations.count(), timed);
+        assert_eq!(fixture.counters().flush_durations.get_sample_count(), timed);
     }
 }
 
@@ -209,10 +216,10 @@ fn parallel_fsyncs_report_per_file_results() {
     for (at, id) in ids.iter().enumerate() {
         if at % 7 == 3 { fixture.register(*id, device("/dev/null")) } else { fixture.create(*id) }
     }
-    let (sync_pool, shared) = (fixture.volume.sync_pool.clone(), fixture.volume.shared.clone());
+    let (sync_pool, shared) = (fixture.writer.sync_pool.clone(), fixture.writer.volume.shared.clone());
     std::thread::scope(|scope| {
         for _ in 0..4 {
-            scope.spawn(|| sync_pool.run_helper(&shared.counters));
+            scope.spawn(|| sync_pool.run_helper(&mut Volume::new(shared.clone(), 0)));
         }
         for round in 0..20 {
             let before = shared.counters.snapshot().syncs;
@@ -251,13 +258,13 @@ fn queued_lookups_share_fsyncs_and_fail_independently() {
             Step::Read { file: id, at: 0, len: 9 },
         ]
     };
-    let before = fixture.volume.shared.counters.snapshot().syncs;
+    let before = fixture.counters().syncs;
     let outcomes = fixture.run((1..=101).map(lookup).collect());
     for (outcome, number) in outcomes.into_iter().zip(1..) {
         let missing = Err((ErrorKind::NotFound, 1));
         assert_eq!(outcome, if number <= 100 { Ok(Output::Data("found".into())) } else { missing });
     }
-    assert_eq!(fixture.volume.shared.counters.snapshot().syncs - before, 101, "the root and each directory");
+    assert_eq!(fixture.counters().syncs - before, 101, "the root and each directory");
 }
 
 /// The steps that atomically create a file in `dir`, as replica creation does.
@@ -285,12 +292,12 @@ fn non_conflicting_jobs_share_fsyncs_and_fail_independently() {
         steps.extend(create_steps(&dir(number), FileId(number), b"made"));
         steps
     };
-    let before = fixture.volume.shared.counters.snapshot().syncs;
+    let before = fixture.counters().syncs;
     let outcomes = fixture.run((1..=40).map(create_job).collect());
     for (outcome, number) in outcomes.into_iter().zip(1..) {
         assert_eq!(outcome, if number == 7 { Err((ErrorKind::Exists, 0)) } else { DONE }, "{number}");
     }
-    let syncs = fixture.volume.shared.counters.snapshot().syncs - before;
+    let syncs = fixture.counters().syncs - before;
     assert_eq!(syncs, 39 + 39 + 1, "each file, each directory, and the root once");
     for number in (1..=40).filter(|number| *number != 7) {
         let path = Path { dir: Some(dir(number)), name: Name::new("f").expect("a name") };
@@ -333,7 +340,7 @@ fn truncations_share_fsyncs_and_stay_ordered_with_writes() {
     let (a, b) = (FileId(1), FileId(2));
     fixture.create(a);
     fixture.create(b);
-    let before = fixture.volume.shared.counters.snapshot().syncs;
+    let before = fixture.counters().syncs;
     let outcomes = fixture.run(vec![
         vec![write(a, 0, b"abcdef"), Step::Sync(a)],
         vec![Step::Truncate { file: a, len: 2 }, Step::Sync(a)],
@@ -341,7 +348,7 @@ fn truncations_share_fsyncs_and_stay_ordered_with_writes() {
         vec![write(a, 2, b"x"), Step::Sync(a)],
     ]);
     assert_eq!(outcomes, [DONE, DONE, DONE, DONE]);
-    assert_eq!(fixture.volume.shared.counters.snapshot().syncs - before, 2, "one for each file");
+    assert_eq!(fixture.counters().syncs - before, 2, "one for each file");
     assert_eq!((fixture.content(a), fixture.content(b)), (Bytes::from("abx"), Bytes::from("\0\0\0")));
 }
 

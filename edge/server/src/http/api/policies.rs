@@ -78,7 +78,7 @@ pub(in crate::http) async fn define_policy(
 ) -> Result<Json<PolicyDefined>, ApiError> {
     let json = settings.to_string();
     // The client protocol's refusal has no room for details, such as the position of a syntax error.
-    crate::tcp::translate::policies::parse(json.as_bytes())
+    broker::api::policy::parse(json.as_bytes())
         .map_err(|problem| ApiError::from(Reason::InvalidPolicy).with_message(problem))?;
     caller.request(Request::DefinePolicy { name: Some(name.clone().into()), json: json.into() }).await?;
     // The policy is defined, even if it cannot be read back.

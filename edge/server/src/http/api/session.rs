@@ -14,7 +14,6 @@ use wire::Reason;
 
 use super::{ACKNOWLEDGED, Acknowledged, ApiError, Caller, Json, RecordCaller, Shared, Success};
 use crate::http::auth::Visitor;
-use crate::tcp::translate;
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
@@ -80,7 +79,7 @@ async fn log_out(visitor: Visitor) -> impl IntoResponse {
 async fn me(caller: Caller) -> Result<Json<Me>, ApiError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let expires_at = caller.visitor.expires_at()?.map(|at| (now + (at - Instant::now())).as_secs());
-    Ok(Json(Me { user: translate::with_role(caller.user).into(), expires_at }))
+    Ok(Json(Me { user: caller.user.to_wire().into(), expires_at }))
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -133,7 +133,7 @@ fn range_json(range: &RangeOutline, all: &[RangeOutline]) -> Value {
         "seq": range.info.range,
         "key_start": range.info.key_start,
         "key_end": range.info.key_end,
-        "state": state(range.info.state == broker::RangeState::Active),
+        "state": state(range.info.state == wire::response::RangeState::Active),
         "parents": ancestor_count(range, all),
         "segments": segments.collect::<Value>(),
     })

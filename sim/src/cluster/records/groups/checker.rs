@@ -17,7 +17,7 @@ use types::cursor::{Cursor, SpanPosition};
 use types::record::Record;
 
 use super::super::model::{Model, Progress, RecordId, record_label};
-use crate::invariants::{Violation, ensure, inv_10, inv_44, p_38};
+use crate::invariants::{Violation, delivery, ensure};
 
 /// How long a commit with an unknown outcome may remain in flight, in microseconds. This exceeds every RPC
 /// timeout and network delay.
@@ -126,7 +126,9 @@ impl Group {
             }
             if let (Some(key), Some(index)) = (&record.key, model.order_index(id)) {
                 let before = last_index.insert(key, index);
-                inv_10::in_order(record_label(id), before.is_some_and(|before| before >= index))?;
+                ensure(before.is_none_or(|before| before < index), "INV-10", || {
+                    format!("{} was read after a record that was sent later", record_label(id))
+                })?;
             }
             record_ids.push(id);
         }
@@ -175,7 +177,7 @@ impl Group {
             return Ok(());
         };
         if generation == 0 {
-            return Err(p_38::redelivered(caller, record_label(id)));
+            return Err(delivery::delivered_twice(caller, record_label(id)));
         }
         if vnode_of(generation) == vnode_of(commit.generation) && generation <= commit.generation {
             self.suspect_redeliveries.push((id, commit.generation, caller.to_owned()));
@@ -228,7 +230,7 @@ impl Group {
                 self.latest.get(&vnode_of(*generation)).is_some_and(|latest| latest > generation);
             let changed_vnode = self.latest.len() > 1;
             if !was_superseded && !changed_vnode {
-                return Err(inv_44::redelivered(caller, record_label(*id)));
+                return Err(delivery::redelivered(caller, record_label(*id)));
             }
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! The heal phase for consumer groups. Each group must receive every record, show no lag on any node, assign
 //! every range to a live member, and become empty once its members leave.
 
-use broker::GroupInfo;
 use types::{NodeId, TopicName};
+use wire::response::GroupInfo;
 
 use super::super::model::record_label;
 use crate::cluster::world::World;
@@ -16,7 +16,7 @@ impl World {
         }
         self.wait_for(|world| Ok(world.find_undelivered()))?;
         self.records.slowdown = 5;
-        let since = self.now;
+        let since = self.clock.now;
         self.wait_for(|world| Ok(world.find_lagging_group(since)))?;
         for group in &self.records.groups.groups {
             group.check_suspect_redeliveries()?;
@@ -29,7 +29,7 @@ impl World {
             });
             Ok(remaining.map(|index| format!("consumer {index} has not left")))
         })?;
-        let since = self.now;
+        let since = self.clock.now;
         self.wait_for(|world| Ok(world.find_nonempty_group(since)))
     }
 

@@ -12,16 +12,17 @@ mod streams;
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker::{
-    AdminRequest, Commit, ConnectionId, Event, Fetch, FetchFormat, Fetched, GroupInfo, Membership, Reply,
-    Request, RequestId, Subscribe,
+    ConnectionId, Event, Fetch, FetchFormat, Fetched, Membership, Reply, Request, RequestId, Subscribe,
 };
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::NodeId;
 use types::cursor::Cursor;
-use wire::Reason;
 use wire::reason::Effect;
+use wire::request::Commit;
+use wire::response::GroupInfo;
+use wire::{Payload, Reason};
 
 use self::checker::{Group, Page, Responder};
 use self::streams::Stream;
@@ -130,7 +131,7 @@ impl World {
     /// Schedules the first consumer action if the run has groups.
     pub(super) fn start_consumers(&mut self) {
         if self.records.groups.is_enabled() {
-            self.schedule_in(2_000_000, SimEvent::ConsumerTick);
+            self.clock.schedule_in(2_000_000, SimEvent::ConsumerTick);
         }
     }
 
@@ -138,7 +139,7 @@ impl World {
     pub(in crate::cluster) fn consumer_tick(&mut self) -> Result<(), Violation> {
         let pause = if self.records.groups.rng.random_bool(0.02) { 500_000 } else { 30_000 };
         let pause = self.records.groups.rng.random_range(500..pause);
-        self.schedule_in(pause * self.records.slowdown, SimEvent::ConsumerTick);
+        self.clock.schedule_in(pause * self.records.slowdown, SimEvent::ConsumerTick);
         if self.records.is_closed {
             return Ok(());
         }
@@ -161,7 +162,7 @@ impl World {
             }
             return Ok(());
         }
-        if self.now < consumer.asleep_until && !is_draining {
+        if self.clock.now < consumer.asleep_until && !is_draining {
             return Ok(());
         }
         let roll = groups.rng.random_range(0..100);
@@ -192,9 +193,9 @@ impl World {
     fn pause_consumer(&mut self, index: usize) {
         let groups = &mut self.records.groups;
         let limit = [500_000, 3_000_000, 20_000_000, 50_000_000][groups.rng.random_range(0..4)];
-        let until = self.now + groups.rng.random_range(0..limit);
+        let until = self.clock.now + groups.rng.random_range(0..limit);
         groups.consumers[index].asleep_until = until;
-        self.log(|| format!("consumer {index} is silent until {until}"));
+        self.clock.log(|| format!("consumer {index} is silent until {until}"));
     }
 
     /// Crashes a consumer, which restarts under the same or a new member name.
@@ -212,7 +213,7 @@ impl World {
         if changes_name && consumer.member.is_some() {
             consumer.member = Some(format!("m{number}"));
         }
-        self.log(|| format!("consumer {index} crashes"));
+        self.clock.log(|| format!("consumer {index} crashes"));
         let stream = self.records.groups.consumers[index].stream.take();
         self.abandon_request(index, pending)?;
         stream.map_or(Ok(()), |stream| self.disconnect_stream(&stream))
@@ -224,7 +225,7 @@ impl World {
         index: usize,
         pending: Option<((NodeId, RequestId), RequestKind)>,
     ) -> Result<(), Violation> {
-        let now = self.now;
+        let now = self.clock.now;
         let Some(((id, request), kind)) = pending else { return Ok(()) };
         self.records.pending.remove(&(id, request));
         let groups = &mut self.records.groups;
@@ -241,7 +242,7 @@ impl World {
     fn send_consumer_op(&mut self, index: usize, op: ConsumerOp) -> Result<(), Violation> {
         let sticky = self.records.groups.rng.random_bool(0.8);
         let node = self.records.groups.consumers[index].node.filter(|_| sticky && op != ConsumerOp::Describe);
-        let now = self.now;
+        let now = self.clock.now;
         let is_serving = |node: &&crate::cluster::node::Node| {
             node.paused_until <= now && node.process.as_ref().is_some_and(|process| process.ready)
         };
@@ -275,7 +276,7 @@ impl World {
             }
             ConsumerOp::Commit => {
                 let cursor = consumer.page.as_ref().map(|page| page.cursor.clone());
-                (Request::Commit(Commit { topic, group: name, cursor }), 0)
+                (Request::Wire(wire::Request::Commit(Commit { topic, group: name, cursor })), 0)
             }
             ConsumerOp::OpenStream => {
                 let membership = Membership { topic, group: name, member };
@@ -292,8 +293,8 @@ impl World {
             ConsumerOp::Ack(_) | ConsumerOp::CloseStream => {
                 unreachable!("stream requests use send_stream_op")
             }
-            ConsumerOp::Leave => (Request::LeaveGroup(Membership { topic, group: name, member }), 0),
-            ConsumerOp::Describe => (Request::Admin(AdminRequest::DescribeGroup { topic, group: name }), 0),
+            ConsumerOp::Leave => (Request::Wire(wire::Request::LeaveGroup { topic, group: name, member }), 0),
+            ConsumerOp::Describe => (Request::Wire(wire::Request::DescribeGroup { topic, group: name }), 0),
         };
         if op != ConsumerOp::Describe {
             consumer.node = Some(id);
@@ -323,7 +324,7 @@ impl World {
             node: id,
             boot_id: node.boot_id,
             started_at: node.process.as_ref().map_or(0, |process| process.started_at),
-            now: self.now,
+            now: self.clock.now,
             is_healed: self.records.is_draining,
         }
     }
@@ -336,10 +337,10 @@ impl World {
         (op, sent_at): (ConsumerOp, u64),
         reply: &Reply,
     ) -> Result<(), Violation> {
-        self.log(|| {
+        self.clock.log(|| {
             format!("node {id} replies to consumer {index}, {op:?}: {}", super::consume::summarize(reply))
         });
-        let now = self.now;
+        let now = self.clock.now;
         let responder = self.responder(id);
         let groups = &mut self.records.groups;
         let consumer = &mut groups.consumers[index];
@@ -348,7 +349,7 @@ impl World {
         let group = &mut groups.groups[consumer.group];
         match (op, reply) {
             (ConsumerOp::Fetch, Reply::Fetched(fetched)) => self.on_consumer_page(index, fetched, responder),
-            (ConsumerOp::Commit, Reply::Committed) => {
+            (ConsumerOp::Commit, &Reply::DONE) => {
                 if let Some(page) = consumer.page.take() {
                     group.on_commit_acked(&page, responder);
                     consumer.committed = Some(page.cursor);
@@ -369,20 +370,20 @@ impl World {
                 self.summary.commits += 1;
                 Ok(())
             }
-            (ConsumerOp::CloseStream, Reply::Done) => {
+            (ConsumerOp::CloseStream, &Reply::DONE) => {
                 ensure(consumer.stream.is_none(), "REPLY", || "a closed stream has not ended".to_owned())
             }
-            (ConsumerOp::Leave, Reply::LeftGroup) => {
+            (ConsumerOp::Leave, &Reply::DONE) => {
                 consumer.has_left = groups.is_leaving;
                 self.summary.members_left += 1;
                 Ok(())
             }
-            (ConsumerOp::Describe, Reply::Group(info)) => {
+            (ConsumerOp::Describe, Reply::Ok(Payload::Group(info))) => {
                 if info.generation > 0 {
                     group.observe_generation(info.generation);
                 }
                 groups.descriptions.insert((consumer.group, id), (sent_at, info.clone()));
-                crate::invariants::assignment::balanced(&info.members)
+                crate::invariants::delivery::balanced(&info.members)
             }
             (ConsumerOp::Describe, Reply::Failed(Reason::NoSuchGroup)) => {
                 // The group has no members and no commit, so it lags by everything that it received.
@@ -466,7 +467,7 @@ impl World {
         groups.consumers[index].in_flight = false;
         if matches!(op, ConsumerOp::Commit | ConsumerOp::Ack(_)) {
             let group = groups.consumers[index].group;
-            groups.groups[group].on_unknown_commit(self.now);
+            groups.groups[group].on_unknown_commit(self.clock.now);
         }
     }
 }

@@ -59,7 +59,7 @@ impl World {
             return self.send_consumer_op(index, op);
         };
         let (node, id) = (stream.responder.node, stream.id);
-        if self.now < self.nodes[&node].paused_until {
+        if self.clock.now < self.nodes[&node].paused_until {
             return Ok(());
         }
         let count = stream.unacked();
@@ -111,7 +111,7 @@ impl World {
         let index = self
             .consumer_of_stream(id)
             .ok_or_else(|| Violation::new("REPLY", format!("a push for {id:?}, which is not open")))?;
-        self.log(|| {
+        self.clock.log(|| {
             format!(
                 "consumer {index} receives a push of {} records, next cursor {:?}",
                 fetched.count,
@@ -136,7 +136,7 @@ impl World {
         let index = self
             .consumer_of_stream(id)
             .ok_or_else(|| Violation::new("INV-5", format!("{id:?} ended but was not open")))?;
-        self.log(|| format!("the stream of consumer {index} ends"));
+        self.clock.log(|| format!("the stream of consumer {index} ends"));
         self.records.groups.consumers[index].stream = None;
         Ok(())
     }

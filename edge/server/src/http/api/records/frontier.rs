@@ -7,20 +7,20 @@
 //! only the ranges whose turn it is.
 //!
 //! ```text
-//! token = cursor "." base64url( is_newest_first:bool base:varint (time - base + 1, or 0 if unknown):varint* )
-//! ```
+//! token = cursor "." base64url( is_newest_first:bool base:varint (time - base + 1, or 0 if unknown):varint*
+//! ) ```
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use broker::Layout;
 use bytes::BytesMut;
 use types::codec::{Reader, Writer};
 use types::cursor::{Cursor, Invalid, SpanPosition};
 use types::{Offset, limits};
 use wire::Reason;
+use wire::scan::Layout;
 
 use super::page::Match;
 
@@ -188,9 +188,9 @@ pub(super) fn decode(token: &[u8], is_newest_first: bool) -> Result<(Cursor, Vec
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use broker::RangeLayout;
     use types::keyspace::KeyHash;
     use types::{KeySpan, Keyspace, RangeSeq, TopicId};
+    use wire::scan::RangeLayout;
 
     use super::*;
 

@@ -1,14 +1,16 @@
 //! Reads newest first or oldest first, by merging the ranges on their append times.
 //!
-//! The log can only be read forwards, so each range is fetched in windows of offsets. The first window has one
-//! record, which tells when the range's turn comes. Windows then grow, as far as the records' size allows.
+//! The log can only be read forwards, so each range is fetched in windows of offsets. The first window has
+//! one record, which tells when the range's turn comes. Windows then grow, as far as the records' size
+//! allows.
 
 use std::ops::Range;
 
-use broker::{Fetched, Layout, Scan};
+use broker::{Fetched, Scan};
 use types::Offset;
 use types::cursor::{Cursor, SpanPosition};
 use wire::Reason;
+use wire::scan::Layout;
 
 use super::ApiError;
 use super::frontier::{Frontier, Input, Progress};

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use broker::Layout;
 use bytes::Bytes;
 use serde::Deserialize;
 use time::OffsetDateTime;
@@ -11,6 +10,7 @@ use types::cursor::{Cursor, SpanPosition};
 use types::{GroupName, KeySpan, limits};
 use utoipa::{IntoParams, ToSchema};
 use wire::Reason;
+use wire::scan::Layout;
 
 use super::frontier::{self, Frontier, Progress};
 use super::in_log_order::{self, Start};
@@ -27,8 +27,9 @@ pub(super) struct RecordQuery {
     /// `newest` and `oldest` merge the ranges by append time.
     #[param(inline)]
     pub(super) order: Option<RecordOrder>,
-    /// `earliest`, `latest`, or an append time in Unix milliseconds or RFC 3339. `newest` reads what is before
-    /// it and defaults to `latest`. The other orders read what is at or after it and default to `earliest`.
+    /// `earliest`, `latest`, or an append time in Unix milliseconds or RFC 3339. `newest` reads what is
+    /// before it and defaults to `latest`. The other orders read what is at or after it and default to
+    /// `earliest`.
     pub(super) from: Option<String>,
     /// The cursor of the previous page. Takes precedence over `from` and over the group's position.
     pub(super) cursor: Option<String>,
@@ -181,7 +182,8 @@ impl Read {
         self.filter.key.as_ref().map(|key| layout.slot_of(key))
     }
 
-    /// The cursor's positions for the keys of this read. Fails if some are missing, as after a change of `key`.
+    /// The cursor's positions for the keys of this read. Fails if some are missing, as after a change of
+    /// `key`.
     fn select(
         &self,
         layout: &Layout,

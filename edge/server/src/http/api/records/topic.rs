@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use broker::{AdminRequest, Fetch, FetchFormat, Fetched, Layout, Reply, Request, Scan};
+use broker::{Fetch, FetchFormat, Fetched, Reply, Request, Scan};
 use bytes::Bytes;
 use types::cursor::Cursor;
-use wire::{ApiKey, Reason};
+use wire::scan::Layout;
+use wire::{ApiKey, Payload, Reason};
 
 use super::{ApiError, Caller};
 
@@ -50,17 +51,19 @@ impl Topic {
 
     /// The position of the first records appended at or after `at_ms`.
     pub(super) async fn seek(&mut self, at_ms: u64) -> Result<Cursor, ApiError> {
-        let request = Request::Admin(AdminRequest::SeekTime { topic: self.name.clone(), at_ms });
+        let request = Request::Wire(wire::Request::SeekTime { topic: self.name.clone(), at_ms });
         match self.caller.send(ApiKey::SeekTime, request).await? {
-            Reply::Cursor(token) => Cursor::decode(&token).map_err(|_| ApiError::unexpected_reply()),
+            Reply::Ok(Payload::Cursor(token)) => {
+                Cursor::decode(&token).map_err(|_| ApiError::unexpected_reply())
+            }
             _ => Err(ApiError::unexpected_reply()),
         }
     }
 
     pub(super) async fn layout(&mut self) -> Result<Layout, ApiError> {
-        let request = Request::Admin(AdminRequest::Layout { topic: self.name.clone() });
+        let request = Request::Wire(wire::Request::DescribeLayout { topic: self.name.clone() });
         match self.caller.send(ApiKey::DescribeTopic, request).await? {
-            Reply::Layout(layout) => Ok(layout),
+            Reply::Ok(Payload::Layout(layout)) => Ok(*layout),
             _ => Err(ApiError::unexpected_reply()),
         }
     }

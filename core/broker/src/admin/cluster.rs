@@ -1,0 +1,180 @@
+//! Reports the cluster's nodes, and drains, undrains and removes them.
+//!
+//! The final checks before a removal run here. The cluster state machine knows only placements, while a node
+//! can also see actual Raft memberships and segment replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use metadata::cluster::{self, ChangeNode, Command, Intent, RingChange, Topology};
+use metadata::vnode::Vnode;
+use types::{Codec, NodeId, Ring, VnodeId};
+use wire::request::NodeChange;
+use wire::response::{
+    ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, RaftGroupStatus, RingStep,
+};
+use wire::{Payload, Reason};
+
+use super::{Outcome, count, page, propose_cluster, ready, refusal, text};
+use crate::api::event::RequestId;
+use crate::context::Context;
+use crate::metadata::{CLUSTER, cluster_error_reason};
+use crate::runtime::ProposalError;
+use crate::runtime::liveness::Health;
+use crate::runtime::tags::admin::{ClusterChange, PendingNodeChange};
+
+/// Maximum number of unregistered peers listed in a status reply.
+const UNLISTED_MAX: usize = 4;
+/// Size of a status reply, excluding its nodes.
+const STATUS_OVERHEAD_BYTES: usize = 128 + 16 * UNLISTED_MAX + RaftGroupStatus::BYTES_MAX;
+
+/// Builds a status page. The cluster Raft group's member status is filled in later.
+pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Result<ClusterStatus, Reason> {
+    let (meta, local) = (&ctx.meta, ctx.rt.config.node);
+    let (state, group) = (meta.cluster(), meta.group(CLUSTER));
+    let memberships = vnode_memberships(ctx);
+    let node = |(id, node): (NodeId, &cluster::Node)| ClusterNode {
+        node: id,
+        name: text(node.name.as_str()),
+        peer: text(node.peer.as_str()),
+        client: node.client.as_ref().map(|client| text(client.as_str())),
+        state: match node.state {
+            cluster::NodeState::Joining => NodeState::Joining,
+            cluster::NodeState::Active => NodeState::Active,
+            cluster::NodeState::Draining => NodeState::Draining,
+        },
+        incarnation: node.incarnation.0,
+        connected: ctx.rt.liveness.is_up(id),
+        health: match ctx.rt.liveness.health(id) {
+            Health::Alive => NodeHealth::Alive,
+            Health::Suspect => NodeHealth::Suspect,
+            Health::Dead => NodeHealth::Dead,
+            Health::Unknown => NodeHealth::Unknown,
+        },
+        vnodes: count(memberships.get(&id).map_or(0, BTreeSet::len)),
+        attributes: node.attributes.iter().map(|(key, value)| (text(key), text(value))).collect(),
+    };
+    let nodes = state.nodes().filter(|(id, _)| after.is_none_or(|after| *id > after)).map(node);
+    let budget = ctx.rt.config.frame_bytes_max.saturating_sub(STATUS_OVERHEAD_BYTES);
+    let (nodes, more) = page::take_fitting(nodes, max, budget, ClusterNode::encoded_len)?;
+    Ok(ClusterStatus {
+        responder: local,
+        term: group.map_or(0, |group| group.term().0),
+        leader: meta.leader(CLUSTER),
+        group: RaftGroupStatus::default(),
+        ring_version: state.topology().map_or(0, |topology| topology.version),
+        vnodes: count(state.topology().map_or(0, |topology| topology.ring.len())),
+        pending: state.topology().and_then(pending_step),
+        lease: state.lease().holder,
+        leaderless: count(meta.cluster_gauges().leaderless),
+        unlisted: ctx.rt.liveness.unregistered().take(UNLISTED_MAX).collect(),
+        node_count: count(state.nodes().count()),
+        nodes,
+        more,
+    })
+}
+
+pub(super) fn change_node(
+    ctx: &mut Context,
+    id: RequestId,
+    node: NodeId,
+    change: NodeChange,
+    retried: bool,
+) -> Outcome {
+    let usage = node_usage(ctx, node);
+    let command = checked_command(ctx, node, change, &usage)?;
+    let pending = PendingNodeChange { node, change, usage, retried };
+    propose_cluster(ctx, id, &command, ClusterChange::Node(Box::new(pending)))
+}
+
+pub(super) fn preview_node_change(ctx: &Context, node: NodeId, change: NodeChange) -> Outcome {
+    let usage = node_usage(ctx, node);
+    let refusal = refusal(checked_command(ctx, node, change, &usage).err(), true)?;
+    ready(Payload::NodeChanged(NodeChanged { refusal, ..usage }))
+}
+
+/// Rejects changes that the state machine would refuse, and the unforced removal of a node that hosts data.
+fn checked_command(
+    ctx: &Context,
+    node: NodeId,
+    change: NodeChange,
+    usage: &NodeChanged,
+) -> Result<Command, Reason> {
+    let change_node = ChangeNode { node, expected: ctx.meta.cluster().nodes_revision() };
+    let command = match change {
+        NodeChange::Drain => Command::DrainNode(change_node),
+        NodeChange::Undrain => Command::UndrainNode(change_node),
+        NodeChange::Remove => Command::RemoveNode { change: change_node, force: false },
+        NodeChange::ForceRemove => Command::RemoveNode { change: change_node, force: true },
+    };
+    let checked = ctx.meta.cluster().check_node_change(command.clone());
+    checked.map_err(|refusal| cluster_error_reason(ProposalError::Refused(refusal)))?;
+    let is_empty = usage.vnode_count == 0 && !usage.in_cluster_group && usage.segments == 0;
+    match change {
+        NodeChange::Remove if !is_empty => Err(Reason::NodeNotDrained),
+        // An unloaded vnode may have segments on the node.
+        NodeChange::Remove if !ctx.meta.is_fully_loaded() => Err(Reason::Unavailable),
+        _ => Ok(command),
+    }
+}
+
+/// What `node` hosts according to the local metadata. Linear in the total number of segments.
+pub(super) fn node_usage(ctx: &Context, node: NodeId) -> NodeChanged {
+    let meta = &ctx.meta;
+    let vnodes = vnode_memberships(ctx).remove(&node).unwrap_or_default();
+    let is_member = |group: &raft::Group| group.members().iter().any(|(member, _)| member.node == node);
+    let replica_sets = meta.vnodes().flat_map(Vnode::replica_sets);
+    let segment_count = replica_sets.filter(|(_, replicas)| replicas.contains(&node)).count();
+    NodeChanged {
+        refusal: None,
+        vnode_count: count(vnodes.len()),
+        vnodes: vnodes.into_iter().take(page::items_max(ctx, 8)).collect(),
+        in_cluster_group: meta.group(CLUSTER).is_some_and(is_member),
+        segments: segment_count as u64,
+    }
+}
+
+/// Counts the segments on `node` whose other reachable replicas are too few to be sure to have every
+/// acknowledged record. Linear in the total number of segments.
+pub(crate) fn segments_at_risk(ctx: &Context, node: NodeId) -> usize {
+    let remains = |other: &&NodeId| {
+        **other != node && ctx.rt.liveness.is_up(**other) && !ctx.meta.cluster().is_node_removed(**other)
+    };
+    let segments = ctx.meta.vnodes().flat_map(Vnode::segments);
+    let at_risk = segments.filter(|(_, segment)| {
+        let needed = if segment.is_active() { types::quorum::seal_count(segment.replicas.len()) } else { 1 };
+        segment.replicas.contains(&node) && segment.replicas.iter().filter(remains).count() < needed
+    });
+    at_risk.count()
+}
+
+/// The vnodes of each node: the union of its placements and of the memberships known to local Raft
+/// replicas.
+fn vnode_memberships(ctx: &Context) -> BTreeMap<NodeId, BTreeSet<VnodeId>> {
+    let meta = &ctx.meta;
+    let mut memberships: BTreeMap<NodeId, BTreeSet<VnodeId>> = BTreeMap::new();
+    let Some(topology) = meta.cluster().topology() else { return memberships };
+    let mut add = |vnode: VnodeId, node: NodeId| {
+        memberships.entry(node).or_default().insert(vnode);
+    };
+    for (vnode, nodes) in &topology.placements {
+        nodes.iter().for_each(|node| add(*vnode, *node));
+        // Skip a leaderless replica: it may have been removed without knowing it.
+        if let Some(group) = meta.group(*vnode).filter(|group| group.leader().is_some()) {
+            group.members().iter().for_each(|(member, _)| add(*vnode, member.node));
+        }
+    }
+    if let Some(Intent { change: RingChange::Split { vnode, nodes, .. }, .. }) = &topology.pending {
+        nodes.iter().for_each(|node| add(*vnode, *node));
+    }
+    memberships
+}
+
+fn pending_step(topology: &Topology) -> Option<RingStep> {
+    let ring: &Ring = &topology.ring;
+    match topology.pending.as_ref()?.change {
+        RingChange::Split { vnode, token, .. } => {
+            Some(RingStep::Split { vnode, source: ring.route(token)?, token })
+        }
+        RingChange::Merge { vnode } => Some(RingStep::Merge { vnode, into: ring.successor(vnode)? }),
+    }
+}

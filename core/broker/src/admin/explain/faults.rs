@@ -1,0 +1,67 @@
+//! Explains faults of a node's storage, which also stall the ranges on it.
+
+use storage::store::FailReason;
+use types::NodeId;
+
+use super::cause::Cause;
+use super::view::View;
+use crate::health::{LEFT_BEHIND, silence};
+use crate::replica::disk_health::DiskProblem;
+
+pub(super) const FREE_SPACE: &str = "grow the volume, delete a topic or shorten retention; the next write \
+                                     that succeeds there clears this report";
+
+/// Explains a node that is connected but has a storage fault or a stuck core.
+pub(super) fn sickness(view: &View<'_>, node: NodeId) -> Option<Cause> {
+    let heartbeat = view.health.heartbeat_of(node)?;
+    let since = view.dead_for(node);
+    let Some(fault) = &heartbeat.fault else {
+        let next = "restart the node if it does not return; the others treat it as dead";
+        let cause = || Cause::stalled("unresponsive", silence(), next).since(since);
+        return view.health.is_excluded(node).then(cause);
+    };
+    let next = if fault.starts_with(LEFT_BEHIND) {
+        "restart the node on the release that the others run"
+    } else if heartbeat.raft_log_failed {
+        "repair the volume or free space on it, then restart the node"
+    } else {
+        "check the volume; a hang clears by itself, but after an I/O error or removed files, repair or \
+         replace the directory and restart the node"
+    };
+    let cause = if heartbeat.withdrawn {
+        Cause::stalled("withdrawn", format!("the node has withdrawn from the cluster: {fault}"), next)
+    } else if heartbeat.raft_log_failed {
+        Cause::stalled("raft_log_failed", fault, next)
+    } else {
+        Cause::stalled("directory_unusable", fault, next)
+    };
+    Some(cause.since(since))
+}
+
+/// Explains why writes on this node fail or are slow, unless its disk looks healthy.
+pub(super) fn local_disk_cause(view: &View<'_>) -> Option<Cause> {
+    let (problem, since) = view.ctx.replicas.disk_health().problem(view.ctx.rt.now)?;
+    let node = view.local_name();
+    let cause = match problem {
+        DiskProblem::Failing(FailReason::Enospc) => {
+            let text = format!(
+                "the volume of {node} is full: it rejects appends, but reads, commits, deletions and \
+                 retention continue"
+            );
+            Cause::stalled("full", text, FREE_SPACE)
+        }
+        DiskProblem::Failing(FailReason::Erofs) => {
+            let text = format!("the volume of {node} is read-only");
+            Cause::stalled("read_only", text, "remount the volume read-write")
+        }
+        DiskProblem::Failing(_) => {
+            let text = format!("writes to the disk of {node} are failing");
+            Cause::stalled("disk_failing", text, "repair or replace the disk")
+        }
+        DiskProblem::Slow => {
+            let next = "check the disk; ranges that it lags on move to other nodes if any are available";
+            Cause::waiting("slow_disk", format!("the disk of {node} is slow and is delaying writes"), next)
+        }
+    };
+    Some(cause.since(Some(since)))
+}

@@ -1,0 +1,244 @@
+//! Collects the status of Raft group members for `cluster status` and `ring`.
+//!
+//! Only a leader knows its members' replication progress, and only a member knows that it has stopped or lost
+//! its data, so both are queried and their reports merged. Leaders report the same view that
+//! `control::members` acts on.
+//!
+//! - Every RPC gets a reply or a failure, so a query always finishes.
+//! - Concurrent queries are bounded. Beyond the limit, the reply uses local information only.
+
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft::{MemberRole, Role};
+use types::{NodeId, VnodeId};
+use wire::Payload;
+use wire::response::{
+    ClusterStatus, RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus,
+    RingPage,
+};
+
+use super::{Outcome, PENDING, forward, ready};
+use crate::api::event::{ConnectionId, RequestId};
+use crate::context::Context;
+use crate::health::Health;
+use crate::metadata::{CLUSTER, is_lagging};
+use crate::runtime::tags::admin::AdminRpc;
+
+const QUERIES_MAX: usize = 16;
+/// Short, because an operator is waiting.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A reply whose Raft group states still have to be filled in.
+#[derive(Debug)]
+pub(super) enum PartialReply {
+    /// Needs the state of the cluster Raft group.
+    Status(Box<ClusterStatus>),
+    /// Needs the state of each vnode on the page.
+    Ring(RingPage),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Queries(BTreeMap<RequestId, Query>);
+
+#[derive(Debug)]
+struct Query {
+    partial: PartialReply,
+    waiting: usize,
+    reports: Vec<(NodeId, RaftGroupReport)>,
+}
+
+impl Queries {
+    pub(super) fn start(
+        &mut self,
+        ctx: &mut Context,
+        health: &Health,
+        id: RequestId,
+        partial: PartialReply,
+    ) -> Outcome {
+        let groups = match &partial {
+            PartialReply::Status(_) => vec![CLUSTER],
+            PartialReply::Ring(page) => page.vnodes.iter().map(|vnode| vnode.vnode).collect(),
+        };
+        let (local, others) = (ctx.rt.config.node, ctx.meta.raft_status_sources(&ctx.rt, &groups));
+        let reports = local_reports(ctx, health, &groups).into_iter().map(|report| (local, report)).collect();
+        let query = Query { partial, waiting: others.len(), reports };
+        if others.is_empty() || self.0.len() >= QUERIES_MAX {
+            return ready(query.complete(ctx));
+        }
+        self.0.insert(id, query);
+        let body = RaftGroupReport::encode_query(&groups);
+        for to in others {
+            ctx.rt.call(to, AdminRpc::RaftStatus(id), forward(body.clone()), RPC_TIMEOUT);
+        }
+        PENDING
+    }
+
+    pub(super) fn on_reply(&mut self, ctx: &mut Context, id: RequestId, from: NodeId, body: Option<Bytes>) {
+        let Entry::Occupied(mut entry) = self.0.entry(id) else { return };
+        let query = entry.get_mut();
+        let received = body.and_then(|body| RaftGroupReport::decode_list(body).ok());
+        query.reports.extend(received.into_iter().flatten().map(|report| (from, report)));
+        query.waiting -= 1;
+        if query.waiting == 0 {
+            ctx.reply(id, entry.remove().complete(ctx));
+        }
+    }
+
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
+        self.0.retain(|id, _| id.connection != connection);
+    }
+}
+
+impl Query {
+    fn complete(self, ctx: &Context) -> Payload {
+        let state = |group| merged_group_state(ctx, group, &self.reports);
+        match self.partial {
+            PartialReply::Status(mut status) => {
+                status.group = state(CLUSTER);
+                Payload::ClusterStatus(status)
+            }
+            PartialReply::Ring(mut page) => {
+                page.vnodes.iter_mut().for_each(|vnode| vnode.group = state(vnode.vnode));
+                Payload::Ring(page)
+            }
+        }
+    }
+}
+
+/// Reports for the groups that this node leads, or whose local replica is stopped or lost.
+pub(super) fn local_reports(ctx: &Context, health: &Health, groups: &[VnodeId]) -> Vec<RaftGroupReport> {
+    groups.iter().filter_map(|group| local_report(ctx, health, *group)).collect()
+}
+
+fn local_report(ctx: &Context, health: &Health, vnode: VnodeId) -> Option<RaftGroupReport> {
+    let report = |term, reported| Some(RaftGroupReport { vnode, term, reported });
+    if ctx.meta.has_lost_replica(vnode) {
+        return report(0, ReportedStatus::Lost);
+    }
+    let group = ctx.meta.group(vnode)?;
+    let term = group.term().0;
+    match group.role() {
+        Role::Stopped => report(term, ReportedStatus::Stopped),
+        Role::Leader => report(term, ReportedStatus::Leader(leader_group_state(ctx, health, group))),
+        Role::Follower | Role::Candidate | Role::Learner => None,
+    }
+}
+
+fn leader_group_state(ctx: &Context, health: &Health, group: &raft::Group) -> RaftGroupStatus {
+    let (local, commit) = (ctx.rt.config.node, group.commit().0);
+    let others = group.peers().map(|peer| {
+        let node = peer.member.node;
+        let status = if health.heartbeat(node).is_some_and(|heartbeat| heartbeat.raft_log_failed) {
+            RaftMemberState::Stopped
+        } else if !peer.is_active && !ctx.rt.liveness.is_up(node) {
+            RaftMemberState::Unreachable
+        } else if is_lagging(group, &peer) {
+            RaftMemberState::CatchingUp
+        } else {
+            RaftMemberState::InSync
+        };
+        RaftMemberInfo {
+            node,
+            voter: peer.role == MemberRole::Voter,
+            state: status,
+            match_index: peer.matched.0,
+        }
+    });
+    let leader =
+        RaftMemberInfo { node: local, voter: true, state: RaftMemberState::InSync, match_index: commit };
+    let members = std::iter::once(leader).chain(others).collect();
+    RaftGroupStatus { reported_by: Some(local), commit, members }
+}
+
+fn merged_group_state(
+    ctx: &Context,
+    vnode: VnodeId,
+    reports: &[(NodeId, RaftGroupReport)],
+) -> RaftGroupStatus {
+    let local_view = || {
+        let Some(group) = ctx.meta.group(vnode) else { return RaftGroupStatus::default() };
+        let member = |(member, kind): (raft::Member, MemberRole)| RaftMemberInfo {
+            node: member.node,
+            voter: kind == MemberRole::Voter,
+            state: RaftMemberState::Unknown,
+            match_index: 0,
+        };
+        let members = group.members().iter().map(member).collect();
+        RaftGroupStatus { reported_by: None, commit: group.commit().0, members }
+    };
+    merge_reports(reports.iter().filter(|(_, report)| report.vnode == vnode)).unwrap_or_else(local_view)
+}
+
+/// Takes the state from the leader with the highest term and applies the members' reports about themselves.
+/// Returns `None` if no leader reported.
+fn merge_reports<'a>(
+    reports: impl Iterator<Item = &'a (NodeId, RaftGroupReport)> + Clone,
+) -> Option<RaftGroupStatus> {
+    let leader_state = |(from, report): &'a (NodeId, RaftGroupReport)| match &report.reported {
+        ReportedStatus::Leader(state) if state.reported_by == Some(*from) => Some((report.term, state)),
+        ReportedStatus::Leader(_) | ReportedStatus::Stopped | ReportedStatus::Lost => None,
+    };
+    let (_, state) = reports.clone().filter_map(leader_state).max_by_key(|(term, _)| *term)?;
+    let mut state = state.clone();
+    for (from, report) in reports {
+        let status = match &report.reported {
+            ReportedStatus::Leader(_) => continue,
+            ReportedStatus::Stopped => RaftMemberState::Stopped,
+            ReportedStatus::Lost => RaftMemberState::Lost,
+        };
+        state.members.iter_mut().filter(|member| member.node == *from).for_each(|member| {
+            member.state = status;
+        });
+    }
+    Some(state)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn report_from(by: u128, term: u64, reported: ReportedStatus) -> (NodeId, RaftGroupReport) {
+        (NodeId(by), RaftGroupReport { vnode: VnodeId(3), term, reported })
+    }
+
+    fn as_leader(by: u128, commit: u64) -> ReportedStatus {
+        let member = |node| RaftMemberInfo {
+            node: NodeId(node),
+            voter: true,
+            state: RaftMemberState::InSync,
+            match_index: commit,
+        };
+        ReportedStatus::Leader(RaftGroupStatus {
+            reported_by: Some(NodeId(by)),
+            commit,
+            members: [1, 2, 3].map(member).to_vec(),
+        })
+    }
+
+    #[test]
+    fn latest_leader_wins_and_members_override_their_own_status() {
+        let reports = [
+            report_from(1, 4, as_leader(1, 10)),
+            report_from(2, 5, as_leader(2, 12)),
+            report_from(3, 0, ReportedStatus::Lost),
+            report_from(1, 4, ReportedStatus::Stopped),
+        ];
+        let state = merge_reports(reports.iter()).unwrap();
+        assert_eq!((state.reported_by, state.commit), (Some(NodeId(2)), 12));
+        let statuses: Vec<RaftMemberState> = state.members.iter().map(|member| member.state).collect();
+        assert_eq!(statuses, [RaftMemberState::Stopped, RaftMemberState::InSync, RaftMemberState::Lost]);
+    }
+
+    #[test]
+    fn leader_report_from_another_node_is_ignored() {
+        assert_eq!(
+            merge_reports(
+                [report_from(1, 4, as_leader(2, 10)), report_from(3, 0, ReportedStatus::Lost)].iter()
+            ),
+            None
+        );
+    }
+}

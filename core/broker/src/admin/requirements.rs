@@ -1,0 +1,156 @@
+//! What a request needs before it runs: a role, up-to-date metadata, and the vnodes that it depends on.
+//!
+//! A vnode's outage is confined to its own topics. A node serves nothing of a vnode that it has not loaded
+//! since it started. Of a loaded vnode without a quorum, it serves what needs no leader.
+
+use types::TopicName;
+use wire::backup::Request as Step;
+use wire::request::{Commit, Depth, ResetGroup};
+use wire::{Reason, Request as R, Str};
+
+use super::{group_key, resolve_topic};
+use crate::api::request::{NewPassword, Request};
+use crate::api::session::{Role, Session};
+use crate::auth;
+use crate::context::Context;
+use crate::groups;
+use crate::metadata::deferred::Freshness;
+
+pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> Result<(), Reason> {
+    let is_allowed = match request {
+        Request::Wire(request) => {
+            required_role(request).is_none_or(|role| auth::has_role(ctx, session, role))
+        }
+        Request::SetPassword { change: NewPassword::Own { .. }, .. } => {
+            auth::user_info(ctx, session).is_some()
+        }
+        _ => auth::has_role(ctx, session, Role::Admin),
+    };
+    if is_allowed { Ok(()) } else { Err(Reason::PermissionDenied) }
+}
+
+/// `None` if the handler checks access to the topic or group. An operation that is not listed needs `Admin`.
+fn required_role(request: &R) -> Option<Role> {
+    match request {
+        R::CreateTopic { .. } | R::ListTopics { .. } | R::DescribeTopic { .. } | R::Routes { .. } => None,
+        R::DescribeLayout { .. } | R::SeekTime { .. } => None,
+        R::ListGroups { .. } | R::DescribeGroup { .. } | R::GroupLag { .. } => None,
+        R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => None,
+        // Verification reads whole replicas, which is too much load to allow a viewer.
+        R::ListSegments { depth: Depth::Verify, .. }
+        | R::SealTopic { .. }
+        | R::DeleteTopic { .. }
+        | R::SplitRange { .. }
+        | R::MergeRanges { .. }
+        | R::BindTopicPolicy { .. }
+        | R::FinalizeUpgrade => Some(Role::Operator),
+        R::ChangeNode { dry_run, .. }
+        | R::Reshard { dry_run, .. }
+        | R::Rebalance { dry_run }
+        | R::EnableFlag { dry_run, .. } => Some(if *dry_run { Role::Viewer } else { Role::Operator }),
+        R::GetPolicy { .. }
+        | R::ListPolicies
+        | R::ClusterStatus { .. }
+        | R::DescribeRing { .. }
+        | R::ListFlags
+        | R::UpgradeStatus { .. }
+        | R::ListSegments { .. }
+        | R::Explain(_) => Some(Role::Viewer),
+        _ => Some(Role::Admin),
+    }
+}
+
+/// The metadata in which the request must see the changes that were acknowledged by other nodes.
+pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<Freshness<'a>> {
+    let Request::Wire(request) = request else { return None };
+    match request {
+        _ if !ctx.meta.may_be_stale() => None,
+        R::DescribeGroup { topic, group }
+        | R::DeleteGroup { topic, group, .. }
+        | R::ResetGroup(ResetGroup { topic, group, .. })
+        | R::CreateGroup(ResetGroup { topic, group, .. }) => {
+            let key = group_key(resolve_topic(ctx, topic).ok()?, group).ok()?;
+            let reads_known_group =
+                matches!(request, R::DescribeGroup { .. }) && groups::has_positions(ctx, &key);
+            (!reads_known_group).then_some(Freshness::Topic(topic.as_deref()))
+        }
+        R::BindTopicPolicy { topic, .. } | R::GetPolicy { topic } => {
+            Some(Freshness::ClusterAndTopic(topic.as_deref()))
+        }
+        R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::ClusterAndTopic(None)),
+        R::Backup(step) => match step {
+            Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
+            Step::Read { segment, .. } if ctx.meta.contains_segment(*segment) => None,
+            Step::Export { topic } if TopicName::new(topic).is_ok() => Some(Freshness::Topic(Some(topic))),
+            _ => Some(Freshness::Everything),
+        },
+        _ => None,
+    }
+}
+
+/// Whether the request could only time out or get a wrong answer.
+pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request: &Request) -> bool {
+    let meta = &ctx.meta;
+    if meta.are_all_vnodes_available() {
+        return false;
+    }
+    let (topic, needs_leader) = match need_of(request) {
+        Need::Nothing => return false,
+        Need::AllStates => return !meta.is_fully_loaded(),
+        Need::State(topic) => (topic, false),
+        Need::Leader(topic) => (topic, true),
+    };
+    let topic = topic.as_deref().unwrap_or_default();
+    let Ok(name) = TopicName::new(topic) else { return false };
+    // This node may have missed the vnode's last entries, so it cannot say that a topic does not exist.
+    !meta.is_name_loaded(&name)
+        || meta.lacks_quorum(meta.vnode_for_name(&name))
+            && (needs_leader || meta.topic_by_name(&name).is_none())
+            && auth::can_access_topic(ctx, session, topic)
+}
+
+/// What a request needs from the vnodes.
+enum Need<'a> {
+    Nothing,
+    /// The local state of the named topic.
+    State(&'a Str),
+    /// The leader of the named topic's vnode.
+    Leader(&'a Str),
+    AllStates,
+}
+
+fn need_of(request: &Request) -> Need<'_> {
+    match request {
+        Request::Produce(produce) => Need::State(&produce.topic),
+        Request::Fetch(fetch) if fetch.group.is_some() => Need::Leader(&fetch.topic),
+        Request::Fetch(fetch) => Need::State(&fetch.topic),
+        Request::Subscribe(stream) | Request::OpenStream(stream) => Need::Leader(&stream.consumer.topic),
+        Request::Wire(
+            R::NewProducer { topic }
+            | R::Routes { topic }
+            | R::ListSegments { topic, .. }
+            | R::LeaveGroup { topic, .. }
+            | R::DescribeTopic { topic, .. }
+            | R::DescribeLayout { topic }
+            | R::ListGroups { topic, .. }
+            | R::GroupLag { topic, .. },
+        ) => Need::State(topic),
+        Request::Wire(
+            R::CreateTopic { topic, .. }
+            | R::BindTopicPolicy { topic, .. }
+            | R::GetPolicy { topic }
+            | R::Commit(Commit { topic, .. })
+            | R::SealTopic { topic }
+            | R::DeleteTopic { topic }
+            | R::SplitRange { topic, .. }
+            | R::MergeRanges { topic, .. }
+            | R::SeekTime { topic, .. }
+            | R::DeleteGroup { topic, .. }
+            | R::DescribeGroup { topic, .. }
+            | R::ResetGroup(ResetGroup { topic, .. })
+            | R::CreateGroup(ResetGroup { topic, .. }),
+        ) => Need::Leader(topic),
+        Request::Wire(R::ListTopics { .. } | R::Backup(_)) => Need::AllStates,
+        _ => Need::Nothing,
+    }
+}

@@ -1,0 +1,84 @@
+//! Describes the ring, and plans reshards and rebalances. `control` carries them out.
+
+use placement::rebalance::Change;
+use placement::reshard;
+use types::Codec;
+use wire::response::{RaftGroupStatus, Rebalancing, Resharding, RingPage, RingStep, VnodeInfo, VnodeMove};
+use wire::{Payload, Reason, Str};
+
+use super::{count, page, refusal};
+use crate::context::Context;
+use crate::control::{self, Control};
+use crate::metadata::CLUSTER;
+
+/// Size of a ring page, excluding its vnodes.
+const RING_OVERHEAD_BYTES: usize = 6 + 8 + 4 + 1;
+
+/// Builds a ring page. Each vnode's member status is filled in later.
+pub(super) fn ring_page(ctx: &Context, from_token: u32, max: u32) -> Result<RingPage, Reason> {
+    let meta = &ctx.meta;
+    let topology = meta.cluster().topology().ok_or(Reason::NoRing)?;
+    let token_ranges = topology.ring.token_ranges().filter(|(_, token_range)| token_range.upto >= from_token);
+    let vnodes = token_ranges.map(|(vnode, token_range)| VnodeInfo {
+        vnode,
+        token: token_range.upto,
+        hash_slots: token_range.slot_count(),
+        members: topology.placements.get(&vnode).cloned().unwrap_or_default(),
+        leader: meta.leader(vnode),
+        topics: count(meta.vnode_topic_count(vnode)),
+        group: RaftGroupStatus::default(),
+    });
+    let budget = ctx.rt.config.frame_bytes_max.saturating_sub(RING_OVERHEAD_BYTES);
+    let (vnodes, more) = page::take_fitting(vnodes, max, budget, VnodeInfo::max_encoded_len)?;
+    Ok(RingPage { version: topology.version, vnodes, more })
+}
+
+pub(super) fn reshard(
+    ctx: &mut Context,
+    control: &mut Control,
+    to: u32,
+    dry_run: bool,
+) -> Result<Payload, Reason> {
+    let topology = ctx.meta.cluster().topology().ok_or(Reason::NoRing)?;
+    // Plan from the ring that any pending change will produce.
+    let ring = topology.ring_after();
+    let plan = reshard::plan(&ring, topology.next_vnode, to as usize).map_err(|error| match error {
+        reshard::Error::EmptyRing => Reason::NoRing,
+        reshard::Error::InvalidVnodeCount => Reason::InvalidVnodeCount,
+    })?;
+    let (from, refusal) = (count(ring.len()), check_leader(ctx, dry_run)?);
+    if !dry_run {
+        control.set_target_vnode_count(ctx, to as usize)?;
+    }
+    let steps =
+        plan.iter().take(page::items_max(ctx, RingStep::BYTES_MAX)).copied().map(to_wire_step).collect();
+    Ok(Payload::Resharding(Resharding { from, to, step_count: count(plan.len()), steps, refusal }))
+}
+
+pub(super) fn rebalance(ctx: &mut Context, control: &mut Control, dry_run: bool) -> Result<Payload, Reason> {
+    ctx.meta.cluster().topology().ok_or(Reason::NoRing)?;
+    let refusal = check_leader(ctx, dry_run)?;
+    let plan = control::rebalance_plan(ctx);
+    if !dry_run && !plan.is_empty() {
+        control.start_rebalance(ctx);
+    }
+    let (move_count, mut bytes) = (count(plan.len()), page::REPLY_OVERHEAD_BYTES);
+    let moves = plan.into_iter().map(|(Change { vnode, add, remove }, _)| VnodeMove { vnode, add, remove });
+    let moves = moves.take_while(|vnode_move| {
+        bytes += vnode_move.encoded_len();
+        bytes <= ctx.rt.config.frame_bytes_max
+    });
+    Ok(Payload::Rebalancing(Rebalancing { move_count, moves: moves.collect(), refusal }))
+}
+
+/// Only the cluster Raft leader acquires the lease, so only it can change the ring.
+fn check_leader(ctx: &Context, dry_run: bool) -> Result<Str, Reason> {
+    refusal((!ctx.meta.leads(CLUSTER)).then_some(Reason::NotLeaseHolder), dry_run)
+}
+
+fn to_wire_step(step: reshard::Step) -> RingStep {
+    match step {
+        reshard::Step::Split { source, vnode, token } => RingStep::Split { vnode, source, token },
+        reshard::Step::Merge { vnode, into } => RingStep::Merge { vnode, into },
+    }
+}

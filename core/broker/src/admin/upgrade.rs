@@ -1,0 +1,111 @@
+//! Reports the progress of a rolling upgrade, and finalizes it.
+//!
+//! Finalizing needs every registered node, not only Raft members, because all nodes apply all metadata.
+
+use bytes::Bytes;
+use metadata::cluster::{self, Command, NodeState};
+use metadata::machine::Version;
+use metadata::vnode::Vnode;
+use types::{Codec, NodeId, quorum};
+use wire::response::{FormatFlag, UpgradeStatus};
+use wire::{Payload, Reason};
+
+use super::{Outcome, propose_cluster, ready};
+use crate::api::event::RequestId;
+use crate::context::Context;
+use crate::control::advertised;
+use crate::control::upgrade::{enabled_format, vnodes_behind};
+use crate::runtime::tags::admin::ClusterChange;
+use crate::write::placement::placement_needs;
+
+/// Size of a response frame without its payload, rounded up.
+const REPLY_OVERHEAD_BYTES: usize = 16;
+
+/// Answers `upgrade_status`. With `stop`, takes time linear in the total number of segments.
+pub(super) fn report(ctx: &Context, stop: Option<NodeId>) -> Outcome {
+    let mut status = status(ctx);
+    if let Some(node) = stop {
+        ctx.meta.cluster().node(node).ok_or(Reason::NoSuchNode)?;
+        // An unloaded vnode may have segments on the node.
+        if !ctx.meta.is_fully_loaded() {
+            return Err(Reason::Unavailable);
+        }
+        status.segments_at_risk = segments_needing(ctx, node) as u64;
+    }
+    if status.encoded_len() + REPLY_OVERHEAD_BYTES > ctx.rt.config.frame_bytes_max {
+        return Err(Reason::Unsupported);
+    }
+    ready(Payload::UpgradeStatus(Box::new(status)))
+}
+
+/// Counts the segments whose other live replicas need not include one with every acknowledged record. That
+/// applies to sealed segments too, because repair may not have completed all their replicas. Also counts the
+/// active segments whose successor could not be placed.
+fn segments_needing(ctx: &Context, node: NodeId) -> usize {
+    let remains = |other: &&NodeId| **other != node && ctx.rt.liveness.is_usable(**other);
+    ctx.meta
+        .vnodes()
+        .flat_map(Vnode::segments)
+        .filter(|(id, segment)| {
+            let set = &segment.replicas;
+            set.contains(&node) && set.iter().filter(remains).count() < quorum::seal_count(set.len())
+                || segment.sealed_at().is_none() && placement_needs(ctx, id.range.topic, node)
+        })
+        .count()
+}
+
+/// Whether the flag would raise the format, and so end rollback, although a node is pinned to keep it
+/// possible.
+pub(super) fn is_flag_pinned(ctx: &Context, flag: &str) -> bool {
+    let UpgradeStatus { flags, nodes, machine_version, target_version, .. } = status(ctx);
+    machine_version < target_version
+        && flags.iter().any(|other| other.name == flag)
+        && nodes.iter().any(|node| node.pin.is_some_and(|pin| pin < target_version))
+}
+
+fn status(ctx: &Context) -> UpgradeStatus {
+    let (build, state) = (ctx.rt.config.build, ctx.meta.cluster());
+    let describe = |(id, node): (NodeId, &cluster::Node)| {
+        advertised::build_of(node, node.state != NodeState::Joining && ctx.rt.liveness.is_usable(id))
+    };
+    let mut nodes: Vec<_> = state.nodes().map(describe).collect();
+    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    let version = state.version().0;
+    let target = nodes.iter().map(|node| node.machine_version_max).fold(build.version().0, Ord::max);
+    let format = nodes.iter().map(|node| node.format).fold(enabled_format(ctx), Ord::max);
+    // Beyond what this build knows, the best answer is the release of the newest node.
+    let newest = nodes.iter().max_by_key(|node| (node.machine_version_max, node.format_max));
+    let newest = newest.map(|node| node.release.clone()).unwrap_or_default();
+    let floor = |version, format| build.floor(Version(version), format).map_or(newest.clone(), Bytes::from);
+    let flags = build
+        .flags()
+        .filter(|(flag, to)| !state.is_enabled(flag) && nodes.iter().any(|node| node.format < *to));
+    let flags = flags.map(|(flag, to)| FormatFlag {
+        name: flag.into(),
+        format: to,
+        floor: floor(version, format.max(to)),
+    });
+    UpgradeStatus {
+        machine_version: version,
+        target_version: target,
+        vnodes_behind: u32::try_from(vnodes_behind(ctx).count()).unwrap_or(u32::MAX),
+        floor: floor(version, format),
+        finalized_floor: floor(target, format),
+        segments_at_risk: 0,
+        flags: flags.collect(),
+        nodes,
+    }
+}
+
+/// Brings the local node table up to date. [`raise_version`] continues.
+pub(super) fn finalize(ctx: &mut Context, id: RequestId) -> Outcome {
+    propose_cluster(ctx, id, &Command::Upgrade { to: Version::FIRST }, ClusterChange::UpgradeBarrier)
+}
+
+pub(super) fn raise_version(ctx: &mut Context, id: RequestId) -> Outcome {
+    let status = status(ctx);
+    if status.blockers().next().is_some() {
+        return Err(Reason::UpgradePending);
+    }
+    propose_cluster(ctx, id, &Command::Upgrade { to: Version(status.target_version) }, ClusterChange::Plain)
+}

@@ -1,0 +1,106 @@
+//! Changes users and ACL grants.
+//!
+//! Passwords never reach this module: the driver hashes them first. A null name is empty and matches nothing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use metadata::cluster::{Command, CreateUser, Grant, PasswordHash, UserName};
+use types::limits;
+use wire::request::Acl;
+use wire::{Payload, Reason, Str};
+
+use super::{Outcome, propose_cluster, ready, text};
+use crate::api::action::Action;
+use crate::api::event::RequestId;
+use crate::api::request::NewPassword;
+use crate::api::session::{Operation, Role, Session, parse_permissions};
+use crate::context::Context;
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::admin::ClusterChange;
+
+pub(super) fn set_password(
+    ctx: &mut Context,
+    id: RequestId,
+    session: &Session,
+    change: NewPassword,
+    hash: &str,
+) -> Outcome {
+    let (user, permissions, role) = match change {
+        NewPassword::Create { username, permissions } => (username, permissions, None),
+        NewPassword::Import { username, permissions, role } => (username, permissions, role),
+        NewPassword::Change { username } => return change_password(ctx, id, session, username, hash),
+        NewPassword::Own { .. } => return change_password(ctx, id, session, text(&session.user), hash),
+    };
+    if !types::name::is_valid(&user, limits::USER_NAME_BYTES_MAX) {
+        return Err(Reason::InvalidUsername);
+    }
+    let create =
+        CreateUser { user, hash: parse_hash(hash)?, permissions, role: parse_role(role)?, at: ctx.rt.wall };
+    propose_cluster(ctx, id, &Command::CreateUser(create), ClusterChange::User)
+}
+
+fn change_password(ctx: &mut Context, id: RequestId, session: &Session, user: Bytes, hash: &str) -> Outcome {
+    let is_own = user == session.user.as_bytes();
+    let change =
+        if is_own { ClusterChange::OwnPassword(Arc::clone(&session.user)) } else { ClusterChange::User };
+    let command = Command::ChangePassword { user, hash: parse_hash(hash)?, at: ctx.rt.wall };
+    propose_cluster(ctx, id, &command, change)
+}
+
+/// A user who changes their own password keeps the current session. Their other sessions are revoked next.
+pub(super) fn renew_session(ctx: &mut Context, id: RequestId, session: Session) -> Outcome {
+    ctx.emit(InternalEvent::SessionRenewed(id.connection, session.clone()));
+    ctx.rt.out.push(Action::SessionRenewed { connection: id.connection, session });
+    ready(Payload::Empty)
+}
+
+pub(super) fn delete(ctx: &mut Context, id: RequestId, user: Str) -> Outcome {
+    propose_cluster(ctx, id, &Command::DeleteUser { user: user.unwrap_or_default() }, ClusterChange::User)
+}
+
+pub(super) fn set_role(ctx: &mut Context, id: RequestId, user: Str, role: Str) -> Outcome {
+    let (user, role, at) = (user.unwrap_or_default(), parse_role(role)?, ctx.rt.wall);
+    propose_cluster(ctx, id, &Command::SetRole { user, role, at }, ClusterChange::User)
+}
+
+pub(super) fn set_permissions(ctx: &mut Context, id: RequestId, user: Str, names: &[Str]) -> Outcome {
+    let (user, permissions, at) = (user.unwrap_or_default(), parse_permissions(names)?, ctx.rt.wall);
+    propose_cluster(ctx, id, &Command::SetPermissions { user, permissions, at }, ClusterChange::User)
+}
+
+pub(super) fn unlock(ctx: &mut Context, id: RequestId, user: Str, address: Str) -> Outcome {
+    let user = user.filter(|user| UserName::new(user).is_ok()).ok_or(Reason::InvalidUsername)?;
+    propose_cluster(ctx, id, &Command::Unlock { user, address }, ClusterChange::Unlock)
+}
+
+pub(super) fn change_acl(
+    ctx: &mut Context,
+    id: RequestId,
+    command: fn(Grant) -> Command,
+    acl: Acl,
+) -> Outcome {
+    let operation = match acl.operation.as_deref().unwrap_or_default() {
+        b"produce" => Operation::Produce,
+        b"consume" => Operation::Consume,
+        b"group" => Operation::Group,
+        _ => return Err(Reason::InvalidOperation),
+    };
+    let [user, pattern] = [acl.username, acl.pattern].map(Option::unwrap_or_default);
+    propose_cluster(ctx, id, &command(Grant { user, operation, pattern }), ClusterChange::Plain)
+}
+
+/// The edge produced or checked this hash, so anything but a PHC string is a bug.
+fn parse_hash(hash: &str) -> Result<PasswordHash, Reason> {
+    PasswordHash::new(hash.as_bytes()).map_err(|_| Reason::InternalError)
+}
+
+fn parse_role(role: Option<Bytes>) -> Result<Option<Role>, Reason> {
+    match role.as_deref() {
+        None => Ok(None),
+        Some(b"viewer") => Ok(Some(Role::Viewer)),
+        Some(b"operator") => Ok(Some(Role::Operator)),
+        Some(b"admin") => Ok(Some(Role::Admin)),
+        Some(_) => Err(Reason::InvalidRole),
+    }
+}

@@ -1,0 +1,20 @@
+//! Log events about the availability of nodes.
+
+use types::VnodeId;
+
+/// A node left or returned to service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HealthLogEvent {
+    /// This node withdrew.
+    Withdrew { reason: String },
+    /// This node is in service again.
+    Returned,
+    /// The named peer withdrew or fell silent.
+    PeerExcluded { name: String, reason: String },
+    /// The named peer is in service again.
+    PeerReturned { name: String },
+    /// This node started without some vnodes.
+    StartedPartially { unloaded: usize },
+    /// It now serves the topics of this vnode too.
+    VnodeLoaded { vnode: VnodeId },
+}

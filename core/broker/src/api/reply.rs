@@ -1,0 +1,159 @@
+//! Replies to clients. The driver turns them into responses, so that decompression, checksums and JSON stay
+//! off the node's thread.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use types::{Compression, WallTime, limits};
+use wire::request::checksum;
+use wire::response::Batch;
+use wire::{BatchPage, Page, Payload, Reason, Response};
+
+use crate::api::policy::{self, ListedPolicy, TopicPolicy};
+use crate::api::request::FetchFormat;
+use crate::api::session::Session;
+
+/// The reply to a [`Request`](crate::Request) or a [`Login`](crate::Login).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// A result as the client receives it. Any change that it reports is durable.
+    Ok(Payload),
+    /// The request was refused or failed. `Reason::effect` tells whether it may have taken effect.
+    Failed(Reason),
+    /// Records, possibly none.
+    Fetched(Fetched),
+    /// The stream is open. The client sees only the pushes, not this reply.
+    Subscribed,
+    /// The positions were committed and the credit returned. Not sent to the client.
+    Acked,
+    Credentials(Credentials),
+    Authenticated(Session),
+    Policy(Box<TopicPolicy>),
+    /// All storage policies, sorted by name.
+    Policies(Vec<ListedPolicy>),
+}
+
+impl From<Payload> for Reply {
+    fn from(payload: Payload) -> Self {
+        Self::Ok(payload)
+    }
+}
+
+impl From<Result<Payload, Reason>> for Reply {
+    fn from(result: Result<Payload, Reason>) -> Self {
+        result.map_or_else(Self::Failed, Self::Ok)
+    }
+}
+
+impl Reply {
+    /// Success without a result.
+    pub const DONE: Self = Self::Ok(Payload::Empty);
+
+    /// Returns `None` if the protocol sends nothing for this reply.
+    #[must_use]
+    pub fn into_response(self, format: FetchFormat) -> Option<Response> {
+        Some(match self {
+            Self::Ok(payload) => Response::Ok(payload),
+            Self::Failed(reason) => Response::Error(reason),
+            Self::Fetched(fetched) => fetched.into_response(format),
+            Self::Subscribed | Self::Acked => return None,
+            // The handshake consumes all login replies.
+            Self::Credentials(_) | Self::Authenticated(_) => Response::Error(Reason::InternalError),
+            Self::Policy(effective) => Response::Ok(policy::encode_effective(*effective)),
+            Self::Policies(policies) => Response::Ok(policy::encode_list(policies)),
+        })
+    }
+}
+
+/// The records of a fetch reply or stream push.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fetched {
+    /// The name of the topic.
+    pub topic: Bytes,
+    /// Total number of records in `slices`.
+    pub count: u32,
+    /// In delivery order.
+    pub slices: Vec<RecordSlice>,
+    /// The encoded [`types::cursor::Cursor`] to resume from.
+    pub cursor: Bytes,
+    /// See [`wire::response::Page::lost`].
+    pub lost: u64,
+    pub notices: wire::response::Notices,
+    /// Counts `slices` against the user's share of the reply memory. Keep it until they are sent.
+    pub memory: crate::budget::Charge,
+}
+
+impl Fetched {
+    /// Builds the response for a fetch or push.
+    #[must_use]
+    pub fn into_response(self, format: FetchFormat) -> Response {
+        let Self { count, mut slices, cursor: next_cursor, lost, notices, .. } = self;
+        if format != FetchFormat::Compressed {
+            for slice in slices.iter_mut().filter(|slice| !slice.compression.is_none()) {
+                let Some(plain) = slice.decompressed() else { return Response::Error(Reason::Storage) };
+                (slice.records, slice.compression, slice.crc) = (plain, Compression::None, None);
+            }
+        }
+        let payload = match format {
+            FetchFormat::Records => {
+                let records = slices.into_iter().map(|slice| slice.records).collect();
+                return Response::Ok(Payload::Page(Page { count, records, next_cursor, lost }));
+            }
+            FetchFormat::Batches => Payload::Batches,
+            FetchFormat::Compressed => Payload::CompressedBatches,
+        };
+        let batches = slices.into_iter().map(RecordSlice::into_batch).collect();
+        Response::Ok(payload(BatchPage { batches, next_cursor, lost, notices }))
+    }
+}
+
+/// Consecutive records from one stored batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecordSlice {
+    /// Wire-encoded records, compressed according to `compression`.
+    pub records: Bytes,
+    /// Only a slice that covers an entire batch can be compressed.
+    pub compression: Compression,
+    /// CRC-32 of `records`, computed when they were produced. Absent for partial or small batches.
+    pub crc: Option<u32>,
+    pub count: u32,
+    pub append_time: WallTime,
+    /// The range that stores the records.
+    pub range: types::RangeSeq,
+}
+
+impl RecordSlice {
+    /// The uncompressed records, for clients that cannot decompress. `None` if decompression fails despite a
+    /// valid checksum.
+    #[must_use]
+    pub fn decompressed(&self) -> Option<Bytes> {
+        compression::decompress(self.compression, &self.records, limits::BATCH_UNCOMPRESSED_BYTES_MAX).ok()
+    }
+
+    fn into_batch(self) -> Batch {
+        let Self { records, compression, crc, count, append_time, .. } = self;
+        let crc = crc.unwrap_or_else(|| checksum(&records));
+        Batch { append_time: append_time.0, count, crc, records, compression }
+    }
+}
+
+/// The stored credentials that the server verifies a password against.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credentials {
+    /// PHC string; `None` when there is no such user.
+    pub hash: Option<Arc<str>>,
+    /// Pass this back in `Login::Succeeded`.
+    pub revision: u64,
+    /// Whether the user is currently locked out at this address.
+    pub locked: bool,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { revision, locked, .. } = self;
+        f.debug_struct("Credentials")
+            .field("revision", revision)
+            .field("locked", locked)
+            .finish_non_exhaustive()
+    }
+}

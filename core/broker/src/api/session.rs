@@ -1,0 +1,100 @@
+//! Sessions, and the permissions and roles of their users.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+pub use metadata::cluster::{Operation, Permissions, Role};
+use types::WallTime;
+use wire::response::UserV2;
+use wire::{Reason, Str};
+
+/// An authenticated user. See [`Login`](crate::Login).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Session {
+    pub user: Arc<str>,
+    /// Revision of the user's credentials at login. The session becomes invalid when that revision changes.
+    pub revision: u64,
+    /// Whether the user's role counts in addition to their permissions. It does over HTTP only.
+    pub uses_role: bool,
+}
+
+/// A user name that may not log in from one address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockedUser<'a> {
+    pub user: &'a str,
+    pub address: &'a str,
+    pub failures: u32,
+    pub until: WallTime,
+}
+
+/// What a user may do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserInfo {
+    pub name: Arc<str>,
+    /// Permissions that apply to all topics.
+    pub permissions: Permissions,
+    /// Role for operator endpoints such as metrics.
+    pub role: Option<Role>,
+}
+
+impl UserInfo {
+    #[must_use]
+    pub fn to_wire(&self) -> UserV2 {
+        UserV2 {
+            username: Some(Bytes::copy_from_slice(self.name.as_bytes())),
+            role: self.role.map(|role| role_name(role).into()),
+            permissions: permission_names(self.permissions),
+        }
+    }
+}
+
+#[must_use]
+pub fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Viewer => "viewer",
+        Role::Operator => "operator",
+        Role::Admin => "admin",
+    }
+}
+
+pub fn parse_permissions(names: &[Str]) -> Result<Permissions, Reason> {
+    let mut permissions = Permissions::default();
+    for name in names {
+        match name.as_deref() {
+            Some(b"admin") => permissions.admin = true,
+            Some(b"produce") => permissions.produce = true,
+            Some(b"consume") => permissions.consume = true,
+            _ => return Err(Reason::InvalidPermissions),
+        }
+    }
+    Ok(permissions)
+}
+
+#[must_use]
+pub fn permission_names(permissions: Permissions) -> Vec<Str> {
+    let Permissions { admin, produce, consume } = permissions;
+    let all = [("admin", admin), ("produce", produce), ("consume", consume)];
+    let granted = all.into_iter().filter(|(_, granted)| *granted);
+    granted.map(|(name, _)| Some(Bytes::from_static(name.as_bytes()))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_three_permission_names_parse() {
+        let parse = |names: &[&'static str]| {
+            let names: Vec<Str> =
+                names.iter().map(|name| Some(Bytes::from_static(name.as_bytes()))).collect();
+            parse_permissions(&names).ok()
+        };
+        let both = Permissions { produce: true, consume: true, ..Permissions::default() };
+        assert_eq!(parse(&["produce", "consume", "produce"]), Some(both));
+        assert_eq!(parse(&[]), Some(Permissions::default()));
+        assert_eq!(parse(&["admin", "root"]), None);
+        assert_eq!(parse(&["Admin"]), None);
+        assert_eq!(parse_permissions(&[None]), Err(Reason::InvalidPermissions));
+        assert_eq!(permission_names(both), [Some("produce".into()), Some("consume".into())]);
+    }
+}

@@ -1,0 +1,80 @@
+//! What a session may do. Every check reads the current user record.
+//!
+//! Access to a consumer group comes on top of access to its topic.
+//! A `group` grant reserves the groups that it matches for the users who hold one. Other groups stay open to
+//! every consumer of the topic, so applications that have no grant keep working. Resetting or deleting a
+//! group always needs a grant.
+
+use metadata::cluster::User;
+use types::{TopicName, limits};
+
+use crate::api::session::{Operation, Role, Session, UserInfo};
+use crate::context::Context;
+
+/// Whether a permission or grant allows `operation` on the named topic or consumer group.
+pub(crate) fn is_authorized(ctx: &Context, session: &Session, operation: Operation, name: &[u8]) -> bool {
+    let Some(user) = session_user(ctx, session) else { return false };
+    let is_granted = |name: &str| ctx.meta.cluster().is_granted(&session.user, operation, name);
+    let on_all_topics = match operation {
+        Operation::Produce => user.permissions.produce,
+        Operation::Consume => user.permissions.consume,
+        Operation::Group => return user.permissions.admin || is_granted(&acl_name(name)),
+    };
+    user.permissions.admin
+        || (on_all_topics && !ctx.rt.config.acl_strict)
+        || TopicName::new(name).is_ok_and(|topic| is_granted(topic.as_str()))
+}
+
+/// Whether the session may do what `role` allows. The admin permission includes every role.
+pub(crate) fn has_role(ctx: &Context, session: &Session, role: Role) -> bool {
+    let user = session_user(ctx, session);
+    user.is_some_and(|user| user.permissions.admin || (session.uses_role && user.role >= Some(role)))
+}
+
+/// Whether the session may read the topic's metadata.
+pub(crate) fn can_access_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
+    is_authorized(ctx, session, Operation::Consume, name)
+        || is_authorized(ctx, session, Operation::Produce, name)
+        || has_role(ctx, session, Role::Viewer)
+}
+
+/// Whether the session may read `topic`, and fetch, commit, join or leave as `group` if there is one.
+pub(crate) fn can_consume(ctx: &Context, session: &Session, topic: &[u8], group: Option<&[u8]>) -> bool {
+    is_authorized(ctx, session, Operation::Consume, topic)
+        && group.is_none_or(|group| can_use_group(ctx, session, group))
+}
+
+/// Whether the session may see the group's name, members and position. The caller checks the topic.
+pub(crate) fn can_describe_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
+    can_use_group(ctx, session, group) || has_role(ctx, session, Role::Viewer)
+}
+
+/// Whether the session may reset or delete the group.
+pub(crate) fn can_manage_group(ctx: &Context, session: &Session, topic: &[u8], group: &[u8]) -> bool {
+    has_role(ctx, session, Role::Operator)
+        || (is_authorized(ctx, session, Operation::Consume, topic)
+            && is_authorized(ctx, session, Operation::Group, group))
+}
+
+fn can_use_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
+    let needs_grant =
+        ctx.rt.config.group_acl_strict || ctx.meta.cluster().is_group_reserved(&acl_name(group));
+    !needs_grant || is_authorized(ctx, session, Operation::Group, group)
+}
+
+/// The session's current permissions and role, or `None` if it was revoked.
+pub(crate) fn user_info(ctx: &Context, session: &Session) -> Option<UserInfo> {
+    let user = session_user(ctx, session)?;
+    Some(UserInfo { name: session.user.clone(), permissions: user.permissions, role: user.role })
+}
+
+/// The current user record, or `None` if the session was revoked.
+fn session_user<'a>(ctx: &'a Context, session: &Session) -> Option<&'a User> {
+    let user = ctx.meta.cluster().user(&session.user)?;
+    (user.revision.0 == session.revision).then_some(user)
+}
+
+/// An unvalidated group name as text to match patterns against. Only a prefix can match an invalid name.
+fn acl_name(group: &[u8]) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(&group[..group.len().min(limits::GROUP_NAME_BYTES_MAX + 1)])
+}

@@ -1,0 +1,536 @@
+//! Push streams, which send records as they arrive under credit-based flow control.
+//!
+//! The reader collects the records, and `acks` stores the positions that the client acknowledges.
+//!
+//! Invariants:
+//! - Unacknowledged records never exceed the window.
+//! - One push per stream is being written at a time, so a stalled client costs at most one push of memory.
+//! - Credit is returned only after the positions sent with it are committed.
+
+mod acks;
+mod notices;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use peer::message::group::GroupKey;
+use types::cursor::{CursorMember, SpanPosition};
+use types::{Generation, GroupName, Instant, MemberName, TopicId, TopicName, limits};
+use wire::Reason;
+use wire::response::Notices;
+
+use self::notices::Notifier;
+use super::Deps;
+use super::admission::authorize_consumer;
+use super::commit::Committer;
+use super::consumer_slots::ConsumerSlots;
+use super::coordinator::first_key;
+use super::members::{MemberAssignment, Members, has_positions};
+use super::remote_members::Waiter;
+use super::reset_guard::is_fenced;
+use crate::api::action::Action;
+use crate::api::event::{ConnectionId, RequestId};
+use crate::api::reply::Reply;
+use crate::api::request::Subscribe;
+use crate::api::session::Session;
+use crate::auth;
+use crate::budget::Charge;
+use crate::context::Context;
+use crate::read::end_check::is_cut_off_from_topic;
+use crate::read::skipped_records::earliest_positions;
+use crate::read::state::{Read, ReadLimits, ReadPurpose};
+use crate::read::{positions, requests_of};
+
+/// One open stream.
+#[derive(Debug)]
+struct Stream {
+    session: Session,
+    topic: Bytes,
+    group: GroupName,
+    member: Option<MemberName>,
+    window: u32,
+    max: u32,
+    /// Maximum size of a push body.
+    frame_bytes: usize,
+    /// Records pushed but not yet acknowledged.
+    in_flight: u32,
+    /// `None` until the topic exists and the stream has started.
+    progress: Option<StreamProgress>,
+    state: StreamState,
+    /// When `state` last changed.
+    since: Instant,
+    /// Time of the last push.
+    pushed_at: Option<Instant>,
+    /// The assignment changed during a read, so the read must be repeated.
+    reassigned: bool,
+    ack_state: AckState,
+    /// Present if the client takes notices.
+    notifier: Option<Notifier>,
+    _slot: Charge,
+}
+
+/// Whether a group member has committed everything that was pushed to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum AckState {
+    /// Nothing has been pushed, or the stream is not a group member.
+    Idle,
+    /// Waiting for the client to acknowledge this cursor, issued in this generation.
+    Awaiting(Bytes, Generation),
+    /// Everything was acknowledged in this generation.
+    Acked(Generation),
+}
+
+/// A stream's read positions.
+#[derive(Debug)]
+struct StreamProgress {
+    key: GroupKey,
+    positions: Vec<SpanPosition>,
+    /// The member name and generation to embed in the stream's cursors.
+    member: Option<CursorMember>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StreamState {
+    /// Collecting records, or waiting for them.
+    Reading,
+    /// The last push is being written to the socket.
+    Pushing,
+    /// Out of credit.
+    Starved,
+}
+
+impl Stream {
+    fn is_denied(&self, ctx: &Context) -> bool {
+        !auth::can_consume(ctx, &self.session, &self.topic, Some(self.group.as_bytes()))
+    }
+
+    fn set_state(&mut self, state: StreamState, now: Instant) {
+        if self.state != state {
+            (self.state, self.since) = (state, now);
+        }
+    }
+}
+
+/// A stream's status, for diagnostics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StreamInfo {
+    pub(crate) member: Option<MemberName>,
+    /// Number of unacknowledged records, and the window size.
+    pub(crate) credit: (u32, u32),
+    /// A human-readable description of the state.
+    pub(crate) state: &'static str,
+    /// Whether the stream is out of credit.
+    pub(crate) is_starved: bool,
+    /// When the state last changed.
+    pub(crate) since: Instant,
+    /// Time of the last push.
+    pub(crate) pushed_at: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Streams {
+    /// Keyed by the request that opened the stream, and therefore sorted by connection.
+    streams: BTreeMap<RequestId, Stream>,
+    /// Index of started streams by consumer group, so that a rebalance need not scan all streams.
+    by_group: BTreeSet<(GroupKey, RequestId)>,
+}
+
+impl Streams {
+    pub(crate) fn len(&self) -> usize {
+        self.streams.len()
+    }
+
+    /// Keeps a connection's streams authorized after it changed its user's password.
+    pub(crate) fn renew_session(&mut self, connection: ConnectionId, session: &Session) {
+        for id in self.of_connection(connection).collect::<Vec<_>>() {
+            self.streams.entry(id).and_modify(|stream| stream.session = session.clone());
+        }
+    }
+
+    /// The streams of one consumer group.
+    pub(crate) fn of_group(&self, key: &GroupKey) -> impl Iterator<Item = StreamInfo> {
+        self.ids_of(key).filter_map(|id| self.streams.get(&id)).map(|stream| StreamInfo {
+            member: stream.member.clone(),
+            credit: (stream.in_flight, stream.window),
+            state: match stream.state {
+                StreamState::Reading => "reading or waiting for records",
+                StreamState::Pushing => "sending a push to the client",
+                StreamState::Starved => "out of credit",
+            },
+            is_starved: stream.state == StreamState::Starved,
+            since: stream.since,
+            pushed_at: stream.pushed_at,
+        })
+    }
+
+    /// Iterates over the group index from `key`, inclusive.
+    fn iter_from(&self, key: GroupKey) -> impl Iterator<Item = &(GroupKey, RequestId)> {
+        self.by_group.range((key, RequestId { connection: ConnectionId(0), number: 0 })..)
+    }
+
+    fn ids_of(&self, key: &GroupKey) -> impl Iterator<Item = RequestId> {
+        self.iter_from(key.clone()).take_while(move |(other, _)| other == key).map(|(_, id)| *id)
+    }
+
+    fn of_connection(&self, connection: ConnectionId) -> impl Iterator<Item = RequestId> {
+        self.streams.range(requests_of(connection)).map(|(id, _)| *id)
+    }
+
+    /// Opens a stream and starts pushing. Returns its topic instead if a read barrier must come first.
+    pub(super) fn subscribe(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        id: RequestId,
+        session: &Session,
+        request: Subscribe,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>, Reason> {
+        let stream = open_stream(deps.ctx, &mut members.slots, session, request, bytes_max)?;
+        deps.ctx.reply(id, Reply::Subscribed);
+        deps.reader.register_user(id.connection, session);
+        // A member needs no read barrier, because its assignment says how fresh the metadata must be.
+        let barrier = (stream.member.is_none() && deps.ctx.meta.may_be_stale()).then(|| stream.topic.clone());
+        self.streams.insert(id, stream);
+        if barrier.is_none() {
+            self.start_stream(deps, members, id);
+        }
+        Ok(barrier)
+    }
+
+    /// Resolves a stream's start positions, if its topic exists, and starts reading.
+    pub(super) fn start_stream(&mut self, deps: &mut Deps<'_>, members: &mut Members, id: RequestId) {
+        let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.progress.is_none()) else {
+            return;
+        };
+        deps.reader.unpark_stream(id);
+        let Some(topic) = deps.ctx.meta.topic(&stream.topic) else {
+            return match deps.reader.has_poll_capacity() {
+                true => deps.reader.await_topic(id, stream.topic.clone()),
+                false => self.end_stream(deps, members, id, Reason::Overloaded),
+            };
+        };
+        let key = GroupKey { topic, group: stream.group.clone() };
+        if stream.notifier.is_some() && !has_positions(deps.ctx, &key) {
+            deps.reader.count_skips_at_start(deps.ctx, topic, Some(key.group.clone()));
+        }
+        if let Some(member) = &stream.member {
+            members.local.attach(&key, member, id.connection);
+            match members.join_or_refresh_member(deps.ctx, &key, member) {
+                Err(reason) => return self.end_stream(deps, members, id, reason),
+                Ok(false) => {
+                    return members.proxy.await_assignment(deps.ctx, id, (&key, member), Waiter::Stream);
+                }
+                Ok(true) => members.begin_member_wait(&key, member, deps.ctx.rt.now),
+            }
+        }
+        self.by_group.insert((key.clone(), id));
+        let share = stream.member.as_ref().map(|member| members.member_assignment(deps.ctx, &key, member));
+        match assign(deps, stream, key, share.as_ref(), &[], false) {
+            Ok(()) => self.continue_stream(deps, members, id),
+            Err(reason) => self.end_stream(deps, members, id, reason),
+        }
+    }
+
+    /// Reads as many records as the credit allows. No read or push may be in progress.
+    fn continue_stream(&mut self, deps: &mut Deps<'_>, members: &mut Members, id: RequestId) {
+        let stream = self.streams.get_mut(&id).expect("the caller has found the stream");
+        let count = stream.max.min(stream.window.saturating_sub(stream.in_flight));
+        let notices = stream.notifier.as_mut().and_then(Notifier::take_unsent);
+        if count == 0 && notices.is_none() {
+            return stream.set_state(StreamState::Starved, deps.ctx.rt.now);
+        }
+        stream.set_state(StreamState::Reading, deps.ctx.rt.now);
+        stream.reassigned = false;
+        let StreamProgress { key, positions, member } = stream.progress.as_ref().expect("it has started");
+        let (topic, group) = ((stream.topic.clone(), key.topic), Some(key.group.clone()));
+        let limits = ReadLimits { count, frame_bytes: stream.frame_bytes };
+        let purpose = ReadPurpose::Stream { member: member.clone() };
+        let mut read =
+            Read::new(topic, group, positions.clone(), deps.reader.next_rotation(), limits, purpose);
+        if let Some(notifier) = &stream.notifier {
+            read.enable_notices(notifier.ticket);
+        }
+        match notices {
+            Some(_) => self.push(deps, members, id, read, notices),
+            None => deps.reader.continue_read(deps.ctx, deps.writer, id, read),
+        }
+    }
+
+    /// Pushes the collected records, or waits if there are none.
+    pub(super) fn finish_stream_read(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        id: RequestId,
+        read: Read,
+    ) {
+        let Some(stream) = self.streams.get(&id) else { return };
+        let reason = match read.failed() {
+            _ if !read.is_empty() && stream.is_denied(deps.ctx) => Reason::PermissionDenied,
+            // The assignment changed during the read, so these records may now belong to another member.
+            _ if stream.reassigned => return self.continue_stream(deps, members, id),
+            _ if read.has_news() => return self.push(deps, members, id, read, None),
+            None if stream
+                .notifier
+                .as_ref()
+                .is_some_and(|notifier| notifier.owes_end(deps.writer, &read)) =>
+            {
+                let notices = Notices { at_end: true, ..Notices::default() };
+                return self.push(deps, members, id, read, Some(notices));
+            }
+            // Keep waiting if a replica is merely unreachable.
+            None | Some(Reason::Unavailable) if deps.reader.has_poll_capacity() => {
+                return deps.reader.park(deps.ctx, deps.writer, id, read, None);
+            }
+            None | Some(Reason::Unavailable) => Reason::Overloaded,
+            Some(Reason::DataLoss) => Reason::DataLoss,
+            Some(_) => Reason::Storage,
+        };
+        self.end_stream(deps, members, id, reason);
+    }
+
+    /// Reads the next records once the previous push has been written to the socket.
+    pub(super) fn on_push_written(&mut self, deps: &mut Deps<'_>, members: &mut Members, id: RequestId) {
+        if self.streams.get(&id).is_some_and(|stream| stream.state == StreamState::Pushing) {
+            self.continue_stream(deps, members, id);
+        }
+    }
+
+    /// Closes a stream at the client's request. The end-of-stream message precedes the reply.
+    pub(super) fn close_stream(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        id: RequestId,
+        number: u64,
+    ) -> Result<(), Reason> {
+        let stream = RequestId { number, ..id };
+        if !self.streams.contains_key(&stream) {
+            return Err(Reason::NoSuchStream);
+        }
+        self.end_stream(deps, members, stream, Reason::StreamClosed);
+        deps.ctx.reply(id, Reply::DONE);
+        Ok(())
+    }
+
+    /// Applies a rebalance to a group's streams. Retained ranges keep their positions, and new ones start at
+    /// the committed positions.
+    pub(super) fn reassign_streams(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        commits: &mut Committer,
+        key: &GroupKey,
+    ) {
+        for id in self.ids_of(key).collect::<Vec<_>>() {
+            let stream = self.streams.get_mut(&id).expect("the index lists open streams");
+            let Some(StreamProgress { positions, member: Some(old), .. }) = &mut stream.progress else {
+                continue;
+            };
+            let share = members.member_assignment(deps.ctx, key, &old.member);
+            let is_reset = is_fenced(old.generation, share.standing.reset_after);
+            if is_reset {
+                members.local.attach(key, &old.member, id.connection);
+            }
+            // Keep the progress of a waiting read, which may have skipped records.
+            let (parked, positions) = (deps.reader.unpark_stream(id), std::mem::take(positions));
+            let kept = if is_reset { &[] } else { parked.as_ref().map_or(&positions[..], Read::positions) };
+            match (assign(deps, stream, key.clone(), Some(&share), kept, is_reset), stream.state) {
+                (Err(reason), _) => self.end_stream(deps, members, id, reason),
+                (_, StreamState::Pushing) => {}
+                (_, StreamState::Reading) if parked.is_none() => stream.reassigned = true,
+                _ => self.continue_stream(deps, members, id),
+            }
+            self.recommit_stream(deps, members, commits, id);
+        }
+    }
+
+    /// Ends the streams of a deleted topic.
+    pub(super) fn end_streams_of(&mut self, deps: &mut Deps<'_>, members: &mut Members, topic: TopicId) {
+        let of_topic = self.iter_from(first_key(topic)).take_while(|(key, _)| key.topic == topic);
+        let ids: BTreeSet<RequestId> = of_topic.map(|(_, id)| *id).collect();
+        for id in ids {
+            self.end_stream(deps, members, id, Reason::NoSuchTopic);
+        }
+    }
+
+    pub(super) fn end_denied_streams(&mut self, deps: &mut Deps<'_>, members: &mut Members) {
+        self.end_where(deps, members, Reason::PermissionDenied, Stream::is_denied);
+    }
+
+    pub(super) fn end_all_streams(&mut self, deps: &mut Deps<'_>, members: &mut Members) {
+        self.end_where(deps, members, Reason::Unavailable, |_, _| true);
+    }
+
+    pub(super) fn end_stream(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        id: RequestId,
+        reason: Reason,
+    ) {
+        // The stream may have been closed while waiting for its assignment.
+        if self.streams.contains_key(&id) {
+            self.drop_stream(deps, members, id);
+            deps.ctx.rt.out.push(Action::StreamEnded { stream: id, reason });
+        }
+    }
+
+    /// Drops a closed connection's streams. Their members leave unless they have other streams or long polls.
+    pub(super) fn drop_streams_of(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        connection: ConnectionId,
+    ) {
+        for id in self.of_connection(connection).collect::<Vec<_>>() {
+            self.drop_stream(deps, members, id);
+        }
+    }
+
+    fn drop_stream(&mut self, deps: &mut Deps<'_>, members: &mut Members, id: RequestId) {
+        deps.reader.cancel_stream(id);
+        let stream = self.streams.remove(&id).expect("the caller has found the stream");
+        if let Some(progress) = &stream.progress {
+            self.by_group.remove(&(progress.key.clone(), id));
+        }
+        let Stream { progress, topic, member: Some(member), group, .. } = stream else { return };
+        // A member that is still waiting for its assignment has already joined.
+        let Some(topic) =
+            progress.as_ref().map(|progress| progress.key.topic).or_else(|| deps.ctx.meta.topic(&topic))
+        else {
+            return;
+        };
+        let key = GroupKey { topic, group };
+        if progress.is_some() {
+            members.end_member_wait(deps.ctx, &key, &member);
+        }
+        // When this node restarts, the member keeps its ranges while it reconnects to another one.
+        if !deps.ctx.rt.is_shutting_down() {
+            members.leave_unless_waiting(deps.ctx, &key, &member);
+        }
+    }
+
+    /// Ends the streams of members that have gone silent, or that hold up a hand-over.
+    pub(super) fn end_silent_streams(&mut self, deps: &mut Deps<'_>, members: &mut Members) {
+        self.end_where(deps, members, Reason::NotOwner, |stream, ctx| {
+            stream.member.is_some()
+                && stream.notifier.as_ref().is_some_and(|notifier| notifier.is_overdue(ctx))
+        });
+    }
+
+    fn end_where(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        reason: Reason,
+        must_end: impl Fn(&Stream, &Context) -> bool,
+    ) {
+        let ids = self.streams.iter().filter(|(_, stream)| must_end(stream, deps.ctx)).map(|(id, _)| *id);
+        for id in ids.collect::<Vec<_>>() {
+            self.end_stream(deps, members, id, reason);
+        }
+    }
+
+    /// Pushes what `read` has found, or else `notices` with its cursor.
+    fn push(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        id: RequestId,
+        read: Read,
+        notices: Option<Notices>,
+    ) {
+        let Some((mut fetched, positions)) = read.into_fetched() else {
+            return self.end_stream(deps, members, id, Reason::InternalError);
+        };
+        let stream = self.streams.get_mut(&id).expect("the caller has found the stream");
+        stream.set_state(StreamState::Pushing, deps.ctx.rt.now);
+        let progress = stream.progress.as_mut().expect("it has started");
+        progress.positions = positions;
+        if let Some(notices) = notices {
+            fetched.notices = notices;
+        } else {
+            stream.in_flight = stream.in_flight.saturating_add(fetched.count);
+            stream.pushed_at = Some(deps.ctx.rt.now);
+            if let Some(member) = &progress.member {
+                stream.ack_state = AckState::Awaiting(fetched.cursor.clone(), member.generation);
+                members.record_member_delivery(deps.ctx, &progress.key, &member.member, &progress.positions);
+            }
+        }
+        if let Some(notifier) = &mut stream.notifier {
+            notifier.knows_end = fetched.notices.at_end;
+        }
+        deps.ctx.rt.out.push(Action::Push { stream: id, fetched });
+    }
+}
+
+fn open_stream(
+    ctx: &mut Context,
+    slots: &mut ConsumerSlots,
+    session: &Session,
+    Subscribe { consumer, window, max, notices }: Subscribe,
+    bytes_max: usize,
+) -> Result<Stream, Reason> {
+    let name = consumer.topic.clone().unwrap_or_default();
+    let group =
+        authorize_consumer(ctx, session, &name, consumer.group.as_deref(), consumer.member.as_deref())?;
+    let member = consumer.member.as_ref().map(|member| MemberName::new(member));
+    let member = member.transpose().map_err(|_| Reason::InvalidGroup)?;
+    let slot = slots.take(&session.user, ctx.rt.now).ok_or(Reason::Overloaded)?;
+    if is_cut_off_from_topic(ctx, &name) {
+        return Err(Reason::Unavailable);
+    }
+    let topic = Bytes::copy_from_slice(valid_name_or_empty(&name));
+    let effective = |requested: u32, default: u32, limit: u32| match requested {
+        0 => default,
+        requested => requested.min(limit),
+    };
+    Ok(Stream {
+        session: session.clone(),
+        topic,
+        group,
+        member,
+        window: effective(window, limits::STREAM_WINDOW_DEFAULT, limits::STREAM_WINDOW_MAX),
+        max: effective(max, limits::FETCH_RECORDS_DEFAULT, limits::FETCH_RECORDS_MAX),
+        frame_bytes: bytes_max.min(ctx.rt.config.frame_bytes_max),
+        in_flight: 0,
+        progress: None,
+        state: StreamState::Reading,
+        since: ctx.rt.now,
+        pushed_at: None,
+        reassigned: false,
+        ack_state: AckState::Idle,
+        notifier: notices.then(|| Notifier::new(ctx.rt.now)),
+        _slot: slot,
+    })
+}
+
+/// Moves a stream to a member's `share`, or to the whole topic. It prefers `kept` to the committed positions.
+fn assign(
+    deps: &mut Deps<'_>,
+    stream: &mut Stream,
+    key: GroupKey,
+    share: Option<&MemberAssignment>,
+    kept: &[SpanPosition],
+    is_reset: bool,
+) -> Result<(), Reason> {
+    let (topic, all) = (key.topic, deps.ctx.meta.state_for(key.topic).full_span_of(key.topic));
+    let spans = share.map_or(all.as_slice(), |share| &share.spans);
+    let mut start = deps.ctx.meta.committed_positions(&key.group, topic);
+    if stream.notifier.is_some() {
+        start = positions::resolve(&start, &earliest_positions(deps.ctx, topic), spans);
+    }
+    let member = share.map(|share| share.cursor.clone());
+    stream.progress =
+        Some(StreamProgress { key, positions: positions::resolve(kept, &start, spans), member });
+    let Some(notifier) = &mut stream.notifier else { return Ok(()) };
+    notifier.ticket = deps.reader.next_ticket();
+    notifier.note_assignment(deps.ctx, topic, share, is_reset)
+}
+
+/// Maps invalid topic names to the empty name, which no topic can have.
+fn valid_name_or_empty(name: &[u8]) -> &[u8] {
+    if TopicName::new(name).is_ok() { name } else { b"" }
+}

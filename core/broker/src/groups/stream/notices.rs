@@ -1,0 +1,82 @@
+//! Tells a stream's client what has changed for it, in pushes that have no records and need no credit.
+
+use types::{Generation, Instant, RangeId, TopicId};
+use wire::Reason;
+use wire::response::{Assignment, Notices};
+
+use crate::context::Context;
+use crate::groups::members::MemberAssignment;
+use crate::read::state::Read;
+use crate::write::Writer;
+
+/// What the client of one stream knows.
+#[derive(Debug, Default)]
+pub(super) struct Notifier {
+    /// When the client last sent an acknowledgement.
+    pub(super) heard_at: Instant,
+    /// Whether the end was reported after the last records.
+    pub(super) knows_end: bool,
+    /// The freshness ticket of the current assignment. The end includes all records acknowledged before it.
+    pub(super) ticket: u64,
+    assignment: Option<Assignment>,
+    unsent: Option<Notices>,
+    /// Since when a hand-over has been waiting for this member.
+    awaited_since: Option<Instant>,
+}
+
+impl Notifier {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { heard_at: now, ..Self::default() }
+    }
+
+    pub(super) fn take_unsent(&mut self) -> Option<Notices> {
+        self.unsent.take()
+    }
+
+    /// Queues a notice if the assignment has changed or the group was reset. Fails if the assignment has
+    /// expired, because this node cannot reach the coordinator.
+    pub(super) fn note_assignment(
+        &mut self,
+        ctx: &Context,
+        topic: TopicId,
+        share: Option<&MemberAssignment>,
+        reset: bool,
+    ) -> Result<(), Reason> {
+        if share.is_some_and(|share| share.cursor.generation == Generation(0)) {
+            return Err(Reason::NotOwner);
+        }
+        let ranges = ctx.meta.state_for(topic).leaf_ranges_of(topic).count();
+        let is_awaited = share.is_some_and(|share| share.standing.must_release);
+        let assignment = share.map(|share| Assignment {
+            ranges: share.ranges.iter().map(|range| range.0).collect(),
+            pending: share.standing.pending,
+            members: share.standing.members,
+            topic_ranges: u32::try_from(ranges).unwrap_or(u32::MAX),
+        });
+        self.awaited_since = is_awaited.then(|| self.awaited_since.unwrap_or(ctx.rt.now));
+        if reset || self.assignment != assignment {
+            let unsent = self.unsent.get_or_insert_default();
+            unsent.reset |= reset;
+            unsent.assignment.clone_from(&assignment);
+            (self.assignment, self.knows_end) = (assignment, false);
+        }
+        Ok(())
+    }
+
+    /// Whether a read that found nothing has reached an end that the client does not know of.
+    pub(super) fn owes_end(&self, writer: &Writer, read: &Read) -> bool {
+        let mut ranges = read.positions().iter().map(|at| RangeId { topic: read.id, seq: at.range });
+        !self.knows_end
+            && self.assignment.as_ref().is_none_or(|assignment| assignment.pending == 0)
+            && ranges.all(|range| writer.unpublished(range).is_none())
+    }
+
+    /// Whether the member has sent no heartbeat for the session timeout, or a hand-over is about to give up
+    /// on it. Its client must discard what it has read ahead before the new owner starts.
+    pub(super) fn is_overdue(&self, ctx: &Context) -> bool {
+        let (now, timeout) = (ctx.rt.now, ctx.rt.config.group_session_timeout);
+        // The margin is two intervals of this check.
+        let limit = ctx.rt.config.group_hand_over_timeout.saturating_sub(timeout / 5);
+        now.since(self.heard_at) > timeout || self.awaited_since.is_some_and(|since| now.since(since) > limit)
+    }
+}

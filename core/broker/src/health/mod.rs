@@ -1,0 +1,296 @@
+//! Takes nodes that are connected but make no progress out of service.
+//!
+//! Every core sends its peers a heartbeat. A node whose storage has failed or hangs says so there and
+//! *withdraws*. A stuck core can say nothing, so its peers notice the silence. In both cases this module
+//! reports the connection as down to the rest of the node. The usual elections, fencing, failover and
+//! placement then apply, and a false alarm cannot lose data. The connection stays open for heartbeats.
+//!
+//! Time is counted in ticks, so that a paused or starved process blames neither its disk nor its peers.
+
+mod volumes;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peer::Message;
+use peer::message::Heartbeat;
+use storage::disk::{Completion, ErrorKind};
+use types::NodeId;
+
+use self::volumes::Volumes;
+use crate::api::action::{Action, LogEvent};
+use crate::api::config::Config;
+use crate::api::event::{PeerEvent, Volume};
+use crate::api::health_log::HealthLogEvent;
+use crate::context::Context;
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::Timer;
+
+const TICK: Duration = Duration::from_millis(250);
+/// How long a peer may be silent, or one disk job may remain the oldest.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+const STALL_TICKS: u32 = (STALL_TIMEOUT.as_millis() / TICK.as_millis()) as u32;
+const HEARTBEAT_TICKS: u64 = 4;
+/// A fault is announced this long before the node withdraws, in time to hear that the others have it too.
+const WITHDRAW_TICKS: u64 = 2;
+/// How long a fault must be gone, so that a disk that completes a job now and then does not flap.
+const RECOVERY_TICKS: u64 = 8;
+/// Starts the fault of a node that has stopped applying the metadata.
+pub(crate) const LEFT_BEHIND: &str = "its release does not support machine version";
+
+/// The progress of this node and its peers.
+#[derive(Debug)]
+pub(crate) struct Health {
+    node: NodeId,
+    volumes: Volumes,
+    /// What this node tells its peers.
+    local: Heartbeat,
+    /// Connected and recently connected peers. A stuck core must not escape by reconnecting.
+    peers: BTreeMap<NodeId, Peer>,
+    ticks: u64,
+    /// The first and the latest tick that saw the current fault.
+    fault_ticks: Option<(u64, u64)>,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// The tick in which the connection closed.
+    closed_at: Option<u64>,
+    /// Whether the rest of the node was last told that the peer is up.
+    is_up: bool,
+    was_excluded: bool,
+    /// The peer runs an older build, so its silence means nothing.
+    lacks_heartbeats: bool,
+    silent_ticks: u32,
+    heartbeat: Heartbeat,
+}
+
+impl Peer {
+    fn is_excluded(&self) -> bool {
+        self.heartbeat.withdrawn || self.silent_ticks >= STALL_TICKS
+    }
+
+    /// Returns the event for the rest of the node if the peer has left or entered service.
+    fn update_service(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        is_local_withdrawn: bool,
+    ) -> Option<PeerEvent> {
+        if self.closed_at.is_none() && self.heartbeat.full {
+            ctx.rt.space.full_peers.insert(node);
+        } else {
+            ctx.rt.space.full_peers.remove(&node);
+        }
+        let is_excluded = self.is_excluded();
+        let is_up = self.closed_at.is_none() && !is_excluded && !is_local_withdrawn;
+        let was_up = std::mem::replace(&mut self.is_up, is_up);
+        if std::mem::replace(&mut self.was_excluded, is_excluded) != is_excluded {
+            let reason = self.heartbeat.fault.clone().unwrap_or_else(silence);
+            let name = ctx
+                .meta
+                .cluster()
+                .node(node)
+                .map_or_else(|| node.to_string(), |entry| entry.name.as_str().to_owned());
+            ctx.rt.liveness.set_excluded(node, is_excluded.then_some(ctx.rt.now));
+            ctx.log(LogEvent::Health(if is_excluded {
+                HealthLogEvent::PeerExcluded { name, reason }
+            } else {
+                HealthLogEvent::PeerReturned { name }
+            }));
+        }
+        (was_up != is_up).then_some(if is_up { PeerEvent::Up } else { PeerEvent::Down })
+    }
+}
+
+impl Health {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            node: config.node,
+            volumes: Volumes::default(),
+            local: Heartbeat::default(),
+            peers: BTreeMap::new(),
+            ticks: 0,
+            fault_ticks: None,
+        }
+    }
+
+    pub(crate) fn volumes_mut(&mut self) -> &mut Volumes {
+        &mut self.volumes
+    }
+
+    pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        match event {
+            InternalEvent::Started => ctx.rt.timers.set(Timer::Health, ctx.rt.now),
+            // Announce it ahead of the replies that report the failed write. Only the next tick retracts
+            // that, which bounds the messages when some writes still fit.
+            InternalEvent::LogVolumeFull if !self.local.full => {
+                self.local.full = true;
+                self.send_heartbeats(ctx);
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn on_disk_completed(&mut self, ctx: &mut Context, volume: Volume, completion: &Completion) {
+        self.volumes.on_completed(volume, completion.job);
+        if let (Volume::Raft, Err(error)) = (volume, &completion.result)
+            && matches!(error.kind, ErrorKind::Full | ErrorKind::Io | ErrorKind::ReadOnly)
+        {
+            ctx.rt.space.was_raft_volume_full = error.kind == ErrorKind::Full;
+        }
+    }
+
+    /// Whether the peer has withdrawn or fallen silent.
+    pub(crate) fn is_excluded(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(Peer::is_excluded)
+    }
+
+    /// The latest heartbeat of a connected peer.
+    pub(crate) fn heartbeat(&self, node: NodeId) -> Option<&Heartbeat> {
+        self.peers.get(&node).filter(|peer| peer.closed_at.is_none()).map(|peer| &peer.heartbeat)
+    }
+
+    fn connected(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
+        self.peers.iter().filter(|(_, peer)| peer.closed_at.is_none())
+    }
+
+    /// Whether this node has left its work to the others, so that its clients must move to them.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.local.withdrawn
+    }
+
+    /// Whether a disk job on `volume` is stuck.
+    pub(crate) fn is_volume_hung(&self, volume: Volume) -> bool {
+        self.volumes.is_hung(volume)
+    }
+
+    /// Returns what the rest of the node learns from a peer event, in order. Nothing passes while the peer or
+    /// this node is out of service.
+    pub(crate) fn screen_peer_event(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        event: PeerEvent,
+    ) -> [Option<PeerEvent>; 2] {
+        if matches!(event, PeerEvent::Up) {
+            self.peers.entry(node).or_default();
+            ctx.rt.out.push(self.heartbeat_to(node));
+        }
+        let Some(peer) = self.peers.get_mut(&node) else { return [None, Some(event)] };
+        let withdrawn = self.local.withdrawn;
+        let is_dropped = match event {
+            PeerEvent::Up => {
+                (peer.closed_at, peer.is_up) = (None, false);
+                return [peer.update_service(ctx, node, withdrawn), None];
+            }
+            PeerEvent::Down => {
+                (peer.closed_at, peer.is_up) = (Some(self.ticks), false);
+                ctx.rt.space.full_peers.remove(&node);
+                return [None, Some(event)];
+            }
+            PeerEvent::Message(Message::Heartbeat(heartbeat)) => {
+                (peer.heartbeat, peer.silent_ticks, peer.lacks_heartbeats) = (heartbeat, 0, false);
+                return [peer.update_service(ctx, node, withdrawn), None];
+            }
+            PeerEvent::RpcFailed { .. } | PeerEvent::StatusChanged { .. } => return [None, Some(event)],
+            PeerEvent::Message(_) => withdrawn || peer.heartbeat.withdrawn,
+            // A returning peer's requests can overtake its heartbeat.
+            PeerEvent::Request { .. } => withdrawn,
+            PeerEvent::Response { .. } => false,
+        };
+        let was_silent = std::mem::take(&mut peer.silent_ticks) >= STALL_TICKS;
+        let change = if was_silent { peer.update_service(ctx, node, withdrawn) } else { None };
+        [change, (!is_dropped).then_some(event)]
+    }
+
+    pub(crate) fn on_peer_without_heartbeats(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+    ) -> Option<PeerEvent> {
+        let peer = self.peers.get_mut(&node)?;
+        (peer.heartbeat, peer.silent_ticks, peer.lacks_heartbeats) = (Heartbeat::default(), 0, true);
+        peer.update_service(ctx, node, self.local.withdrawn)
+    }
+
+    /// Judges this node and its peers, and sends the heartbeats that are due. Returns the peers' changes.
+    pub(crate) fn on_timer(&mut self, ctx: &mut Context) -> Vec<(NodeId, PeerEvent)> {
+        ctx.rt.after(TICK, Timer::Health);
+        self.ticks += 1;
+        self.volumes.tick();
+        ctx.rt.space.was_cluster_full = ctx.meta.is_cluster_full(&ctx.rt);
+        let (local, ticks) = (self.next_heartbeat(ctx), self.ticks);
+        if local.withdrawn != self.is_withdrawn() {
+            let reason = local.fault.clone().filter(|_| local.withdrawn);
+            let event = reason.map_or(HealthLogEvent::Returned, |reason| HealthLogEvent::Withdrew { reason });
+            ctx.log(LogEvent::Health(event));
+        }
+        if std::mem::replace(&mut self.local, local) != self.local || ticks.is_multiple_of(HEARTBEAT_TICKS) {
+            self.send_heartbeats(ctx);
+        }
+        self.peers.retain(|_, peer| {
+            let is_expected = peer.closed_at.is_none() && !peer.lacks_heartbeats;
+            peer.silent_ticks = peer.silent_ticks.saturating_add(is_expected.into());
+            peer.closed_at.is_none_or(|at| ticks - at < u64::from(STALL_TICKS))
+        });
+        let (peers, withdrawn) = (self.peers.iter_mut(), self.local.withdrawn);
+        peers.filter_map(|(node, peer)| Some((*node, peer.update_service(ctx, *node, withdrawn)?))).collect()
+    }
+
+    fn send_heartbeats(&self, ctx: &mut Context) {
+        ctx.rt.out.extend(self.connected().map(|(to, _)| self.heartbeat_to(*to)));
+    }
+
+    fn heartbeat_to(&self, to: NodeId) -> Action {
+        Action::Send { to, message: Message::Heartbeat(self.local.clone()) }
+    }
+
+    fn next_heartbeat(&mut self, ctx: &Context) -> Heartbeat {
+        let healthy = Heartbeat {
+            full: ctx.meta.is_full(&ctx.rt, self.node),
+            leaderless: !ctx.meta.has_cluster_leader(),
+            ..Heartbeat::default()
+        };
+        if let Some(version) = ctx.meta.left_behind() {
+            let fault = format!("{LEFT_BEHIND} {}", version.0);
+            return Heartbeat { withdrawn: true, fault: Some(fault), ..healthy };
+        }
+        let raft_log_failed = ctx.meta.has_log_failed();
+        let [log_dir, raft_dir] = &ctx.rt.config.directories;
+        let stopped = || format!("the Raft log in {raft_dir} stopped after a failed write");
+        let raft = self.volumes.fault(Volume::Raft, raft_dir).or_else(|| raft_log_failed.then(stopped));
+        let faults: Vec<String> = self.volumes.fault(Volume::Log, log_dir).into_iter().chain(raft).collect();
+        let (now, mut fault) = (self.ticks, self.local.fault.clone());
+        if !faults.is_empty() {
+            self.fault_ticks = Some((self.fault_ticks.map_or(now, |(first, _)| first), now));
+            fault = Some(faults.join("; ").chars().take(Heartbeat::FAULT_BYTES_MAX / 4).collect());
+        }
+        self.fault_ticks.take_if(|(_, latest)| now - *latest >= RECOVERY_TICKS);
+        let Some((first, _)) = self.fault_ticks else { return healthy };
+        let withdrawn = now - first >= WITHDRAW_TICKS && self.can_others_take_over(ctx);
+        Heartbeat { withdrawn, raft_log_failed, fault, ..healthy }
+    }
+
+    /// Withdrawing helps only if enough nodes remain. Otherwise, for example when every Raft volume is full,
+    /// it would only end the reads and appends that still work.
+    fn can_others_take_over(&self, ctx: &Context) -> bool {
+        // A node that is still recovering does not know the registered nodes.
+        let nodes = ctx.meta.cluster().nodes().count().max(self.connected().count() + 1);
+        let sick = 1 + self.connected().filter(|(_, peer)| peer.heartbeat.fault.is_some()).count();
+        nodes - sick >= sick.max(2)
+    }
+
+    /// The storage fault that `node` reports, if it is this node or a connected one.
+    pub(crate) fn fault_of(&self, node: NodeId) -> Option<&str> {
+        self.heartbeat_of(node)?.fault.as_deref()
+    }
+
+    pub(crate) fn heartbeat_of(&self, node: NodeId) -> Option<&Heartbeat> {
+        if node == self.node { Some(&self.local) } else { self.heartbeat(node) }
+    }
+}
+
+pub(crate) fn silence() -> String {
+    format!("the node is connected, but its core has sent nothing for over {} s", STALL_TIMEOUT.as_secs())
+}

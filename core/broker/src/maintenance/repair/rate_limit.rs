@@ -1,0 +1,32 @@
+//! The limit on the rate at which repairs and patches read.
+
+use std::time::Duration;
+
+use types::Instant;
+
+use crate::context::Context;
+use crate::runtime::tags::maintenance::RepairTimer;
+
+#[derive(Debug, Default)]
+pub(super) struct RateLimit {
+    next_read: Instant,
+}
+
+impl RateLimit {
+    /// Whether a read may start now. If not, sets the timer for when it may.
+    pub(super) fn admits(&self, ctx: &mut Context) -> bool {
+        if self.next_read > ctx.rt.now {
+            ctx.rt.timers.set(RepairTimer::Read, self.next_read);
+        }
+        self.next_read <= ctx.rt.now
+    }
+
+    pub(super) fn charge(&mut self, ctx: &Context, bytes: u64) {
+        let rate = ctx.rt.config.repair_bytes_per_second.max(1);
+        self.pause(ctx.rt.now, Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate));
+    }
+
+    pub(super) fn pause(&mut self, now: Instant, pause: Duration) {
+        self.next_read = self.next_read.max(now).plus(pause);
+    }
+}

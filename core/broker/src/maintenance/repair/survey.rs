@@ -1,0 +1,123 @@
+//! Scans all sealed segments for repair and balancing work.
+//!
+//! The scan runs in small steps, because a cluster can have millions of segments and appends wait while the
+//! core thread is busy.
+//!
+//! ```text
+//! Measuring ─▶ Planning ─▶ Collecting ─▶ repair queue
+//! └──── all vnodes ───┘    └ vnodes led by this node
+//! ```
+//!
+//! The metadata can change between steps. The next pass finds anything missed, and a false positive only
+//! causes a check: the repair job decides from the replicas' replies and the metadata at that time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use metadata::vnode::Segment;
+use placement::rank::Item;
+use types::{SegmentId, VnodeId};
+
+use super::REPAIR_QUEUE_MAX;
+use super::balance::{NodeLoads, Plan};
+use super::queue::RepairQueue;
+use crate::context::Context;
+use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
+use crate::runtime::tags::maintenance::RepairTimer;
+
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    stage: Option<Stage>,
+    scan: Scan<(VnodeId, SegmentId)>,
+    /// The last segment that the previous scan could queue.
+    last_queued: Option<SegmentId>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Measuring(NodeLoads),
+    Planning(Plan),
+    /// Segments to check. The flag marks those that the previous scan already reached, which sort last.
+    Collecting(BTreeSet<(bool, SegmentId)>),
+}
+
+impl Survey {
+    /// Does nothing while the previous survey is unfinished.
+    pub(super) fn start(&mut self, ctx: &mut Context, queue: &mut RepairQueue) {
+        if self.stage.is_none() {
+            queue.schedule_rechecks();
+            queue.set_moves(BTreeMap::new());
+            self.stage = NodeLoads::new(ctx).map(Stage::Measuring).or_else(|| collecting(queue));
+            self.step(ctx, queue);
+        }
+    }
+
+    pub(super) fn step(&mut self, ctx: &mut Context, queue: &mut RepairQueue) {
+        let mut budget = ctx.rt.config.scan_batch_max;
+        while let Some(mut stage) = self.stage.take() {
+            if !self.visit(ctx, queue, &mut stage, &mut budget) {
+                self.stage = Some(stage);
+                return ctx.rt.after(STEP_PAUSE, RepairTimer::Survey);
+            }
+            match stage {
+                Stage::Measuring(loads) => self.stage = Some(Stage::Planning(loads.into_plan(ctx))),
+                Stage::Planning(plan) => {
+                    queue.set_moves(plan.moves);
+                    self.stage = collecting(queue);
+                }
+                Stage::Collecting(candidates) => {
+                    self.last_queued = candidates.last().map(|(_, id)| *id);
+                    queue.extend(ctx, candidates.into_iter().map(|(_, id)| id));
+                }
+            }
+        }
+    }
+
+    /// Returns whether the stage has finished.
+    fn visit(&mut self, ctx: &Context, queue: &RepairQueue, stage: &mut Stage, budget: &mut usize) -> bool {
+        let (meta, view) = (&ctx.meta, ctx.meta.node_view(&ctx.rt));
+        let mut rules_by_topic = BTreeMap::new();
+        let mut needs_check = |id: SegmentId, entry: &Segment| {
+            let (topic, set) = (id.range.topic, &entry.replicas);
+            let (rules, rf) = rules_by_topic.entry(topic).or_insert_with(|| {
+                let rules = meta.segment_rules(topic);
+                let allowed = view.eligible.iter().filter(|node| rules.allows(**node)).count();
+                (rules, meta.replication_factor(topic).min(allowed))
+            });
+            let staying = set.iter().filter(|node| view.keeps(**node)).count();
+            let is_under_replicated = staying < set.len() || staying < *rf;
+            let policy = meta.policy_of(topic);
+            let is_misplaced = || {
+                policy.placement.replicas.value().is_some_and(|count| set.len() > usize::from(*count))
+                    || policy.has_constraints()
+                        && rules.improve(Item::Segment(id), set, &view.eligible).is_some()
+            };
+            !entry.is_active() && (is_under_replicated || !queue.is_healthy(id) || is_misplaced())
+        };
+        let led_only = matches!(stage, Stage::Collecting(_));
+        let include = |vnode| !led_only || meta.is_ready_leader(vnode);
+        let segments = |after| meta.segments_after(after, include);
+        self.scan.step(budget, segments, |(vnode, id), entry| {
+            match stage {
+                Stage::Measuring(loads) => loads.add(entry),
+                Stage::Planning(plan) if plan.is_complete() => return Visit::Finish,
+                Stage::Planning(plan) => plan.offer(ctx, id, entry),
+                // A migrating topic may appear in two vnodes.
+                Stage::Collecting(candidates)
+                    if needs_check(id, entry) && meta.owner_of(id.range.topic) == Some(vnode) =>
+                {
+                    candidates.insert((Some(id) <= self.last_queued, id));
+                    if candidates.len() > REPAIR_QUEUE_MAX {
+                        candidates.pop_last();
+                    }
+                }
+                Stage::Collecting(_) => {}
+            }
+            Visit::Cost(1)
+        })
+    }
+}
+
+/// Skips collection while the repair queue is not empty.
+fn collecting(queue: &RepairQueue) -> Option<Stage> {
+    (!queue.has_waiting()).then(|| Stage::Collecting(BTreeSet::new()))
+}

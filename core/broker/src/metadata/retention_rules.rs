@@ -1,0 +1,102 @@
+//! Turns policies and settings into a topic's retention limits.
+
+use std::time::Duration;
+
+use metadata::cluster::{Cluster, Policy, Setting};
+use metadata::vnode::Topic;
+use types::TopicId;
+
+use super::Metadata;
+use crate::api::config::Config;
+use crate::api::maintenance_config::RetentionConfig;
+
+/// A segment is sealed when it has used this fraction of its topic's age limit or size budget.
+const ROLL_DIVISOR: u64 = 4;
+/// The limit for consumed records is often zero, so it seals segments no more often than this.
+const READ_ROLL_MS_MIN: u64 = 60_000;
+
+/// The budgets that apply to a topic, in bytes of sealed segments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Limits {
+    pub(crate) topic: Option<u64>,
+    pub(crate) node: Option<u64>,
+}
+
+/// The effective retention limits of one topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Bounds {
+    /// Age limit in milliseconds for segments that some group has not consumed, or if there are no groups.
+    pub(crate) age_max: Option<u64>,
+    /// Age limit for segments that every group has consumed. Never above `age_max`.
+    pub(crate) read_age_max: Option<u64>,
+    pub(crate) bytes_max: Option<u64>,
+    pub(crate) budgets: Limits,
+}
+
+/// Resolves a topic's limits from its policy and the defaults, or uses the fallback if the policy is
+/// undefined.
+pub(crate) fn bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topic) -> Bounds {
+    match topic.policy.as_ref().map(|name| cluster.policy(name.as_str())) {
+        None => policy_bounds(defaults, Policy::inherit()),
+        Some(Some(policy)) => policy_bounds(defaults, policy),
+        Some(None) => {
+            let age_max = defaults.unresolved_age_ms_max;
+            Bounds { age_max, read_age_max: age_max, ..Bounds::NONE }
+        }
+    }
+}
+
+/// Applies a policy on top of the defaults.
+pub(crate) fn policy_bounds(defaults: &RetentionConfig, policy: &Policy) -> Bounds {
+    let age_max = policy.age_ms_max.or(defaults.age_ms_max);
+    let (read, unread) = (policy.read_age_ms_max.or(None), policy.unread_age_ms_max.or(None));
+    Bounds {
+        // The limit for unconsumed segments, if set, replaces the general one.
+        age_max: unread.or(age_max),
+        read_age_max: [read, unread, age_max].into_iter().flatten().min(),
+        bytes_max: policy.bytes_max.or(defaults.bytes_max),
+        budgets: Limits {
+            topic: policy.topic_bytes_max.or(defaults.topic_bytes_max),
+            node: defaults
+                .node_bytes_max
+                .filter(|_| ![&policy.bytes_max, &policy.topic_bytes_max].contains(&&Setting::Off)),
+        },
+    }
+}
+
+impl Bounds {
+    pub(crate) const NONE: Self = Self {
+        age_max: None,
+        read_age_max: None,
+        bytes_max: None,
+        budgets: Limits { topic: None, node: None },
+    };
+
+    /// Whether consumer group progress affects what expires.
+    pub(crate) fn depends_on_groups(&self) -> bool {
+        self.age_max != self.read_age_max
+    }
+}
+
+impl Metadata {
+    /// The limits of a topic, or none if it is unknown.
+    pub(crate) fn retention_bounds(&self, config: &Config, topic: TopicId) -> Bounds {
+        let entry = self.state_for(topic).topic(topic);
+        entry.map_or(Bounds::NONE, |entry| bounds(&config.retention, self.cluster(), entry))
+    }
+
+    /// The age and size at which an active segment must be sealed, so that retention can delete its records
+    /// in time. `None` if segments do not roll by age.
+    pub(crate) fn roll_limits(&self, config: &Config, topic: TopicId) -> Option<(Duration, u64)> {
+        let vnode = self.state_for(topic);
+        let bounds = bounds(&config.retention, self.cluster(), vnode.topic(topic)?);
+        let share = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| limit / ROLL_DIVISOR);
+        let age = Duration::from_millis(
+            share(bounds.age_max).min(share(bounds.read_age_max).max(READ_ROLL_MS_MIN)),
+        );
+        let budget = bounds.budgets.topic.into_iter().chain(bounds.budgets.node).min();
+        let bytes = budget
+            .map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
+        Some((config.segment_age?.min(age), bytes))
+    }
+}

@@ -1,0 +1,624 @@
+//! The node: holds the owners, and hands each event, completion and timer to the one that handles it.
+//!
+//! - A step runs to completion. When the following flush returns, every reply that can be produced is in the
+//!   actions.
+//! - Client requests are served only after both data directories are recovered and user seeding has finished
+//!   or failed.
+//! - New metadata is bootstrapped only if the log directory holds no replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peer::Message;
+use storage::store::{self, SegmentStore, Store};
+use types::{Instant, NodeId, TopicId, VnodeId};
+use wire::Reason;
+
+use crate::admin::{self, Admin, RangeOutline};
+use crate::api::action::{Action, Actions, LogEvent, StopReason};
+use crate::api::config::Config;
+use crate::api::event::{CallId, Event, PeerEvent, RequestId, RpcId, Volume};
+use crate::api::health_log::HealthLogEvent;
+use crate::api::reply::Reply;
+use crate::api::request::Request;
+use crate::api::session::{LockedUser, Permissions, Session, UserInfo};
+use crate::api::stats::{Gauges, QuorumStats, TopicStats};
+use crate::api::trace::TraceEvent;
+use crate::auth::{self, Auth};
+use crate::context::Context;
+use crate::control::{self, Control, JoinCheck, Registration};
+use crate::groups::lag::GroupLags;
+use crate::groups::{self, Groups};
+use crate::health::Health;
+use crate::maintenance::{self, Maintenance};
+use crate::metadata::{CLUSTER, group_name};
+use crate::read::Reader;
+use crate::replica;
+use crate::runtime::tags::{Barrier, ClusterProposal, Io, Proposal, Rpc, Timer};
+use crate::runtime::{Completion, InternalEvent, Lifecycle, Phase};
+use crate::write::Writer;
+
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod test_hooks;
+
+const TIMER_DELAY_MIN: Duration = Duration::from_millis(1);
+
+/// One broker node. Drive it with [`step`](Self::step) and [`flush`](Self::flush).
+#[derive(Debug)]
+pub struct Node {
+    // Lowest layer first. Only this module and the tests can name a `Node`.
+    pub(crate) ctx: Context,
+    pub(crate) auth: Auth,
+    pub(crate) writer: Writer,
+    pub(crate) reader: Reader,
+    pub(crate) health: Health,
+    pub(crate) groups: Groups,
+    pub(crate) maintenance: Maintenance,
+    pub(crate) control: Control,
+    pub(crate) admin: Admin,
+    wake_at: Option<Instant>,
+}
+
+/// Borrows the lower owners that a module may call.
+macro_rules! deps {
+    ($node:ident, admin) => {
+        &mut admin::Deps {
+            ctx: &mut $node.ctx,
+            writer: &$node.writer,
+            reader: &mut $node.reader,
+            health: &$node.health,
+            groups: &mut $node.groups,
+            control: &mut $node.control,
+            maintenance: &$node.maintenance,
+        }
+    };
+    ($node:ident, $module:ident) => {
+        &mut $module::Deps { ctx: &mut $node.ctx, writer: &mut $node.writer, reader: &mut $node.reader }
+    };
+}
+
+impl Node {
+    /// Creates a node that keeps its replicas on disk. Recovery begins with [`Event::Start`].
+    pub fn new(config: Config) -> Self {
+        let store = Store::new(config.store.clone());
+        Self::with_store(config, Box::new(store))
+    }
+
+    pub fn with_store(config: Config, store: Box<dyn SegmentStore>) -> Self {
+        Self {
+            auth: Auth::default(),
+            writer: Writer::new(&config),
+            reader: Reader::new(&config),
+            health: Health::new(&config),
+            groups: Groups::new(&config),
+            maintenance: Maintenance::default(),
+            control: Control::new(&config),
+            admin: Admin::new(),
+            wake_at: None,
+            ctx: Context::new(config, store),
+        }
+    }
+
+    /// Processes one event and appends the resulting actions. Timers and batched writes wait for
+    /// [`flush`](Self::flush).
+    pub fn step(&mut self, now: Instant, event: Event, actions: &mut Actions) {
+        self.ctx.rt.now = now;
+        self.ctx.meta.set_now(now);
+        self.run(actions, |node| node.on_event(event));
+    }
+
+    /// Submits the writes batched since the last call to the disk and to peers, then runs any due timers.
+    ///
+    /// The driver calls this after each batch of events, so that the appends in the batch share one fsync.
+    pub fn flush(&mut self, actions: &mut Actions) {
+        self.run(actions, |node| {
+            node.flush_writes();
+            node.run_timers();
+        });
+    }
+
+    fn run(&mut self, actions: &mut Actions, work: impl FnOnce(&mut Self)) {
+        if self.ctx.rt.phase != Phase::Stopped {
+            let earlier = actions.len();
+            std::mem::swap(&mut self.ctx.rt.out, actions);
+            work(self);
+            self.drain();
+            std::mem::swap(&mut self.ctx.rt.out, actions);
+            self.health.volumes_mut().on_actions(&actions[earlier..]);
+        }
+    }
+
+    /// Handles the queue until it is empty. Returns whether it held anything.
+    fn drain(&mut self) -> bool {
+        let mut any = false;
+        while let Some(completion) = self.ctx.rt.next_completion().or_else(|| self.try_start_serving()) {
+            self.on_completion(completion);
+            any = true;
+        }
+        any
+    }
+
+    fn flush_writes(&mut self) {
+        loop {
+            self.writer.flush(&mut self.ctx);
+            self.ctx.replicas.flush(&mut self.ctx.rt, &self.ctx.meta);
+            if !self.drain() {
+                return;
+            }
+        }
+    }
+
+    fn run_timers(&mut self) {
+        let now = self.ctx.rt.now;
+        let due = self.ctx.rt.timers.due(now);
+        if !due.is_empty() {
+            for timer in due {
+                if self.ctx.rt.timers.claim(&timer, now) {
+                    self.on_timer(timer);
+                    self.drain();
+                }
+            }
+            self.flush_writes();
+        }
+        // Move an overdue deadline into the future. Otherwise it could equal the timer that just fired and
+        // never be rearmed.
+        let next = self.ctx.rt.timers.next_deadline().map(|at| at.max(now.plus(TIMER_DELAY_MIN)));
+        if std::mem::replace(&mut self.wake_at, next) != next {
+            self.ctx.rt.out.extend(next.map(Action::WakeAt));
+        }
+    }
+
+    fn on_event(&mut self, event: Event) {
+        let (ctx, observations) = (&mut self.ctx, self.admin.observations_mut());
+        match event {
+            Event::Start => {
+                ctx.emit(InternalEvent::Started);
+                ctx.replicas.start(&mut ctx.rt);
+                ctx.meta.start(&mut ctx.rt);
+            }
+            Event::WallClock(wall) => ctx.rt.wall = wall,
+            Event::Clock(status) => {
+                ctx.rt.clock = Some(status);
+                ctx.emit(InternalEvent::ClockChecked);
+            }
+            Event::Request { id, session, request } => self.on_client_request(id, &session, request),
+            Event::Login { id, login } => auth::login(ctx, id, login),
+            Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),
+            Event::Disconnected(connection) => ctx.emit(InternalEvent::ClientDisconnected(connection)),
+            Event::Disk(volume, completion) => {
+                self.health.on_disk_completed(ctx, volume, &completion);
+                match volume {
+                    Volume::Log => ctx.replicas.on_disk_completion(&mut ctx.rt, completion),
+                    Volume::Raft => ctx.meta.on_disk_completion(&mut ctx.rt, completion),
+                }
+            }
+            Event::VolumeMeasured(volume, space) => observations.on_volume_measured(volume, space),
+            Event::VolumeTested(volume, problem) => self.health.volumes_mut().on_tested(volume, problem),
+            Event::ForeignCluster(address) => observations.on_foreign_cluster(&ctx.rt, address),
+            Event::PeerRelayed(node, is_relayed) => observations.on_peer_relayed(&ctx.rt, node, is_relayed),
+            Event::PeerWithoutHeartbeats(node) => {
+                if let Some(event) = self.health.on_peer_without_heartbeats(ctx, node) {
+                    self.on_peer_event(node, event);
+                }
+            }
+            Event::Peer(node, event) => {
+                for event in self.health.screen_peer_event(ctx, node, event).into_iter().flatten() {
+                    self.on_peer_event(node, event);
+                }
+            }
+            Event::Shutdown => {
+                ctx.replicas.checkpoint_for_shutdown(&mut ctx.rt);
+                ctx.rt.begin_shutdown();
+            }
+            Event::Timer => {}
+        }
+    }
+
+    fn on_client_request(&mut self, id: RequestId, session: &Session, request: Request) {
+        use wire::Request as Wire;
+        let ctx = &mut self.ctx;
+        if !ctx.rt.is_serving() || admin::needs_unavailable_vnode(ctx, session, &request) {
+            return ctx.reply(id, Reply::Failed(Reason::Unavailable));
+        }
+        match request {
+            Request::Produce(produce) => self.writer.produce(ctx, id, session, produce),
+            Request::Wire(Wire::NewProducer { topic }) => self.writer.new_producer(ctx, id, session, topic),
+            Request::Fetch(fetch) if fetch.group.is_none() => {
+                self.reader.fetch(ctx, &self.writer, id, session, fetch)
+            }
+            Request::Fetch(_)
+            | Request::Subscribe(_)
+            | Request::OpenStream(_)
+            | Request::AckStream { .. }
+            | Request::CloseStream { .. }
+            | Request::Wire(Wire::Commit { .. } | Wire::LeaveGroup { .. } | Wire::StreamAck { .. }) => {
+                self.groups.on_request(deps!(self, groups), id, session, request);
+            }
+            _ => self.admin.on_request(deps!(self, admin), id, session, request),
+        }
+    }
+
+    fn on_peer_event(&mut self, node: NodeId, event: PeerEvent) {
+        let Context { rt, meta, .. } = &mut self.ctx;
+        rt.liveness.on_event(node, &event, rt.now);
+        match event {
+            // A new connection also means that the previous one is gone.
+            PeerEvent::Up | PeerEvent::Down => {
+                let is_up = matches!(event, PeerEvent::Up);
+                let lost = rt.rpcs.sent_to(node);
+                meta.on_peer_connection(rt, node, is_up);
+                lost.into_iter().for_each(|rpc| self.on_rpc(node, rpc, None));
+                self.ctx.emit(InternalEvent::PeerConnection { node, is_up });
+            }
+            PeerEvent::Request { call, message } => self.on_peer_request(node, call, message),
+            PeerEvent::Response { rpc, message } => self.on_rpc(node, rpc, Some(message)),
+            PeerEvent::RpcFailed { rpc } => self.on_rpc(node, rpc, None),
+            PeerEvent::Message(Message::Raft(messages)) => meta.on_raft_messages(rt, node, messages),
+            PeerEvent::Message(Message::RaftBulk(message)) => meta.on_raft_messages(rt, node, [message]),
+            PeerEvent::Message(Message::AssignmentChanged(changed)) => {
+                self.groups.on_assignment_notification(deps!(self, groups), node, &changed)
+            }
+            PeerEvent::Message(Message::Loads(loads)) => self.maintenance.on_load_report(&self.ctx, loads),
+            PeerEvent::Message(_) | PeerEvent::StatusChanged { .. } => {}
+        }
+        self.drain();
+    }
+
+    fn on_peer_request(&mut self, node: NodeId, call: CallId, message: Message) {
+        let ctx = &mut self.ctx;
+        match message {
+            Message::Replica(request) => {
+                ctx.replicas.on_peer_request(&mut ctx.rt, &ctx.meta, node, call, request)
+            }
+            Message::Append(append) => self.writer.on_forwarded_append(ctx, node, call, append),
+            Message::Watermark(poll) => self.reader.on_watermark_request(ctx, &self.writer, node, call, poll),
+            Message::MemberHeartbeats(_)
+            | Message::MemberCommit(_)
+            | Message::Members(_)
+            | Message::Readers(_) => {
+                self.groups.on_peer_request(deps!(self, groups), node, call, message);
+            }
+            Message::Forward(forward) => self.admin.on_forward(deps!(self, admin), node, call, forward),
+            _ => ctx.meta.on_request(&mut ctx.rt, node, call, message),
+        }
+    }
+
+    /// `response` is `None` if the RPC failed.
+    fn on_rpc(&mut self, node: NodeId, rpc: RpcId, response: Option<Message>) {
+        let ctx = &mut self.ctx;
+        match ctx.rt.rpcs.take(node, rpc) {
+            Some(Rpc::Metadata(tag)) => ctx.meta.on_rpc(&mut ctx.rt, node, rpc, tag, response),
+            Some(Rpc::Replica(tag)) => replica::on_rpc(&mut ctx.rt, node, tag, response),
+            Some(Rpc::Write(tag)) => self.writer.on_rpc(ctx, rpc, tag, response),
+            Some(Rpc::Read(tag)) => self.reader.on_rpc(ctx, &self.writer, rpc, tag, response),
+            Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), node, tag, response),
+            Some(Rpc::Admin(tag)) => self.admin.on_rpc(deps!(self, admin), node, tag, response),
+            None => {}
+        }
+        self.drain();
+    }
+
+    fn on_timer(&mut self, timer: Timer) {
+        let ctx = &mut self.ctx;
+        match timer {
+            Timer::Metadata(tag) => ctx.meta.on_timer(&mut ctx.rt, tag),
+            Timer::Replica(tag) => ctx.replicas.on_timer(&mut ctx.rt, &ctx.meta, tag),
+            Timer::Auth => self.auth.on_timer(ctx),
+            Timer::Write(tag) => self.writer.on_timer(ctx, tag),
+            Timer::Read(tag) => self.reader.on_timer(ctx, &self.writer, tag),
+            Timer::Health => self
+                .health
+                .on_timer(ctx)
+                .into_iter()
+                .for_each(|(node, event)| self.on_peer_event(node, event)),
+            Timer::Groups(tag) => self.groups.on_timer(deps!(self, groups), tag),
+            // Nothing may be sealed or deleted because of metadata that no longer advances.
+            Timer::Maintenance(_) if ctx.rt.is_suspended() => {}
+            Timer::Maintenance(tag) => self.maintenance.on_timer(deps!(self, maintenance), tag),
+            Timer::Control => self.control.on_timer(ctx),
+        }
+    }
+
+    fn on_completion(&mut self, completion: Completion) {
+        let ctx = &mut self.ctx;
+        match completion {
+            Completion::Event(event) => self.broadcast(&event),
+            Completion::Lifecycle(report) => self.on_lifecycle(report),
+            Completion::Replica { node, tag, response } => match tag {
+                Io::Replica(tag) => {
+                    ctx.replicas.finish_peer_request(&mut ctx.rt, tag, response.into_store_reply())
+                }
+                Io::Write(tag) => self.writer.on_replica(ctx, node, tag, response),
+                Io::Read(tag) => self.reader.on_replica(ctx, &self.writer, node, tag, response),
+                Io::Groups(tag) => self.groups.on_replica(deps!(self, groups), node, tag, response),
+                Io::Maintenance(tag) => {
+                    self.maintenance.on_replica(deps!(self, maintenance), node, tag, response)
+                }
+                Io::Admin(tag) => self.admin.on_replica(ctx, node, tag, response),
+            },
+            Completion::Proposal(tag, result) => match tag {
+                Proposal::Ignore => {}
+                Proposal::Write(tag) => self.writer.on_proposal(ctx, tag, result),
+                Proposal::Groups(tag) => groups::on_proposal(ctx, tag, result),
+                Proposal::Maintenance(tag) => {
+                    self.maintenance.on_proposal(deps!(self, maintenance), tag, result)
+                }
+                Proposal::Control(tag) => self.control.on_proposal(ctx, tag, result),
+                Proposal::Admin(tag) => admin::on_proposal(ctx, tag, result),
+            },
+            Completion::ClusterProposal(tag, result) => match tag {
+                ClusterProposal::Ignore => {}
+                ClusterProposal::Auth(tag) => self.auth.on_cluster_proposal(ctx, tag, result),
+                ClusterProposal::Control(tag) => self.control.on_cluster_proposal(ctx, tag, result),
+                ClusterProposal::Admin(tag) => admin::on_cluster_proposal(ctx, tag, result),
+            },
+            Completion::Commit(id, result) => self.groups.on_commit(deps!(self, groups), id, result),
+            Completion::Barrier { tag, confirmed } => match tag {
+                Barrier::Quorum(_) => {}
+                Barrier::DeferredRead(_) | Barrier::ReplicaLookup | Barrier::TopicEnd(_) => {
+                    self.reader.on_barrier(ctx, &self.writer, tag, confirmed)
+                }
+                Barrier::DeferredGroups(scope) => {
+                    self.groups.on_barrier(deps!(self, groups), scope, confirmed)
+                }
+                Barrier::Retention | Barrier::OrphanGc | Barrier::PolicyPurge => {
+                    self.maintenance.on_barrier(ctx, tag, confirmed)
+                }
+                Barrier::DeferredAdmin(scope) => self.admin.on_barrier(deps!(self, admin), scope, confirmed),
+            },
+        }
+    }
+
+    fn broadcast(&mut self, event: &InternalEvent) {
+        self.auth.on_event(&mut self.ctx, event);
+        self.writer.on_event(&mut self.ctx, event);
+        self.reader.on_event(&mut self.ctx, &self.writer, event);
+        self.health.on_event(&mut self.ctx, event);
+        self.groups.on_event(deps!(self, groups), event);
+        self.maintenance.on_event(deps!(self, maintenance), event);
+        self.control.on_event(&mut self.ctx, event);
+        self.admin.on_event(deps!(self, admin), event);
+    }
+
+    fn on_lifecycle(&mut self, report: Lifecycle) {
+        let ctx = &mut self.ctx;
+        match (report, &mut ctx.rt.phase) {
+            (Lifecycle::StoreStarted(count), Phase::Recovering { replicas, .. }) => *replicas = Some(count),
+            (Lifecycle::MetadataRecovered, Phase::Recovering { metadata, .. }) => *metadata = true,
+            (Lifecycle::VnodeRecovered { vnode, is_untouched }, Phase::Serving) => {
+                // A replica that is being written may rightly be ahead of the local metadata.
+                if is_untouched && let Some(reason) = maintenance::check_stale_metadata(ctx, Some(vnode)) {
+                    return ctx.rt.stop(reason);
+                }
+                ctx.log(LogEvent::Health(HealthLogEvent::VnodeLoaded { vnode }));
+                ctx.emit(InternalEvent::VnodeLoaded);
+                ctx.emit(InternalEvent::SnapshotInstalled(vnode));
+            }
+            (Lifecycle::UnsupportedVersion { group, version }, Phase::Recovering { .. } | Phase::Serving) => {
+                ctx.rt.phase = Phase::Suspended;
+                let (version, build) = (version.0, ctx.rt.config.build.version().0);
+                ctx.log(LogEvent::UnsupportedVersion { group: group_name(group), version, build });
+                ctx.rt.out.push(Action::Suspended);
+                ctx.emit(InternalEvent::Suspended);
+            }
+            (Lifecycle::Stop(reason), _) => ctx.rt.stop(reason),
+            _ => {}
+        }
+        // Replicas on disk show that earlier metadata was lost. This check must precede the first Raft vote,
+        // because a persisted vote would make the new directory look established.
+        if let Phase::Recovering { replicas: Some(replicas), .. } = ctx.rt.phase
+            && ctx.meta.awaits_bootstrap()
+        {
+            match replicas {
+                0 => ctx.meta.bootstrap(&mut ctx.rt),
+                _ => ctx.rt.stop(StopReason::Orphans { replicas }),
+            }
+        }
+    }
+
+    /// Ends recovery if everything is ready, and returns the event that announces it.
+    fn try_start_serving(&mut self) -> Option<Completion> {
+        let ctx = &mut self.ctx;
+        if !matches!(ctx.rt.phase, Phase::Recovering { replicas: Some(_), metadata: true })
+            || !self.auth.is_seeded(ctx)
+        {
+            return None;
+        }
+        if let Some(reason) = maintenance::check_stale_metadata(ctx, None) {
+            ctx.rt.stop(reason);
+            return None;
+        }
+        if !ctx.meta.is_fully_loaded() {
+            let unloaded = ctx.meta.unloaded_vnodes().count();
+            ctx.log(LogEvent::Health(HealthLogEvent::StartedPartially { unloaded }));
+        }
+        ctx.rt.phase = Phase::Serving;
+        ctx.rt.out.push(Action::Ready);
+        Some(Completion::Event(InternalEvent::Serving))
+    }
+}
+
+/// Queries for the driver: readiness, metrics, logs and traces.
+impl Node {
+    /// The RPC that asks the cluster Raft group's leader to confirm its quorum.
+    pub const QUORUM_PROBE: Message = Message::ReadIndex { vnode: CLUSTER };
+
+    /// This node's registration, according to its local metadata.
+    pub fn registration(&self) -> Registration {
+        control::registration(&self.ctx)
+    }
+
+    /// Whether the local replica of the cluster Raft group leads or hears from a leader. That implies a
+    /// recent quorum, because a leader without one steps down. Always `false` on a node without a replica.
+    pub fn has_cluster_leader(&self) -> bool {
+        self.ctx.meta.has_cluster_leader()
+    }
+
+    /// The connected peers, with the likeliest leader of the cluster Raft group first.
+    pub fn cluster_leader_candidates(&self) -> Vec<NodeId> {
+        self.ctx.meta.candidates(CLUSTER)
+    }
+
+    /// Whether the Raft log has stopped accepting writes after a disk error.
+    pub fn has_raft_log_failed(&self) -> bool {
+        self.ctx.meta.has_log_failed()
+    }
+
+    /// Runs a round of `check` and adds its requests to `queries`. Returns what the node is waiting for.
+    pub fn poll_join(&self, check: &mut JoinCheck, queries: &mut Vec<(NodeId, Message)>) -> Option<String> {
+        check.poll(&self.ctx, queries)
+    }
+
+    /// Whether this node has left its work to the others, so that its clients must move to them.
+    pub fn is_withdrawn(&self) -> bool {
+        self.health.is_withdrawn()
+    }
+
+    /// Whether a disk job on `volume` is stuck.
+    pub fn is_volume_hung(&self, volume: Volume) -> bool {
+        self.health.is_volume_hung(volume)
+    }
+
+    /// Names this node's unusable data directories and their faults.
+    pub fn storage_fault(&self) -> Option<&str> {
+        self.health.fault_of(self.ctx.rt.config.node)
+    }
+
+    /// The other nodes that are registered in the local metadata.
+    pub fn registered_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.ctx.meta.cluster().nodes().map(|(id, _)| id).filter(|id| *id != self.ctx.rt.config.node)
+    }
+
+    /// The number of vnodes on the ring, or `None` before the cluster has one.
+    pub fn vnode_count(&self) -> Option<usize> {
+        self.ctx.meta.cluster().topology().map(|topology| topology.ring.len())
+    }
+
+    /// The client addresses of the nodes that follow this one in id order, for clients to fail over to.
+    /// Unreachable nodes are included, because this node may be the one that is cut off.
+    pub fn other_brokers(&self) -> Vec<Bytes> {
+        admin::other_brokers(&self.ctx)
+    }
+
+    /// All ranges of a topic, in order, or `None` if there is no such topic. The caller checks access.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node has not loaded the topic's vnode.
+    pub fn topic_outline(&self, name: &str) -> Result<Option<Vec<RangeOutline>>, Reason> {
+        admin::topic_outline(&self.ctx, &self.writer, &self.reader, name)
+    }
+
+    /// A user's password hash and global permissions, as this node knows them.
+    pub fn stored_user(&self, name: &str) -> Option<(Arc<str>, Permissions)> {
+        self.ctx.meta.cluster().user(name).map(|user| (user.hash.shared(), user.permissions))
+    }
+
+    /// The session's current permissions and role, or `None` if it was revoked.
+    pub fn user_info(&self, session: &Session) -> Option<UserInfo> {
+        auth::user_info(&self.ctx, session)
+    }
+
+    /// The lockouts in force, sorted by user and address.
+    pub fn locked_users(&self) -> impl Iterator<Item = LockedUser<'_>> {
+        auth::locked_users(&self.ctx)
+    }
+
+    /// The number of (user, address) pairs that are locked out now.
+    pub fn active_lockout_count(&self) -> usize {
+        self.ctx.meta.cluster().locked_count(self.ctx.rt.wall)
+    }
+
+    /// Describes at most `max` topics in id order, starting at `first`, and returns where the next page
+    /// starts. Segments are visited only if the topic has placement rules.
+    pub fn topic_stats(&self, first: TopicId, max: usize) -> (Vec<TopicStats>, Option<TopicId>) {
+        let ids = self.ctx.meta.topic_ids_from(first, max + 1);
+        let stats = ids.iter().take(max).filter_map(|id| {
+            let overview = self.ctx.meta.state_for(*id).topic_overview(*id)?;
+            Some(TopicStats { overview, domain_violations: self.ctx.meta.topic_domain_violations(*id) })
+        });
+        (stats.collect(), ids.get(max).copied())
+    }
+
+    /// The name, applied index and state hash of each Raft group that this node follows. Equal indexes must
+    /// have equal hashes on all nodes. Takes time linear in the size of the metadata.
+    pub fn state_hashes(&self) -> Vec<(String, types::RaftIndex, u64)> {
+        let (meta, cluster) = (&self.ctx.meta, self.ctx.meta.cluster());
+        let vnodes = cluster.topology().into_iter().flat_map(|ring| ring.placements.keys());
+        let vnodes = vnodes.map(|id| (id, meta.vnode_state(*id)));
+        vnodes
+            .map(|(id, state)| (format!("vnode {id}"), state.applied(), state.state_hash()))
+            .chain([("cluster".to_owned(), cluster.applied(), cluster.state_hash())])
+            .collect()
+    }
+
+    /// What the segment store has flushed and found corrupt since startup. Takes constant time.
+    pub fn store_totals(&self) -> store::Totals {
+        let mut totals = self.ctx.replicas.store().totals();
+        totals.damaged.truncated += self.maintenance.scrubber().mismatches();
+        totals
+    }
+
+    /// Append outcomes since startup. Takes constant time.
+    pub fn quorum_totals(&self) -> QuorumStats {
+        self.writer.quorum_totals()
+    }
+
+    /// The most lagging groups coordinated by this node, as of the last sweep.
+    pub fn group_lags(&self) -> Arc<GroupLags> {
+        self.groups.group_lags()
+    }
+
+    /// Collects statistics in time linear in the number of ranges and replicas. Call it at most a few times a
+    /// minute.
+    pub fn gauges(&self) -> Gauges {
+        let (Context { meta, replicas, .. }, repair) = (&self.ctx, self.maintenance.repair());
+        Gauges {
+            topics: meta.topic_count(),
+            unavailable_segments: repair.unavailable(),
+            repairing_segments: repair.repairing(),
+            under_replicated_segments: repair.under_replicated(),
+            pending_fetches: self.reader.pending_fetches(),
+            streams: self.groups.stream_count(),
+            groups: self.groups.coordinator().count(),
+            orphan_replicas: self.maintenance.orphans().count(),
+            reads: self.reader.gauges(),
+            store: replicas.store().gauges(),
+            raft_log: meta.log_gauges(),
+            cluster: meta.cluster_gauges(),
+            domain_violations: meta.domain_violations(),
+            failures: replicas.disk_health().failures,
+            ..self.writer.gauges()
+        }
+    }
+
+    /// The topic's name in the local metadata. `None` if the topic was deleted or is not known here yet.
+    pub fn lookup_topic_name(&self, id: TopicId) -> Option<&str> {
+        self.ctx.meta.state_for(id).topic(id).map(|topic| topic.name.as_str())
+    }
+
+    /// The node's registered name. `None` if the node was removed or is not known here yet.
+    pub fn lookup_node_name(&self, id: NodeId) -> Option<&str> {
+        self.ctx.meta.cluster().node(id).map(|node| node.name.as_str())
+    }
+
+    /// The Raft groups that this node leads.
+    pub fn led_raft_groups(&self) -> impl Iterator<Item = VnodeId> {
+        self.ctx.meta.led_groups()
+    }
+
+    /// Names the first few of `groups` and counts the rest.
+    pub fn raft_group_names(groups: impl Iterator<Item = VnodeId>) -> String {
+        admin::raft_group_names(groups)
+    }
+
+    /// Starts collecting trace events. The driver must then drain them before it performs any actions.
+    pub fn enable_trace_events(&mut self) {
+        self.ctx.rt.trace_events = Some(Vec::new());
+    }
+
+    /// The trace events since the previous call, in order.
+    pub fn take_trace_events(&mut self) -> Vec<TraceEvent> {
+        self.ctx.rt.trace_events.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}

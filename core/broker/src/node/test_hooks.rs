@@ -1,0 +1,168 @@
+//! Lets the simulator's checkers inspect a node, and its workloads inject proposals. The server has none of
+//! this.
+
+use metadata::cluster::{Cluster, Command};
+use metadata::vnode::Vnode;
+use raft::Group;
+use types::{FenceToken, Instant, NodeId, SegmentId, Term, TopicId, VnodeId};
+
+use crate::api::action::Actions;
+use crate::api::session::Session;
+use crate::groups;
+use crate::metadata::CLUSTER;
+use crate::node::Node;
+use crate::runtime::tags::Proposal;
+
+/// The id of the cluster Raft group.
+pub const CLUSTER_GROUP: VnodeId = CLUSTER;
+
+pub use crate::metadata::LeaderDecision;
+
+pub trait TestHooks {
+    /// This node's view of the cluster metadata.
+    fn cluster_metadata(&self) -> &Cluster;
+    /// This node's view of a vnode's metadata.
+    fn vnode_metadata(&self, vnode: VnodeId) -> Option<&Vnode>;
+    /// Whether this node acts on its state of a vnode.
+    fn has_loaded(&self, vnode: VnodeId) -> bool;
+    /// This node's replica of a Raft group.
+    fn raft_replica(&self, group: VnodeId) -> Option<&Group>;
+    /// Whether this node has, or is creating, a replica of a Raft group.
+    fn has_group(&self, group: VnodeId) -> bool;
+    /// The lease's fence token, if this node believes that it holds the lease.
+    fn held_fence(&self, now: Instant) -> Option<FenceToken>;
+    fn is_connected(&self, node: NodeId) -> bool;
+    /// When the store will flush appends that are waiting for the flush interval.
+    fn next_flush(&self) -> Option<Instant>;
+    /// A session for the user's current revision.
+    fn session(&self, user: &str) -> Session;
+    /// The leader-only commands that this node has applied since the last call.
+    fn take_leader_decisions(&mut self) -> Vec<LeaderDecision>;
+    /// The generation of a consumer group that this node coordinates, and each member's ranges.
+    fn group_assignment(
+        &self,
+        topic: TopicId,
+        group: types::GroupName,
+    ) -> (u64, Vec<(types::MemberName, Vec<types::RangeSeq>)>);
+    /// Whether a range of the consumer group waits for its previous owner.
+    fn is_handing_over(&self, topic: TopicId, group: types::GroupName) -> bool;
+    /// Replicas queued for removal.
+    fn removals(&self) -> impl Iterator<Item = SegmentId>;
+    /// Expired segments with a deletion proposal in flight.
+    fn expiring(&self) -> impl Iterator<Item = SegmentId>;
+    /// Local replicas that failed a scrub.
+    fn damaged(&self) -> impl Iterator<Item = SegmentId>;
+    /// Counts unreferenced local replicas, including those being removed, with a full scan.
+    fn count_orphan_replicas(&self) -> usize;
+    /// Whether the running job has verified this replica, and may therefore remove others.
+    fn has_verified_replica(&self, segment: SegmentId, node: NodeId) -> bool;
+    /// Proposes a command to the cluster Raft group and ignores the result.
+    fn propose(&mut self, command: &Command, actions: &mut Actions);
+    /// Proposes arbitrary bytes to the cluster Raft group and ignores the result.
+    fn propose_entry(&mut self, command: &[u8], actions: &mut Actions);
+    /// Proposes to a vnode as its leader in `term` and ignores the result.
+    fn propose_as_leader(&mut self, vnode: VnodeId, term: Term, command: &[u8], actions: &mut Actions);
+    /// Binds or unbinds a topic's policy and ignores the result.
+    fn bind_policy(&mut self, topic: TopicId, policy: Option<&[u8]>, actions: &mut Actions);
+}
+
+impl TestHooks for Node {
+    fn cluster_metadata(&self) -> &Cluster {
+        self.ctx.meta.cluster()
+    }
+
+    fn vnode_metadata(&self, vnode: VnodeId) -> Option<&Vnode> {
+        self.ctx.meta.vnode(vnode)
+    }
+
+    fn has_loaded(&self, vnode: VnodeId) -> bool {
+        self.ctx.meta.is_loaded(vnode)
+    }
+
+    fn raft_replica(&self, group: VnodeId) -> Option<&Group> {
+        self.ctx.meta.group(group)
+    }
+
+    fn has_group(&self, group: VnodeId) -> bool {
+        self.ctx.meta.hosts_group(group)
+    }
+
+    fn held_fence(&self, now: Instant) -> Option<FenceToken> {
+        self.control.fence(now)
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.ctx.meta.is_connected(node)
+    }
+
+    fn next_flush(&self) -> Option<Instant> {
+        self.ctx.replicas.store().next_flush()
+    }
+
+    fn session(&self, user: &str) -> Session {
+        let revision = self.ctx.meta.cluster().user(user).map_or(0, |user| user.revision.0);
+        Session { user: user.into(), revision, uses_role: false }
+    }
+
+    fn take_leader_decisions(&mut self) -> Vec<LeaderDecision> {
+        self.ctx.meta.take_leader_decisions()
+    }
+
+    fn group_assignment(
+        &self,
+        topic: TopicId,
+        group: types::GroupName,
+    ) -> (u64, Vec<(types::MemberName, Vec<types::RangeSeq>)>) {
+        let key = groups::GroupKey { topic, group };
+        let members = self
+            .groups
+            .coordinator()
+            .member_statuses(&self.ctx, &key)
+            .into_iter()
+            .map(|member| (member.name, member.ranges));
+        (self.groups.coordinator().generation(&key).0, members.collect())
+    }
+
+    fn is_handing_over(&self, topic: TopicId, group: types::GroupName) -> bool {
+        !self.groups.coordinator().awaited_members(&groups::GroupKey { topic, group }).is_empty()
+    }
+
+    fn removals(&self) -> impl Iterator<Item = SegmentId> {
+        self.maintenance.orphans().waiting()
+    }
+
+    fn expiring(&self) -> impl Iterator<Item = SegmentId> {
+        self.maintenance.retention().expiring()
+    }
+
+    fn damaged(&self) -> impl Iterator<Item = SegmentId> {
+        self.maintenance.scrubber().damaged()
+    }
+
+    fn count_orphan_replicas(&self) -> usize {
+        let is_referenced = |segment: SegmentId| self.ctx.meta.contains_segment(segment);
+        self.ctx.replicas.store().replicas().filter(|(segment, _)| !is_referenced(*segment)).count()
+    }
+
+    fn has_verified_replica(&self, segment: SegmentId, node: NodeId) -> bool {
+        self.maintenance.repair().has_verified_replica(segment, node)
+    }
+
+    fn propose(&mut self, command: &Command, actions: &mut Actions) {
+        self.propose_entry(&command.encode(), actions);
+    }
+
+    fn propose_entry(&mut self, command: &[u8], actions: &mut Actions) {
+        self.run(actions, |Node { ctx, .. }| ctx.meta.propose_bytes(&mut ctx.rt, CLUSTER, None, command));
+    }
+
+    fn propose_as_leader(&mut self, vnode: VnodeId, term: Term, command: &[u8], actions: &mut Actions) {
+        self.run(actions, |Node { ctx, .. }| ctx.meta.propose_bytes(&mut ctx.rt, vnode, Some(term), command));
+    }
+
+    fn bind_policy(&mut self, topic: TopicId, policy: Option<&[u8]>, actions: &mut Actions) {
+        let policy = policy.map(bytes::Bytes::copy_from_slice);
+        let command = metadata::vnode::Command::BindTopicPolicy { topic, policy };
+        self.run(actions, |node| node.ctx.propose(&command, Proposal::Ignore));
+    }
+}

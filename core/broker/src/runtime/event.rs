@@ -1,0 +1,186 @@
+//! What travels upward and sideways between owners: events for all of them, and completions for one.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use metadata::machine::Version;
+use metadata::{cluster, vnode};
+use storage::store;
+use types::{GroupName, NodeId, RangeId, SegmentId, TopicId, VnodeId};
+
+use super::tags;
+use crate::api::action::{SealCause, StopReason};
+use crate::api::event::{ConnectionId, RequestId};
+use crate::api::session::Session;
+
+/// Something that happened. Every owner sees it, lowest first. The state may already be ahead of the event,
+/// so handlers are idempotent.
+#[derive(Debug)]
+pub(crate) enum InternalEvent {
+    // From `node`.
+    /// The process has started, and recovery begins.
+    Started,
+    /// Recovery has finished, and the node accepts requests.
+    Serving,
+    /// The node started without a vnode or some of its topics, and serves them from now on.
+    VnodeLoaded,
+    /// The metadata upgraded to a version that this build does not support. Waiting requests must fail.
+    Suspended,
+    ShuttingDown,
+    /// The driver has reported how the local clock compares with the cluster's.
+    ClockChecked,
+    ClientDisconnected(ConnectionId),
+    /// A peer's connection was opened or closed. The RPCs sent before that have already failed.
+    PeerConnection {
+        node: NodeId,
+        is_up: bool,
+    },
+
+    // From `metadata`, in log order and on every node. The proposer's completion follows a vnode's event.
+    /// A topic with this name was created or restored.
+    TopicCreated(Bytes),
+    TopicSealed(TopicId),
+    TopicDeleted {
+        topic: TopicId,
+        /// Set if this node has ever resolved the name.
+        name: Option<Bytes>,
+        /// `None` if this node did not see the entry. Only a tombstone then allows deleting replicas.
+        segments: Option<Vec<SegmentId>>,
+    },
+    /// The topic appeared at another vnode. Changes made while it was in transit had no events.
+    TopicMigrated(TopicId),
+    /// One range was split, or two were merged.
+    RangesReplaced(Vec<RangeId>),
+    SegmentRegistered(SegmentId),
+    SegmentSealed(SegmentId),
+    SegmentDeleted(SegmentId),
+    GroupDeleted {
+        topic: TopicId,
+        group: GroupName,
+    },
+    /// A vnode took over or gave up a part of the ring.
+    OwnershipChanged,
+    /// A snapshot replaced a vnode's state. The entries that it covers had no events.
+    SnapshotInstalled(VnodeId),
+    /// The local cluster metadata includes all acknowledged writes.
+    ClusterRecovered,
+    /// The nodes, the ring, the flags or the machine version may have changed.
+    ClusterChanged,
+    /// This node became the leader of a Raft group and has applied all entries of earlier terms.
+    BecameLeader,
+    /// The user's sessions older than `revision` are invalid.
+    SessionsRevoked {
+        user: Arc<str>,
+        revision: cluster::UserRevision,
+    },
+    /// A user may have lost access to a topic or consumer group.
+    AccessChanged,
+    /// Ends each batch of events and completions from `metadata`.
+    MetadataAdvanced,
+
+    // From `replica` and `write`.
+    /// Readers at the end of the range can continue: its high watermark moved, or it was sealed for good.
+    RangeAdvanced(RangeId),
+    /// This primary cannot seal its segment cleanly. The result appears in the metadata.
+    FailoverNeeded(SegmentId, SealCause),
+    /// A read of the local replica failed.
+    ReadFailed(SegmentId),
+    /// Verifying the local replica found corruption.
+    VerificationFailed(SegmentId),
+    /// The local replica of a prepared segment will never be used, and must be removed.
+    ReplicaUnused(SegmentId),
+    /// The store has deleted a local replica.
+    ReplicaDeleted,
+    LogVolumeFull,
+
+    // From `read` and `groups`.
+    /// The reader has reports for `groups` to take.
+    ReadsReported,
+    /// A lag measurement for `explain` has finished.
+    LagMeasured {
+        requester: tags::groups::LagRequester,
+        key: peer::message::group::GroupKey,
+        lag: Box<wire::response::GroupLag>,
+    },
+
+    // From `control`.
+    /// The node is shutting down, and has no Raft leadership left that it could transfer.
+    LeadershipsTransferred,
+
+    // From `admin`.
+    /// The connection's user changed their own password, and keeps this session.
+    SessionRenewed(ConnectionId, Session),
+}
+
+/// An item of the queue that `node` drains.
+#[derive(Debug)]
+pub(crate) enum Completion {
+    Event(InternalEvent),
+    Lifecycle(Lifecycle),
+    Replica {
+        node: NodeId,
+        tag: tags::Io,
+        response: ReplicaResponse,
+    },
+    Proposal(tags::Proposal, VnodeResult),
+    ClusterProposal(tags::ClusterProposal, ClusterResult),
+    /// A consumer group's position commit.
+    Commit(RequestId, Result<(), ProposalError<vnode::Refusal>>),
+    /// `confirmed` is false if the read barrier timed out.
+    Barrier {
+        tag: tags::Barrier,
+        confirmed: bool,
+    },
+}
+
+/// A report from which `node` decides its phase.
+#[derive(Debug)]
+pub(crate) enum Lifecycle {
+    /// The segment store has recovered this many replicas.
+    StoreStarted(usize),
+    /// Nothing has ever been committed. The node must decide whether to bootstrap a cluster.
+    BootstrapNeeded,
+    /// The local state of the vnodes includes all acknowledged writes.
+    MetadataRecovered,
+    /// `is_untouched` if no topic has moved since the start, so that this process has written to none of the
+    /// vnode's replicas.
+    VnodeRecovered {
+        vnode: VnodeId,
+        is_untouched: bool,
+    },
+    UnsupportedVersion {
+        group: VnodeId,
+        version: Version,
+    },
+    Stop(StopReason),
+}
+
+/// The outcome of a request to a local or remote replica.
+#[derive(Clone, Debug)]
+pub(crate) enum ReplicaResponse {
+    Store(store::Reply),
+    /// The request had no effect: it was never sent, or the node declined to serve it.
+    Unreachable,
+    /// The request was sent, but its outcome is unknown.
+    NoReply,
+}
+
+/// `Ok` never holds `Reply::Refused`.
+pub(crate) type VnodeResult = Result<vnode::Reply, ProposalError<vnode::Refusal>>;
+pub(crate) type ClusterResult = Result<cluster::Reply, ProposalError<cluster::Refusal>>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProposalError<Refusal> {
+    /// The state machine refused the command, which changed nothing.
+    Refused(Refusal),
+    Lost(ProposalFailure),
+}
+
+/// Why a proposal has no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProposalFailure {
+    /// The proposal was not committed and never will be.
+    NotCommitted,
+    /// The proposal may have been committed, or may still be.
+    Unknown,
+}

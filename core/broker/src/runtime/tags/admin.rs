@@ -1,0 +1,86 @@
+//! What `admin` waits for, always on behalf of one client request.
+
+use std::sync::Arc;
+
+use types::{NodeId, Offset, RangeId, SegmentId, TopicId, TopicName};
+use wire::request::NodeChange;
+use wire::response::NodeChanged;
+
+use crate::api::event::RequestId;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum AdminRpc {
+    Explain(RequestId),
+    RaftStatus(RequestId),
+    /// A request that only the leader of the cluster Raft group accepts.
+    Leader(RequestId),
+    /// The upgrade drill's request, whose response does not matter.
+    Canary,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum AdminIo {
+    Backup(RequestId, BackupRead),
+    /// A write to a replica that a restore is staging.
+    Restore(RequestId, SegmentId),
+    Inspect(RequestId, ReplicaSlot),
+}
+
+/// A read that tries a segment's replicas in turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BackupRead {
+    pub(crate) segment: SegmentId,
+    pub(crate) from: Offset,
+    pub(crate) failures: u8,
+    /// Whether one of the failures may be temporary.
+    pub(crate) may_recover: bool,
+}
+
+/// The index of one replica within a page of segments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplicaSlot {
+    pub(crate) segment: usize,
+    pub(crate) replica: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct AdminProposal(pub(crate) RequestId, pub(crate) TopicChange);
+
+#[derive(Debug)]
+pub(crate) enum TopicChange {
+    /// Creates or restores the topic.
+    Create(TopicName),
+    Seal(TopicId),
+    Delete(String),
+    BindPolicy,
+    Split(RangeId),
+    Merge([RangeId; 2]),
+}
+
+#[derive(Debug)]
+pub(crate) struct AdminClusterProposal(pub(crate) RequestId, pub(crate) ClusterChange);
+
+#[derive(Debug)]
+pub(crate) enum ClusterChange {
+    /// The reply says only whether the command succeeded.
+    Plain,
+    User,
+    /// This user changes their own password.
+    OwnPassword(Arc<str>),
+    Unlock,
+    Node(Box<PendingNodeChange>),
+    Flag,
+    /// Changes nothing. Once it is applied, the local node table is at least as recent as the request.
+    UpgradeBarrier,
+}
+
+/// A proposed drain, undrain or removal.
+#[derive(Debug)]
+pub(crate) struct PendingNodeChange {
+    pub(crate) node: NodeId,
+    pub(crate) change: NodeChange,
+    /// What the node hosted, for the reply.
+    pub(crate) usage: NodeChanged,
+    /// Whether the change was already retried after a concurrent update of the node list.
+    pub(crate) retried: bool,
+}

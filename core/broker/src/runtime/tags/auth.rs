@@ -1,0 +1,22 @@
+//! What `auth` waits for.
+
+use std::sync::Arc;
+
+use crate::api::event::RequestId;
+use crate::api::session::Session;
+
+#[derive(Debug)]
+pub(crate) enum AuthProposal {
+    /// Creates this seed user at startup.
+    Seed(Arc<str>),
+    LoginFailed {
+        id: RequestId,
+        user: Arc<str>,
+        address: Arc<str>,
+    },
+    /// Resets the failure count after a successful login.
+    LoggedIn {
+        id: RequestId,
+        session: Session,
+    },
+}

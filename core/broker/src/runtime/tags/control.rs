@@ -1,0 +1,27 @@
+//! What `control` waits for.
+
+use types::FenceToken;
+
+/// A step of a ring change, made under this fence token.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ControlProposal(pub(crate) FenceToken);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ControlClusterProposal {
+    /// Registers or updates this node, or creates the initial ring.
+    Register,
+    /// Acquires or renews the lease.
+    Lease(placement::lease::Attempt),
+    ReleaseLease,
+    /// Sets the members of a vnode.
+    PlaceVnode,
+    Ring(FenceToken, RingStage),
+}
+
+/// Starts, completes or abandons a ring change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RingStage {
+    Begin,
+    Advance,
+    Clear,
+}

@@ -1,0 +1,110 @@
+//! What `maintenance` waits for. A `job` number tells a late reply from one to the segment's current job.
+
+use replication::status::ReplicaStatus;
+use types::{Offset, RangeId, SegmentId};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum MaintenanceTimer {
+    RetentionSweep,
+    RetentionStep,
+    ScrubPass,
+    /// The scrubber's rate limit allows the next read.
+    ScrubRead,
+    OrphanScan,
+    RetryRemovals,
+    Repair(RepairTimer),
+    LoadReport,
+    AutoSplitScan,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum MaintenanceIo {
+    Scrub(SegmentId),
+    /// Removes an unreferenced local replica.
+    Remove(SegmentId),
+    Quarantine(SegmentId),
+    Repair(RepairIo),
+}
+
+impl MaintenanceIo {
+    /// Whether the request yields to foreground traffic. Only failover is urgent.
+    pub(crate) fn is_bulk(self) -> bool {
+        !matches!(self, Self::Repair(RepairIo::Failover { .. }))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RepairTimer {
+    /// A failover stops waiting for the slowest replicas.
+    Stragglers(SegmentId),
+    RetrySeal(SegmentId),
+    /// Checks for segments whose primary is disconnected.
+    LostPrimaries,
+    /// The repair rate limit allows the next read.
+    Read,
+    Pass,
+    Survey,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RepairIo {
+    /// Deletes a replica that has left the replica set.
+    Drop(SegmentId),
+    Patch(SegmentId),
+    Failover {
+        segment: SegmentId,
+        job: u64,
+        round: u32,
+        step: FailoverStep,
+    },
+    Job(SegmentId, RepairStep),
+}
+
+impl From<RepairTimer> for super::Timer {
+    fn from(tag: RepairTimer) -> Self {
+        MaintenanceTimer::Repair(tag).into()
+    }
+}
+
+impl From<RepairIo> for super::Io {
+    fn from(tag: RepairIo) -> Self {
+        MaintenanceIo::Repair(tag).into()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FailoverStep {
+    /// Fences or creates a replica.
+    Fence,
+    /// Reads at the end of a fenced, corrupt replica, to learn whether that is its true end.
+    EndCheck(ReplicaStatus),
+    /// A step of the backfill with this number.
+    Backfill(u64, BackfillStep),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RepairStep {
+    /// Inspects a replica at the start of a job.
+    Probe,
+    /// Verifies a remaining replica before another is removed.
+    Verify,
+    /// One action of repairing a replica.
+    Action,
+    Backfill(BackfillStep),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BackfillStep {
+    Read,
+    Append { end: Offset },
+    Inspect,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum MaintenanceProposal {
+    Expire(SegmentId),
+    FailoverSeal(SegmentId),
+    SetReplicas(SegmentId),
+    Split(RangeId),
+    Merge([RangeId; 2]),
+}

@@ -1,0 +1,27 @@
+//! What `metadata` waits for.
+
+use types::{RaftIndex, VnodeId};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum MetadataTimer {
+    /// The Raft tick, which also retries and times out requests.
+    Tick,
+    /// An extra tick for leaderless groups.
+    FastElection,
+    MembershipProbe,
+    BarrierTimeout(super::Barrier),
+    /// Lets the Raft log record how much of it is durable.
+    MarkDurable,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum MetadataRpc {
+    /// A forwarded proposal, with its number.
+    Propose(VnodeId, u64),
+    /// An observer's poll for the entries from this index on.
+    Observe(VnodeId, RaftIndex),
+    /// The read index for read barriers.
+    ReadIndex(VnodeId),
+    /// The read index for the startup barrier.
+    StartupIndex(VnodeId),
+}

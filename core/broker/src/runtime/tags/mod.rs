@@ -1,0 +1,114 @@
+//! Tags: plain data that says which owner waits for a result, and what it resumes.
+
+pub(crate) mod admin;
+pub(crate) mod auth;
+pub(crate) mod control;
+pub(crate) mod groups;
+pub(crate) mod maintenance;
+pub(crate) mod metadata;
+pub(crate) mod read;
+pub(crate) mod replica;
+pub(crate) mod write;
+
+use types::VnodeId;
+
+/// Declares enums with one variant per owner, and converts each owner's tag into its variant.
+macro_rules! by_owner {
+    ($($(#[$meta:meta])* enum $name:ident { $($(#[$doc:meta])* $owner:ident$(($tag:ty))?,)* })*) => {$(
+        $(#[$meta])*
+        pub(crate) enum $name {
+            $($(#[$doc])* $owner$(($tag))?,)*
+        }
+        $($(impl From<$tag> for $name {
+            fn from(tag: $tag) -> Self {
+                Self::$owner(tag)
+            }
+        })?)*
+    )*};
+}
+
+by_owner! {
+    #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    enum Timer {
+        Metadata(metadata::MetadataTimer),
+        Replica(replica::ReplicaTimer),
+        Auth,
+        Write(write::WriteTimer),
+        Read(read::ReadTimer),
+        Health,
+        Groups(groups::GroupsTimer),
+        Maintenance(maintenance::MaintenanceTimer),
+        Control,
+    }
+
+    #[derive(Debug)]
+    enum Rpc {
+        Metadata(metadata::MetadataRpc),
+        Replica(replica::ReplicaRpc),
+        Write(write::WriteRpc),
+        Read(read::ReadRpc),
+        Groups(groups::GroupsRpc),
+        Admin(admin::AdminRpc),
+    }
+
+    /// A request to a local or remote replica.
+    #[derive(Clone, Copy, Debug)]
+    enum Io {
+        Replica(replica::ReplicaIo),
+        Write(write::WriteIo),
+        Read(read::ReadIo),
+        Groups(groups::GroupsIo),
+        Maintenance(maintenance::MaintenanceIo),
+        Admin(admin::AdminIo),
+    }
+
+    /// A proposal to a vnode.
+    #[derive(Debug)]
+    enum Proposal {
+        /// The proposer watches the state instead of waiting for the result.
+        Ignore,
+        Write(write::WriteProposal),
+        Groups(groups::GroupsProposal),
+        Maintenance(maintenance::MaintenanceProposal),
+        Control(control::ControlProposal),
+        Admin(admin::AdminProposal),
+    }
+
+    /// A proposal to the cluster Raft group.
+    #[derive(Debug)]
+    enum ClusterProposal {
+        Ignore,
+        Auth(auth::AuthProposal),
+        Control(control::ControlClusterProposal),
+        Admin(admin::AdminClusterProposal),
+    }
+}
+
+/// The purpose of a read barrier. Each has at most one barrier in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Barrier {
+    /// Sealed segments are about to expire.
+    Retention,
+    /// Local replicas are about to be compared with the metadata.
+    OrphanGc,
+    /// Deleted policies are about to be checked for remaining bindings.
+    PolicyPurge,
+    /// Stale metadata could answer the reader's deferred requests wrongly. The next two are alike.
+    DeferredRead(Scope),
+    DeferredGroups(Scope),
+    DeferredAdmin(Scope),
+    /// None of the listed replicas appears to have the requested records.
+    ReplicaLookup,
+    /// A reply is about to report the end of a topic of this vnode.
+    TopicEnd(VnodeId),
+    /// The vnode may have lost its quorum.
+    Quorum(VnodeId),
+}
+
+/// The Raft groups whose metadata a deferred request depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Scope {
+    pub(crate) vnode: Option<VnodeId>,
+    pub(crate) cluster: bool,
+    pub(crate) all_vnodes: bool,
+}

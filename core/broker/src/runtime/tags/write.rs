@@ -1,0 +1,73 @@
+//! What `write` waits for.
+
+use types::{Offset, RangeId, SegmentId};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WriteTimer {
+    /// Expires and retries the sub-batches that wait for a primary.
+    Forward,
+    CheckFollowers,
+    ImprovePlacement,
+    /// Rolls old segments and expires idle producers.
+    CheckAges,
+    RetrySeal(RangeId),
+    SealIfQuarantined(RangeId),
+}
+
+/// Sub-batches forwarded to this range's primary.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteRpc(pub(crate) RangeId);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WriteProposal {
+    Register { segment: SegmentId, base: Offset },
+    Seal(SegmentId),
+}
+
+/// A request on behalf of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WriteIo(pub(crate) SegmentId, pub(crate) WriteStep);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteStep {
+    Create,
+    /// The local appends of offsets `from..end`. Replies can be reordered, because an overloaded store
+    /// rejects an append before earlier ones complete.
+    Append {
+        from: Offset,
+        end: Offset,
+    },
+    Replicate {
+        follower: usize,
+        round: u32,
+        bulk: bool,
+    },
+    /// A local read for a lagging follower.
+    CatchUpRead {
+        follower: usize,
+        round: u32,
+    },
+    /// The fence of the local replica, or its inspection if it was already sealed.
+    Fence,
+    Seal,
+    /// Verification of the only replica, which is out of service.
+    VerifyLoss,
+    /// Inspection of a prepared segment's replica before it is removed.
+    InspectUnused,
+    /// Inspection of a sealed segment's replica before a duplicate of its records is acknowledged.
+    CheckQuorum,
+    /// A read of earlier segments, to recover the state of idempotent producers.
+    RecoverProducers,
+}
+
+impl WriteStep {
+    /// Combines two consecutive appends, or returns `None` if they cannot share a request.
+    pub(crate) fn merge(self, next: Self) -> Option<Self> {
+        match (self, next) {
+            (Self::Append { from, end: middle }, Self::Append { from: next_from, end }) => {
+                (next_from == middle).then_some(Self::Append { from, end })
+            }
+            _ => (self == next).then_some(self),
+        }
+    }
+}

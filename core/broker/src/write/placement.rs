@@ -1,0 +1,132 @@
+//! Chooses the replica set for a new segment whose primary is this node.
+//!
+//! This module decides which nodes are eligible. `core/placement` ranks them and applies the topic's rules.
+
+use std::time::Duration;
+
+use metadata::cluster::NodeState;
+use placement::rank::{Item, rank};
+use placement::rules::Rules;
+use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, quorum};
+
+use crate::context::Context;
+
+/// How long placement avoids a node after one of its replicas failed or lagged.
+const AVOID_DURATION: Duration = Duration::from_secs(60);
+
+/// How long placement avoids a node that said that it is not serving.
+const NOT_SERVING_AVOID_DURATION: Duration = Duration::from_secs(1);
+
+/// Temporarily prefers other nodes over one whose replica failed or lagged.
+pub(crate) fn avoid(ctx: &mut Context, node: NodeId) {
+    ctx.replicas.avoid(ctx.rt.now, node, AVOID_DURATION);
+}
+
+/// Lets another node open the next segment, because `node` is connected but still starting, or suspended.
+pub(super) fn avoid_not_serving(ctx: &mut Context, node: NodeId) {
+    if ctx.replicas.avoided_until(ctx.rt.now, node).is_none() {
+        ctx.replicas.avoid(ctx.rt.now, node, NOT_SERVING_AVOID_DURATION);
+    }
+}
+
+/// The node that should open a range's next segment. Nodes with the same view of the cluster agree on it.
+pub(crate) fn preferred_primary(ctx: &Context, id: RangeId) -> NodeId {
+    let item = Item::Segment(SegmentId { range: id, seq: SegmentSeq(0) });
+    rank(item, &primary_candidates(ctx, id.topic)).first().copied().unwrap_or(ctx.rt.config.node)
+}
+
+/// The eligible nodes that best meet the topic's constraints, without this one if it cannot reach the
+/// leader that registers the topic's segments.
+pub(crate) fn primary_candidates(ctx: &Context, topic: TopicId) -> Vec<NodeId> {
+    let mut nodes = eligible_nodes(ctx);
+    if ctx.meta.owner_of(topic).is_some_and(|vnode| ctx.meta.is_isolated_from(vnode)) {
+        nodes.retain(|node| *node != ctx.rt.config.node);
+    }
+    if ctx.meta.policy_of(topic).has_constraints() {
+        let rules = ctx.meta.segment_rules(topic);
+        nodes.retain(|node| rules.allows(*node));
+        let least = nodes.iter().map(|node| rules.penalty(*node)).min();
+        nodes.retain(|node| Some(rules.penalty(*node)) == least);
+    }
+    nodes
+}
+
+fn usable_nodes(ctx: &Context) -> impl Iterator<Item = NodeId> {
+    let active = ctx.meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active);
+    active.map(|(id, _)| id).filter(|id| ctx.rt.liveness.is_usable(*id))
+}
+
+/// The active, healthy nodes that are not being avoided.
+pub(crate) fn eligible_nodes(ctx: &Context) -> Vec<NodeId> {
+    usable_nodes(ctx).filter(|id| ctx.replicas.avoided_until(ctx.rt.now, *id).is_none()).collect()
+}
+
+/// Avoided but otherwise eligible nodes, ordered by when their exclusion expires.
+fn fallback_nodes(ctx: &Context) -> Vec<NodeId> {
+    let until = |id: &NodeId| ctx.replicas.avoided_until(ctx.rt.now, *id);
+    let mut avoided: Vec<NodeId> = usable_nodes(ctx).filter(|id| until(id).is_some()).collect();
+    avoided.sort_by_key(until);
+    avoided
+}
+
+/// Whether this node is draining or removed, and so may be shut down at any moment.
+pub(crate) fn is_decommissioning(ctx: &Context) -> bool {
+    let (cluster, local) = (ctx.meta.cluster(), ctx.rt.config.node);
+    cluster.is_node_removed(local)
+        || cluster.node(local).is_some_and(|node| node.state == NodeState::Draining)
+}
+
+/// Whether this node should not open segments, because it is being decommissioned or only other nodes are
+/// eligible.
+pub(crate) fn declines_primary(ctx: &Context, topic: TopicId) -> bool {
+    let (local, eligible) = (ctx.rt.config.node, primary_candidates(ctx, topic));
+    is_decommissioning(ctx) || !eligible.is_empty() && !eligible.contains(&local)
+}
+
+/// Chooses a replica set with this node first, or `None` if the topic's hard rules cannot be met.
+pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<NodeId>> {
+    let (local, topic) = (ctx.rt.config.node, segment.range.topic);
+    let (rules, factor) = (ctx.meta.segment_rules(topic), ctx.meta.replication_factor(topic));
+    let is_follower = |node: &NodeId| *node != local && rules.allows(*node);
+    let mut nodes = rank(Item::Segment(segment), &eligible_nodes(ctx));
+    nodes.retain(is_follower);
+    nodes.insert(0, local);
+    // A node that failed recently is better than too few replicas.
+    let missing = quorum::ack_count(factor).saturating_sub(nodes.len());
+    nodes.extend(fallback_nodes(ctx).into_iter().filter(is_follower).take(missing));
+    acceptable_set(ctx, &rules, &nodes, factor).filter(|_| rules.allows(local))
+}
+
+fn acceptable_set(ctx: &Context, rules: &Rules, ranked: &[NodeId], factor: usize) -> Option<Vec<NodeId>> {
+    let set = rules.choose(ranked, factor);
+    let excludes_too_many = !rules.excluded.is_empty() && set.len() < ctx.meta.replicas_min(factor);
+    (rules.accepts(&set) && !excludes_too_many).then_some(set)
+}
+
+/// Whether the eligible nodes cannot meet the topic's hard rules, so that no segment can be opened.
+pub(crate) fn lacks_domains(ctx: &Context, topic: TopicId) -> bool {
+    let (rules, factor) = (ctx.meta.segment_rules(topic), ctx.meta.replication_factor(topic));
+    acceptable_set(ctx, &rules, &eligible_nodes(ctx), factor).is_none()
+}
+
+/// Whether the topic's hard rules can be met now, but not without `node`.
+pub(crate) fn placement_needs(ctx: &Context, topic: TopicId, node: NodeId) -> bool {
+    let (rules, factor) = (ctx.meta.segment_rules(topic), ctx.meta.replication_factor(topic));
+    let mut nodes = [eligible_nodes(ctx), fallback_nodes(ctx)].concat();
+    let is_met = acceptable_set(ctx, &rules, &nodes, factor).is_some();
+    nodes.retain(|other| *other != node);
+    is_met && acceptable_set(ctx, &rules, &nodes, factor).is_none()
+}
+
+/// Whether the topic's policy calls for another replica set than this one, whose primary is this node.
+pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
+    let policy = ctx.meta.policy_of(segment.range.topic);
+    if !policy.has_constraints() {
+        return false;
+    }
+    let rules = ctx.meta.segment_rules(segment.range.topic);
+    let is_better = |set: Vec<NodeId>| set.len() == replicas.len() && rules.cost(&set) < rules.cost(replicas);
+    !rules.accepts(replicas)
+        || replicas.len() > ctx.meta.replication_factor(segment.range.topic)
+        || choose_replicas(ctx, segment).is_some_and(is_better)
+}

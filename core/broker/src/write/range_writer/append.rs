@@ -1,0 +1,255 @@
+//! Assigns offsets and appends to the active segment. Requests queue here while no segment is open.
+//!
+//! - Offsets are assigned only here, and only in a segment that this process opened.
+//! - A produce is acknowledged only after everything up to its end offset is durable.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use storage::format::batch::{Batch, Flags, Header, Producer};
+use storage::store;
+use types::record::RecordScanner;
+use types::{Offset, Position, ProducerSequence, SegmentId, TopicId};
+
+use super::open::on_local_replica_failed;
+use super::{Env, Error, FollowUp, InFlightAppend, PendingAppend, RangeWriter, WriterState, data_loss};
+use crate::api::action::SealCause;
+use crate::api::trace::TraceEvent;
+use crate::context::Context;
+use crate::replica::EPOCH_FIRST;
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::write::{WriteIo, WriteStep};
+use crate::write::records::Records;
+
+/// A segment is compared with its topic's size budget each time it has grown by this much.
+const BUDGET_CHECK_BYTES: u64 = 4096;
+
+impl RangeWriter {
+    pub(super) fn append(&mut self, env: &mut Env<'_>, request: PendingAppend) {
+        let (requester, records) = (request.requester, request.records.count);
+        env.ctx.rt.trace(|| TraceEvent::Accepted {
+            requester,
+            range: self.id,
+            records,
+            bytes: request.bytes(),
+        });
+        self.rewind_if_ahead(env);
+        match self.state {
+            WriterState::Open(_) => {
+                let deferred = self.append_deduplicated(env, request);
+                self.waiting.extend(deferred);
+            }
+            _ if env.ctx.meta.topic_lacks_quorum(self.id.topic) || self.is_awaiting_failover() => {
+                env.complete(&request, Err(Error::Unavailable));
+            }
+            WriterState::Idle => {
+                self.waiting.push_back(request);
+                env.follow_up(self.id, FollowUp::OpenNext);
+            }
+            WriterState::CreateFailed { segment, base, retry_at } if retry_at <= env.ctx.rt.now => {
+                self.waiting.push_back(request);
+                self.create_segment(env, segment, base);
+            }
+            WriterState::Stale { .. } => {
+                self.waiting.push_back(request);
+                self.seal_stale_segment(env);
+            }
+            WriterState::Blocked | WriterState::Registering | WriterState::Creating { .. } => {
+                self.waiting.push_back(request)
+            }
+            WriterState::Sealing(ref sealer) if !sealer.is_stuck() => self.waiting.push_back(request),
+            WriterState::Sealing(_) | WriterState::CreateFailed { .. } | WriterState::Stopped => {
+                env.complete(&request, Err(Error::Storage));
+            }
+        }
+    }
+
+    /// Appends the queued requests. Those that must wait for producer state recovery stay queued, in order.
+    pub(super) fn append_waiting(&mut self, env: &mut Env<'_>) {
+        let mut deferred = VecDeque::new();
+        while self.open().is_some()
+            && let Some(next) = self.waiting.pop_front()
+        {
+            deferred.extend(self.append_deduplicated(env, next));
+        }
+        deferred.append(&mut self.waiting);
+        self.waiting = deferred;
+    }
+
+    pub(super) fn fail_waiting(&mut self, env: &mut Env<'_>, error: Error) {
+        std::mem::take(&mut self.waiting).iter().for_each(|request| env.complete(request, Err(error)));
+    }
+
+    /// Has the queued requests routed again, ahead of any later request.
+    pub(super) fn hand_back(&self, env: &mut Env<'_>) {
+        if !self.waiting.is_empty() {
+            env.shared.handed_back.insert(self.id);
+        }
+    }
+
+    /// Assigns offsets and sends the batch to all replicas. If `rest` is set, only those records are written,
+    /// because an ancestor has the others.
+    pub(super) fn append_batch(&mut self, env: &mut Env<'_>, request: PendingAppend, rest: Option<Records>) {
+        let bytes = request.bytes();
+        if let Some(error) =
+            self.replica_set.as_ref().and_then(|replica_set| replica_set.append_refusal(bytes))
+        {
+            return env.complete(&request, Err(error));
+        }
+        let (ctx, open) = (&mut *env.ctx, self.state.expect_open());
+        let PendingAppend { requester, records } = request;
+        let (count, sequence, segment, at) = (records.count, records.sequence, open.segment, ctx.rt.now);
+        ctx.rt.trace(|| TraceEvent::Appended { requester, range: self.id, records: count, bytes });
+        let first_sent_at = sequence.map(|sequence| sequence.first_sent_at).unwrap_or_default();
+        self.appended_at = self.appended_at.max(ctx.rt.wall).max(first_sent_at);
+        let retry = self.replica_set.is_some().then(|| records.clone());
+        let written = rest.unwrap_or(records);
+        let len = written.records.len();
+        self.meter.record_append(written.count, len);
+        if let Some(index) = self.meter.next_sample_index(at, written.count) {
+            self.meter.record_sample(key_position(ctx, self.id.topic, &written, index));
+        }
+        let header = Header {
+            flags: Flags::compressed(written.compression),
+            payload_len: u32::try_from(len)
+                .expect("a request's records fit in a frame, which is below 2 GiB"),
+            record_count: written.count,
+            base_offset: open.appended_end,
+            append_time: self.appended_at,
+            epoch: EPOCH_FIRST,
+            producer: sequence.map(header_producer).unwrap_or_default(),
+            payload_crc: open.seed.combine(written.crc, len as u64),
+        };
+        let (from, end) = (open.appended_end, header.end_offset());
+        open.appended_end = end;
+        open.bytes += header.frame_len();
+        let append =
+            InFlightAppend { requester, count, bytes, end, at, records: retry, duplicates: Vec::new() };
+        open.in_flight.push_back(append);
+        if let Some(sequence) = &sequence {
+            self.producers.on_append(sequence, segment, end, self.appended_at);
+        }
+        let batch = Batch { header, payload: written.records };
+        // Send to the followers first, so that the network round trip overlaps with the local write.
+        if let Some(replica_set) = &mut self.replica_set {
+            replica_set.replicate(ctx, &batch);
+        }
+        let (local, tag) = (ctx.rt.config.node, WriteIo(segment, WriteStep::Append { from, end }));
+        ctx.replicas.append(&mut ctx.rt, &ctx.meta, local, tag, batch);
+        self.roll_if_full(env, header.frame_len());
+    }
+
+    fn roll_if_full(&mut self, env: &mut Env<'_>, grown_by: u64) {
+        let (open, config) = (self.state.expect_open(), &env.ctx.rt.config);
+        let is_full = open.bytes >= config.segment_bytes
+            // Well-compressed records could otherwise exceed the offset gap that `data_loss` reserves.
+            || open.appended_end.since(open.base) >= data_loss::records_max(config.segment_bytes)
+            // Resolving the topic's policy for every small append would be too slow.
+            || open.bytes % BUDGET_CHECK_BYTES < grown_by
+                && env.ctx.meta.roll_limits(config, self.id.topic).is_some_and(|(_, max)| open.bytes > max);
+        if is_full {
+            self.drain_segment(env, SealCause::Size);
+        } else if open.is_nearly_full(config.segment_bytes) {
+            open.prepare_next(env.ctx);
+        }
+    }
+
+    /// Seals a segment that reached its roll limits. An empty one stays open, since it has nothing to expire.
+    pub(super) fn roll_if_aged(&mut self, env: &mut Env<'_>) {
+        let WriterState::Open(open) = &mut self.state else { return };
+        let Some((age, bytes)) = env.ctx.meta.roll_limits(&env.ctx.rt.config, self.id.topic) else { return };
+        if open.is_near_age_limit(env.ctx.rt.now, age) {
+            open.prepare_next(env.ctx);
+        }
+        if open.bytes > 0 && env.ctx.rt.now.since(open.opened_at) >= age {
+            self.roll(env, SealCause::Age);
+        } else if open.bytes > bytes {
+            self.roll(env, SealCause::Size);
+        }
+    }
+
+    /// Handles the local store's result for the appends in `offsets`. Successes arrive in order.
+    pub(super) fn on_append_completed(
+        &mut self,
+        env: &mut Env<'_>,
+        segment: SegmentId,
+        offsets: Range<Offset>,
+        reply: store::Reply,
+    ) {
+        if self.segment() != Some(segment) {
+            return;
+        }
+        let result = match reply {
+            store::Reply::Appended { .. } => Ok(()),
+            // Only this error guarantees that nothing was written.
+            store::Reply::Failed(store::Error::Overloaded) => Err(Error::Overloaded),
+            store::Reply::Failed(error) => {
+                on_local_replica_failed(env, &error);
+                Err(Error::Storage)
+            }
+            reply => unreachable!("unexpected reply to an append: {reply:?}"),
+        };
+        if self.replica_set.is_some() {
+            return if result.is_ok() {
+                self.on_local_synced(env, offsets.end)
+            } else {
+                self.abandon_segment(env)
+            };
+        }
+        // A writer that took the segment over as stale did not send this append.
+        let Some((in_flight, committed_end)) = self.state.progress_mut() else { return };
+        let [first, last] =
+            [offsets.start, offsets.end].map(|at| in_flight.partition_point(|it| it.end <= at));
+        assert!(first < last, "an unreplicated append completes only here");
+        in_flight.drain(first..last).for_each(|append| env.complete_append(self.id, &append, result));
+        if result.is_ok() {
+            assert!(first == 0, "the store acknowledged an append before an earlier one");
+            *committed_end = offsets.end;
+            env.ctx.emit(InternalEvent::RangeAdvanced(self.id));
+        } else {
+            self.on_append_failed(env);
+        }
+        self.seal_if_drained(env);
+    }
+
+    /// Resolves in-flight appends after a seal. Those below the sealed end complete, and the rest are
+    /// requeued first for the next segment.
+    ///
+    /// If `stored` is `Err`, the appends below the end may not be on a quorum, so their outcome is unknown.
+    pub(super) fn resolve_in_flight(
+        &mut self,
+        env: &mut Env<'_>,
+        in_flight: VecDeque<InFlightAppend>,
+        stored: Result<Offset, Offset>,
+    ) {
+        let (Ok(end) | Err(end)) = stored;
+        let mut retries = VecDeque::new();
+        for mut append in in_flight {
+            let result = match append.records.take() {
+                _ if append.end <= end => stored.map(drop).map_err(|_| Error::NoQuorum),
+                None => Err(Error::Storage),
+                Some(records) if env.ctx.meta.is_range_active(self.id) => {
+                    retries.push_back(PendingAppend { requester: append.requester, records });
+                    retries.extend(append.duplicates);
+                    continue;
+                }
+                // Later requests may already be in the child ranges, so a retry could reorder records.
+                Some(_) => Err(Error::Unavailable),
+            };
+            env.complete_append(self.id, &append, result);
+        }
+        retries.append(&mut self.waiting);
+        self.waiting = retries;
+    }
+}
+
+/// The hash slot of the record at `index`, if it has a key.
+fn key_position(ctx: &Context, topic: TopicId, records: &Records, index: usize) -> Option<Position> {
+    let (topic, records) = (ctx.meta.state_for(topic).topic(topic)?, records.decompressed().ok()?);
+    Some(topic.keyspace.position(topic.key_hash, RecordScanner::new(&records).nth(index)?.ok()?.key?))
+}
+
+/// The producer fields of a batch header.
+fn header_producer(sequence: ProducerSequence) -> Producer {
+    Producer { id: sequence.producer.0, epoch: sequence.epoch.0, first_sequence: sequence.first }
+}

@@ -1,0 +1,287 @@
+//! Deduplicates the requests of idempotent producers.
+//!
+//! The primary keeps a [`table`] of recent requests per range, and rebuilds it on demand from earlier
+//! segments with [`state_recovery`]. The range writer consults it before every append. See
+//! `docs/developers/idempotence.md` for the correctness argument.
+//!
+//! - A request is checked only while its range has an open segment, against everything in the range and its
+//!   ancestors.
+//! - A request that is neither a known duplicate nor provably new is refused.
+//! - A request that names a predecessor is appended after that predecessor or not at all.
+//! - A duplicate gets the outcome of the original, and waits for it if necessary.
+
+mod quorum;
+mod state_recovery;
+mod table;
+
+use std::collections::BTreeSet;
+
+use metadata::vnode::Segment;
+use types::record::RecordScanner;
+use types::{KeySpan, Offset, ProducerSequence, RangeId, SegmentId, SegmentSeq, TopicId, WallTime, limits};
+
+pub(super) use self::quorum::QuorumChecks;
+use self::state_recovery::StateRecovery;
+use self::table::{ProducerTable, RequestStatus};
+use super::{Env, Error, InFlightAppend, PendingAppend, RangeWriter, Ranges, append_times};
+use crate::context::Context;
+use crate::write::records::Records;
+
+/// The deduplication state of one range.
+#[derive(Debug, Default)]
+pub(crate) struct ProducerState {
+    table: ProducerTable,
+    recovery: StateRecovery,
+    /// The latest segment whose appends all went through this table.
+    last: Option<SegmentId>,
+    /// When the table was last emptied. No recovered request counts as later.
+    pub(crate) started_at: WallTime,
+    /// The time from which the range's append times went back, or zero.
+    pub(crate) rewound_from: WallTime,
+}
+
+impl ProducerState {
+    /// The numbers of tracked producers and requests.
+    pub(crate) fn len(&self) -> (usize, usize) {
+        self.table.len()
+    }
+
+    fn classify(&self, sequence: &ProducerSequence) -> RequestStatus {
+        self.table.classify(sequence, self.recovery.unknown_until())
+    }
+
+    /// Records a request that was assigned the offsets below `end`.
+    pub(crate) fn on_append(
+        &mut self,
+        sequence: &ProducerSequence,
+        segment: SegmentId,
+        end: Offset,
+        at: WallTime,
+    ) {
+        self.last = Some(segment);
+        self.table.on_append(sequence, end, at);
+    }
+}
+
+impl RangeWriter {
+    /// Prepares the producer state for a segment that opens at `base`.
+    ///
+    /// Requests that were in flight but not stored are dropped. If another primary has appended since, the
+    /// state must be recovered from the log.
+    pub(super) fn init_producer_state(&mut self, ctx: &Context, segment: SegmentId, base: Offset) {
+        let producers = &mut self.producers;
+        let ends_at_base = |last: SegmentId| {
+            SegmentSeq(last.seq.0 + 1) == segment.seq
+                || ctx.meta.segment(last).and_then(Segment::end) == Some(base)
+        };
+        if producers.last.replace(segment).is_some_and(ends_at_base) {
+            return producers.table.truncate(base);
+        }
+        // No record below `base` is later than both the range's append time and the local clock.
+        let bound = self.appended_at.max(ctx.rt.wall);
+        let rewind = append_times::find_rewind(ctx, self.id, bound).unwrap_or_default();
+        (producers.started_at, producers.rewound_from) = (bound, rewind.from);
+        producers.table = ProducerTable::default();
+        producers.recovery = StateRecovery::before(segment, base, bound, rewind.is_recent);
+        producers.recovery.advance_frontiers(ctx, self.id);
+    }
+
+    /// Appends a request to the open segment unless it is a duplicate. Returns it if it must wait for
+    /// producer state recovery.
+    pub(super) fn append_deduplicated(
+        &mut self,
+        env: &mut Env<'_>,
+        request: PendingAppend,
+    ) -> Option<PendingAppend> {
+        let (wall, producers) = (env.ctx.rt.wall, &self.producers);
+        match request.records.sequence {
+            Some(sequence) if sequence.first_sent_at > self.latest_send_time(wall) => {
+                env.shared.dedup.clock_ahead += 1;
+                env.complete(&request, Err(Error::ClockAhead(wall.0)));
+            }
+            Some(sequence) if !producers.table.is_next(&sequence, producers.recovery.unknown_until()) => {
+                return self.deduplicate(env, sequence, request);
+            }
+            _ => self.append_batch(env, request, None),
+        }
+        None
+    }
+
+    /// The slow path, for a request that is not simply its producer's next one.
+    fn deduplicate(
+        &mut self,
+        env: &mut Env<'_>,
+        sequence: ProducerSequence,
+        request: PendingAppend,
+    ) -> Option<PendingAppend> {
+        let mut status = self.producers.classify(&sequence);
+        if status == RequestStatus::Forgotten {
+            // Recovery may have reached the start of a range, or the unread segments may have expired.
+            self.producers.recovery.advance_frontiers(env.ctx, self.id);
+            status = self.producers.classify(&sequence);
+        }
+        let mut is_safe = true;
+        for segment in segments_with_original(env.ctx, self.id, &sequence, &status) {
+            is_safe &= env.shared.quorum_checks.is_stored_on_quorum(env.ctx, segment);
+        }
+        let (stats, recovery) = (&mut env.shared.dedup, &mut self.producers.recovery);
+        match status {
+            _ if !is_safe => env.complete(&request, Err(Error::NoQuorum)),
+            RequestStatus::New | RequestStatus::PartlyStored(_)
+                if self.producers.table.is_out_of_order(&sequence) =>
+            {
+                env.complete(&request, Err(Error::OutOfOrder));
+            }
+            RequestStatus::New => self.append_batch(env, request, None),
+            RequestStatus::Stored => {
+                stats.duplicates += 1;
+                env.complete(&request, Ok(()));
+            }
+            RequestStatus::Appended(end) => {
+                stats.duplicates += 1;
+                self.wait_for_original(env, end, request);
+            }
+            RequestStatus::PartlyStored(spans) => {
+                match records_outside(env.ctx, self.id.topic, &sequence, &request.records, &spans) {
+                    Some(rest) if rest.count == 0 => {
+                        stats.duplicates += 1;
+                        env.complete(&request, Ok(()));
+                    }
+                    Some(rest) => {
+                        stats.partial_duplicates += 1;
+                        self.append_batch(env, request, Some(rest));
+                    }
+                    None => env.complete(&request, Err(Error::NoSuchTopic)),
+                }
+            }
+            RequestStatus::Fenced => {
+                stats.fenced += 1;
+                env.complete(&request, Err(Error::Fenced));
+            }
+            RequestStatus::Forgotten if recovery.has_failed() => {
+                stats.unreadable += 1;
+                env.complete(&request, Err(Error::Unavailable));
+            }
+            RequestStatus::Forgotten if recovery.has_more() => {
+                recovery.read_next_chunk(env, self.id);
+                return Some(request);
+            }
+            RequestStatus::Forgotten | RequestStatus::Resolved => {
+                stats.forgotten += 1;
+                env.complete(&request, Err(Error::ProducerForgotten));
+            }
+        }
+        None
+    }
+
+    /// Completes a duplicate together with its original, which ends at `end`.
+    fn wait_for_original(&mut self, env: &mut Env<'_>, end: Offset, request: PendingAppend) {
+        let open = self.state.expect_open();
+        match open.in_flight.binary_search_by_key(&end, |append| append.end) {
+            _ if end <= open.committed_end => env.complete(&request, Ok(())),
+            Ok(index) => open.in_flight[index].duplicates.push(request),
+            // The original append failed and the segment is about to be sealed.
+            Err(_) if self.replica_set.is_none() => env.complete(&request, Err(Error::Storage)),
+            // The original timed out with an unknown outcome, but may still commit. Track its offsets again.
+            Err(index) => {
+                let (requester, count, bytes) = (request.requester, request.records.count, request.bytes());
+                let (at, duplicates) = (env.ctx.rt.now, Vec::new());
+                open.in_flight.insert(
+                    index,
+                    InFlightAppend { requester, count, bytes, end, at, records: None, duplicates },
+                );
+                self.advance_commit(env);
+            }
+        }
+    }
+}
+
+/// The sealed segments that may contain the original of a duplicate request.
+fn segments_with_original(
+    ctx: &Context,
+    id: RangeId,
+    sequence: &ProducerSequence,
+    status: &RequestStatus,
+) -> Vec<SegmentId> {
+    let mut found = Vec::new();
+    let vnode = || ctx.meta.state_for(id.topic);
+    match status {
+        RequestStatus::New | RequestStatus::Resolved | RequestStatus::Fenced | RequestStatus::Forgotten => {
+            return found;
+        }
+        RequestStatus::Appended(end) => {
+            let at = vnode().segment_at(id, Offset(end.0.saturating_sub(1)));
+            found.extend(at.filter(|(_, entry)| !entry.is_active()).map(|(segment, _)| segment));
+        }
+        RequestStatus::Stored | RequestStatus::PartlyStored(_) => {}
+    }
+    // Recovered entries have no offset, so consider every segment sealed since the request was first
+    // sent.
+    let sealed_after_send = |(_, entry): &(_, &Segment)| entry.sealed_at() >= Some(sequence.first_sent_at);
+    let parents = |range| vnode().range(range).into_iter().flat_map(|entry| entry.parents.iter().copied());
+    let mut pending: BTreeSet<_> = parents(id).collect();
+    pending.extend((*status == RequestStatus::Stored).then_some(id.seq));
+    // Children have higher numbers than their parents, so no range is visited twice.
+    while let Some(seq) = pending.pop_last() {
+        let range = RangeId { seq, ..id };
+        // Skip empty segments. Their seal time may come from any clock and does not bound earlier
+        // segments.
+        let has_records = |(_, entry): &(_, &Segment)| entry.end().is_some_and(|end| end > entry.start);
+        let sealed = vnode().segments_of(range).rev().filter(has_records);
+        found.extend(sealed.take_while(sealed_after_send).map(|(segment, _)| segment));
+        pending.extend(parents(range));
+    }
+    found
+}
+
+/// The records whose keys are outside `spans`, or `None` if the topic was deleted.
+fn records_outside(
+    ctx: &Context,
+    topic: TopicId,
+    sequence: &ProducerSequence,
+    records: &Records,
+    spans: &[KeySpan],
+) -> Option<Records> {
+    let metadata = ctx.meta.state_for(topic).topic(topic)?;
+    let (keyspace, hash) = (metadata.keyspace, metadata.key_hash);
+    let (mut kept, mut count) = (bytes::BytesMut::new(), 0);
+    let uncompressed = records.decompressed().ok()?;
+    for span in RecordScanner::new(&uncompressed).map_while(Result::ok) {
+        let position = match span.key {
+            Some(key) => keyspace.position(hash, key),
+            None => sequence.keyless_position(keyspace),
+        };
+        if !spans.iter().any(|slice| slice.contains(position)) {
+            kept.extend_from_slice(&uncompressed[span.start..span.end]);
+            count += 1;
+        }
+    }
+    Some(records.sub_batch(kept.freeze(), count))
+}
+
+impl Ranges {
+    /// Drops idle producers, and evicts more if the node-wide limit is exceeded.
+    pub(super) fn expire_producers(&mut self, ctx: &Context) {
+        let mut requests = 0;
+        for range in self.writers.values_mut() {
+            let idle_cutoff = range.appended_at.max(ctx.rt.wall).0.saturating_sub(limits::PRODUCER_IDLE_MS);
+            range.producers.table.evict_until(WallTime(idle_cutoff));
+            requests += range.producers.len().1;
+        }
+        while requests > ctx.rt.config.budget.producer_requests {
+            // Evict from the largest tables, so that a flood of producer ids hurts only its own topics.
+            let largest = self.writers.values().map(|range| range.producers.len().1).max().unwrap_or(0);
+            let before = requests;
+            requests = 0;
+            for range in self.writers.values_mut() {
+                if range.producers.len().1 > largest / 2 {
+                    range.producers.table.evict_oldest();
+                }
+                requests += range.producers.len().1;
+            }
+            if requests == before {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Checks that a sealed segment is stored on a quorum before any of its records are acknowledged.
+//!
+//! A seal guarantees that `seal_count` replicas have every record. That is a quorum for an odd replica count,
+//! but one fewer for an even count until the segment is repaired. In that case the replicas are inspected in
+//! the background, and the caller gets `false` and retries.
+
+use std::collections::BTreeSet;
+
+use metadata::vnode::Segment;
+use storage::store::{Reply, Request, State};
+use types::quorum::{ack_count, seal_count};
+use types::{NodeId, SegmentId};
+
+use crate::context::Context;
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::write::{WriteIo, WriteStep};
+
+/// Limit on in-flight checks and on cached results. An evicted result is checked again.
+const REPLICAS_MAX: usize = 65_536;
+
+#[derive(Debug, Default)]
+pub(crate) struct QuorumChecks {
+    in_flight: BTreeSet<(SegmentId, NodeId)>,
+    complete: BTreeSet<(SegmentId, NodeId)>,
+}
+
+impl QuorumChecks {
+    /// Whether a quorum is known to have the whole sealed segment. If not, starts checking.
+    pub(crate) fn is_stored_on_quorum(&mut self, ctx: &mut Context, segment: SegmentId) -> bool {
+        let Some(entry) = ctx.meta.segment(segment) else { return true };
+        let (total, mut unknown) = (entry.replicas.len(), entry.replicas.clone());
+        unknown.retain(|node| !self.complete.contains(&(segment, *node)));
+        if seal_count(total).max(total - unknown.len()) >= ack_count(total) {
+            return true;
+        }
+        for node in unknown {
+            let in_flight = &mut self.in_flight;
+            if in_flight.len() < REPLICAS_MAX && in_flight.insert((segment, node)) {
+                ctx.request_replica(
+                    node,
+                    WriteIo(segment, WriteStep::CheckQuorum),
+                    Request::Inspect { segment },
+                );
+            }
+        }
+        false
+    }
+
+    pub(crate) fn on_reply(
+        &mut self,
+        ctx: &Context,
+        segment: SegmentId,
+        node: NodeId,
+        reply: &ReplicaResponse,
+    ) {
+        let QuorumChecks { in_flight, complete } = self;
+        in_flight.remove(&(segment, node));
+        let ReplicaResponse::Store(Reply::Inspected(extent)) = reply else { return };
+        let end = ctx.meta.segment(segment).and_then(Segment::end);
+        let is_trusted = !extent.rebuilding && !matches!(extent.state, State::Quarantined(_));
+        if is_trusted && end.is_some_and(|end| extent.end >= end) {
+            if complete.len() == REPLICAS_MAX {
+                complete.clear();
+            }
+            complete.insert((segment, node));
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! Recovers idempotent producer state from the batch headers in a range's sealed segments and those of its
+//! ancestors.
+//!
+//! Recovery is lazy. When a request cannot be classified, the node reads one more chunk, newest first, so
+//! each chunk lowers the time up to which appends are unknown.
+//!
+//! - Append times never decrease within a range or from an ancestor to its children. A chunk's first frame
+//!   therefore bounds the times of all earlier frames. Just after a rewind that does not hold, so
+//!   recovery reads all that it can before any request counts as new.
+//! - Only frames below a segment's sealed end count, even if a replica holds more.
+//! - Each range has a budget of bytes and reads. Recovery stops when it is spent.
+
+use metadata::vnode::Vnode;
+use storage::format::batch::Batch;
+use storage::store;
+use types::{
+    KeySpan, NodeId, Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeId, SegmentId, WallTime,
+    limits,
+};
+
+use super::table::FoundIn;
+use super::{Env, RangeWriter};
+use crate::context::Context;
+use crate::runtime::tags::write::{WriteIo, WriteStep};
+
+/// Recovery progress for one range. The default value means that nothing is known and nothing can be read.
+#[derive(Debug)]
+pub(crate) struct StateRecovery {
+    frontiers: Vec<Frontier>,
+    pending: Option<ChunkRead>,
+    /// The last chunk could not be read. Waiting requests fail, and the next request retries.
+    failed: bool,
+    /// Frames may be dated after their frontier's bound.
+    is_rewound: bool,
+    bytes_left: u64,
+    reads_left: u32,
+    /// The segment that started this recovery. Used to discard stale replies.
+    attempt: Option<SegmentId>,
+}
+
+/// The unrecovered part of one range: everything below `end`, plus its ancestors.
+#[derive(Clone, Copy, Debug)]
+struct Frontier {
+    range: RangeId,
+    end: Offset,
+    /// Upper bound on the append times in that part.
+    bound: WallTime,
+    /// The remaining data cannot be read, because it expired or was lost.
+    exhausted: bool,
+}
+
+/// An in-flight read of `segment` from offset `from` up to its frontier.
+#[derive(Clone, Debug)]
+struct ChunkRead {
+    /// Number of replicas that will never be able to serve this chunk.
+    permanent_failures: usize,
+    frontier: usize,
+    segment: SegmentId,
+    from: Offset,
+    tried: Vec<NodeId>,
+    /// Offset and append time of the chunk's first frame.
+    first: Option<(Offset, WallTime)>,
+}
+
+impl Default for StateRecovery {
+    fn default() -> Self {
+        let placeholder = RangeId { topic: types::TopicId(0), seq: types::RangeSeq(0) };
+        let frontier =
+            Frontier { range: placeholder, end: Offset::ZERO, bound: WallTime(u64::MAX), exhausted: true };
+        Self { frontiers: vec![frontier], ..Self::complete() }
+    }
+}
+
+impl StateRecovery {
+    /// The state in which nothing is left to recover.
+    pub(super) fn complete() -> Self {
+        Self {
+            frontiers: Vec::new(),
+            pending: None,
+            failed: false,
+            is_rewound: false,
+            bytes_left: limits::PRODUCER_READ_BYTES_MAX,
+            reads_left: limits::PRODUCER_READS_MAX,
+            attempt: None,
+        }
+    }
+
+    /// Starts recovery for a segment that opens at `end`. No earlier record has an append time after `bound`.
+    pub(super) fn before(segment: SegmentId, end: Offset, bound: WallTime, is_rewound: bool) -> Self {
+        let frontier = Frontier { range: segment.range, end, bound, exhausted: false };
+        Self { frontiers: vec![frontier], attempt: Some(segment), is_rewound, ..Self::complete() }
+    }
+
+    /// A request that was first sent by this time may be in an unrecovered frame.
+    pub(super) fn unknown_until(&self) -> WallTime {
+        if self.is_rewound && self.has_more() { WallTime(u64::MAX) } else { self.bound() }
+    }
+
+    /// Upper bound on the append times of all unrecovered frames.
+    fn bound(&self) -> WallTime {
+        self.frontiers.iter().map(|frontier| frontier.bound).max().unwrap_or_default()
+    }
+
+    /// Whether reading another chunk is allowed and could lower the bound.
+    pub(super) fn has_more(&self) -> bool {
+        let has_budget = self.reads_left > 0 && self.bytes_left > 0;
+        has_budget && self.latest().is_some_and(|index| self.frontiers[index].bound == self.bound())
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed
+    }
+
+    /// Index of the readable frontier with the latest bound.
+    fn latest(&self) -> Option<usize> {
+        let readable = self.frontiers.iter().enumerate().filter(|(_, frontier)| !frontier.exhausted);
+        readable.max_by_key(|(_, frontier)| frontier.bound).map(|(index, _)| index)
+    }
+}
+
+/// What lies just before a frontier.
+enum NextChunk {
+    /// A chunk that starts at this offset of this segment.
+    Read(SegmentId, Offset),
+    /// The start of the range. Recovery continues in its parents.
+    RangeStart,
+    /// Data that is no longer stored.
+    Expired,
+}
+
+fn next_chunk(vnode: &Vnode, frontier: &Frontier) -> NextChunk {
+    if frontier.end == Offset::ZERO {
+        return NextChunk::RangeStart;
+    }
+    let before = vnode.segments_of(frontier.range).rev().find(|(_, segment)| segment.start < frontier.end);
+    let Some((id, segment)) = before.filter(|(_, segment)| segment.end() >= Some(frontier.end)) else {
+        return NextChunk::Expired;
+    };
+    let (records, chunk_bytes) = (frontier.end.since(segment.start), limits::PRODUCER_READ_CHUNK_BYTES);
+    let length = segment.end().map_or(records, |end| end.since(segment.start)).max(1);
+    let bytes = u128::from(segment.sealed_bytes()) * u128::from(records) / u128::from(length);
+    let chunk_records = u128::from(records) * u128::from(chunk_bytes) / bytes.max(1);
+    let chunk_records = u64::try_from(chunk_records).unwrap_or(u64::MAX).clamp(1, records);
+    let from = Offset(frontier.end.0 - chunk_records);
+    NextChunk::Read(id, from.max(segment.start))
+}
+
+impl StateRecovery {
+    /// Starts reading the next chunk, unless a read is in flight.
+    pub(super) fn read_next_chunk(&mut self, env: &mut Env<'_>, id: RangeId) {
+        if self.pending.is_none()
+            && let Some(frontier) = self.latest()
+            && let NextChunk::Read(segment, from) =
+                next_chunk(env.ctx.meta.state_for(id.topic), &self.frontiers[frontier])
+        {
+            self.pending = Some(ChunkRead {
+                permanent_failures: 0,
+                frontier,
+                segment,
+                from,
+                tried: Vec::new(),
+                first: None,
+            });
+            assert!(self.send_read(env), "a segment has at least one replica");
+        }
+    }
+
+    /// Requests the rest of the pending chunk. Returns `false` if every replica has been tried.
+    fn send_read(&self, env: &mut Env<'_>) -> bool {
+        let (pending, attempt) = self.pending.as_ref().zip(self.attempt).expect("a chunk is being read");
+        let ChunkRead { segment, from, ref tried, .. } = *pending;
+        let Some(node) = env.ctx.next_read_replica(segment, from, tried) else { return false };
+        env.shared.dedup.reads += 1;
+        let request =
+            store::Request::Read { segment, from, bytes_max: limits::PRODUCER_READ_CHUNK_BYTES as usize };
+        env.ctx.request_replica(node, WriteIo(attempt, WriteStep::RecoverProducers), request);
+        true
+    }
+
+    /// Replaces each frontier that has reached the start of its range with its parents'. Does nothing during
+    /// a read.
+    pub(super) fn advance_frontiers(&mut self, ctx: &Context, id: RangeId) {
+        let vnode = ctx.meta.state_for(id.topic);
+        let span = vnode.range(id).map(|entry| entry.span);
+        if self.pending.is_some() {
+            return;
+        }
+        let frontiers = &mut self.frontiers;
+        let mut index = 0;
+        while let Some(frontier) = frontiers.get(index).copied() {
+            match next_chunk(vnode, &frontier) {
+                _ if frontier.exhausted => index += 1,
+                NextChunk::Read(..) => index += 1,
+                NextChunk::Expired => frontiers[index].exhausted = true,
+                NextChunk::RangeStart => {
+                    frontiers.swap_remove(index);
+                    let parents = vnode.range(frontier.range).map(|entry| &entry.parents[..]);
+                    for seq in parents.unwrap_or_default() {
+                        let parent = RangeId { topic: id.topic, seq: *seq };
+                        let Some(entry) = vnode.range(parent) else { continue };
+                        // After a split and a merge, an ancestor is reachable by two paths. Read it only
+                        // once.
+                        let is_new = frontiers.iter().all(|frontier| frontier.range != parent);
+                        if is_new && span.is_some_and(|span| overlaps(span, entry.span)) {
+                            let end = entry.sealed_end;
+                            frontiers.push(Frontier {
+                                range: parent,
+                                end,
+                                bound: frontier.bound,
+                                exhausted: false,
+                            });
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl RangeWriter {
+    /// Records the batches of a recovery read, or retries it on the next replica.
+    pub(in crate::write::range_writer) fn on_recovery_read(
+        &mut self,
+        env: &mut Env<'_>,
+        node: NodeId,
+        attempt: SegmentId,
+        reply: store::Reply,
+    ) {
+        use store::Error::{Damaged, EndOfData, NoSuchSegment};
+        let is_permanent =
+            matches!(reply, store::Reply::Failed(Damaged(_) | EndOfData { .. } | NoSuchSegment))
+                || env.ctx.is_node_gone(node);
+        let mut batches = if let store::Reply::Read(batches) = reply { batches } else { Vec::new() };
+        let recovery = &mut self.producers.recovery;
+        let Some(pending) = recovery.pending.as_mut().filter(|_| recovery.attempt == Some(attempt)) else {
+            return;
+        };
+        // An unsealed replica may hold batches beyond the sealed end. They are not part of the log.
+        let end = recovery.frontiers[pending.frontier].end;
+        batches.retain(|batch| batch.header.base_offset < end);
+        let (Some(first), Some(last)) = (batches.first(), batches.last()) else {
+            pending.tried.push(node);
+            pending.permanent_failures += usize::from(is_permanent);
+            return self.continue_chunk(env);
+        };
+        // A replica that lacked these batches may be the only one to have the next.
+        if std::mem::take(&mut pending.permanent_failures) > 0 {
+            pending.tried.clear();
+        }
+        pending.first.get_or_insert((first.header.base_offset, first.header.append_time));
+        pending.from = last.header.end_offset();
+        let bytes = batches.iter().map(|batch| batch.header.frame_len()).sum();
+        recovery.bytes_left = recovery.bytes_left.saturating_sub(bytes);
+        recovery.reads_left = recovery.reads_left.saturating_sub(1);
+        let frontier = recovery.frontiers[pending.frontier];
+        let chunk_done = pending.from >= frontier.end;
+        if chunk_done && let Some((end, bound)) = pending.first {
+            let frontier = &mut recovery.frontiers[pending.frontier];
+            (frontier.end, frontier.bound) = (end.min(frontier.end), bound.min(frontier.bound));
+            recovery.pending = None;
+        }
+        self.record_recovered_batches(env.ctx, frontier.range, &batches);
+        if chunk_done {
+            self.producers.recovery.advance_frontiers(env.ctx, self.id);
+            return self.append_waiting(env);
+        }
+        self.continue_chunk(env);
+    }
+
+    /// Adds the requests in `batches` to the table. `source` is this range or one of its ancestors.
+    fn record_recovered_batches(&mut self, ctx: &Context, source: RangeId, batches: &[Batch]) {
+        let vnode = ctx.meta.state_for(self.id.topic);
+        let span_of = |id: RangeId| vnode.range(id).map(|range| range.span);
+        let (Some(span), Some(source_span)) = (span_of(self.id), span_of(source)) else { return };
+        let found = if source_span.covers(span) {
+            FoundIn::CoveringAncestor
+        } else {
+            FoundIn::PartialAncestor(source_span)
+        };
+        for header in batches.iter().map(|batch| &batch.header) {
+            let producer = header.producer;
+            if producer.id == 0 {
+                continue;
+            }
+            let sequence = ProducerSequence {
+                after: None,
+                producer: ProducerId(producer.id),
+                epoch: ProducerEpoch(producer.epoch),
+                first: producer.first_sequence,
+                resolved_below: 0,
+                first_sent_at: header.append_time,
+            };
+            // Evicting an entry from the future would otherwise lock out every producer.
+            let is_rewound = self.producers.rewound_from > WallTime(0);
+            let latest = if is_rewound { self.producers.started_at } else { WallTime(u64::MAX) };
+            self.producers.table.record(&sequence, found, header.append_time.min(latest));
+        }
+    }
+
+    /// Reads on. A chunk that no replica can serve is treated as expired if it is permanently lost. Otherwise
+    /// the waiting requests fail with a retryable error.
+    fn continue_chunk(&mut self, env: &mut Env<'_>) {
+        let recovery = &mut self.producers.recovery;
+        if recovery.send_read(env) {
+            return;
+        }
+        match recovery.pending.take().filter(|pending| {
+            pending.permanent_failures > 0 && pending.permanent_failures == pending.tried.len()
+        }) {
+            Some(pending) => recovery.frontiers[pending.frontier].exhausted = true,
+            // An unreachable old segment must not block new requests for good.
+            None => (recovery.failed, recovery.is_rewound) = (true, false),
+        }
+        self.append_waiting(env);
+        self.producers.recovery.failed = false;
+    }
+}
+
+/// Spans are aligned blocks, so they overlap only if one contains the other.
+fn overlaps(a: KeySpan, b: KeySpan) -> bool {
+    a.covers(b) || b.covers(a)
+}

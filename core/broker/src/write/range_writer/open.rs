@@ -1,0 +1,189 @@
+//! Opens a range's next segment on demand: registers it in the metadata, then creates its replicas.
+//!
+//! A replica is created only after its segment's registration has committed, and only while the segment is in
+//! the metadata.
+
+use std::collections::VecDeque;
+
+use metadata::vnode::{Command, RegisterSegment};
+use storage::format::batch::Seed;
+use storage::{disk, store};
+use types::{Offset, RangeId, SegmentId, WallTime};
+
+use super::{
+    Env, Error, FollowUp, OpenSegment, RETRY_AFTER, RangeWriter, ReplicaSet, WriterState, placement,
+};
+use crate::api::action::{LogEvent, SealCause};
+use crate::context::Context;
+use crate::replica::EPOCH_FIRST;
+use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep};
+
+impl RangeWriter {
+    /// Holds the queued requests until the range's ancestors are sealed.
+    pub(super) fn block(&mut self, env: &mut Env<'_>) {
+        self.state = WriterState::Blocked;
+        self.paused_at.get_or_insert(env.ctx.rt.now);
+        env.shared.blocked.insert(self.id);
+    }
+
+    /// Gives up on opening a segment.
+    pub(super) fn fail_blocked(&mut self, env: &mut Env<'_>, error: Error) {
+        env.shared.blocked.remove(&self.id);
+        (self.state, self.paused_at) = (WriterState::Idle, None);
+        self.fail_waiting(env, error);
+    }
+
+    /// Proposes the next segment, with this node as its primary and no append time before `time_floor`.
+    pub(super) fn register_segment(&mut self, env: &mut Env<'_>, time_floor: WallTime) {
+        env.shared.blocked.remove(&self.id);
+        if env.ctx.rt.is_future(self.latest_time()) {
+            (self.appended_at, self.producers) = (env.ctx.rt.wall, Box::default());
+        }
+        self.appended_at = self.appended_at.max(time_floor);
+        self.state = WriterState::Registering;
+        match next_registration(env.ctx, self.id) {
+            Ok(register) => {
+                let tag = WriteProposal::Register { segment: register.segment, base: register.start };
+                env.ctx.propose(&Command::RegisterSegment(register), tag);
+            }
+            Err(error) => self.on_registration_failed(env, error),
+        }
+    }
+
+    pub(super) fn on_registration_failed(&mut self, env: &mut Env<'_>, error: Error) {
+        self.state = WriterState::Idle;
+        if env.ctx.meta.has_remote_primary(self.id) {
+            self.hand_back(env);
+        } else {
+            self.fail_waiting(env, error);
+        }
+        // The registration may have conflicted with one that a previous process proposed.
+        self.mark_if_stale(env);
+    }
+
+    pub(super) fn create_segment(&mut self, env: &mut Env<'_>, segment: SegmentId, base: Offset) {
+        let vnode = env.ctx.meta.state_for(self.id.topic);
+        let Some(replicas) = vnode.segment(segment).map(|entry| entry.replicas.clone()) else {
+            // A registration result can arrive late, from a vnode that the topic has left, after the segment
+            // was sealed and deleted. Without a metadata entry it would look unreplicated and acknowledge
+            // writes without a quorum.
+            let error =
+                if vnode.topic(self.id.topic).is_some() { Error::Unavailable } else { Error::NoSuchTopic };
+            return self.on_registration_failed(env, error);
+        };
+        let replica_set = create_replicas(env.ctx, segment, base, replicas);
+        self.await_replicas(env, segment, base, replica_set);
+    }
+
+    pub(super) fn on_replica_created(&mut self, env: &mut Env<'_>, created: SegmentId, reply: store::Reply) {
+        if let Some(next) = self.prepared_mut().filter(|next| next.segment == created) {
+            return next.create_reply = Some(reply);
+        }
+        let (segment, base) = match self.state {
+            WriterState::Creating { segment, base } if segment == created => (segment, base),
+            _ => return,
+        };
+        let store::Reply::Failed(error) = reply else {
+            if let Some(replica_set) = &mut self.replica_set {
+                replica_set.primary.on_local_created();
+            }
+            return self.open_if_quorum(env, segment, base);
+        };
+        if matches!(error, store::Error::Exists) {
+            // An earlier attempt succeeded despite reporting failure. Seal that replica instead of reusing
+            // it.
+            return self.start_seal(env, SealCause::Failure);
+        }
+        env.ctx.log(LogEvent::SegmentStuck { segment, detail: error.to_string() });
+        on_local_replica_failed(env, &error);
+        if self.replica_set.is_some() {
+            self.abandon_segment(env);
+        } else if placement::declines_primary(env.ctx, self.id.topic) {
+            self.start_seal(env, SealCause::Failure);
+        } else {
+            self.state =
+                WriterState::CreateFailed { segment, base, retry_at: env.ctx.rt.now.plus(RETRY_AFTER) };
+            self.fail_waiting(env, Error::Storage);
+            // If the range was split in the meantime, its children are waiting for this segment to be sealed.
+            self.seal_if_retired(env);
+        }
+    }
+
+    /// Opens the segment for appends once a quorum of its replicas exists.
+    pub(super) fn open_if_quorum(&mut self, env: &mut Env<'_>, segment: SegmentId, base: Offset) {
+        let now = env.ctx.rt.now;
+        if self.replica_set.as_ref().is_some_and(|replica_set| !replica_set.has_quorum()) {
+            return;
+        }
+        self.state = WriterState::Open(OpenSegment {
+            segment,
+            seed: Seed::of(segment),
+            base,
+            appended_end: base,
+            committed_end: base,
+            bytes: 0,
+            opened_at: now,
+            in_flight: VecDeque::new(),
+            next_prepared: false,
+        });
+        let paused = self.paused_at.take().map(|since| now.since(since));
+        let rolled = self.rolled_at.take().map(|since| now.since(since));
+        let replicas = self.replica_set.as_ref().map_or(1, |replica_set| replica_set.replicas.len());
+        self.init_producer_state(env.ctx, segment, base);
+        env.ctx.log(LogEvent::SegmentOpened { segment, base, replicas, paused, rolled });
+        self.rewind_if_ahead(env);
+        self.append_waiting(env);
+        // The range may have been split while the segment was being created.
+        self.seal_if_retired(env);
+    }
+
+    /// Opens the next segment if requests are queued, or hands them back if this node declines to be the
+    /// primary.
+    pub(super) fn reopen_if_needed(&mut self, env: &mut Env<'_>) {
+        self.state = WriterState::Idle;
+        if self.waiting.is_empty() {
+            self.rolled_at = None;
+        } else if placement::declines_primary(env.ctx, self.id.topic) {
+            self.hand_back(env);
+        } else {
+            env.follow_up(self.id, FollowUp::OpenNext);
+        }
+    }
+}
+
+fn next_registration(ctx: &Context, id: RangeId) -> Result<RegisterSegment, Error> {
+    let range = ctx.meta.state_for(id.topic).range(id).ok_or(Error::NoSuchTopic)?;
+    let segment = SegmentId { range: id, seq: range.next_segment_seq };
+    let replicas = placement::choose_replicas(ctx, segment).ok_or(Error::InsufficientDomains)?;
+    if replicas.len() < ctx.meta.replicas_min(ctx.meta.replication_factor(id.topic)) {
+        return Err(Error::Unavailable);
+    }
+    Ok(RegisterSegment { segment, start: range.sealed_end, replicas, opened_at: ctx.rt.wall })
+}
+
+/// Asks every node in `replicas` to create its replica. Returns `None` if the segment has no followers.
+pub(super) fn create_replicas(
+    ctx: &mut Context,
+    segment: SegmentId,
+    base: Offset,
+    replicas: Vec<types::NodeId>,
+) -> Option<Box<ReplicaSet>> {
+    let replica_set = (replicas.len() > 1).then(|| Box::new(ReplicaSet::start(ctx, segment, base, replicas)));
+    ctx.submit_to_store(WriteIo(segment, WriteStep::Create), create_request(segment, base, false));
+    replica_set
+}
+
+pub(super) fn create_request(segment: SegmentId, base: Offset, rebuilding: bool) -> store::Request {
+    store::Request::Create { segment, base, epoch: EPOCH_FIRST, expect_full: base > Offset::ZERO, rebuilding }
+}
+
+/// Backs off after a local storage failure and steers new segments to other nodes.
+pub(super) fn on_local_replica_failed(env: &mut Env<'_>, error: &store::Error) {
+    use store::Error::{Damaged, Quarantined, Storage};
+    if matches!(error, Storage(error) if error.kind == disk::ErrorKind::Full) {
+        env.shared.disk_full_until = env.ctx.rt.now.plus(RETRY_AFTER);
+    }
+    if env.ctx.meta.may_be_stale() && matches!(error, Damaged(_) | Quarantined(_) | Storage(_)) {
+        placement::avoid(env.ctx, env.ctx.rt.config.node);
+    }
+}

@@ -1,0 +1,411 @@
+//! Drives replication for the segments whose primary is this node.
+//!
+//! `replication::primary` decides what to send and what is committed. This module sends its requests,
+//! acknowledges committed appends, and seals a segment whose replica set is unhealthy. Segments with one
+//! replica bypass it.
+//!
+//! | Condition | Response |
+//! |---|---|
+//! | Higher epoch, local replica failure or quorum timeout | Delegate the seal to `failover` |
+//! | Too few replicas to commit, but enough to seal | Delegate the seal to `failover` |
+//! | A follower's replica failed | Drain and seal |
+//! | The set is lagging or undersized, and a better one exists | Drain and seal |
+//! | Too few replicas to seal | Wait for them |
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use replication::follower::{Priority, Window};
+use replication::primary::{
+    Action as PrimaryAction, BatchSpan, FollowerReply, FollowerRequest, Primary, PrimaryConfig,
+};
+use storage::format::batch::{Batch, HEADER_BYTES};
+use storage::store::{self, State as ReplicaState};
+use types::{Instant, NodeId, Offset, RangeId, SegmentId, WallTime, limits, quorum};
+
+use super::{
+    Env, Error, InFlightAppend, RETRY_AFTER, RangeWriter, Ranges, SealStep, WriterState, open, placement,
+};
+use crate::api::action::SealCause;
+use crate::context::Context;
+use crate::replica::EPOCH_FIRST;
+use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
+use crate::runtime::{InternalEvent, ReplicaResponse};
+
+/// Interval between follower health checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between searches for better replica sets.
+const PLACEMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for creating a new segment's replicas.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of segments rolled per placement check, so that a returning node does not pause all ranges
+/// at once.
+const MOVES_PER_CHECK: usize = 16;
+
+/// The replicas of a segment whose primary is this node.
+#[derive(Debug)]
+pub(crate) struct ReplicaSet {
+    pub(crate) segment: SegmentId,
+    pub(crate) base: Offset,
+    /// The primary first.
+    pub(crate) replicas: Vec<NodeId>,
+    pub(crate) primary: Primary<Batch>,
+    /// When the segment was created or started draining.
+    pub(crate) since: Instant,
+}
+
+impl ReplicaSet {
+    pub(crate) const CONFIG: PrimaryConfig = PrimaryConfig {
+        window: Window { batches: limits::REPLICA_WINDOW_BATCHES, bytes: limits::REPLICA_WINDOW_BYTES },
+        read_bytes: limits::BACKFILL_READ_BYTES,
+        retry_after: RETRY_AFTER,
+    };
+
+    /// Whether a quorum of replicas has been created.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.primary.committed().is_some()
+    }
+
+    /// The replica nodes, primary first.
+    pub(crate) fn replicas(&self) -> &[NodeId] {
+        &self.replicas
+    }
+
+    /// The error to return if a batch of `bytes` cannot be replicated now.
+    pub(crate) fn append_refusal(&self, bytes: usize) -> Option<Error> {
+        if bytes + HEADER_BYTES > limits::REPLICA_FRAME_BYTES_MAX {
+            return Some(Error::TooLarge);
+        }
+        let full = self.primary.buffered_bytes() >= limits::REPLICA_BUFFERED_BYTES_MAX;
+        full.then_some(Error::Overloaded)
+    }
+
+    /// Whether a seal quorum is also a write quorum. With an even number of replicas it is not, so sealed
+    /// records may be on too few disks to acknowledge.
+    pub(crate) fn seal_implies_quorum(&self) -> bool {
+        let replicas = self.replicas.len();
+        quorum::seal_count(replicas) >= quorum::ack_count(replicas)
+    }
+
+    /// Sets up replication and asks the followers to create their replicas.
+    pub(super) fn start(ctx: &mut Context, segment: SegmentId, base: Offset, replicas: Vec<NodeId>) -> Self {
+        let primary = Primary::new(ctx.rt.now, Self::CONFIG, base, replicas.len());
+        let mut set = Self { segment, base, replicas, primary, since: ctx.rt.now };
+        set.step(ctx, |primary, _, actions| primary.start(actions));
+        set
+    }
+
+    /// Replicates a batch that has just been assigned its offsets.
+    pub(super) fn replicate(&mut self, ctx: &mut Context, batch: &Batch) {
+        self.step(ctx, |primary, _, actions| primary.on_append(span_of(batch), || batch.clone(), actions));
+    }
+
+    /// Gives the primary one input and performs the resulting actions.
+    fn step(
+        &mut self,
+        ctx: &mut Context,
+        input: impl FnOnce(&mut Primary<Batch>, Instant, &mut Vec<PrimaryAction<Batch>>),
+    ) {
+        let (segment, mut actions) = (self.segment, Vec::new());
+        input(&mut self.primary, ctx.rt.now, &mut actions);
+        let tag = |follower, round| WriteIo(segment, WriteStep::Replicate { follower, round, bulk: false });
+        for action in actions {
+            match action {
+                PrimaryAction::Send { follower, round, batch } => {
+                    ctx.replicas.append(
+                        &mut ctx.rt,
+                        &ctx.meta,
+                        self.replicas[follower],
+                        tag(follower, round),
+                        batch,
+                    );
+                }
+                PrimaryAction::Read { follower, round, from, bytes_max } => {
+                    let tag = WriteIo(segment, WriteStep::CatchUpRead { follower, round });
+                    ctx.submit_to_store(tag, store::Request::Read { segment, from, bytes_max });
+                }
+                PrimaryAction::Request { follower, round, request } => {
+                    let request = match request {
+                        FollowerRequest::Create { rebuilding } => {
+                            open::create_request(segment, self.base, rebuilding)
+                        }
+                        FollowerRequest::Inspect => store::Request::Inspect { segment },
+                        FollowerRequest::MarkRebuilt => store::Request::Rebuilt { segment },
+                    };
+                    ctx.request_replica(self.replicas[follower], tag(follower, round), request);
+                }
+            }
+        }
+    }
+
+    /// The replies are ignored. Repair later seals any replica that misses the request.
+    pub(super) fn seal_replicas(&self, ctx: &mut Context, end: Offset, at: WallTime) {
+        let segment = self.segment;
+        for node in &self.replicas {
+            ctx.request_replica(
+                *node,
+                WriteIo(segment, WriteStep::Seal),
+                store::Request::Seal { segment, end, at },
+            );
+        }
+    }
+}
+
+impl RangeWriter {
+    /// Makes a segment whose replicas are being created the current one.
+    pub(super) fn await_replicas(
+        &mut self,
+        env: &mut Env<'_>,
+        segment: SegmentId,
+        base: Offset,
+        replica_set: Option<Box<ReplicaSet>>,
+    ) {
+        (self.state, self.replica_set) = (WriterState::Creating { segment, base }, replica_set);
+        if let Some(replica_set) = &mut self.replica_set {
+            replica_set.since = env.ctx.rt.now;
+            env.shared.replicated.insert(self.id);
+            env.ctx.rt.timers.set_earliest(WriteTimer::CheckFollowers, env.ctx.rt.now.plus(CHECK_INTERVAL));
+        }
+    }
+
+    /// The replica set of the current or the prepared segment. `None` once `segment` is sealed.
+    fn replica_set_of(&mut self, segment: SegmentId) -> Option<&mut ReplicaSet> {
+        if self.segment() == Some(segment) {
+            return self.replica_set.as_deref_mut();
+        }
+        self.prepared_mut()?.replica_set.as_deref_mut().filter(|set| set.segment == segment)
+    }
+
+    pub(super) fn on_follower_reply(
+        &mut self,
+        env: &mut Env<'_>,
+        segment: SegmentId,
+        follower: usize,
+        round: u32,
+        response: ReplicaResponse,
+    ) {
+        if let (Some(set), Some(reply)) = (self.replica_set_of(segment), to_follower_reply(response)) {
+            set.step(env.ctx, |primary, now, actions| primary.on_reply(now, follower, round, reply, actions));
+            self.advance_commit(env);
+        }
+    }
+
+    /// Sends a lagging follower the batches read from the local replica.
+    pub(super) fn on_catch_up_read(
+        &mut self,
+        env: &mut Env<'_>,
+        segment: SegmentId,
+        follower: usize,
+        round: u32,
+        reply: store::Reply,
+    ) {
+        use store::Error::{Damaged, NoSuchSegment, Quarantined, Storage};
+        let Some(set) = self.replica_set_of(segment) else { return };
+        let is_broken =
+            matches!(reply, store::Reply::Failed(Damaged(_) | Quarantined(_) | Storage(_) | NoSuchSegment));
+        let batches = if let store::Reply::Read(batches) = reply { batches } else { Vec::new() };
+        let spans: Vec<BatchSpan> = batches.iter().map(span_of).collect();
+        let (count, priority) = set.primary.on_catch_up_read(env.ctx.rt.now, follower, round, &spans);
+        if is_broken {
+            return self.abandon_segment(env);
+        }
+        let tag =
+            WriteIo(segment, WriteStep::Replicate { follower, round, bulk: priority == Priority::Bulk });
+        for batch in batches.into_iter().take(count) {
+            env.ctx.replicas.append(&mut env.ctx.rt, &env.ctx.meta, set.replicas[follower], tag, batch);
+        }
+        set.step(env.ctx, |primary, _, actions| primary.resume(follower, actions));
+    }
+
+    /// Records that the local replica has fsynced everything below `end`.
+    pub(super) fn on_local_synced(&mut self, env: &mut Env<'_>, end: Offset) {
+        let set = self.replica_set.as_mut().expect("the segment has followers");
+        set.step(env.ctx, |primary, now, actions| primary.on_local_synced(now, end, actions));
+        self.advance_commit(env);
+    }
+
+    /// Acknowledges committed appends, advances the high watermark, and resumes whatever was waiting for the
+    /// quorum.
+    pub(super) fn advance_commit(&mut self, env: &mut Env<'_>) {
+        // The reply may have come from a follower of the prepared segment.
+        let Some(set) = &self.replica_set else { return };
+        if let WriterState::Creating { segment, base } = self.state {
+            return self.open_if_quorum(env, segment, base);
+        }
+        let Some((in_flight, high_watermark)) = self.state.progress_mut() else { return };
+        let (committed, readable) = (set.primary.committed(), set.primary.readable_end());
+        let count = in_flight.partition_point(|append| Some(append.end) <= committed);
+        in_flight.drain(..count).for_each(|append| env.complete_append(self.id, &append, Ok(())));
+        if readable > *high_watermark {
+            *high_watermark = readable;
+            env.ctx.emit(InternalEvent::RangeAdvanced(self.id));
+        }
+        self.seal_if_drained(env);
+    }
+
+    pub(super) fn on_follower_connection(&mut self, env: &mut Env<'_>, node: NodeId, is_up: bool) {
+        if let Some(set) = &mut self.replica_set
+            && let Some(follower @ 1..) = set.replicas.iter().position(|replica| *replica == node)
+        {
+            if is_up {
+                set.step(env.ctx, |primary, now, actions| primary.on_connected(now, follower, actions));
+            } else {
+                set.primary.on_disconnected(env.ctx.rt.now, follower);
+            }
+            self.check_replica_set(env);
+        }
+    }
+
+    /// Seals the segment if its replica set is unhealthy, and fails the appends that have timed out.
+    fn check_replica_set(&mut self, env: &mut Env<'_>) {
+        let Some(set) = &self.replica_set else { return };
+        let (now, full_wait_max) =
+            (env.ctx.rt.now, env.ctx.rt.space.full_wait_max().unwrap_or(Duration::MAX));
+        let timeout = env.ctx.rt.config.replication_timeout.min(full_wait_max);
+        let (status, waited) = (set.primary.status(now), now.since(set.since));
+        let can_commit = status.responsive >= quorum::ack_count(set.replicas.len());
+        let can_seal = status.responsive >= quorum::seal_count(set.replicas.len());
+        if status.failed && !env.ctx.meta.is_topic_in_doubt(self.id.topic) {
+            set.primary
+                .failed_followers()
+                .for_each(|follower| placement::avoid(env.ctx, set.replicas[follower]));
+        }
+        if status.local_lag >= env.ctx.rt.config.follower_lag_max {
+            // A slow local disk delays readers even though followers keep committing. Let other nodes open
+            // the next segments.
+            env.ctx.replicas.mark_disk_slow(&env.ctx.rt);
+            placement::avoid(env.ctx, env.ctx.rt.config.node);
+        }
+        let overdue = |appends: &VecDeque<InFlightAppend>| {
+            appends.iter().take_while(|append| now.since(append.at) >= timeout).count()
+        };
+        let timed_out = match &self.state {
+            WriterState::Creating { .. } => waited >= CREATE_TIMEOUT,
+            WriterState::Open(open) => overdue(&open.in_flight) > 0,
+            WriterState::Sealing(sealer) if matches!(sealer.step, SealStep::Draining { .. }) => {
+                waited >= timeout || overdue(&sealer.in_flight) > 0
+            }
+            _ => false,
+        };
+        if timed_out || status.superseded || (!can_commit && can_seal) {
+            if env.ctx.rt.space.was_cluster_full && matches!(self.state, WriterState::Creating { .. }) {
+                // The next segment would fail in the same way and restart the wait, without end.
+                self.fail_waiting(env, Error::Storage);
+            }
+            self.abandon_segment(env);
+        } else if status.failed {
+            self.roll(env, SealCause::Moved);
+        }
+        if let Some((in_flight, _)) = self.state.progress_mut() {
+            let expired = in_flight.drain(..overdue(in_flight));
+            expired.for_each(|append| env.complete_append(self.id, &append, Err(Error::NoQuorum)));
+        }
+        if waited >= full_wait_max && self.open().is_none() {
+            self.fail_waiting(env, Error::Storage);
+        }
+    }
+
+    /// If the segment could have more replicas or healthier ones, or breaks its policy, returns its lagging
+    /// nodes.
+    fn needs_move(&self, ctx: &Context, eligible: &[NodeId]) -> Option<Vec<NodeId>> {
+        let (open, topic, config) = (self.open()?, self.id.topic, &ctx.rt.config);
+        // Without a quorum, no segment could follow this one.
+        if ctx.rt.now.since(open.opened_at) < config.follower_lag_max || ctx.meta.topic_lacks_quorum(topic) {
+            return None;
+        }
+        let (mut replicas, mut lagging) = (std::slice::from_ref(&config.node), Vec::new());
+        if let Some(set) = &self.replica_set {
+            replicas = &set.replicas;
+            let slow = set.primary.lagging_followers(
+                ctx.rt.now,
+                config.follower_lag_max,
+                config.follower_lag_bytes_max,
+            );
+            lagging.extend(slow.map(|follower| replicas[follower]));
+        }
+        // Roll only if the new set would be larger without counting the lagging nodes.
+        let healthy = || eligible.iter().filter(|node| !lagging.contains(node));
+        let rules = ctx.meta.policy_of(topic).has_constraints().then(|| ctx.meta.segment_rules(topic));
+        let usable = healthy().filter(|node| rules.as_ref().is_none_or(|rules| rules.allows(**node))).count();
+        let current = healthy().filter(|node| replicas.contains(node)).count();
+        let should_move = usable.min(ctx.meta.replication_factor(topic)) > current
+            || placement::declines_primary(ctx, topic)
+            || placement::is_misplaced(ctx, open.segment, replicas);
+        should_move.then_some(lagging)
+    }
+}
+
+impl Ranges {
+    pub(super) fn check_followers(&mut self, ctx: &mut Context) {
+        if !self.shared.replicated.is_empty() {
+            ctx.rt.after(CHECK_INTERVAL, WriteTimer::CheckFollowers);
+        }
+        // Skip idle ranges. They are the majority on a large node, and this runs ten times a second.
+        let busy = self.shared.replicated.iter().filter(|id| !self.writers[id].is_idle());
+        for id in busy.copied().collect::<Vec<RangeId>>() {
+            self.update(ctx, id, |range, env| {
+                let set = range.replica_set.as_mut().expect("the index of replicated ranges is exact");
+                set.step(env.ctx, Primary::tick);
+                range.advance_commit(env);
+                range.check_replica_set(env);
+            });
+        }
+    }
+
+    pub(super) fn improve_placement(&mut self, ctx: &mut Context) {
+        ctx.rt.after(PLACEMENT_CHECK_INTERVAL, WriteTimer::ImprovePlacement);
+        let cluster = ctx.meta.cluster();
+        let has_followers = ctx.rt.config.segment_replicas > 1 && cluster.nodes().nth(1).is_some();
+        if !has_followers && !cluster.any_policy_constrains() {
+            return;
+        }
+        let eligible = placement::eligible_nodes(ctx);
+        let moves = self.iter().filter_map(|(id, range)| Some((id, range.needs_move(ctx, &eligible)?)));
+        for (id, mut lagging) in moves.take(MOVES_PER_CHECK).collect::<Vec<_>>() {
+            // Placement already skips unreachable nodes.
+            lagging.retain(|node| ctx.rt.liveness.is_usable(*node));
+            lagging.into_iter().for_each(|node| placement::avoid(ctx, node));
+            self.roll(ctx, id, SealCause::Moved);
+        }
+    }
+}
+
+fn span_of(batch: &Batch) -> BatchSpan {
+    let header = &batch.header;
+    BatchSpan { from: header.base_offset, end: header.end_offset(), bytes: header.frame_len() }
+}
+
+/// Translates a replica's reply for the primary. Returns `None` for replies that do not affect replication.
+fn to_follower_reply(reply: ReplicaResponse) -> Option<FollowerReply> {
+    use store::{Error as E, Reply as R};
+    let converted = match reply {
+        ReplicaResponse::Unreachable => FollowerReply::Unreachable,
+        ReplicaResponse::NoReply => FollowerReply::NoReply,
+        ReplicaResponse::Store(R::Created) => FollowerReply::Created,
+        ReplicaResponse::Store(R::Appended { end }) => FollowerReply::Appended { end },
+        ReplicaResponse::Store(R::Rebuilt(_)) => FollowerReply::Rebuilt,
+        ReplicaResponse::Store(R::Inspected(extent)) => match extent.state {
+            ReplicaState::Active if extent.epoch > EPOCH_FIRST => FollowerReply::Superseded,
+            ReplicaState::Sealed => FollowerReply::Superseded,
+            ReplicaState::Active => {
+                FollowerReply::Status { end: extent.end, rebuilding: extent.rebuilding, writable: true }
+            }
+            ReplicaState::Stopped(_) | ReplicaState::Quarantined(_) => FollowerReply::Failed,
+        },
+        ReplicaResponse::Store(R::Failed(error)) => match error {
+            E::NoSuchSegment => FollowerReply::Missing,
+            E::Exists => FollowerReply::Exists,
+            E::Sealed { .. } | E::Fenced { .. } => FollowerReply::Superseded,
+            E::OutOfSync { end } => FollowerReply::OutOfSync { end },
+            E::Overloaded => FollowerReply::Busy,
+            E::OutOfRange { .. }
+            | E::EndOfData { .. }
+            | E::CannotSeal { .. }
+            | E::Damaged(_)
+            | E::Quarantined(_)
+            | E::Storage(_) => FollowerReply::Failed,
+        },
+        _ => return None,
+    };
+    Some(converted)
+}

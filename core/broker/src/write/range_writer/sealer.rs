@@ -1,0 +1,469 @@
+//! Seals an active segment: drains it, fences and seals the replica, and commits the final length to the
+//! metadata.
+//!
+//! The same procedure handles rolls, failed appends and restarts. After an error it restarts from the fence
+//! until it succeeds or finds the replica out of service. It is idempotent, because it adopts an existing
+//! fence or seal.
+//!
+//! Invariants:
+//! - The committed length is the replica's durable end after appends have stopped, so it covers every
+//!   acknowledged record. For a replicated segment it is the appended end, once all of that is committed.
+//! - A segment opened by a previous process is sealed and never appended to.
+//! - An out-of-service replica is not sealed, because the end of its acknowledged records is unknown.
+//!   `data_loss` handles the case where it is the only replica.
+//! - A replicated segment that cannot be sealed cleanly is delegated to `failover`, which queries all
+//!   replicas.
+//!
+//! ```text
+//! one replica:
+//!   size, age, split    Draining ────────────▶ Sealing ─▶ Committing
+//!   failure             Draining ─▶ Fencing ─▶ Sealing ─▶ Committing
+//!   restart                         Fencing ─▶ Sealing ─▶ Committing
+//!   corruption                      Fencing ─▶ Verifying ─▶ Committing
+//! replicated:
+//!   size, age, split    Draining ─▶ Committing ─▶ seal every replica
+//!   failure, restart   (Draining) ─▶ Delegated ─▶ seal appears in the metadata
+//! ```
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use metadata::vnode::{Command, RangeState, SealSegment, Segment};
+use storage::store::{self, Extent};
+use types::{Epoch, Offset, RangeId, SegmentId};
+
+use super::prepared_segment::{PreparedSegment, discard_prepared_replica};
+use super::{
+    Env, Error, FollowUp, InFlightAppend, OpenSegment, RETRY_AFTER, RangeWriter, WriterState, data_loss,
+};
+use crate::api::action::{LogEvent, SealCause};
+use crate::context::Context;
+use crate::metadata::MetadataError;
+use crate::replica::EPOCH_FIRST;
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::Proposal;
+use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep, WriteTimer};
+
+/// How long produce requests wait for a delegated seal.
+const FAILOVER_WAIT_MAX: Duration = Duration::from_secs(10);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
+
+/// The state of a segment that is being sealed.
+#[derive(Debug)]
+pub(crate) struct Sealer {
+    pub(crate) segment: SegmentId,
+    pub(crate) base: Offset,
+    pub(crate) cause: SealCause,
+    pub(crate) step: SealStep,
+    /// Appends that are still being drained.
+    pub(crate) in_flight: VecDeque<InFlightAppend>,
+    /// Exclusive end of the readable records. `None` after a restart, until the replica reports it.
+    pub(crate) committed_end: Option<Offset>,
+    /// Total size of the appended frames. 0 after a restart, when only the replica knows it.
+    bytes: u64,
+    /// The next segment, which is created concurrently.
+    pub(super) next: Option<Box<PreparedSegment>>,
+    /// Number of offsets that the only replica lost after its end, once known.
+    pub(super) lost: Option<u64>,
+    /// Epoch of the fence.
+    epoch: Epoch,
+    /// Number of failed attempts.
+    failures: u32,
+}
+
+/// The current step of a [`Sealer`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SealStep {
+    /// Waiting for in-flight appends. `failed` is set if any of them failed.
+    Draining { failed: bool },
+    /// Waiting for the local replica to be fenced.
+    Fencing,
+    /// Waiting for the local replica to be sealed.
+    Sealing,
+    /// Scanning the only replica, which is out of service, for corruption.
+    Verifying,
+    /// Waiting for the seal at this offset to commit in the metadata.
+    Committing(Offset),
+    /// Waiting to retry.
+    Backoff,
+    /// Waiting for failover to seal the segment, which shows up as a metadata change.
+    Delegated {
+        /// [`FAILOVER_WAIT_MAX`] has elapsed.
+        overdue: bool,
+    },
+}
+
+impl Sealer {
+    fn new(segment: SegmentId, base: Offset, cause: SealCause, step: SealStep) -> Self {
+        Self {
+            segment,
+            base,
+            cause,
+            step,
+            in_flight: VecDeque::new(),
+            committed_end: None,
+            bytes: 0,
+            next: None,
+            lost: None,
+            epoch: EPOCH_FIRST.next(),
+            failures: 0,
+        }
+    }
+
+    /// Whether produce requests should fail instead of waiting.
+    pub(crate) fn is_stuck(&self) -> bool {
+        matches!(self.step, SealStep::Backoff | SealStep::Delegated { overdue: true })
+    }
+
+    pub(crate) fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    /// Whether failover is responsible for this seal.
+    pub(crate) fn is_delegated(&self) -> bool {
+        matches!(self.step, SealStep::Delegated { .. })
+    }
+}
+
+impl RangeWriter {
+    /// Seals the segment if it is open or could not be created.
+    pub(super) fn roll(&mut self, env: &mut Env<'_>, cause: SealCause) {
+        match self.state {
+            WriterState::Open(_) => {
+                self.drain_segment(env, cause);
+                self.seal_if_drained(env);
+            }
+            WriterState::CreateFailed { .. } => self.start_seal(env, cause),
+            _ => {}
+        }
+    }
+
+    /// Stops writes to a range that was split, merged or sealed.
+    pub(super) fn retire(&mut self, env: &mut Env<'_>) {
+        self.seal_if_retired(env);
+        if env.shared.blocked.remove(&self.id) {
+            self.state = WriterState::Idle;
+        }
+        self.hand_back(env);
+    }
+
+    /// Idempotent. A segment that is still being created is sealed once it opens.
+    pub(super) fn seal_if_retired(&mut self, env: &mut Env<'_>) {
+        let entry = env.ctx.meta.state_for(self.id.topic).range(self.id);
+        if entry.is_some_and(|range| range.state != RangeState::Active) {
+            match self.state {
+                WriterState::Stale { .. } => self.seal_stale_segment(env),
+                // A snapshot may have delivered a segment registration that this node never handled.
+                WriterState::Idle => self.mark_if_stale(env),
+                _ => self.roll(env, SealCause::Replaced),
+            }
+        }
+    }
+
+    /// Readers get past corruption only once its segment is sealed.
+    pub(super) fn seal_if_quarantined(&mut self, env: &mut Env<'_>) {
+        if self.open().is_some_and(|open| env.ctx.replicas.is_quarantined(open.segment)) {
+            if self.replica_set.is_some() {
+                self.abandon_segment(env)
+            } else {
+                self.roll(env, SealCause::Failure)
+            }
+        }
+    }
+
+    /// Queues the seal of an active segment that names this node as its primary but that this process did not
+    /// open.
+    pub(super) fn mark_if_stale(&mut self, env: &mut Env<'_>) {
+        if matches!(self.state, WriterState::Idle)
+            && env.ctx.rt.is_serving()
+            && let Some((segment, base)) = own_active_segment(env.ctx, self.id)
+        {
+            self.state = WriterState::Stale { segment, base };
+            env.shared.stale.insert(self.id);
+        }
+    }
+
+    pub(super) fn seal_stale_segment(&mut self, env: &mut Env<'_>) {
+        assert!(matches!(self.state, WriterState::Stale { .. }), "the index of stale ranges is exact");
+        env.shared.stale.remove(&self.id);
+        env.shared.recovering.insert(self.id);
+        self.start_seal(env, SealCause::Restart);
+    }
+
+    /// Starts sealing at the fence step. The segment must have no appends in flight.
+    pub(super) fn start_seal(&mut self, env: &mut Env<'_>, cause: SealCause) {
+        let (segment, base) = self.segment_and_base().expect("only a registered segment is sealed");
+        self.state = WriterState::Sealing(Sealer::new(segment, base, cause, SealStep::Fencing));
+        self.fence_local_replica(env);
+    }
+
+    /// Stops assigning offsets in an open segment. Sealing continues once no appends are in flight.
+    pub(super) fn drain_segment(&mut self, env: &mut Env<'_>, cause: SealCause) {
+        let OpenSegment { segment, base, committed_end, appended_end, bytes, ref mut in_flight, .. } =
+            *self.state.expect_open();
+        let mut sealer =
+            Sealer::new(segment, base, cause, SealStep::Draining { failed: cause == SealCause::Failure });
+        (sealer.in_flight, sealer.committed_end, sealer.bytes) =
+            (std::mem::take(in_flight), Some(committed_end), bytes);
+        let is_roll = matches!(cause, SealCause::Size | SealCause::Age);
+        if is_roll {
+            self.rolled_at = Some(env.ctx.rt.now);
+        }
+        if let Some(replica_set) = &mut self.replica_set {
+            replica_set.since = env.ctx.rt.now;
+            if is_roll {
+                sealer.next = PreparedSegment::create(env.ctx, self.id, appended_end);
+            }
+        }
+        self.state = WriterState::Sealing(sealer);
+    }
+
+    /// Closes an unreplicated segment to further writes after a failed append.
+    pub(super) fn on_append_failed(&mut self, env: &mut Env<'_>) {
+        match &mut self.state {
+            WriterState::Sealing(sealer) => {
+                (sealer.cause, sealer.step) = (SealCause::Failure, SealStep::Draining { failed: true });
+            }
+            _ => self.drain_segment(env, SealCause::Failure),
+        }
+    }
+
+    /// Moves on from `Draining` if no appends are in flight.
+    pub(super) fn seal_if_drained(&mut self, env: &mut Env<'_>) {
+        let Some(sealer @ &Sealer { step: SealStep::Draining { failed }, cause, bytes, .. }) = self.sealer()
+        else {
+            return;
+        };
+        let is_committed = self.replica_set.as_ref().is_none_or(|set| set.primary.is_fully_committed());
+        if !sealer.in_flight.is_empty() || !is_committed {
+            return;
+        }
+        let end = sealer.committed_end.expect("a draining segment was open");
+        if failed {
+            return self.fence_local_replica(env);
+        }
+        if self.replica_set.is_some() {
+            // A quorum has every record and no more will be sent, so commit the seal first and seal the
+            // replicas afterwards. Repair seals any replica that misses the request. A standalone node has no
+            // repair and cannot take this shortcut.
+            return self.propose_seal(env, end, bytes);
+        }
+        self.seal_local_replica(env, end);
+        // Queue this after the seal, which the metadata entry waits for. The two share their first fsyncs,
+        // and the remaining ones overlap with the entry's.
+        if matches!(cause, SealCause::Size | SealCause::Age) {
+            self.state.expect_sealing().next = PreparedSegment::create(env.ctx, self.id, end);
+        }
+    }
+
+    fn fence_local_replica(&mut self, env: &mut Env<'_>) {
+        let sealer = self.state.expect_sealing();
+        sealer.step = SealStep::Fencing;
+        let Sealer { segment, epoch, .. } = *sealer;
+        // Another node may have sealed and deleted the segment. A missing entry does not mean that it had one
+        // replica.
+        if self.replica_set.is_some() || env.ctx.meta.segment(segment).is_some_and(|it| it.replicas.len() > 1)
+        {
+            return self.delegate_seal(env);
+        }
+        env.ctx.submit_to_store(WriteIo(segment, WriteStep::Fence), store::Request::Fence { segment, epoch });
+    }
+
+    /// Hands the segment to failover, which determines its end from all replicas.
+    fn delegate_seal(&mut self, env: &mut Env<'_>) {
+        let sealer = self.state.expect_sealing();
+        sealer.step = SealStep::Delegated { overdue: sealer.is_delegated() };
+        let event = InternalEvent::FailoverNeeded(sealer.segment, sealer.cause);
+        if !self.finish_if_sealed(env) {
+            let wait = env.ctx.rt.space.full_wait_max().unwrap_or(FAILOVER_WAIT_MAX);
+            env.ctx.rt.after(wait, WriteTimer::RetrySeal(self.id));
+            env.ctx.emit(event);
+        }
+    }
+
+    /// Stops writing to a segment that this node cannot seal alone and delegates the seal.
+    pub(super) fn abandon_segment(&mut self, env: &mut Env<'_>) {
+        match self.state {
+            WriterState::Open(_) => self.drain_segment(env, SealCause::Failure),
+            WriterState::Creating { segment, base } => {
+                let sealer = Sealer::new(segment, base, SealCause::Failure, SealStep::Fencing);
+                self.state = WriterState::Sealing(Sealer { committed_end: Some(base), ..sealer });
+            }
+            WriterState::Sealing(Sealer { step: SealStep::Draining { .. }, .. }) => {}
+            // Sealing is already in progress.
+            _ => return,
+        }
+        self.delegate_seal(env);
+    }
+
+    /// Continues after the only replica has answered a fence, an inspection or a seal.
+    pub(super) fn on_seal_reply(&mut self, env: &mut Env<'_>, tag: WriteIo, reply: store::Reply) {
+        use store::{Error as E, Reply as R};
+        let (segment, is_fence) = (tag.0, tag.1 == WriteStep::Fence);
+        let WriterState::Sealing(sealer) = &mut self.state else { return };
+        if sealer.segment != segment || !matches!(sealer.step, SealStep::Fencing | SealStep::Sealing) {
+            return;
+        }
+        match reply {
+            R::Fenced(extent) | R::Inspected(extent) => self.seal_at_extent(env, extent),
+            R::Sealed(extent) => self.propose_seal(env, extent.end, extent.bytes),
+            // An earlier attempt fenced the replica with a higher epoch than this process knows of.
+            R::Failed(E::Fenced { epoch }) if is_fence && epoch > sealer.epoch => {
+                sealer.epoch = epoch;
+                self.fence_local_replica(env);
+            }
+            R::Failed(E::Sealed { .. }) if is_fence => {
+                env.ctx.submit_to_store(tag, store::Request::Inspect { segment })
+            }
+            // The process exited after registering the segment but before creating the replica.
+            R::Failed(E::NoSuchSegment) if is_fence => {
+                env.ctx.log(LogEvent::SegmentMissing { segment });
+                let base = sealer.base;
+                self.propose_seal(env, base, 0);
+            }
+            R::Failed(E::Quarantined(_) | E::Damaged(_)) => self.check_for_data_loss(env),
+            // A failed append may have moved the end. The retry's fence will report it.
+            R::Failed(error) => self.on_seal_failed(env, error.to_string()),
+            reply => unreachable!("unexpected reply to {tag:?}: {reply:?}"),
+        }
+    }
+
+    fn seal_at_extent(&mut self, env: &mut Env<'_>, extent: Extent) {
+        if let store::State::Quarantined(_) = extent.state {
+            return self.check_for_data_loss(env);
+        }
+        // Keep append times monotonic even if the wall clock went backwards across a restart.
+        self.appended_at = self.appended_at.max(extent.last_append.unwrap_or_default());
+        if extent.state == store::State::Sealed {
+            self.propose_seal(env, extent.end, extent.bytes);
+        } else {
+            self.seal_local_replica(env, extent.end);
+        }
+    }
+
+    fn seal_local_replica(&mut self, env: &mut Env<'_>, end: Offset) {
+        let sealer = self.state.expect_sealing();
+        sealer.step = SealStep::Sealing;
+        self.appended_at = self.appended_at.max(env.ctx.rt.wall);
+        let request = store::Request::Seal { segment: sealer.segment, end, at: self.appended_at };
+        env.ctx.submit_to_store(WriteIo(sealer.segment, WriteStep::Seal), request);
+    }
+
+    /// Proposes the segment's final extent to the metadata.
+    pub(super) fn propose_seal(&mut self, env: &mut Env<'_>, end: Offset, byte_size: u64) {
+        let sealer = self.state.expect_sealing();
+        (sealer.step, sealer.committed_end) = (SealStep::Committing(end), Some(end));
+        self.appended_at = self.appended_at.max(env.ctx.rt.wall);
+        let (segment, length, lost) =
+            (sealer.segment, end.since(sealer.base), sealer.lost.unwrap_or_default());
+        let activate_prepared = sealer.next.as_ref().is_some_and(|next| lost == 0 && next.base == end);
+        let seal =
+            SealSegment { segment, length, byte_size, lost, sealed_at: self.appended_at, activate_prepared };
+        env.ctx.propose(&Command::SealSegment(seal), WriteProposal::Seal(segment));
+        // After a restart or failure, the end may be beyond the previous high watermark.
+        env.ctx.emit(InternalEvent::RangeAdvanced(self.id));
+    }
+
+    pub(super) fn on_seal_rejected(&mut self, env: &mut Env<'_>, segment: SegmentId, error: MetadataError) {
+        if self.sealer().is_some_and(|it| it.segment == segment && matches!(it.step, SealStep::Committing(_)))
+        {
+            self.on_seal_failed(env, error.to_string());
+        }
+    }
+
+    /// Moves on to the next segment if the metadata shows the current one as sealed, whichever node sealed
+    /// it. Returns whether it did so.
+    pub(super) fn finish_if_sealed(&mut self, env: &mut Env<'_>) -> bool {
+        let Some((segment, base)) = self.segment_and_base() else { return false };
+        let vnode = env.ctx.meta.state_for(self.id.topic);
+        let (entry, range_end) = (vnode.segment(segment), vnode.range(self.id).map(|entry| entry.sealed_end));
+        // With `Ok(end)`, exactly the records below `end` are stored. With `Err(end)`, their outcome is
+        // unknown.
+        let stored = match (entry.map(Segment::end), range_end) {
+            (Some(Some(end)), _) => Ok(end),
+            (Some(None), _) | (None, None) => return false,
+            // The segment was sealed empty and deleted, so the range ends at its base offset.
+            (None, Some(end)) if end == base => Ok(end),
+            // The segment was deleted and the range has moved on, so its contents are unknown.
+            (None, Some(_)) => Err(Offset(u64::MAX)),
+        };
+        let replica_set = self.replica_set.take();
+        // Only the node that proposed the seal logs it and cleans up.
+        if let Some(&Sealer { step: SealStep::Committing(proposed), cause, .. }) = self.sealer()
+            && let (Some(entry), Ok(end)) = (entry, stored)
+        {
+            let resumes_at = entry.next_start().unwrap_or(end);
+            env.ctx.log(LogEvent::SegmentSealed { segment, end, cause });
+            data_loss::log_data_loss(env.ctx, segment);
+            if resumes_at == base {
+                env.ctx.propose(&Command::DeleteSegment { segment }, Proposal::Ignore);
+            }
+            if let Some(replica_set) = replica_set.as_ref().filter(|_| end == proposed) {
+                replica_set.seal_replicas(env.ctx, end, self.appended_at);
+            }
+        }
+        let (in_flight, next) = match std::mem::replace(&mut self.state, WriterState::Idle) {
+            WriterState::Sealing(sealer) => (sealer.in_flight, sealer.next),
+            WriterState::Open(open) => (open.in_flight, None),
+            _ => Default::default(),
+        };
+        for index in [&mut env.shared.stale, &mut env.shared.recovering, &mut env.shared.replicated] {
+            index.remove(&self.id);
+        }
+        let is_quorum = replica_set.is_none_or(|replica_set| replica_set.seal_implies_quorum());
+        self.resolve_in_flight(
+            env,
+            in_flight,
+            stored.and_then(|end| if is_quorum { Ok(end) } else { Err(end) }),
+        );
+        if let Some(next) = next {
+            self.activate_prepared(env, *next);
+        } else {
+            // A previous process may have created a replica for a prepared segment.
+            discard_prepared_replica(env.ctx, segment);
+            self.reopen_if_needed(env);
+        }
+        self.rewind_if_ahead(env);
+        env.follow_up(self.id, FollowUp::Sealed);
+        true
+    }
+
+    /// Schedules another attempt. The range refuses writes in the meantime.
+    fn on_seal_failed(&mut self, env: &mut Env<'_>, detail: String) {
+        let sealer = self.state.expect_sealing();
+        (sealer.step, sealer.failures) = (SealStep::Backoff, sealer.failures.saturating_add(1));
+        // The delay does not double, because writes fail in the meantime.
+        let delay = RETRY_AFTER.saturating_mul(sealer.failures).min(RETRY_AFTER_MAX);
+        env.ctx.rt.after(delay, WriteTimer::RetrySeal(self.id));
+        // Log a persistent failure at exponentially growing intervals.
+        if sealer.failures.is_power_of_two() {
+            env.ctx.log(LogEvent::SegmentStuck { segment: sealer.segment, detail });
+        }
+        self.on_seal_stuck(env, Error::Storage);
+    }
+
+    pub(super) fn retry_seal(&mut self, env: &mut Env<'_>) {
+        match self.sealer().map(|sealer| sealer.step) {
+            Some(SealStep::Backoff | SealStep::Delegated { .. }) if self.finish_if_sealed(env) => {}
+            Some(SealStep::Backoff) => self.fence_local_replica(env),
+            Some(SealStep::Delegated { .. }) => {
+                self.delegate_seal(env);
+                self.on_seal_stuck(env, Error::Unavailable);
+            }
+            _ => {}
+        }
+    }
+
+    /// Releases everything that waits for the seal.
+    pub(super) fn on_seal_stuck(&mut self, env: &mut Env<'_>, error: Error) {
+        env.shared.recovering.remove(&self.id);
+        self.fail_waiting(env, error);
+        env.follow_up(self.id, FollowUp::Stuck);
+    }
+}
+
+/// The range's active segment and its base offset, if the metadata names this node as its primary.
+pub(super) fn own_active_segment(ctx: &Context, id: RangeId) -> Option<(SegmentId, Offset)> {
+    let (segment, entry) = ctx.meta.state_for(id.topic).active_segment(id)?;
+    (entry.replicas.first() == Some(&ctx.rt.config.node)).then_some((segment, entry.start))
+}

@@ -1,0 +1,81 @@
+//! What a connection shares with the others of its process: budgets, password rules, metrics and the audit
+//! log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::budget::Charge;
+use broker::{Fetched, NewPassword, Reply, Request};
+use bytes::Bytes;
+use types::Instant;
+use wire::ApiKey;
+
+use crate::Produced;
+
+/// Answers a connection's questions and observes its requests. No method may block. The defaults limit
+/// nothing and record nothing.
+pub trait Host {
+    /// Describes a change for the audit log, until its outcome is known.
+    type Change;
+
+    /// Hands over the memory that was reserved for the frame that is now complete.
+    fn finish_frame(&mut self) -> Charge {
+        Charge::default()
+    }
+
+    /// Whether a request with `bytes` of records may start, in which case `memory` pays for it. After
+    /// `false`, each step asks again. `is_alone` says that the connection has nothing in flight.
+    fn may_start(&mut self, _: &Request, _bytes: usize, _memory: &mut Charge, _is_alone: bool) -> bool {
+        true
+    }
+
+    /// Counts a produce request against the user's request rate.
+    fn is_rate_limited(&mut self, _user: &Arc<str>, _received_at: Instant) -> bool {
+        false
+    }
+
+    fn allows_password(&self, _username: &[u8], _password: &[u8]) -> bool {
+        true
+    }
+
+    /// Returns a client-supplied password hash, if logins can be verified against it.
+    fn importable_hash<'a>(&self, hash: &'a [u8]) -> Option<&'a str> {
+        std::str::from_utf8(hash).ok()
+    }
+
+    /// The client addresses of the other nodes.
+    fn other_brokers(&self) -> Vec<Bytes> {
+        Vec::new()
+    }
+
+    /// Returns `None` if the request is not audited.
+    fn describe_request(&self, _: &Request) -> Option<Self::Change> {
+        None
+    }
+
+    fn describe_password(&self, _: &NewPassword) -> Option<Self::Change> {
+        None
+    }
+
+    fn audit(&mut self, _: &Self::Change, _user: &str, _: ApiKey, _: &Reply) {}
+
+    fn on_hello(&mut self, _client_name: &[u8]) {}
+
+    fn on_request(&mut self, _: ApiKey) {}
+
+    /// Also reports the errors with which the connection answers by itself.
+    fn on_reply(&mut self, _: ApiKey, _: &Reply, _elapsed: Duration, _: Option<&Produced>) {}
+
+    fn on_push(&mut self, _: &Fetched) {}
+
+    /// A stream has opened, or the last one has ended.
+    fn on_streaming(&mut self, _is_streaming: bool) {}
+}
+
+/// A host with only the defaults.
+#[derive(Debug)]
+pub struct Unlimited;
+
+impl Host for Unlimited {
+    type Change = ();
+}

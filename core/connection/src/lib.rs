@@ -1,0 +1,38 @@
+//! The broker's side of a client connection, as a state machine without I/O.
+//!
+//! ```text
+//! Handshake ──(login accepted)──▶ Connection:   bytes in ──▶ events for the node
+//!                                               bytes out ◀── replies and pushes
+//! ```
+//!
+//! The driver (the server or the simulator) moves the bytes, keeps the timeouts, verifies credentials and
+//! runs the slow work that [`Step`] hands it. Its [`Host`] supplies budgets and receives metrics.
+
+mod handshake;
+mod hello;
+mod host;
+mod in_flight;
+mod parse;
+mod serving;
+mod streams;
+#[cfg(test)]
+mod tests;
+
+pub use handshake::{Credential, Handshake, LoginStep};
+pub use host::{Host, Unlimited};
+pub use in_flight::IN_FLIGHT_MAX;
+pub use parse::{Job, JobResult, ORDINARY_REQUEST_BYTES_MAX, Produced};
+pub use serving::{ClientEvent, Connection, Exit, Step};
+
+/// Minimum size of the read buffer.
+pub const READ_BYTES_MIN: usize = 16 * 1024;
+
+/// What all connections of a node have in common.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    pub frame_bytes_max: usize,
+    /// Sent in `hello`, so that clients can detect a broker of another cluster.
+    pub cluster_id: types::ControlPlaneId,
+    /// Sent in an early `hello`, so that clients know whether to try a default password.
+    pub is_development: bool,
+}

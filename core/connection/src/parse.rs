@@ -1,0 +1,115 @@
+//! The part of decoding whose time grows with the request: scanning records, checksums and decompression.
+
+use broker::budget::Charge;
+use broker::{Dispatch, Produce, Request};
+use bytes::Bytes;
+use types::codec::Reader;
+use types::record::RecordScanner;
+use types::{ProducerSequence, limits};
+use wire::request::Envelope;
+use wire::{ApiKey, Reason, Str};
+
+/// Larger requests are parsed on another thread and have a share of memory of their own, so that ordinary
+/// ones never wait behind them.
+pub const ORDINARY_REQUEST_BYTES_MAX: usize = 1024 * 1024 + limits::RECEIVE_UNRESERVED_BYTES;
+/// Validating this many bytes costs about as much as asking the node for permission.
+const CHEAP_PRODUCE_BYTES_MAX: usize = 4 * 1024;
+
+/// A complete frame, and the memory that was reserved for it.
+pub(crate) struct Frame {
+    pub(crate) envelope: Envelope,
+    pub(crate) payload: Bytes,
+    pub(crate) memory: Charge,
+}
+
+/// A request, and its totals if it is an uncompressed produce.
+pub(crate) type Parsed = (Result<Dispatch, Reason>, Option<Produced>);
+
+impl Frame {
+    /// Consumes the payload.
+    pub(crate) fn parse(&mut self) -> Parsed {
+        let dispatch = Dispatch::decode(self.envelope.api_key, std::mem::take(&mut self.payload));
+        let produced = match &dispatch {
+            Ok(Dispatch::Core(Request::Produce(produce))) if produce.compression.is_none() => {
+                Some(Produced::uncompressed(produce))
+            }
+            _ => None,
+        };
+        (dispatch, produced)
+    }
+
+    /// If this is a large or compressed produce, returns its topic without reading its records.
+    pub(crate) fn topic_of_costly_produce(&self) -> Option<Str> {
+        let key = ApiKey::from_number(self.envelope.api_key)?;
+        let mut reader = Reader::new(self.payload.clone());
+        let topic = match key {
+            ApiKey::Produce | ApiKey::ProduceBatch => reader.read().ok()?,
+            ApiKey::ProduceIdempotent => reader.read::<(ProducerSequence, Str)>().ok()?.1,
+            ApiKey::ProduceAfter => reader.read::<(u32, ProducerSequence, Str)>().ok()?.2,
+            _ => return None,
+        };
+        let is_compressed = key != ApiKey::Produce && reader.read::<u8>().ok()? != 0;
+        (is_compressed || self.payload.len() > CHEAP_PRODUCE_BYTES_MAX).then_some(topic)
+    }
+}
+
+/// What to count once a produce request is acknowledged.
+#[derive(Debug)]
+pub struct Produced {
+    pub topic: Bytes,
+    pub value_bytes: u64,
+}
+
+impl Produced {
+    fn new(produce: &Produce, value_bytes: usize) -> Self {
+        Self { topic: produce.topic.clone().unwrap_or_default(), value_bytes: value_bytes as u64 }
+    }
+
+    #[must_use]
+    pub fn uncompressed(produce: &Produce) -> Self {
+        Self::new(produce, RecordScanner::new(&produce.records).flatten().map(|span| span.value_bytes).sum())
+    }
+}
+
+/// Validation that may take long, so the driver decides when it runs, and on which thread.
+pub struct Job(pub(crate) Work);
+
+pub(crate) enum Work {
+    Parse(Frame),
+    Decompress { produce: Produce, bytes: usize, frame_bytes_max: usize },
+}
+
+/// For [`Connection::on_job_done`](crate::Connection::on_job_done).
+pub struct JobResult(pub(crate) Outcome);
+
+pub(crate) enum Outcome {
+    Parsed(Frame, Parsed),
+    Decompressed(Result<(Produced, Produce), Reason>),
+}
+
+impl Job {
+    /// Whether the request exceeds [`ORDINARY_REQUEST_BYTES_MAX`], if need be after decompression.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        !matches!(self.0, Work::Decompress { bytes: ..=ORDINARY_REQUEST_BYTES_MAX, .. })
+    }
+
+    #[must_use]
+    pub fn decompresses(&self) -> bool {
+        matches!(self.0, Work::Decompress { .. })
+    }
+
+    #[must_use]
+    pub fn run(self) -> JobResult {
+        JobResult(match self.0 {
+            Work::Parse(mut frame) => {
+                let parsed = frame.parse();
+                Outcome::Parsed(frame, parsed)
+            }
+            Work::Decompress { produce, frame_bytes_max, .. } => {
+                let value_bytes = produce.validate_compressed(frame_bytes_max);
+                Outcome::Decompressed(value_bytes.map(|bytes| (Produced::new(&produce, bytes), produce)))
+            }
+        })
+    }
+}

@@ -1,0 +1,153 @@
+//! Handles the replies and other events that arrive for a connection.
+//!
+//! Most replies are encoded for the client. Setting a password takes three steps: the node authorizes the
+//! session, the driver hashes the password, and the node applies the change. No other request of the
+//! connection runs between these steps.
+
+use std::sync::Arc;
+
+use broker::{Fetched, Reply, Request, Session};
+use types::Instant;
+use wire::{ApiKey, BatchPage, Payload, Reason, Response, features};
+
+use super::{Connection, InputState};
+use crate::Host;
+use crate::in_flight::{Continuation, Slot};
+
+/// A message for one client. `number` identifies a request, and `stream` the request that opened a stream.
+#[derive(Debug)]
+pub enum ClientEvent {
+    Reply {
+        number: u64,
+        reply: Reply,
+    },
+    Push {
+        stream: u64,
+        fetched: Fetched,
+    },
+    StreamEnded {
+        stream: u64,
+        reason: Reason,
+    },
+    /// The user changed their own password on this connection, and this session replaces the old one.
+    SessionRenewed(Session),
+    /// The user was modified or deleted, so the connection must close.
+    SessionRevoked,
+    /// Comes from the driver, and not from the node.
+    PasswordHashed {
+        number: u64,
+        hash: Result<Arc<str>, Reason>,
+    },
+}
+
+impl<H: Host> Connection<H> {
+    pub fn on_event(&mut self, event: ClientEvent, now: Instant) {
+        match event {
+            ClientEvent::Reply { number, reply } => self.on_reply(number, reply, now),
+            ClientEvent::Push { stream, fetched } => self.on_push(stream, fetched),
+            ClientEvent::StreamEnded { stream, reason } => self.on_stream_ended(stream, reason),
+            ClientEvent::PasswordHashed { number, hash } => self.on_password_hashed(number, hash, now),
+            ClientEvent::SessionRenewed(session) => self.session = session,
+            ClientEvent::SessionRevoked => self.revoked = true,
+        }
+    }
+
+    fn on_reply(&mut self, number: u64, mut reply: Reply, now: Instant) {
+        let Some(mut slot) = self.in_flight.finish(number) else { return };
+        match &mut reply {
+            Reply::Ok(Payload::Stored(_) | Payload::Producer { .. }) => self.may_produce = true,
+            Reply::Failed(Reason::PermissionDenied) => self.may_produce = false,
+            // An older client would not retry an error that it does not know.
+            Reply::Failed(reason @ Reason::StorageFull) if !self.has_feature(features::STORAGE_FULL) => {
+                *reason = Reason::Storage;
+            }
+            Reply::Fetched(fetched) => self.prepare_records(fetched),
+            Reply::Subscribed => {
+                self.streams.insert(number, slot.correlation_id, slot.operation == ApiKey::Subscribe);
+                self.host.on_streaming(true);
+            }
+            _ => {}
+        }
+        match (slot.continuation.take().map(|boxed| *boxed), reply) {
+            (Some(Continuation::Parse), reply) => self.on_authorized(&slot, &reply),
+            (Some(Continuation::Refuse(reason)), Reply::DONE) => {
+                self.respond(&slot, Reply::Failed(reason), now)
+            }
+            (Some(Continuation::HashPassword(change, password)), Reply::DONE) => {
+                let slot = slot.then(Continuation::ApplyPassword(change));
+                self.unhashed = Some((self.in_flight.start_internal(slot, false), password));
+            }
+            // The result, or a failed admin check.
+            (_, reply) => self.respond(&slot, reply, now),
+        }
+    }
+
+    fn respond(&mut self, slot: &Slot<H::Change>, reply: Reply, now: Instant) {
+        if let Some(change) = &slot.change {
+            self.host.audit(change, &self.session.user, slot.operation, &reply);
+        }
+        self.host.on_reply(slot.operation, &reply, now.since(slot.received_at), slot.produced.as_ref());
+        // Unlike an exclusive stream, a multiplexed one gets confirmations.
+        let reply = match (slot.operation, reply) {
+            (ApiKey::OpenStream, Reply::Subscribed) => {
+                Payload::CompressedBatches(BatchPage::default()).into()
+            }
+            (ApiKey::AckStream, Reply::Acked) => Reply::DONE,
+            (_, reply) => reply,
+        };
+        if let Some(response) = reply.into_response(slot.format) {
+            response.encode(slot.correlation_id, &mut self.out);
+        }
+    }
+
+    /// Keeps the records' memory until they are written, and drops the fields that the client would reject as
+    /// trailing bytes.
+    fn prepare_records(&mut self, fetched: &mut Fetched) {
+        if fetched.memory.amount() > 0 {
+            fetched.memory.resize(fetched.memory.amount() + self.unsent.amount());
+            self.unsent = std::mem::take(&mut fetched.memory);
+        }
+        if !self.has_feature(features::LOSS_REPORTING) {
+            fetched.lost = 0;
+        }
+        if !self.has_feature(features::READER_NOTICES) {
+            fetched.notices = wire::response::Notices::default();
+        }
+    }
+
+    fn on_password_hashed(&mut self, number: u64, hash: Result<Arc<str>, Reason>, now: Instant) {
+        let Some(mut slot) = self.in_flight.finish(number) else { return };
+        let Some(Continuation::ApplyPassword(change)) = slot.continuation.take().map(|boxed| *boxed) else {
+            panic!("request {number} needs no hash")
+        };
+        match hash {
+            Ok(hash) => self.submit(slot, Request::SetPassword { change, hash }),
+            Err(reason) => {
+                self.respond(&slot, Reply::Failed(reason), now);
+                if reason.closes_connection() {
+                    self.input = InputState::Closing;
+                }
+            }
+        }
+    }
+
+    fn on_push(&mut self, number: u64, mut fetched: Fetched) {
+        let Some((correlation_id, format)) = self.streams.begin_push(number) else { return };
+        self.prepare_records(&mut fetched);
+        self.host.on_push(&fetched);
+        match fetched.into_response(format) {
+            Response::Error(reason) => self.on_stream_ended(number, reason),
+            push => push.encode(correlation_id, &mut self.out),
+        }
+    }
+
+    fn on_stream_ended(&mut self, number: u64, reason: Reason) {
+        let Some(correlation_id) = self.streams.remove(number) else { return };
+        Response::Error(reason).encode(correlation_id, &mut self.out);
+        if self.streams.is_exclusive() {
+            self.input = InputState::Closing;
+        } else if self.streams.is_empty() {
+            self.host.on_streaming(false);
+        }
+    }
+}

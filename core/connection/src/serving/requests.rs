@@ -1,0 +1,263 @@
+//! Takes one frame at a time from the read buffer to the node.
+//!
+//! Validating records takes time, and only the node knows permissions. So until the node has let this
+//! connection produce, and again after each denial, the connection asks before it validates a costly request.
+
+use std::time::Duration;
+
+use broker::budget::Charge;
+use broker::{Dispatch, Event, NewPassword, Produce, Reply, Request, RequestId};
+use bytes::BytesMut;
+use wire::request::Envelope;
+use wire::{ApiKey, Payload, Reason, Response, Str, features, frame};
+
+use super::{Connection, InputState, KEPT_BUFFER_BYTES_MAX, Step};
+use crate::in_flight::{Continuation, Slot};
+use crate::parse::{Frame, Outcome, Parsed, Work};
+use crate::{Host, Job, JobResult, ORDINARY_REQUEST_BYTES_MAX, hello};
+
+/// What the oldest frame that has not started needs.
+pub(super) enum Next<C> {
+    /// Ask the node whether the user may produce to this topic.
+    Authorize(Frame, Str),
+    Authorizing(Frame),
+    ParseLarge(Frame),
+    Decompress(Slot<C>, Produce),
+    /// The driver has a [`Job`]. A frame gets its slot once it is parsed.
+    Running(Option<Slot<C>>),
+    Submit(Slot<C>, Request),
+    OwnPassword {
+        slot: Slot<C>,
+        current: Str,
+        new: Str,
+    },
+    /// Respond without the node, after all earlier requests.
+    Respond(u32, Response),
+}
+
+impl<H: Host> Connection<H> {
+    /// Advances the next frame, if the requests in flight allow it.
+    pub fn step(&mut self) -> Step {
+        if let Some((number, password)) = self.unhashed.take() {
+            return Step::HashPassword { number, password };
+        }
+        if self.is_stopping() || self.revoked || self.in_flight.is_opening_stream() {
+            return Step::Blocked;
+        }
+        let Some(next) = self.next.take().or_else(|| self.take_frame()) else { return Step::Blocked };
+        let is_alone = self.in_flight.is_empty();
+        match next {
+            Next::Submit(mut slot, mut request) if self.in_flight.can_start(&request) => {
+                if !self.host.may_start(&request, slot.bytes, &mut slot.memory, is_alone) {
+                    self.next = Some(Next::Submit(slot, request));
+                    return Step::Blocked;
+                }
+                if let (Request::Fetch(fetch), InputState::Eof) = (&mut request, self.input) {
+                    fetch.wait_ms = 0;
+                }
+                self.submit(slot, request);
+            }
+            Next::Authorize(frame, topic) if self.in_flight.can_pipeline() => {
+                let slot = self.slot(frame.envelope, Charge::default()).then(Continuation::Parse);
+                let number = self.in_flight.start_internal(slot, true);
+                // It needs the same permission as a produce, and stores nothing.
+                self.send(number, wire::Request::NewProducer { topic }.into());
+                self.next = Some(Next::Authorizing(frame));
+            }
+            Next::ParseLarge(frame) => {
+                self.next = Some(Next::Running(None));
+                return Step::Run(Job(Work::Parse(frame)));
+            }
+            Next::Decompress(slot, produce) => {
+                let (bytes, frame_bytes_max) = (slot.bytes, self.settings.frame_bytes_max);
+                self.next = Some(Next::Running(Some(slot)));
+                return Step::Run(Job(Work::Decompress { produce, bytes, frame_bytes_max }));
+            }
+            Next::OwnPassword { slot, current, new } if is_alone => {
+                return Step::ChangeOwnPassword {
+                    number: self.in_flight.start_internal(slot, false),
+                    current,
+                    new,
+                };
+            }
+            Next::Respond(correlation_id, response) if is_alone => {
+                response.encode(correlation_id, &mut self.out)
+            }
+            waiting => {
+                self.next = Some(waiting);
+                return Step::Blocked;
+            }
+        }
+        if self.buffer.is_empty() { Step::Blocked } else { Step::Progress }
+    }
+
+    /// Takes the result of the latest [`Step::Run`].
+    pub fn on_job_done(&mut self, result: JobResult) {
+        self.next = Some(match (self.next.take(), result.0) {
+            (Some(Next::Running(None)), Outcome::Parsed(frame, parsed)) => self.on_parsed(frame, parsed),
+            (Some(Next::Running(Some(slot))), Outcome::Decompressed(result)) => match result {
+                Ok((produced, produce)) => {
+                    Next::Submit(Slot { produced: Some(produced), ..slot }, Request::Produce(produce))
+                }
+                Err(reason) => self.refusal(&slot, reason),
+            },
+            _ => panic!("this job was not running"),
+        });
+    }
+
+    /// Any error but a denial is left for the produce itself to meet.
+    pub(super) fn on_authorized(&mut self, slot: &Slot<H::Change>, reply: &Reply) {
+        let Some(Next::Authorizing(frame)) = self.next.take() else { panic!("no frame awaits permission") };
+        self.next = Some(if *reply != Reply::Failed(Reason::PermissionDenied) {
+            self.parse(frame)
+        } else if self.host.is_rate_limited(&self.session.user, self.last_read_at) {
+            self.refusal(slot, Reason::RateLimited)
+        } else {
+            self.host.on_request(slot.operation);
+            self.refusal(slot, Reason::PermissionDenied)
+        });
+    }
+
+    pub(super) fn submit(&mut self, slot: Slot<H::Change>, request: Request) {
+        self.host.on_request(slot.operation);
+        let number = self.in_flight.start(slot, &request);
+        self.send(number, request);
+    }
+
+    fn send(&mut self, number: u64, request: Request) {
+        let id = RequestId { connection: self.id, number };
+        self.events.push(Event::Request { id, session: self.session.clone(), request });
+    }
+
+    fn take_frame(&mut self) -> Option<Next<H::Change>> {
+        if matches!(self.input, InputState::Refused(_) | InputState::Closing) {
+            return None;
+        }
+        let Ok(body) = frame::take(&mut self.buffer, self.settings.frame_bytes_max) else {
+            self.input = InputState::Refused(Reason::FrameTooLarge);
+            return None;
+        };
+        let (body, memory) = (body?, self.host.finish_frame());
+        if body.len() > KEPT_BUFFER_BYTES_MAX {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        let Some((envelope, payload)) = Envelope::split(body) else {
+            return Some(Next::Respond(0, Response::Error(Reason::MalformedRequest)));
+        };
+        let frame = Frame { envelope, payload, memory };
+        Some(if self.streams.is_exclusive() {
+            self.parse_stream_ack(frame)
+        } else if !self.may_produce
+            && let Some(topic) = frame.topic_of_costly_produce()
+        {
+            Next::Authorize(frame, topic)
+        } else {
+            self.parse(frame)
+        })
+    }
+
+    /// Nothing else is valid on an exclusive stream.
+    fn parse_stream_ack(&self, Frame { envelope, payload, memory }: Frame) -> Next<H::Change> {
+        if envelope.api_key != ApiKey::StreamAck.number() {
+            return Next::Respond(envelope.correlation_id, Response::Error(Reason::UnexpectedFrame));
+        }
+        match wire::Request::decode(ApiKey::StreamAck, payload) {
+            Ok(ack) => Next::Submit(self.slot(envelope, memory), ack.into()),
+            Err(_) => Next::Respond(0, Response::Error(Reason::MalformedRequest)),
+        }
+    }
+
+    fn parse(&mut self, mut frame: Frame) -> Next<H::Change> {
+        if frame.payload.len() > ORDINARY_REQUEST_BYTES_MAX {
+            return Next::ParseLarge(frame);
+        }
+        let parsed = frame.parse();
+        self.on_parsed(frame, parsed)
+    }
+
+    fn on_parsed(&mut self, frame: Frame, (dispatch, produced): Parsed) -> Next<H::Change> {
+        if ApiKey::from_number(frame.envelope.api_key).is_none() {
+            return Next::Respond(frame.envelope.correlation_id, Response::Error(Reason::UnknownApiKey));
+        }
+        let mut slot = Slot { produced, ..self.slot(frame.envelope, frame.memory) };
+        // The node must confirm that the user is an administrator before a password is hashed or an error is
+        // revealed.
+        let if_admin = match dispatch {
+            Err(reason) => return self.refusal(&slot, reason),
+            Ok(Dispatch::Core(Request::Produce(produce))) => return self.prepare_produce(slot, produce),
+            Ok(Dispatch::Core(request)) => return self.prepare(slot, request),
+            Ok(Dispatch::Hello { client, features }) => return self.greet(&slot, client, features),
+            Ok(Dispatch::OwnPassword { current, new }) => {
+                let change = NewPassword::Own { username: self.session.user.to_string().into() };
+                slot.change = self.host.describe_password(&change);
+                return Next::OwnPassword {
+                    slot: slot.then(Continuation::ApplyPassword(change)),
+                    current,
+                    new,
+                };
+            }
+            Ok(Dispatch::ImportHash(change, hash)) => match self.host.importable_hash(&hash) {
+                Some(hash) => return self.prepare(slot, Request::SetPassword { change, hash: hash.into() }),
+                None => Continuation::Refuse(Reason::InvalidPassword),
+            },
+            Ok(Dispatch::HashPassword(change, password)) => {
+                slot.change = self.host.describe_password(&change);
+                if self.host.allows_password(change.username(), &password) {
+                    Continuation::HashPassword(change, password)
+                } else {
+                    Continuation::Refuse(Reason::InvalidPassword)
+                }
+            }
+            Ok(Dispatch::Refuse(reason)) => Continuation::Refuse(reason),
+        };
+        Next::Submit(slot.then(if_admin), Request::CheckAdmin)
+    }
+
+    fn prepare_produce(&mut self, mut slot: Slot<H::Change>, produce: Produce) -> Next<H::Change> {
+        if self.host.is_rate_limited(&self.session.user, self.last_read_at) {
+            return self.refusal(&slot, Reason::RateLimited);
+        }
+        // Charge the decompressed size, which is what the batch may occupy in the node.
+        slot.bytes =
+            compression::uncompressed_len(produce.compression, &produce.records, usize::MAX).unwrap_or(0);
+        if produce.compression.is_none() {
+            Next::Submit(slot, Request::Produce(produce))
+        } else {
+            Next::Decompress(slot, produce)
+        }
+    }
+
+    fn prepare(&mut self, mut slot: Slot<H::Change>, mut request: Request) -> Next<H::Change> {
+        if let Err(reason) = self.streams.admit(slot.correlation_id, &mut request) {
+            return self.refusal(&slot, reason);
+        }
+        if let Request::OpenStream(stream) = &mut request {
+            stream.notices = self.has_feature(features::READER_NOTICES);
+        }
+        (slot.change, slot.format) = (self.host.describe_request(&request), request.fetch_format());
+        Next::Submit(slot, request)
+    }
+
+    fn greet(&mut self, slot: &Slot<H::Change>, client: Str, requested: u64) -> Next<H::Change> {
+        self.features = requested;
+        let mut hello = hello::full(self.settings.frame_bytes_max);
+        hello.cluster_id = self.has_feature(features::CLUSTER_ID).then_some(self.settings.cluster_id);
+        if self.has_feature(features::BROKER_DISCOVERY) {
+            hello.brokers = self.host.other_brokers();
+        }
+        self.host.on_hello(&client.unwrap_or_default());
+        self.host.on_request(slot.operation);
+        self.host.on_reply(slot.operation, &Reply::DONE, Duration::ZERO, None);
+        Next::Respond(slot.correlation_id, Response::Ok(Payload::Hello(hello)))
+    }
+
+    fn refusal(&mut self, slot: &Slot<H::Change>, reason: Reason) -> Next<H::Change> {
+        self.host.on_reply(slot.operation, &Reply::Failed(reason), Duration::ZERO, None);
+        Next::Respond(slot.correlation_id, Response::Error(reason))
+    }
+
+    fn slot(&self, envelope: Envelope, memory: Charge) -> Slot<H::Change> {
+        let operation = ApiKey::from_number(envelope.api_key).expect("the API key was validated");
+        Slot::new(envelope.correlation_id, operation, self.last_read_at, memory)
+    }
+}

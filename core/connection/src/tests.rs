@@ -1,0 +1,152 @@
+//! Frames in, and requests and responses out, with the test in the place of the node.
+
+use broker::{ConnectionId, Event, Reply, RequestId, Session};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use types::{ControlPlaneId, Instant, ProducerEpoch, ProducerId, ProducerSequence, WallTime, limits};
+use wire::request::{Produce, ProduceBatch, ProduceIdempotent, StreamAck, Subscribe};
+use wire::{ApiKey, Payload, Reason, Request, Response};
+
+use crate::{ClientEvent, Connection, Handshake, Settings, Step, Unlimited};
+
+const ID: u32 = 7;
+
+struct Client {
+    connection: Connection<Unlimited>,
+    jobs: usize,
+}
+
+impl Client {
+    fn new() -> Self {
+        let settings =
+            Settings { frame_bytes_max: 1 << 24, cluster_id: ControlPlaneId(1), is_development: false };
+        let session = Session { user: "u".into(), revision: 1, uses_role: false };
+        let first = RequestId { connection: ConnectionId(1), number: 0 };
+        let connection =
+            Handshake::new(settings).accept("token".into(), session, first, Unlimited, Instant(0));
+        let mut client = Self { connection, jobs: 0 };
+        client.response(ApiKey::Auth);
+        client
+    }
+
+    fn send(&mut self, request: &Request) {
+        request.encode(ID, self.connection.incoming().0);
+    }
+
+    fn run(&mut self) {
+        loop {
+            match self.connection.step() {
+                Step::Progress => {}
+                Step::Run(job) => {
+                    self.jobs += 1;
+                    self.connection.on_job_done(job.run());
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// Answers the one request that has reached the node, and returns it.
+    fn reply(&mut self, reply: Reply) -> broker::Request {
+        self.run();
+        let events = std::mem::take(self.connection.events());
+        let [Event::Request { id, request, .. }] = &events[..] else { panic!("{} events", events.len()) };
+        self.connection.on_event(ClientEvent::Reply { number: id.number, reply }, Instant(0));
+        request.clone()
+    }
+
+    fn response(&mut self, key: ApiKey) -> (u32, Response) {
+        self.run();
+        let out = self.connection.outgoing().0;
+        let length = out.get_u32() as usize;
+        let reply = wire::response::Reply::split(out.copy_to_bytes(length)).unwrap();
+        (reply.correlation_id, reply.decode(key).unwrap())
+    }
+}
+
+fn empty_records(count: u32) -> Produce {
+    let records = BytesMut::zeroed(count as usize * limits::RECORD_BYTES_MIN).freeze();
+    Produce { topic: Some("t".into()), records, count }
+}
+
+fn is_permission_check(request: &broker::Request) -> bool {
+    matches!(request, broker::Request::Wire(Request::NewProducer { topic: Some(topic) }) if topic == "t")
+}
+
+#[test]
+fn costly_produce_is_denied_without_validating_its_records() {
+    let batch = ProduceBatch::from_produce(empty_records(100_000));
+    let idempotent = |after| {
+        let (producer, epoch, first_sent_at) = (ProducerId(1), ProducerEpoch(0), WallTime(1));
+        let sequence =
+            ProducerSequence { after, producer, epoch, first: 1, resolved_below: 0, first_sent_at };
+        Request::ProduceIdempotent(ProduceIdempotent { sequence, batch: batch.clone() })
+    };
+    let mut client = Client::new();
+    for request in [
+        Request::Produce(empty_records(100_000)),
+        // Validation would find the wrong count.
+        Request::Produce(Produce { count: 1, ..empty_records(1000) }),
+        Request::ProduceBatch(batch.clone()),
+        Request::ProduceBatch(ProduceBatch { flags: 1, ..ProduceBatch::from_produce(empty_records(1)) }),
+        idempotent(None),
+        idempotent(Some(0)),
+    ] {
+        client.send(&request);
+        assert!(is_permission_check(&client.reply(Reply::Failed(Reason::PermissionDenied))));
+        assert_eq!(client.response(ApiKey::Produce), (ID, Response::Error(Reason::PermissionDenied)));
+    }
+    assert_eq!(client.jobs, 0);
+}
+
+#[test]
+fn permission_is_checked_once_and_again_after_a_denial() {
+    let (mut client, large) = (Client::new(), Request::Produce(empty_records(100_000)));
+    client.send(&large);
+    assert!(is_permission_check(&client.reply(Payload::Producer { id: 1, now_ms: 1 }.into())));
+    for reply in [Payload::Stored(100_000).into(), Reply::Failed(Reason::PermissionDenied)] {
+        assert!(matches!(client.reply(reply), broker::Request::Produce(_)));
+        client.send(&large);
+    }
+    // A cheap request must not overtake the one that awaits permission.
+    client.send(&Request::Produce(empty_records(1)));
+    assert!(is_permission_check(&client.reply(Reply::Failed(Reason::PermissionDenied))));
+    assert_eq!(client.response(ApiKey::Produce), (ID, Response::Ok(Payload::Stored(100_000))));
+    assert_eq!(client.jobs, 2);
+}
+
+#[test]
+fn exclusive_stream_accepts_only_acks() {
+    let (mut client, name) = (Client::new(), || Some(Bytes::from("n")));
+    client.send(&Request::Subscribe(Subscribe {
+        topic: name(),
+        group: name(),
+        member: None,
+        window: 0,
+        max: 0,
+    }));
+    client.reply(Reply::Subscribed);
+    for api_key in [0, 2, 5, 6, 7, 31, 99] {
+        let input = client.connection.incoming().0;
+        input.put_u32(6);
+        input.put_u16(api_key);
+        input.put_u32(ID);
+        let (id, reason) =
+            if api_key == 6 { (0, Reason::MalformedRequest) } else { (ID, Reason::UnexpectedFrame) };
+        assert_eq!(client.response(ApiKey::StreamAck), (id, Response::Error(reason)));
+    }
+    let ack =
+        Request::StreamAck(StreamAck { topic: name(), group: name(), member: None, cursor: None, count: 3 });
+    client.send(&ack);
+    assert!(matches!(client.reply(Reply::Acked), broker::Request::Wire(request) if request == ack));
+}
+
+#[test]
+fn hello_returns_broker_features_and_limits() {
+    let mut client = Client::new();
+    client.send(&Request::Hello { client: Some("test".into()), features: 0 });
+    let (_, Response::Ok(Payload::Hello(hello))) = client.response(ApiKey::Hello) else { panic!("refused") };
+    assert_eq!(
+        (hello.frame_bytes_max, hello.features),
+        (1 << 24, 0b1_0000_1100_0100_0011_1111_1111_0111_1111_1111 | 0b11 << 40 | 1 << 45)
+    );
+}

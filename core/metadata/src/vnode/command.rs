@@ -1,0 +1,108 @@
+//! Commands of the vnode state machine.
+//!
+//! Names, keyspace widths, hash ids and replica sets are carried unvalidated. An invalid one is not a
+//! decoding error: `apply` refuses it identically on every member.
+
+use bytes::{Bytes, BytesMut};
+use types::codec::Variants;
+use types::{FenceToken, RangeId, SegmentId, TopicId};
+
+use super::{
+    Commit, CreateTopic, ExpireGroup, Export, Migration, PrepareSegment, Refusal, RegisterSegment,
+    SealSegment, SetOwnership, SetSegmentReplicas,
+};
+use crate::machine::{Envelope, Version};
+
+/// A command in a vnode's Raft log. The discriminant is its number, which is never reused.
+#[derive(Clone, Debug, PartialEq, Eq, Variants)]
+#[codec(kind = Kind)]
+#[repr(u16)]
+pub enum Command {
+    /// Adds a topic with one range over its whole keyspace.
+    CreateTopic(CreateTopic) = 1,
+    /// Makes every range of a topic permanently read-only. Idempotent.
+    SealTopic { topic: TopicId } = 2,
+    /// Removes a topic, its ranges, segments and positions.
+    DeleteTopic { topic: TopicId } = 3,
+    /// Sets or clears a topic's storage policy binding. The policy need not be defined.
+    BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
+    /// Splits an active range into two halves.
+    SplitRange { range: RangeId } = 8,
+    /// Merges two active buddy ranges into one.
+    MergeRanges { a: RangeId, b: RangeId } = 9,
+    /// An automatic split. Its children are eligible for `MergeByLoad`.
+    SplitByLoad { range: RangeId } = 19,
+    /// An automatic merge. Both ranges must result from automatic splits.
+    MergeByLoad { a: RangeId, b: RangeId } = 20,
+    /// Opens the next segment of a range.
+    RegisterSegment(RegisterSegment) = 4,
+    /// Registers the active segment's successor in advance.
+    PrepareSegment(PrepareSegment) = 21,
+    /// Seals a segment and records its length.
+    SealSegment(SealSegment) = 5,
+    /// Replaces a sealed segment's replica set.
+    SetSegmentReplicas(SetSegmentReplicas) = 10,
+    /// Deletes a sealed segment that is empty or the oldest of its range. Its replicas may be deleted once
+    /// this succeeds.
+    DeleteSegment { segment: SegmentId } = 6,
+    /// Commits consumer group positions. Each commit succeeds or fails independently.
+    CommitPositions {
+        /// Applied in this order.
+        commits: Vec<Commit>,
+    } = 7,
+    /// Deletes the positions of an idle consumer group.
+    ExpireGroup(ExpireGroup) = 12,
+    /// Fences a topic for migration. Idempotent.
+    BeginMigration(Migration) = 13,
+    /// Removes a migration fence. Idempotent.
+    EndMigration(Migration) = 14,
+    /// Removes a fenced topic and returns its export. Succeeds if the topic is absent.
+    ExtractTopic(Migration) = 15,
+    /// Adds a topic exported by another vnode. Idempotent.
+    InsertTopic {
+        /// The proposer's lease token.
+        lease: FenceToken,
+        export: Box<Export>,
+    } = 16,
+    /// Creates a topic with its ranges, sealed segments and positions. Needs machine version 2.
+    RestoreTopic(Box<Export>) = 22,
+    /// Sets the token range that the vnode owns.
+    SetOwnership(SetOwnership) = 17,
+    /// Raises the effective version; a lower one changes nothing.
+    Upgrade {
+        /// A version that every member of the Raft group supports.
+        to: Version,
+    } = 18,
+}
+
+impl Command {
+    /// Encodes the command as a Raft log entry.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        Envelope::write_header(self.kind().version(), self.kind().number(), &mut out);
+        self.encode_fields(&mut out);
+        out.freeze()
+    }
+
+    /// Decodes an entry without applying the version gate. Returns `None` if this build cannot decode it.
+    #[must_use]
+    pub fn read(entry: &Bytes) -> Option<Self> {
+        Self::decode(Envelope::decode(entry).ok()?).ok()
+    }
+
+    /// Decodes the command in an envelope that passed the version gate.
+    pub(super) fn decode(Envelope { version, kind, body }: Envelope) -> Result<Self, Refusal> {
+        let kind = Kind::from_number(kind).filter(|kind| kind.version() == version);
+        Self::decode_fields(kind.ok_or(Refusal::UnknownCommand)?, body).map_err(|_| Refusal::InvalidCommand)
+    }
+}
+
+impl Kind {
+    /// The machine version that introduced the command.
+    fn version(self) -> Version {
+        Version(if self == Self::RestoreTopic { 2 } else { 1 })
+    }
+}
+
+types::encode_as!(Export => Bytes, Self::encode, |bytes| Self::decode(bytes).ok());

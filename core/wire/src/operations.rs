@@ -1,0 +1,386 @@
+//! The table of client operations. It declares [`ApiKey`] and [`Request`], and selects their codecs.
+//!
+//! ```text
+//! number "name" Variant fields -> variant of Payload, PROPERTY, ..;
+//! ```
+//!
+//! Numbers are never changed or reused, and fields are in wire order. In a listing, `max` is the page
+//! size (see [`list_max_effective`](crate::request::list_max_effective)), and `after` is the last item of the
+//! previous page, or null. A `dry_run` reports the outcome without changing anything.
+
+use bytes::Bytes;
+use types::NodeId;
+use types::codec::Variants;
+
+use crate::request::{
+    Acl, Commit, Depth, Fetch, NodeChange, PERMISSIONS_MAX, Produce, ProduceBatch, ProduceIdempotent,
+    ResetGroup, StreamAck, Subject, Subscribe,
+};
+use crate::response::PayloadKind;
+use crate::scan::FetchSpan;
+use crate::{Str, backup};
+
+const AUTHENTICATION: u8 = 1;
+const ADMIN: u8 = 1 << 1;
+const PIPELINED: u8 = 1 << 2;
+const IGNORES_PAYLOAD: u8 = 1 << 3;
+
+/// The rows after `aliases:` have a key of their own, but share the `Request` variant of another row.
+macro_rules! operations {
+    (
+        $($(#[$doc:meta])* $number:literal $name:literal $key:ident $({ $($fields:tt)* })? $(($body:ty))?
+            -> $response:ident $(, $property:ident)*;)*
+        aliases: $($aliases:tt)*
+    ) => {
+        /// A decoded request. Byte strings are unvalidated, and nullable ones are [`Str`].
+        #[derive(Clone, Debug, PartialEq, Eq, Variants)]
+        #[codec(kind = RequestKind)]
+        #[repr(u16)]
+        pub enum Request {
+            $($(#[$doc])* $key $({ $($fields)* })? $(($body))? = $number,)*
+        }
+
+        api_keys!($($(#[$doc])* $number $name $key -> $response $(, $property)*;)* $($aliases)*);
+    };
+}
+
+macro_rules! api_keys {
+    ($($(#[$doc:meta])* $number:literal $name:literal $key:ident -> $response:ident $(, $flag:ident)*;)*) => {
+        /// A client operation.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[repr(u16)]
+        pub enum ApiKey {
+            $($(#[$doc])* $key = $number,)*
+        }
+
+        impl ApiKey {
+            const COUNT: usize = [$($number),*].len();
+
+            /// The operation with that number, if this build knows one.
+            #[must_use]
+            pub const fn from_number(number: u16) -> Option<Self> {
+                match number { $($number => Some(Self::$key),)* _ => None }
+            }
+
+            /// The operation's name in documents, logs and metrics.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self { $(Self::$key => $name,)* }
+            }
+
+            /// The payload of a successful response.
+            #[must_use]
+            pub fn response(self) -> PayloadKind {
+                match self { $(Self::$key => PayloadKind::$response,)* }
+            }
+
+            fn properties(self) -> u8 {
+                match self { $(Self::$key => 0 $(| $flag)*,)* }
+            }
+        }
+    };
+}
+
+operations! {
+    /// Password authentication. A null username or password counts as invalid credentials.
+    0 "auth" Auth { username: Str, password: Str } -> Token, AUTHENTICATION;
+    /// Creates a topic.
+    1 "create_topic" CreateTopic {
+        topic: Str,
+        /// Keyspace width in bits; 0 selects the default.
+        keyspace_bits: u8,
+    } -> Empty;
+    /// Appends records.
+    2 "produce" Produce(Produce) -> Stored, PIPELINED;
+    /// Reads records.
+    3 "fetch" Fetch(Fetch) -> Page;
+    /// Commits a consumer group's positions.
+    4 "commit" Commit(Commit) -> Empty;
+    /// Opens a push stream.
+    5 "subscribe" Subscribe(Subscribe) -> Page;
+    /// Commits and returns credit on a push stream.
+    6 "stream_ack" StreamAck(StreamAck) -> Empty, PIPELINED;
+    /// Removes a member from its consumer group.
+    7 "leave_group" LeaveGroup { topic: Str, group: Str, member: Str } -> Empty;
+    /// Creates a user.
+    8 "create_user" CreateUser {
+        username: Str,
+        password: Str,
+        #[codec(len = ..=PERMISSIONS_MAX)]
+        permissions: Vec<Str>,
+    } -> Empty, ADMIN;
+    /// Removes a user.
+    9 "delete_user" DeleteUser { username: Str } -> Empty, ADMIN;
+    /// Sets a user's password.
+    10 "change_password" ChangePassword { username: Str, new_password: Str } -> Empty, ADMIN;
+    /// Lists users.
+    11 "list_users" ListUsers -> Users, ADMIN, IGNORES_PAYLOAD;
+    /// Authentication by the connection's client certificate.
+    12 "mtls_auth" MtlsAuth -> Token, AUTHENTICATION, IGNORES_PAYLOAD;
+    /// Authentication by token.
+    13 "token_auth" TokenAuth { jwt: Str } -> Token, AUTHENTICATION;
+    /// Grants an ACL entry.
+    14 "grant_acl" GrantAcl(Acl) -> Empty, ADMIN;
+    /// Revokes an ACL entry.
+    15 "revoke_acl" RevokeAcl(Acl) -> Empty, ADMIN;
+    /// Lists a user's ACL entries.
+    16 "list_acls" ListAcls { username: Str } -> Grants, ADMIN;
+    /// Exchanges versions, feature bits and broker limits.
+    31 "hello" Hello {
+        /// Name and version, for logs.
+        client: Str,
+        /// The client's [`crate::features`] bits. Unknown bits are ignored.
+        features: u64,
+    } -> Hello;
+    /// Sets a user's operator role.
+    32 "set_role" SetRole {
+        username: Str,
+        /// Null clears the role.
+        role: Str,
+    } -> Empty, ADMIN;
+    /// Lists users with their roles.
+    33 "list_users_v2" ListUsersV2 -> UsersV2, ADMIN, IGNORES_PAYLOAD;
+    /// Creates or replaces a storage policy.
+    34 "define_policy" DefinePolicy {
+        name: Str,
+        /// The policy as JSON text, not validated here.
+        json: Bytes,
+    } -> Empty, ADMIN;
+    /// Removes a storage policy.
+    35 "delete_policy" DeletePolicy {
+        name: Str,
+        /// Delete the policy even if topics are bound to it.
+        force: bool,
+    } -> Empty, ADMIN;
+    /// Binds a topic to a storage policy.
+    36 "bind_topic_policy" BindTopicPolicy {
+        topic: Str,
+        /// The policy name; null unbinds the topic.
+        name: Str,
+    } -> Empty, ADMIN;
+    /// Returns a topic's effective settings and the source of each.
+    37 "get_policy" GetPolicy { topic: Str } -> Policies, ADMIN;
+    /// Lists storage policies.
+    38 "list_policies" ListPolicies -> Policies, ADMIN, IGNORES_PAYLOAD;
+    /// Lists topics, sorted by name.
+    40 "list_topics" ListTopics {
+        /// Name prefix filter; null matches all.
+        prefix: Str,
+        after: Str,
+        max: u32,
+    } -> Topics;
+    /// Describes a topic and its ranges, sorted by range number.
+    41 "describe_topic" DescribeTopic {
+        topic: Str,
+        /// First range number, inclusive: 0 for the first page, then the last one returned plus 1.
+        from_range: u64,
+        max: u32,
+    } -> Topic;
+    /// Makes a topic permanently read-only.
+    42 "seal_topic" SealTopic { topic: Str } -> Empty;
+    /// Removes a topic and all its records.
+    43 "delete_topic" DeleteTopic { topic: Str } -> Empty;
+    /// Splits a range into two halves.
+    44 "split_range" SplitRange { topic: Str, range: u64 } -> Split;
+    /// Merges the buddy ranges numbered `a` and `b` into one.
+    45 "merge_ranges" MergeRanges { topic: Str, a: u64, b: u64 } -> Merged;
+    /// Appends records that carry their own checksum.
+    46 "produce_batch" ProduceBatch(ProduceBatch) -> Stored, PIPELINED;
+    /// Reads records as checksummed, uncompressed batches.
+    47 "fetch_batches" FetchBatches(Fetch) -> Batches;
+    /// Returns the cursor for a timestamp.
+    48 "seek_time" SeekTime {
+        topic: Str,
+        /// Append time in Unix milliseconds. 0 seeks to the earliest position and `u64::MAX` to the latest.
+        at_ms: u64,
+    } -> Cursor;
+    /// Lists a topic's consumer groups, sorted by name.
+    49 "list_groups" ListGroups { topic: Str, after: Str, max: u32 } -> Groups;
+    /// Returns a consumer group's members and total lag.
+    50 "describe_group" DescribeGroup { topic: Str, group: Str } -> Group;
+    /// Clears a user's login lockouts.
+    51 "unlock_user" UnlockUser {
+        /// The user need not exist.
+        username: Str,
+        /// Clear only the lockout for this client address; null clears all.
+        address: Str,
+    } -> Unlocked, ADMIN;
+    /// Lists one page of users with their roles, sorted by name.
+    52 "list_users_page" ListUsersPage { after: Str, max: u32 } -> UserPage, ADMIN;
+    /// Returns the cluster's status and one page of nodes, sorted by id.
+    53 "cluster_status" ClusterStatus { after: Option<NodeId>, max: u32 } -> ClusterStatus, ADMIN;
+    /// Drains, undrains or removes a node.
+    54 "change_node" ChangeNode { node: NodeId, change: NodeChange, dry_run: bool } -> NodeChanged, ADMIN;
+    /// Lists the ring's vnodes, sorted by token.
+    55 "describe_ring" DescribeRing {
+        /// First token, inclusive: 0 for the first page, then the last one returned plus 1.
+        from_token: u32,
+        max: u32,
+    } -> Ring, ADMIN;
+    /// Changes the number of vnodes.
+    56 "reshard" Reshard {
+        /// Target vnode count.
+        to: u32,
+        dry_run: bool,
+    } -> Resharding, ADMIN;
+    /// Lists a topic's segments and their replicas, sorted by range and segment number.
+    57 "list_segments" ListSegments {
+        topic: Str,
+        /// First range number, inclusive.
+        from_range: u64,
+        /// First segment number within `from_range`, inclusive.
+        from_segment: u64,
+        max: u32,
+        depth: Depth,
+    } -> Segments, ADMIN;
+    /// Diagnoses a range, node or consumer group.
+    58 "explain" Explain(Subject) -> Explanation, ADMIN;
+    /// Returns a new producer id and the broker's time, for use in idempotent produce requests.
+    59 "new_producer" NewProducer { topic: Str } -> Producer;
+    /// Appends records unless a request with the same producer sequence already did.
+    60 "produce_idempotent" ProduceIdempotent(ProduceIdempotent) -> Stored, PIPELINED;
+    /// Resets a consumer group's committed positions.
+    61 "reset_group" ResetGroup(ResetGroup) -> GroupReset;
+    /// Deletes a consumer group and its committed positions.
+    62 "delete_group" DeleteGroup {
+        topic: Str,
+        group: Str,
+        /// Delete the group even if it has active members.
+        force: bool,
+    } -> Empty;
+    /// Authentication by the token that an earlier `auth` on the same broker returned.
+    63 "resume_session" ResumeSession { token: Str } -> Token, AUTHENTICATION;
+    /// Moves the Raft replicas of vnodes to their preferred nodes.
+    64 "rebalance" Rebalance { dry_run: bool } -> Rebalancing, ADMIN;
+    /// Lists the cluster's feature flags.
+    65 "list_flags" ListFlags -> Flags, ADMIN;
+    /// Enables a feature flag permanently.
+    66 "enable_flag" EnableFlag { flag: Str, dry_run: bool } -> FlagEnabled, ADMIN;
+    /// Returns a topic's primary brokers, so that the client can produce to them directly.
+    67 "routes" Routes { topic: Str } -> Routes, PIPELINED;
+    /// Returns a consumer group's lag per range, sorted by range number.
+    68 "group_lag" GroupLag {
+        topic: Str,
+        group: Str,
+        /// First range number, inclusive.
+        from_range: u64,
+        max: u32,
+    } -> GroupLag;
+    /// Reads batches as stored, for clients that can decompress them.
+    69 "fetch_compressed" FetchCompressed(Fetch) -> CompressedBatches;
+    /// Opens a multiplexed push stream. The request's correlation id becomes the stream id.
+    70 "open_stream" OpenStream(Subscribe) -> CompressedBatches;
+    /// Commits and returns credit on a multiplexed stream.
+    71 "ack_stream" AckStream {
+        /// Correlation id of the request that opened the stream.
+        stream: u32,
+        /// Positions to commit; null commits nothing.
+        cursor: Str,
+        /// Credit returned, in records.
+        count: u32,
+    } -> Empty, PIPELINED;
+    /// Closes a multiplexed stream.
+    72 "close_stream" CloseStream {
+        /// Correlation id of the request that opened the stream.
+        stream: u32,
+    } -> Empty;
+    /// Replaces a user's global permissions.
+    74 "set_permissions" SetPermissions {
+        username: Str,
+        #[codec(len = ..=PERMISSIONS_MAX)]
+        permissions: Vec<Str>,
+    } -> Empty, ADMIN;
+    /// Sets the password of the session's user, who proves the current one.
+    75 "change_own_password" ChangeOwnPassword { current_password: Str, new_password: Str } -> Empty;
+    /// Creates a user from an Argon2 hash in PHC format.
+    76 "import_user" ImportUser {
+        username: Str,
+        password_hash: Str,
+        role: Str,
+        #[codec(len = ..=PERMISSIONS_MAX)]
+        permissions: Vec<Str>,
+    } -> Empty, ADMIN;
+    /// Lists one page of users with their creation and modification times.
+    77 "describe_users" DescribeUsers {
+        /// The first name, inclusive; null for the first page.
+        from: Str,
+        /// Page size; 0 selects the default.
+        max: u32,
+    } -> UserDetails, ADMIN;
+    /// Reports releases, versions and formats. With `stop`, also counts the segments that need that node.
+    78 "upgrade_status" UpgradeStatus { stop: Option<NodeId> } -> UpgradeStatus, ADMIN;
+    /// Permanently raises the machine version to the highest one of any node's build.
+    79 "finalize_upgrade" FinalizeUpgrade -> Empty, ADMIN;
+    /// One step of a backup or a restore.
+    85 "backup" Backup(backup::Request) -> Backup, ADMIN;
+    /// Like a reset, for a group that does not exist. `force` is ignored.
+    90 "create_group" CreateGroup(ResetGroup) -> GroupReset;
+    /// Returns the lineage and the offsets of a topic's ranges.
+    95 "describe_layout" DescribeLayout { topic: Str } -> Layout;
+    /// Reads only the ranges that cover one span of keys.
+    96 "fetch_span" FetchSpan(FetchSpan) -> CompressedBatches;
+
+    aliases:
+    /// A `ProduceIdempotent` that is appended only if a given earlier request is stored.
+    73 "produce_after" ProduceAfter -> Stored, PIPELINED;
+}
+
+impl ApiKey {
+    /// All operations, sorted by number.
+    pub const ALL: [Self; Self::COUNT] = {
+        let (mut all, mut found, mut number) = ([Self::Auth; Self::COUNT], 0, 0);
+        while found < all.len() {
+            if let Some(key) = Self::from_number(number) {
+                all[found] = key;
+                found += 1;
+            }
+            number += 1;
+        }
+        all
+    };
+
+    /// The number on the wire.
+    #[must_use]
+    pub const fn number(self) -> u16 {
+        self as u16
+    }
+
+    /// A connection's first frame must be an authentication operation, and later frames must not.
+    #[must_use]
+    pub fn is_authentication(self) -> bool {
+        self.properties() & AUTHENTICATION != 0
+    }
+
+    /// Whether the operation requires an administrator regardless of its payload.
+    #[must_use]
+    pub fn requires_admin(self) -> bool {
+        self.properties() & ADMIN != 0
+    }
+
+    /// Whether a request may be in flight together with other such requests on the same connection.
+    #[must_use]
+    pub fn is_pipelined(self) -> bool {
+        self.properties() & PIPELINED != 0
+    }
+
+    pub(crate) fn ignores_payload(self) -> bool {
+        self.properties() & IGNORES_PAYLOAD != 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn api_key_numbers_round_trip_and_are_stable() {
+        assert!(ApiKey::ALL.is_sorted_by(|a, b| a.number() < b.number()));
+        for number in 0..=u16::MAX {
+            let key = ApiKey::ALL.into_iter().find(|key| key.number() == number);
+            assert_eq!(ApiKey::from_number(number), key);
+        }
+        let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
+        let expected = (0..=16).chain(31..=38).chain(40..=79).chain([85, 90]).chain(95..=96);
+        assert_eq!(actual, expected.collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,303 @@
+//! The events between a stream consumer's task and its application.
+//!
+//! Invariants:
+//! - A cursor can be committed only after the application has received everything before it, losses included.
+//! - Records that a member has buffered are discarded when it loses its assignment or its group is reset.
+
+mod commits;
+mod window;
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Poll, Waker};
+
+use wire::response::{Assignment, Notices};
+use wire::{Page, Payload, Reason};
+
+pub use self::commits::Waiter;
+use self::commits::{Checkpoint, Commits};
+use self::window::{Window, at_most};
+use super::{CommitMode, Config};
+use crate::event::Origin;
+use crate::link::unexpected_payload;
+use crate::{Error, Event, Loss, LossCause, Records, batch_codec};
+
+/// Queue length from which the oldest status events are dropped. It exceeds the largest window.
+const EVENTS_MAX: usize = 16 * 1024;
+
+/// A decoded push or fetch response.
+#[derive(Debug, Default)]
+pub struct Delivery {
+    pub page: Page,
+    pub notices: Notices,
+}
+
+impl Delivery {
+    pub fn decode(payload: Payload, bytes_max: usize) -> Result<Self, Error> {
+        let Payload::CompressedBatches(page) = payload else { return Err(unexpected_payload()) };
+        let notices = page.notices.clone();
+        Ok(Self { page: batch_codec::decompress(page, bytes_max)?, notices })
+    }
+}
+
+/// The content of an `ack_stream` request. An empty one is a heartbeat.
+#[derive(Debug)]
+pub(super) struct Ack {
+    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) credit: u32,
+}
+
+pub struct Inbox {
+    pub(super) config: Config,
+    /// The last event of each page has the page's checkpoint.
+    queue: VecDeque<(Event, Option<Checkpoint>)>,
+    waker: Option<Waker>,
+    /// Records in `queue`.
+    buffered: u32,
+    /// Records that the application has yet to receive before its limit.
+    remaining: u64,
+    /// The origin of the newest page.
+    origin: Origin,
+    /// The last assignment that was reported.
+    assignment: Option<Assignment>,
+    window: Window,
+    commits: Commits,
+    /// The error that ended the task. It follows the queued events.
+    failure: Option<Error>,
+    has_ended: bool,
+}
+
+/// The application's side.
+impl Inbox {
+    pub fn new(config: Config) -> Self {
+        static CONSUMERS: AtomicU64 = AtomicU64::new(0);
+        Self {
+            queue: VecDeque::new(),
+            waker: None,
+            buffered: 0,
+            remaining: config.limit,
+            origin: Origin { consumer: CONSUMERS.fetch_add(1, Ordering::Relaxed), ..Origin::default() },
+            assignment: None,
+            window: Window::default(),
+            commits: Commits::default(),
+            failure: None,
+            has_ended: false,
+            config,
+        }
+    }
+
+    pub fn poll(&mut self, waker: &Waker) -> Poll<Option<Result<Event, Error>>> {
+        if self.config.commit_mode == CommitMode::Auto {
+            self.commits.mark(None);
+        }
+        if self.is_finished() {
+            self.has_ended = true;
+            return Poll::Ready(None);
+        }
+        let error = match self.queue.pop_front() {
+            Some((Event::Lost(loss), _)) if self.config.fail_on_loss => Some(Error::RecordsLost(loss)),
+            Some((Event::WaitingForTopic, _)) if !self.config.follow => {
+                Some(Error::Refused(Reason::NoSuchTopic))
+            }
+            Some((Event::CaughtUp, _)) if !self.config.follow => None,
+            Some((event, checkpoint)) => {
+                if let Event::Records(records) = &event {
+                    self.remaining -= u64::from(records.page.count);
+                    self.release(&records.page);
+                }
+                if let Some(checkpoint) = checkpoint {
+                    self.commits.on_returned(checkpoint);
+                }
+                return Poll::Ready(Some(Ok(event)));
+            }
+            None if self.failure.is_some() => self.failure.clone(),
+            None => {
+                self.window.on_starved();
+                self.waker = Some(waker.clone());
+                return Poll::Pending;
+            }
+        };
+        self.has_ended = true;
+        Poll::Ready(error.map(Err))
+    }
+
+    pub fn request_commit(&mut self, last: Option<&Records>, waiter: Box<dyn Waiter>) {
+        if last.is_some_and(|last| last.origin.consumer != self.origin.consumer) {
+            return waiter.complete(Err(Error::InvalidUsage("the records came from another consumer")));
+        }
+        if let Some(error) = &self.failure {
+            self.commits.abandon(error);
+        }
+        let last = last.map(|last| Checkpoint { origin: last.origin, cursor: last.cursor().clone() });
+        self.commits.request(last, waiter, self.failure.clone().unwrap_or(Error::AssignmentLost));
+    }
+
+    fn release(&mut self, page: &Page) {
+        self.buffered -= page.count;
+        self.window.release(page.count, page.records_len(), self.remaining);
+    }
+}
+
+/// The task's side.
+impl Inbox {
+    /// Whether the application will take no more events.
+    pub fn is_finished(&self) -> bool {
+        self.has_ended || self.remaining == 0
+    }
+
+    /// Whether the application has seen the end, and has nothing left to commit by hand.
+    pub fn may_leave(&self) -> bool {
+        self.has_ended && self.config.commit_mode == CommitMode::Auto
+    }
+
+    /// How many records a consumer without a group should fetch now, if any.
+    pub(super) fn fetch_size(&self) -> Option<u32> {
+        (self.queue.is_empty() && !self.is_finished()).then(|| at_most(self.config.max, self.remaining))
+    }
+
+    /// Starts the accounting for a new stream, and returns its initial credit.
+    pub(super) fn open_window(&mut self, can_grow: bool) -> u32 {
+        self.window = Window::new(self.config.window, can_grow, self.remaining);
+        self.window.size()
+    }
+
+    /// Queues the events of one response. Fails if it has more records than were asked for.
+    pub(super) fn deliver(&mut self, Delivery { page, notices }: Delivery) -> Result<(), Error> {
+        if notices.reset {
+            self.discard();
+            self.assignment = None;
+            self.report(Event::GroupReset);
+        }
+        if let Some(assignment) = notices.assignment {
+            self.origin.assignment += 1;
+            // An empty assignment is not news while the real one is about to follow.
+            if !assignment.ranges.is_empty() || assignment.pending == 0 {
+                self.report_assignment(assignment);
+            }
+        }
+        let allowed = if self.config.group.is_some() { self.window.size() } else { self.config.max };
+        if self.buffered.saturating_add(page.count) > at_most(allowed, self.remaining) {
+            return Err(Error::Protocol("more records than requested".to_owned()));
+        }
+        self.buffered += page.count;
+        self.origin.number += 1;
+        let mut checkpoint = Some(Checkpoint { origin: self.origin, cursor: page.next_cursor.clone() });
+        let losses = [(LossCause::Retention, notices.expired), (LossCause::Damage, page.lost)]
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
+            .map(|(cause, count)| {
+                Event::Lost(Loss { cause, count: (count != Page::LOST_UNKNOWN).then_some(count) })
+            });
+        let records = (page.count > 0).then_some(Records { page, origin: self.origin });
+        let mut events = losses.chain(records.map(Event::Records)).peekable();
+        while let Some(event) = events.next() {
+            self.push(event, checkpoint.take_if(|_| events.peek().is_none()));
+        }
+        if notices.at_end {
+            self.report(Event::CaughtUp);
+        }
+        Ok(())
+    }
+
+    fn report_assignment(&mut self, new: Assignment) {
+        let old = self.assignment.take();
+        if old.as_ref().is_none_or(|old| old.ranges != new.ranges) {
+            self.report(Event::Assigned { ranges: new.ranges.clone() });
+        }
+        let (members, ranges) = (new.members, new.topic_ranges);
+        if members > ranges && old.is_none_or(|old| (old.members, old.topic_ranges) != (members, ranges)) {
+            self.report(Event::MoreMembersThanRanges { members, ranges });
+        }
+        self.assignment = Some(new);
+    }
+
+    pub(super) fn report(&mut self, event: Event) {
+        self.push(event, None);
+    }
+
+    fn push(&mut self, event: Event, checkpoint: Option<Checkpoint>) {
+        // That the consumer had caught up is out of date. One that does not follow still stops there.
+        if self.config.follow
+            && is_positional(&event)
+            && matches!(self.queue.back(), Some((Event::CaughtUp, _)))
+        {
+            self.queue.pop_back();
+        }
+        if self.queue.len() >= EVENTS_MAX
+            && let Some(oldest) = self.queue.iter().position(|(event, _)| !is_positional(event))
+        {
+            self.queue.remove(oldest);
+        }
+        self.queue.push_back((event, checkpoint));
+        self.wake();
+    }
+
+    /// Call when a member's stream has ended.
+    pub(super) fn lose_assignment(&mut self) {
+        self.discard();
+        if self.assignment.take().is_some_and(|assignment| !assignment.ranges.is_empty()) {
+            self.report(Event::AssignmentLost);
+        }
+    }
+
+    /// Call when the task ends with an error. Queued records are still delivered, but not committed.
+    pub fn fail(&mut self, error: Error) {
+        self.commits.abandon(&error);
+        self.failure = Some(error);
+        self.wake();
+    }
+
+    /// Forgets everything that was read and not committed.
+    fn discard(&mut self) {
+        self.commits.abandon(&Error::AssignmentLost);
+        for (event, _) in std::mem::take(&mut self.queue) {
+            if let Event::Records(records) = &event {
+                self.release(&records.page);
+            } else if !is_positional(&event) {
+                self.queue.push_back((event, None));
+            }
+        }
+    }
+
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Whether the broker has all its credit back.
+    pub(super) fn is_drained(&self) -> bool {
+        self.buffered == 0 && self.window.owed() == 0
+    }
+
+    pub(super) fn has_commit(&self) -> bool {
+        self.commits.next_due().is_some()
+    }
+
+    /// Whether the application waits for a commit, or the broker is running out of credit.
+    pub(super) fn is_ack_urgent(&self) -> bool {
+        self.commits.is_awaited() || self.window.owed() * 4 >= self.window.size().max(1)
+    }
+
+    /// What to send next. Nothing changes until [`on_acked`](Self::on_acked), so a refusal needs no undoing.
+    pub(super) fn next_ack(&self, may_commit: bool) -> Ack {
+        let checkpoint = self.commits.next_due().filter(|_| may_commit || self.commits.is_awaited());
+        Ack { checkpoint: checkpoint.cloned(), credit: self.window.owed() }
+    }
+
+    pub(super) fn on_acked(&mut self, ack: &Ack) {
+        self.window.on_acked(ack.credit);
+        if let Some(checkpoint) = &ack.checkpoint {
+            self.commits.on_committed(checkpoint.origin.number);
+        }
+    }
+}
+
+/// Whether the event describes a place in the log, so that reading again produces it again.
+fn is_positional(event: &Event) -> bool {
+    matches!(event, Event::Records(_) | Event::Lost(_) | Event::CaughtUp)
+}
+
+#[cfg(all(test, feature = "tcp"))]
+#[allow(clippy::unwrap_used)]
+mod tests;

@@ -1,0 +1,83 @@
+//! One produce request over all its attempts: whether it may be stored, and whether to try again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use types::{Instant, ProducerSequence};
+use wire::request::Produce;
+use wire::{Effect, Reason};
+
+use crate::Error;
+use crate::backoff::Backoff;
+use crate::error::is_connection_limit;
+
+pub(super) struct Delivery<R> {
+    pub(super) produce: Produce,
+    pub(super) receipts: Vec<R>,
+    /// The caller's batch that this sub-batch came from.
+    pub(super) batch_id: u64,
+    pub(super) broker: usize,
+    /// Order is preserved among requests with the same range.
+    pub(super) range: Option<usize>,
+    /// Reused by every retry.
+    pub(super) sequence: Option<ProducerSequence>,
+    /// An earlier attempt may have been stored, so a retry must not get a new sequence number.
+    pub(super) maybe_stored: bool,
+    /// The last attempt failed before sending, for lack of a producer id or a connection.
+    pub(super) unsent: bool,
+    /// No retry starts after this time.
+    pub(super) deadline: Instant,
+}
+
+/// A request whose last attempt failed. It may still have been stored.
+pub(super) struct Failed<R> {
+    pub(super) delivery: Delivery<R>,
+    pub(super) error: Error,
+}
+
+impl<R> Delivery<R> {
+    /// Whether another attempt cannot store the records twice, whatever the error was.
+    pub(super) fn is_safe_to_repeat(&self) -> bool {
+        self.sequence.is_some() || self.unsent
+    }
+
+    pub(super) fn fail(mut self, error: Error) -> Failed<R> {
+        // A failed direct connection sent nothing, so the batch can go through the bootstrap broker.
+        self.unsent |= self.broker > 0 && matches!(error, Error::ConnectFailed(_));
+        // The broker answers every request that it has started before it ends an expired session.
+        self.unsent |= error.reason() == Some(Reason::SessionExpired);
+        self.maybe_stored |= error.effect() == Effect::Unknown && !self.unsent;
+        Failed { delivery: self, error }
+    }
+}
+
+impl<R> Failed<R> {
+    /// The error for the caller. It accounts for all attempts, not only the last.
+    pub(super) fn reported_error(&self) -> Error {
+        with_outcome(self.error.clone(), self.delivery.maybe_stored)
+    }
+
+    /// Returns the delay before the next attempt, or `None` to give up. Without a sequence number, only
+    /// transient errors that stored nothing are retried.
+    pub(super) fn retry_delay(&self, backoff: &mut Backoff, now: Instant) -> Option<Duration> {
+        let reason = self.error.reason();
+        if !self.delivery.is_safe_to_repeat() {
+            return backoff.retry_delay(reason?);
+        }
+        let retriable = match reason {
+            Some(Reason::ProducerForgotten) => !self.delivery.maybe_stored,
+            Some(reason) => reason.is_retriable() || is_connection_limit(reason),
+            None => self.error.is_connection_lost(),
+        };
+        (retriable && now < self.delivery.deadline).then(|| backoff.next_delay())
+    }
+}
+
+/// Keeps a refusal from hiding that records may be stored.
+pub(super) fn with_outcome(error: Error, maybe_stored: bool) -> Error {
+    if maybe_stored && error.effect() == Effect::None {
+        Error::UnknownOutcome(Arc::new(error))
+    } else {
+        error
+    }
+}

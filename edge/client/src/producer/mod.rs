@@ -1,0 +1,367 @@
+//! A producer as a state machine without I/O: pipelining, idempotence, ordered retries and rerouting.
+//!
+//! Invariants:
+//! - Whenever a call returns, each completed record is counted as `stored`, `unknown` or `refused`.
+//! - The broker applies one connection's produce requests to a topic in order, so without errors records are
+//!   stored in send order.
+//! - After an error, nothing new is sent until all in-flight requests complete. Retries are then sent one at
+//!   a time, in order.
+//! - Each request names its predecessor in the same range, and the broker rejects it if the predecessor is
+//!   missing. Without idempotence, or with an older broker, later requests can be stored before a failed one;
+//!   [`Progress::reordered`] counts them.
+//! - Without idempotence, only requests that were definitely not stored are retried. With it, unknown
+//!   outcomes and lost connections are retried too: the broker detects the duplicate or reports that it
+//!   cannot.
+//! - Records go directly to their range's primary if it is known and reachable, and otherwise to the
+//!   bootstrap broker. A key's route changes only when nothing is in flight.
+
+mod delivery;
+mod encoding;
+mod partitioner;
+mod progress;
+mod sequencer;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use types::{Instant, limits};
+use wire::{Payload, Reason, Request};
+
+use self::delivery::{Delivery, Failed, with_outcome};
+pub use self::encoding::Encoding;
+pub use self::partitioner::Partitioner;
+use self::partitioner::SubBatch;
+pub use self::progress::Progress;
+use self::progress::ProgressTracker;
+use self::sequencer::Sequencer;
+use crate::backoff::Backoff;
+use crate::link::{stored_count, unexpected_payload};
+use crate::{Batch, Error, ProducerEvent};
+
+/// The index of the broker that forwards whatever has no direct route.
+pub const BOOTSTRAP: usize = 0;
+
+/// What the driver does next. It finishes each action before it polls again or reports a response.
+#[derive(Debug)]
+pub enum Action<R> {
+    /// Send this to the bootstrap broker, and pass the result to [`Pipeline::on_producer_id`].
+    RequestId(Request),
+    /// Send the request without waiting for its response. An error takes the place of that response.
+    Send {
+        broker: usize,
+        request: Result<Request, Error>,
+    },
+    /// The final outcome of these records.
+    Complete(Vec<R>, Result<(), Error>),
+    Report(ProducerEvent),
+    Sleep(Duration),
+    /// Drop the connection to this broker, which has stopped responding.
+    Disconnect(usize),
+    /// Keep this broker out of the routes for a while.
+    Avoid(usize),
+    /// The pipeline has discarded its routes.
+    DropRoutes,
+    RefreshRoutes,
+    /// Let requests use a new connection to the bootstrap broker. Until then, those that follow a lost
+    /// request must fail too, or they could overtake it.
+    AllowReconnect,
+}
+
+/// The requests of one producer to one topic. `R` is a receipt, which is handed back with its record's
+/// outcome.
+pub struct Pipeline<R> {
+    topic: Bytes,
+    encoding: Encoding,
+    in_flight_max: usize,
+    delivery_timeout: Duration,
+    /// With `None`, everything goes to the bootstrap broker.
+    routes: Option<Partitioner>,
+    /// The producer id and when it was issued.
+    sequencer: Option<(Sequencer, Instant)>,
+    queued: VecDeque<Delivery<R>>,
+    in_flight: VecDeque<Delivery<R>>,
+    /// Requests that await their retry, oldest first.
+    failed: VecDeque<Failed<R>>,
+    /// The one request that is queued or in flight is a retry.
+    is_retrying: bool,
+    /// The application has been told of that retry.
+    is_reported: bool,
+    backoff: Backoff,
+    tracker: ProgressTracker,
+    /// The permanent failure.
+    error: Option<Error>,
+    actions: VecDeque<Action<R>>,
+}
+
+impl<R> Pipeline<R> {
+    pub fn new(
+        topic: Bytes,
+        encoding: Encoding,
+        in_flight_max: usize,
+        delivery_timeout: Duration,
+        seed: u64,
+    ) -> Self {
+        Self {
+            topic,
+            encoding,
+            // The broker's deduplication window holds this many requests per producer.
+            in_flight_max: in_flight_max.clamp(1, limits::PRODUCER_REQUESTS_MAX),
+            delivery_timeout,
+            routes: None,
+            sequencer: None,
+            queued: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            failed: VecDeque::new(),
+            is_retrying: false,
+            is_reported: false,
+            backoff: Backoff::new(seed),
+            tracker: ProgressTracker::default(),
+            error: None,
+            actions: VecDeque::new(),
+        }
+    }
+
+    /// A reconnect may reach a broker with other features.
+    pub fn set_encoding(&mut self, encoding: Encoding) {
+        self.encoding = encoding;
+    }
+
+    pub fn routes(&self) -> Option<&Partitioner> {
+        self.routes.as_ref()
+    }
+
+    pub fn set_routes(&mut self, routes: Option<Partitioner>) {
+        assert!(self.is_idle(), "a new route could reorder the records of a key");
+        self.routes = routes;
+    }
+
+    pub fn progress(&self) -> Progress {
+        self.tracker.progress
+    }
+
+    /// After an error, nothing is in flight and nothing more may be pushed.
+    pub fn status(&self) -> Result<(), Error> {
+        self.error.clone().map_or(Ok(()), Err)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.in_flight.is_empty() && !self.is_busy()
+    }
+
+    /// Whether requests wait to be sent, or to be sent again.
+    pub fn is_busy(&self) -> bool {
+        self.is_retrying || !self.failed.is_empty() || !self.queued.is_empty()
+    }
+
+    /// Whether another batch may be pushed. If the driver `has_new_routes`, the pipeline drains first.
+    pub fn has_capacity(&self, has_new_routes: bool) -> bool {
+        if self.is_busy() {
+            return false;
+        }
+        let Some((oldest, newest)) = self.in_flight.front().zip(self.in_flight.back()) else { return true };
+        // A request can only name a predecessor that has a sequence number and a known range.
+        let can_chain = self.routes.is_some() && newest.sequence.is_some();
+        newest.batch_id - oldest.batch_id + 1 < self.in_flight_max as u64
+            && self.in_flight.len() < limits::PRODUCER_REQUESTS_MAX
+            && !has_new_routes
+            && (can_chain || !self.encoding.enforces_order())
+    }
+
+    /// The broker of the oldest request in flight, if the request would survive the loss of its connection.
+    pub fn expendable_broker(&self) -> Option<usize> {
+        self.in_flight.front().filter(|oldest| oldest.sequence.is_some()).map(|oldest| oldest.broker)
+    }
+
+    /// Splits a batch by range and queues it. `receipts` has one entry per record, or is empty.
+    pub fn push(&mut self, batch: Batch, receipts: Vec<R>, now: Instant) {
+        let sub_batches = match &self.routes {
+            Some(routes) => routes.split(batch, receipts),
+            None => vec![SubBatch { broker_index: BOOTSTRAP, range: Some(0), batch, receipts }],
+        };
+        let batch_id = self.tracker.register_batch(sub_batches.len());
+        for SubBatch { broker_index, range, batch, receipts } in sub_batches {
+            self.tracker.dispatched += u64::from(batch.count());
+            self.queued.push_back(Delivery {
+                produce: batch.into_produce(Some(self.topic.clone())),
+                receipts,
+                batch_id,
+                broker: broker_index,
+                range,
+                sequence: None,
+                maybe_stored: false,
+                unsent: false,
+                deadline: now.plus(self.delivery_timeout),
+            });
+        }
+    }
+
+    /// Returns `None` if only a response or a new batch can lead further.
+    pub fn poll(&mut self, now: Instant) -> Option<Action<R>> {
+        if let Some(action) = self.actions.pop_front() {
+            return Some(action);
+        }
+        let mut delivery = self.queued.pop_front()?;
+        if !self.assign_sequence(&mut delivery, now) {
+            self.queued.push_front(delivery);
+            return Some(Action::RequestId(Request::NewProducer { topic: Some(self.topic.clone()) }));
+        }
+        let linked = self.link_to_predecessor(&mut delivery);
+        Some(self.send(delivery, linked))
+    }
+
+    fn send(&mut self, mut delivery: Delivery<R>, prepared: Result<(), Error>) -> Action<R> {
+        delivery.unsent = prepared.is_err();
+        let request =
+            prepared.and_then(|()| self.encoding.request(delivery.produce.clone(), delivery.sequence));
+        let broker = delivery.broker;
+        self.in_flight.push_back(delivery);
+        Action::Send { broker, request }
+    }
+
+    /// Assigns a sequence number, unless the request has one or may already be stored. Returns `false` if the
+    /// producer id is missing or exhausted.
+    fn assign_sequence(&mut self, delivery: &mut Delivery<R>, now: Instant) -> bool {
+        if delivery.sequence.is_some()
+            || delivery.maybe_stored
+            || !self.encoding.can_sequence(&delivery.produce)
+        {
+            return true;
+        }
+        let Some((sequencer, issued_at)) = &mut self.sequencer else { return false };
+        let unacked = self.in_flight.iter().chain(self.failed.iter().map(|failed| &failed.delivery));
+        let sequences = unacked.filter_map(|other| other.sequence).filter(|other| sequencer.issued(other));
+        let oldest_unacked = sequences.map(|sequence| sequence.first).min();
+        delivery.sequence =
+            sequencer.next_sequence(delivery.produce.count, oldest_unacked, now.since(*issued_at));
+        delivery.sequence.is_some()
+    }
+
+    /// Makes the request name its in-flight predecessor in the same range. If it cannot, the request fails
+    /// locally with `out_of_order` and is retried later.
+    fn link_to_predecessor(&self, delivery: &mut Delivery<R>) -> Result<(), Error> {
+        let predecessor = self.in_flight.iter().rfind(|other| other.range == delivery.range);
+        let predecessor = predecessor.filter(|_| delivery.range.is_some() && self.encoding.enforces_order());
+        match (&mut delivery.sequence, predecessor.map(|predecessor| predecessor.sequence)) {
+            (None, None) => {}
+            (Some(sequence), None) => sequence.after = None,
+            (Some(sequence), Some(Some(predecessor))) if predecessor.producer == sequence.producer => {
+                sequence.after = Some(predecessor.first);
+            }
+            (_, Some(_)) => return Err(Error::Refused(Reason::OutOfOrder)),
+        }
+        Ok(())
+    }
+
+    pub fn on_producer_id(&mut self, response: Result<Payload, Error>, now: Instant) {
+        if let Ok(Payload::Producer { id, now_ms }) = response {
+            self.sequencer = Some((Sequencer::new(id, now_ms), now));
+            return;
+        }
+        let delivery = self.queued.pop_front().expect("a request needed the id");
+        let action = self.send(delivery, Err(response.err().unwrap_or_else(unexpected_payload)));
+        self.actions.push_back(action);
+    }
+
+    /// Takes the result of the oldest [`Action::Send`] that has had none.
+    pub fn on_response(&mut self, response: Result<Payload, Error>, now: Instant) {
+        let delivery = self.in_flight.pop_front().expect("a request is in flight");
+        let was_retry = std::mem::take(&mut self.is_retrying);
+        match response.and_then(stored_count) {
+            Ok(count) if was_retry => {
+                self.backoff.reset();
+                if std::mem::take(&mut self.is_reported) {
+                    self.actions.push_back(Action::Report(ProducerEvent::Recovered));
+                }
+                self.complete(delivery, count, false);
+                // One successful retry shows that the fault has cleared, so the rest need no delay.
+                self.retry_oldest(false, now);
+            }
+            Err(error) if was_retry => {
+                self.failed.push_front(delivery.fail(error));
+                self.retry_oldest(true, now);
+            }
+            Ok(count) => {
+                let overtook = self.failed.iter().any(|failed| failed.delivery.range == delivery.range);
+                self.complete(delivery, count, overtook && !self.encoding.enforces_order());
+            }
+            Err(error) => self.failed.push_back(delivery.fail(error)),
+        }
+        if !was_retry && self.in_flight.is_empty() && !self.failed.is_empty() {
+            self.start_retries(now);
+        }
+    }
+
+    fn complete(&mut self, delivery: Delivery<R>, count: u32, is_reordered: bool) {
+        self.tracker.record_stored(delivery.batch_id, count, is_reordered);
+        self.actions.push_back(Action::Complete(delivery.receipts, Ok(())));
+    }
+
+    /// Redirects the failed requests to the bootstrap broker, unless one of them has failed for good.
+    fn start_retries(&mut self, now: Instant) {
+        let mut trial = self.backoff.clone();
+        if let Some(hopeless) =
+            self.failed.iter().find(|failed| failed.retry_delay(&mut trial, now).is_none())
+        {
+            return self.give_up(hopeless.reported_error());
+        }
+        for Failed { delivery, error } in &mut self.failed {
+            let broker = std::mem::replace(&mut delivery.broker, BOOTSTRAP);
+            if broker != BOOTSTRAP && error.is_connection_lost() {
+                self.actions.push_back(Action::Avoid(broker));
+                self.actions.extend(matches!(error, Error::TimedOut).then_some(Action::Disconnect(broker)));
+            }
+        }
+        if self.routes.take_if(|routes| routes.has_direct_route()).is_some() {
+            self.actions.push_back(Action::DropRoutes);
+        }
+        self.actions.push_back(Action::RefreshRoutes);
+        self.retry_oldest(self.failed[0].error.reason() != Some(Reason::OutOfOrder), now);
+    }
+
+    fn retry_oldest(&mut self, should_wait: bool, now: Instant) {
+        let Some(failed) = self.failed.pop_front() else { return };
+        let Some(delay) = failed.retry_delay(&mut self.backoff, now) else {
+            let error = failed.reported_error();
+            self.failed.push_front(failed);
+            return self.give_up(error);
+        };
+        let Failed { mut delivery, error } = failed;
+        if should_wait {
+            self.is_reported = true;
+            self.actions
+                .extend([Action::Report(ProducerEvent::Retrying(error.clone())), Action::Sleep(delay)]);
+            self.actions.extend(matches!(error, Error::TimedOut).then_some(Action::Disconnect(BOOTSTRAP)));
+        }
+        if delivery.is_safe_to_repeat() {
+            // No request is in flight for the retry to overtake.
+            self.actions.push_back(Action::AllowReconnect);
+        }
+        if error.reason() == Some(Reason::ProducerForgotten) {
+            // The batch was never stored, so resend it as a new request with a new producer id and timestamp.
+            (self.sequencer, delivery.sequence) = (None, None);
+        }
+        self.queued.push_back(delivery);
+        self.is_retrying = true;
+    }
+
+    fn give_up(&mut self, error: Error) {
+        let progress = &mut self.tracker.progress;
+        for failed in self.failed.drain(..) {
+            let (error, delivery) = (failed.reported_error(), failed.delivery);
+            let total = if delivery.maybe_stored { &mut progress.unknown } else { &mut progress.refused };
+            *total += u64::from(delivery.produce.count);
+            self.actions.push_back(Action::Complete(delivery.receipts, Err(error)));
+        }
+        // The caller's error stands for all failed batches, not only the one that was refused.
+        self.error = Some(with_outcome(error, progress.unknown > 0));
+    }
+
+    /// Drops all unfinished requests, and counts their records as unknown.
+    pub fn abandon(&mut self) {
+        (self.queued, self.in_flight, self.failed, self.actions, self.is_retrying) = Default::default();
+        self.error.get_or_insert(Error::Closed);
+        let progress = &mut self.tracker.progress;
+        progress.unknown = self.tracker.dispatched.saturating_sub(progress.stored + progress.refused);
+    }
+}

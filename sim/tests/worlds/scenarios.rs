@@ -1,0 +1,60 @@
+//! Runs the scripted scenarios. Each fails if it does not reach the situation that it describes.
+
+use malachi_sim::cluster::scenarios;
+use malachi_sim::consensus::idle::IdleCluster;
+use malachi_sim::harness::Options;
+use malachi_sim::membership::loss;
+use malachi_sim::{SCENARIOS, World};
+
+use crate::seeds::run;
+
+#[test]
+fn every_scenario_passes() {
+    for World(name, _) in SCENARIOS {
+        match *name {
+            "hour-long-outage" => run(name, 0..3),
+            "lagging-and-deleted-replicas" => run(name, 0..20),
+            // These seeds prepare the next segment, so that it is open and empty for a while.
+            "stale-primary-of-empty-segment" => run(name, (1..24).step_by(4)),
+            _ => run(name, 0..6),
+        };
+    }
+}
+
+#[test]
+fn partial_partition_keeps_a_leader() {
+    for seed in 0..4 {
+        for third_leads in [true, false] {
+            let stats = scenarios::partial_partition(seed, third_leads, Options::default());
+            let (stats, _) = stats.unwrap_or_else(|failure| panic!("{failure}"));
+            assert!(stats.available * 100 >= stats.duration * 95, "seed {seed}: {stats:?}");
+            assert!(stats.terms <= 5 && stats.acknowledged > 50, "seed {seed}: {stats:?}");
+        }
+    }
+}
+
+/// Bounds messages and bytes, which unlike CPU time do not depend on the machine.
+#[test]
+fn idle_group_traffic_is_bounded() {
+    const GROUPS: u64 = 60;
+    let mut idle = IdleCluster::new(GROUPS);
+    idle.run_ticks(40);
+    let (envelopes, bytes) = (idle.envelopes, idle.bytes);
+    idle.run_ticks(100);
+    // Each leader sends two followers a heartbeat every other tick and gets replies. Each tick batches all
+    // groups.
+    assert!(idle.envelopes - envelopes <= 3 * 4 * 100, "{} messages", idle.envelopes - envelopes);
+    assert!(idle.bytes - bytes <= GROUPS * 4 * 50 * 12, "{} bytes", idle.bytes - bytes);
+    assert!(idle.envelopes > envelopes, "a leader is sending heartbeats");
+}
+
+#[test]
+fn no_false_positives_at_ten_percent_packet_loss() {
+    for seed in 0..3 {
+        let stats = loss::measure(seed, loss::Setup { seconds: 120, ..loss::Setup::standard() });
+        assert_eq!(stats.false_deaths, 0, "{stats:?}");
+        assert!(stats.suspicions > 50, "packet loss causes many suspicions: {stats:?}");
+        assert!(stats.first_detection < 20.0 && stats.last_detection < 20.0, "{stats:?}");
+        assert!(stats.joined < 30.0 && stats.bytes_per_second < 6000.0, "{stats:?}");
+    }
+}

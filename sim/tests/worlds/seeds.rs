@@ -1,0 +1,143 @@
+//! Runs a block of seeds in every world, and requires enough activity for a pass to be meaningful.
+
+use malachi_sim::cluster::records::fault_sweep::SEEDS_PER_ROUND;
+use malachi_sim::harness::shrink::{FaultKind, RunScope};
+use malachi_sim::harness::{Options, Report};
+use malachi_sim::{WORLDS, World};
+
+pub(crate) fn run(world: &str, seeds: impl Iterator<Item = u64>) -> Report {
+    run_with(world, seeds, Options::default())
+}
+
+fn run_with(world: &str, seeds: impl Iterator<Item = u64>, options: Options) -> Report {
+    let (world, mut total) = (World::named(world).unwrap(), Report::default());
+    seeds.for_each(|seed| total.add(world.run(seed, options).unwrap_or_else(|failure| panic!("{failure}"))));
+    total
+}
+
+#[track_caller]
+fn exceeds(total: &Report, bounds: &[(&str, u64)]) {
+    for (name, bound) in bounds {
+        assert!(total[name] > *bound, "{name} is not above {bound}: {total}");
+    }
+}
+
+#[test]
+fn store() {
+    exceeds(&run("store", 0..500), &[("cycles", 4000)]);
+}
+
+#[test]
+fn raft_log() {
+    exceeds(&run("raft-log", 0..400), &[("flips", 0), ("damaged", 0)]);
+    let options = Options { scope: RunScope::default().without(FaultKind::Damage), verbose: false };
+    assert_eq!(run_with("raft-log", 0..400, options)["damaged"], 0);
+}
+
+#[test]
+fn bootstrap() {
+    let total = run("bootstrap", 0..3000);
+    exceeds(&total, &[("boots", 12_000), ("early_crashes", 3000), ("resumed", 150)]);
+    exceeds(&total, &[("late_members", 300), ("mismatched_lists", 300), ("clusters", 3000)]);
+    exceeds(&total, &[("refused", 100)]);
+    assert!(total["heal_micros_max"] < 10_000_000, "{total}");
+}
+
+#[test]
+fn broker() {
+    let total = run("broker", 0..2000);
+    exceeds(&total, &[("boots", 3000), ("acknowledged", 30_000), ("delivered", 250_000)]);
+    exceeds(&total, &[("commits", 40_000), ("range_changes", 3000), ("unblocked_produces", 5)]);
+    exceeds(&total, &[("orphans", 50), ("crashes_in_topic_creation", 100), ("crashes_in_roll", 100)]);
+    exceeds(&total, &[("crashes_in_split", 100), ("crashes_in_handover", 20)]);
+}
+
+#[test]
+fn cluster() {
+    let total = run("cluster", 0..80);
+    exceeds(&total, &[("boots", 500), ("elections", 800), ("power_losses", 250)]);
+    exceeds(&total, &[("acknowledged", 8000), ("unknown", 1000), ("reads", 6000)]);
+    exceeds(&total, &[("partitions", 300), ("removed", 50), ("wiped", 10)]);
+    exceeds(&total, &[("compared", 40_000), ("probes", 300), ("graceful_shutdowns", 15)]);
+    assert!(total["upgrades"] == 8, "{total}");
+}
+
+#[test]
+fn groups() {
+    let total = run("groups", 0..20);
+    exceeds(&total, &[("delivered", 4000), ("redelivered", 50), ("commits", 400)]);
+    exceeds(&total, &[("pushes", 200), ("members_left", 20), ("consumer_errors", 15)]);
+}
+
+#[test]
+fn records() {
+    let total = run("records", 0..30);
+    exceeds(&total, &[("records_acknowledged", 5000), ("records_read", 25_000), ("records_unknown", 100)]);
+    exceeds(&total, &[("audits", 400), ("damaged", 1), ("power_losses", 15)]);
+    exceeds(&total, &[("partitions", 15)]);
+}
+
+#[test]
+fn consensus() {
+    let total = run("consensus", 0..300);
+    exceeds(&total, &[("boots", 2000), ("groups", 1500), ("elections", 5000)]);
+    exceeds(&total, &[("acknowledged", 40_000), ("reads", 12_000), ("unknown", 2000)]);
+    exceeds(&total, &[("changes", 2000), ("installed", 500), ("left", 300)]);
+    exceeds(&total, &[("flips", 50), ("lost", 15), ("wiped", 30)]);
+    assert!(total["quorum_at_risk"] * 20 < total["groups"], "{total}");
+}
+
+#[test]
+fn maintenance() {
+    let total = run("maintenance", 0..400);
+    exceeds(&total, &[("expired", 2000), ("orphans", 15), ("skipped", 3000)]);
+    exceeds(&total, &[("verified", 20_000), ("corruptions_detected", 30), ("read", 10_000)]);
+}
+
+#[test]
+fn membership() {
+    let total = run("membership", 0..300);
+    exceeds(&total, &[("boots", 2500), ("packets", 200_000), ("attacks", 30_000)]);
+    exceeds(&total, &[("changes", 50_000), ("renewals", 300)]);
+    assert!(total["heal_micros_max"] < 40_000_000, "{total}");
+}
+
+#[test]
+fn raft() {
+    let total = run("raft", 0..400);
+    exceeds(&total, &[("boots", 2000), ("elections", 1500), ("acknowledged", 60_000)]);
+    exceeds(&total, &[("reads", 25_000), ("unknown", 4000), ("changes", 500)]);
+    exceeds(&total, &[("installed", 500)]);
+}
+
+#[test]
+fn loss() {
+    exceeds(&run("loss", 0..17), &[("records_dropped", 1000), ("damaged", 10)]);
+}
+
+/// These seeds upgrade, roll back and finalize under faults, with two machine versions in one cluster.
+#[test]
+fn mixed_versions() {
+    assert_eq!(run("cluster", (503..600).step_by(9))["upgrades"], 11);
+}
+
+#[test]
+fn fault_sweep() {
+    // The stride is coprime with the number of faults, so the sample includes each of them.
+    let total = run("fault-sweep", (0..SEEDS_PER_ROUND).step_by(101));
+    exceeds(&total, &[("nodes", 150), ("power_losses", 20), ("partitions", 3)]);
+    let last_steps = (1..=8).map(|scenario| scenario * SEEDS_PER_ROUND / 4 - 1);
+    assert_eq!(run("fault-sweep", last_steps), Report::default(), "every scenario fits the step limit");
+}
+
+#[test]
+#[expect(clippy::disallowed_types, reason = "runs the simulator as a subprocess")]
+fn every_world_is_deterministic_across_processes() {
+    for World(name, _) in WORLDS {
+        let seeds = if ["records", "groups", "loss"].contains(name) { 2 } else { 20 };
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_malachi-sim"));
+        let output = command.args(["--world", name, "--seeds", &seeds.to_string()]).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(text.contains(&run(name, 0..seeds).to_string()), "{text}");
+    }
+}

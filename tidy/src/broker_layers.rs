@@ -1,0 +1,81 @@
+//! Keeps the broker's top-level modules in layers: a module imports only from the layers below it.
+
+use crate::tree::{files, strip_comments_and_strings};
+
+const ROOT: &str = "core/broker/src/";
+/// Lowest first. Modules of one layer do not import each other. ARCHITECTURE.md draws the same order.
+const LAYERS: &[&[&str]] = &[
+    &["budget", "cluster_clock"],
+    &["api"],
+    &["runtime"],
+    &["metadata"],
+    &["replica"],
+    &["context"],
+    &["auth"],
+    &["write"],
+    &["read"],
+    &["health"],
+    &["groups", "maintenance", "control"],
+    &["admin"],
+    &["node"],
+];
+/// Types that every owner can reach or that reach every owner, each with the one file that holds its methods.
+const CLOSED_TYPES: [(&str, &str); 3] =
+    [("Node", "node.rs"), ("Context", "context.rs"), ("Runtime", "runtime/mod.rs")];
+
+fn layer(module: &str) -> Option<usize> {
+    LAYERS.iter().position(|modules| modules.contains(&module))
+}
+
+/// `path` is relative to `ROOT`.
+fn violations(path: &str, text: &str) -> Vec<String> {
+    let (code, mut found) = (strip_comments_and_strings(text), Vec::new());
+    for (name, home) in CLOSED_TYPES {
+        if path != home && code.contains(&format!("impl {name} {{")) {
+            found.push(format!("{path}: `impl {name}` belongs in {home}"));
+        }
+    }
+    let module = path.split(['/', '.']).next().unwrap();
+    if ["lib", "tests"].contains(&module) {
+        return found;
+    }
+    let Some(own) = layer(module) else { return vec![format!("{path}: `{module}` is in no layer")] };
+    // Enough `super`s reach the crate root too, except from an inline test module.
+    let depth = path.trim_end_matches("/mod.rs").split('/').count();
+    let product = code.split("mod tests {").next().unwrap().replace(&"super::".repeat(depth), "crate::");
+    for import in product.split("crate::").skip(1) {
+        let target = import.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+        // A re-export or a `{...}` list has no layer, and would hide where an item comes from.
+        if target != module && layer(target).is_none_or(|other| other >= own) {
+            found.push(format!("{path}: `crate::{target}` is not a module below `{module}`"));
+        }
+    }
+    found
+}
+
+#[test]
+fn broker_imports_point_down() {
+    let check = |file: &crate::tree::File| Some(violations(file.path.strip_prefix(ROOT)?, &file.text));
+    let found: Vec<String> =
+        files().iter().filter(|file| file.is_rust()).filter_map(check).flatten().collect();
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn rule_detects_violations() {
+    for (path, bad) in [
+        ("write/mod.rs", "use crate::read::Reader;"),
+        ("write/mod.rs", "use super::read::Reader;"),
+        ("write/produce.rs", "use super::super::read::Reader;"),
+        ("groups/mod.rs", "fn f(_: crate::control::Control) {}"),
+        ("write/mod.rs", "use crate::Node;"),
+        ("write/mod.rs", "use crate::{read, node};"),
+        ("node/peers.rs", "impl Node {}"),
+        ("compaction/mod.rs", ""),
+    ] {
+        assert_eq!(violations(path, bad).len(), 1, "{bad}");
+    }
+    assert!(
+        violations("read/fetch.rs", "use crate::write::Writer; use super::Reader; // crate::node").is_empty()
+    );
+}
