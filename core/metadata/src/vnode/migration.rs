@@ -10,7 +10,7 @@
 //! - An insert never overwrites a topic. If the topic is present, it must be identical.
 //! - A command with an older lease token than the highest seen is refused.
 //!
-//! Extracted and deleted topics leave no tombstone, because topic ids are never reused.
+//! Extracted topics leave no tombstone, because topic ids are never reused.
 
 use types::codec::Codec;
 use types::{FenceToken, TopicId, limits};

@@ -7,7 +7,7 @@
 //! preconditions. The first failure determines the refusal.
 //!
 //! Ids are never reused. A recreated topic gets a new id, and ranges and segments are numbered within their
-//! topic. Deleted topics therefore need no tombstones.
+//! topic. A bounded set of tombstones distinguishes a recently deleted topic from an unknown one.
 //!
 //! Invariants (the property tests check them after every step):
 //! - M-1, M-15: the active ranges of an active topic partition its keyspace, as do the leaf ranges of any

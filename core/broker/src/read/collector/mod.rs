@@ -232,7 +232,7 @@ impl Collector {
         }
     }
 
-    /// Takes records from `batches`, which are slices of one buffer of `buffer_bytes`.
+    /// Takes records from `batches`, which share one buffer of `buffer_bytes`.
     fn consume_batches(
         &mut self,
         ctx: &mut Context,
