@@ -271,6 +271,28 @@ fn retry_into_expired_history_is_refused() {
     assert_eq!(broker.call(recent.send(10, &["new"])), produced(1));
 }
 
+/// A node whose clock is behind the primary's dates new producers just after the segment's registration.
+#[test]
+fn request_dated_after_the_registration_is_new_although_all_history_expired() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    let producer = Producer::new(&mut broker);
+    assert_eq!(broker.call(producer.send(0, &["expired"])), produced(1));
+    broker.restart();
+    let topic = broker.node.ctx.meta.topic(&Bytes::from_static(b"t")).unwrap();
+    let (segment, _) = broker.node.ctx.meta.state_for(topic).segments().next().unwrap();
+    broker.apply_command(&Command::DeleteSegment { segment });
+    broker.log.stalled = true;
+    let first_sent_at = WallTime(broker.wall.0 + 1);
+    let recent = Producer { sequence: ProducerSequence { first_sent_at, ..producer.sequence } };
+    let request = broker.send(recent.send(1, &["new"]));
+    broker.run_to_idle();
+    broker.wall.0 += 7;
+    broker.log.stalled = false;
+    broker.run_to_idle();
+    assert_eq!(broker.reply(request), Some(produced(1)));
+    assert_eq!(broker.call(producer.send(0, &["expired"])), failed(Reason::ProducerForgotten));
+}
+
 /// A replica may not yet be truncated to its segment's sealed end. Regression (simulator): a retry of a batch
 /// past that end was acknowledged as a duplicate.
 #[test]

@@ -65,6 +65,28 @@ fn produces_pending_on_a_split_go_to_the_children_in_order() {
 }
 
 #[test]
+fn merge_keeps_the_order_of_requests_in_a_parents_writer_and_forwarder() {
+    let (low, high) = low_and_high_keys();
+    for (parent, key, other_key) in [(1, &low, &high), (2, &high, &low)] {
+        let mut broker = two_ranges(OnDisk);
+        broker.log.stalled = true;
+        let requests = [(other_key, "other"), (key, "older"), (key, "newer")]
+            .map(|(key, value)| broker.send(produce_keyed("t", &[(key, value)])));
+        broker.run_to_idle();
+        let Node { ctx, writer, .. } = &mut broker.node;
+        let topic = ctx.meta.topic(&Bytes::from_static(b"t")).unwrap();
+        writer.hold_back_newest(ctx, types::RangeId { topic, seq: types::RangeSeq(parent) });
+        assert_eq!(broker.call(merge(1, 2)), Reply::Ok(Payload::Merged(3)));
+        broker.log.stalled = false;
+        broker.run_to_idle();
+        assert!(requests.into_iter().all(|request| broker.reply(request) == Some(produced(1))));
+        let mut values = broker.fetch_page(fetch("t")).values;
+        values.retain(|value| value != "other");
+        assert_eq!(values, ["older", "newer"]);
+    }
+}
+
+#[test]
 fn long_poll_follows_splits_and_merges() {
     let mut broker = TestBroker::with_topic();
     let (low, high) = low_and_high_keys();

@@ -502,22 +502,28 @@ impl RepairJob {
         reply: &ReplicaResponse,
     ) -> Progress {
         let segment = self.segment;
-        self.awaiting.remove(&node);
         let length = self.expected.end.since(self.expected.base);
         match reply {
             ReplicaResponse::Store(Reply::Verified(report)) => {
                 let exact = (report.records, report.bytes) == (length, self.expected.bytes);
                 if exact && report.damage.is_none() {
                     self.verified.insert(node);
-                } else {
-                    self.conditions.insert(node, Condition::Damaged);
-                    quarantine_replica(ctx, node, segment);
+                    // Verification also passes on a replica that was quarantined since the job probed it.
+                    let tag = RepairIo::Job(segment, RepairStep::Verify);
+                    ctx.request_replica(node, tag, Request::Inspect { segment });
+                    return Progress::Waiting;
                 }
+                self.conditions.insert(node, Condition::Damaged);
+                quarantine_replica(ctx, node, segment);
             }
+            ReplicaResponse::Store(Reply::Inspected(extent))
+                if matches!(self.expected.diagnose(&replica_status(extent)), Diagnosis::Complete) => {}
             _ => {
+                self.verified.remove(&node);
                 self.conditions.insert(node, Condition::Failed);
             }
         }
+        self.awaiting.remove(&node);
         if self.awaiting.is_empty() { self.choose_replica_set(ctx, limits) } else { Progress::Waiting }
     }
 

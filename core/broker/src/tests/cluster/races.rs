@@ -309,6 +309,15 @@ fn rebuild_stopped_by_a_full_volume_finishes_when_space_returns() {
 
 #[test]
 fn replica_that_lacks_only_its_seal_is_kept_beside_a_broken_one() {
+    drain_beside_a_quarantined_replica(true);
+}
+
+#[test]
+fn replica_quarantined_during_a_repair_does_not_count_as_complete() {
+    drain_beside_a_quarantined_replica(false);
+}
+
+fn drain_beside_a_quarantined_replica(restart_repair: bool) {
     let (mut cluster, _) = false_end::read_to_the_end(OnDisk, 3);
     cluster.advance(15 * SECOND);
     let (leader, primary) = (cluster.leader(FIRST_VNODE).unwrap(), forwarding::primary(&mut cluster, "t"));
@@ -329,8 +338,9 @@ fn replica_that_lacks_only_its_seal_is_kept_beside_a_broken_one() {
         }
         cluster.wait_until("the next repair tries to seal it", |cluster| !cluster.held.is_empty());
     };
-    // This ends the repair that started before the quarantine.
-    fail_seal(&mut cluster);
+    if restart_repair {
+        fail_seal(&mut cluster);
+    }
     drain(&mut cluster, leader, leaving);
     (0..3).for_each(|_| fail_seal(&mut cluster));
     let sealed = cluster.segments(leader, "t").remove(0);

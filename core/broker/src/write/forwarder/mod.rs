@@ -372,7 +372,9 @@ impl Forwarders {
                 return None;
             }
             if !ctx.meta.is_range_active(id) {
-                return is_idle.then(|| Released::Retired(self.remove(id)));
+                // Requests in the local range are older, so they must reach its children first.
+                let is_handed_back = ranges.get(id).is_none_or(|range| range.waiting.is_empty());
+                return (is_idle && is_handed_back).then(|| Released::Retired(self.remove(id)));
             }
             let to = match ranges.primary_of(ctx, id) {
                 _ if self.has_retired(ctx, id.topic) => return None,

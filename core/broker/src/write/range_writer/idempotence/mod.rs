@@ -77,8 +77,10 @@ impl RangeWriter {
         if producers.last.replace(segment).is_some_and(ends_at_base) {
             return producers.table.truncate(base);
         }
-        // No record below `base` is later than both the range's append time and the local clock.
-        let bound = self.appended_at.max(ctx.rt.wall);
+        // No record below `base` is later than both the range's append time and this segment's registration.
+        // A later bound would refuse the producers of nodes with slower clocks, which date them from it.
+        let registered_at = ctx.meta.segment(segment).map_or(ctx.rt.wall, |entry| entry.opened_at);
+        let bound = self.appended_at.max(registered_at.min(ctx.rt.wall));
         let rewind = append_times::find_rewind(ctx, self.id, bound).unwrap_or_default();
         (producers.started_at, producers.rewound_from) = (bound, rewind.from);
         producers.table = ProducerTable::default();
