@@ -26,9 +26,10 @@ make fuzz           Run the coverage-guided fuzz targets (needs a C++ compiler):
                     Replay a failure: ONLY=name INPUT=file
 make proptest       Run the decoders' property tests with many more cases: CASES=n
 make fuzz-http      Run Schemathesis against a real broker (needs Python 3): CASES=n
+make compare        Install Kafka, NATS, Redis and RabbitMQ, and compare (needs Maven, a JDK and Go):
+                    ROUNDS=n SECONDS_EACH=n ARGS=--help
 make bench          Run a benchmark:
                       NAME=storage        the storage engine (default): ARGS=...
-                      NAME=compare        install Redis, NATS and RabbitMQ and compare: ROUNDS=n SECONDS_EACH=n
                       NAME=speed          throughput and latency: ROUNDS=n SECONDS_EACH=n ONLY=name
                       NAME=costs          the cost of idle topics, groups and connections: SCALE=divisor ONLY=name
                       NAME=scale          many ranges, topics and connections: SCALE=divisor
@@ -51,7 +52,7 @@ export SEEDS
 
 .PHONY: help run check check-deploy test test-console screenshots verify fix dist sim mutants
 .PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
-.PHONY: test-python drill-restore drill-config drill-upgrade
+.PHONY: compare test-python drill-restore drill-config drill-upgrade
 
 help:
 	@:$(info $(HELP))
@@ -73,6 +74,9 @@ check-deploy:
 # The benchmarks open thousands of connections.
 bench:
 	@ulimit -n 16384; $(CARGO) xtask bench $(NAME) $(ARGS)
+
+compare:
+	@$(MAKE) --no-print-directory bench NAME=compare
 
 SIM = $(CARGO) run --release --locked --quiet --package malachi-sim --
 flag = $(if $($2),--$1 $($2))

@@ -14,15 +14,11 @@
 mod cases;
 mod check;
 mod engine;
-mod machine;
-mod measure;
+pub mod longest_step;
 mod payload;
-mod raw;
 mod replica;
 mod report;
 pub mod step;
 
 pub use cases::{Case, Plan, run};
-pub use machine::Machine;
-pub use measure::Stat;
 pub use report::{Goal, Report, Row};

@@ -37,6 +37,9 @@ struct Cli {
     /// Measure the core thread's time per produce request instead of storage.
     #[arg(long, conflicts_with_all = ["cases", "json", "rounds"])]
     core: bool,
+    /// Compare the core thread's longest step with a thousand segments and with this many.
+    #[arg(long, value_name = "SEGMENTS", conflicts_with_all = ["cases", "json", "rounds", "core"])]
+    longest_step: Option<u64>,
 }
 
 fn parse_case(text: &str) -> Result<Case, String> {
@@ -58,6 +61,9 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: &Cli) -> anyhow::Result<()> {
+    if let Some(segments) = cli.longest_step {
+        return bench::longest_step::compare(&cli.dir, segments, cli.quick, &mut io::stdout());
+    }
     if cli.core {
         let Cost { core, checksum } = bench::step::measure(&cli.dir, if cli.quick { 3 } else { 1000 })?;
         let ratio = core / checksum;

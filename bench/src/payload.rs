@@ -19,16 +19,7 @@ pub(crate) struct Payloads {
 impl Payloads {
     /// A pool for payloads of these lengths, at most 32 MiB each.
     pub(crate) fn new(lengths: &[usize]) -> Self {
-        let mut state = 0x6d61_6c61_6368_6921_u64;
-        let mut pool = Vec::with_capacity(POOL_BYTES);
-        while pool.len() < POOL_BYTES {
-            // xorshift64* is fast and its output is incompressible.
-            state ^= state >> 12;
-            state ^= state << 25;
-            state ^= state >> 27;
-            pool.extend_from_slice(&state.wrapping_mul(0x2545_F491_4F6C_DD1D).to_le_bytes());
-        }
-        let pool = Bytes::from(pool);
+        let pool = Bytes::from(load::random_bytes(POOL_BYTES));
         let crcs =
             |len: usize| (0..slots(len)).map(|slot| crc32fast::hash(&pool[slot * len..][..len])).collect();
         let checksums = lengths.iter().map(|len| (*len, crcs(*len))).collect();

@@ -1,12 +1,11 @@
 //! Benchmark results, as a table or as JSON.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
+use load::{Machine, Stat, Table, number};
 use serde::Serialize;
 
 use crate::cases::Case;
-use crate::machine::Machine;
-use crate::measure::Stat;
 
 /// The results of one run.
 #[derive(Clone, Debug, Serialize)]
@@ -106,31 +105,14 @@ impl Row {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let machine = &self.machine;
-        let memory_gib = machine.memory_bytes >> 30;
-        writeln!(f, "{} x {}, {memory_gib} GiB, {}", machine.cores, machine.processor, machine.kernel)?;
-        writeln!(f, "{}, load {} at the start", machine.file_system, machine.load)?;
+        writeln!(f, "{}", self.machine)?;
         let quick = if self.quick { "; quick run, results are not meaningful" } else { "" };
         writeln!(f, "medians of {} rounds, alternating with the raw baseline{quick}\n", self.rounds)?;
-        let head = ["case", "name", "unit", "raw", "ours", "min", "max", "ours/raw", "goal", "", "syncs/op"];
-        let mut table = vec![head.map(str::to_owned)];
-        table.extend(self.rows.iter().map(Row::cells));
-        let widths: Vec<_> = (0..head.len())
-            .map(|column| table.iter().map(|row| row[column].len()).max().unwrap_or(0))
-            .collect();
-        for row in &table {
-            let mut line = String::new();
-            for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
-                if column < 3 {
-                    write!(line, "{cell:<width$}  ")?;
-                } else {
-                    write!(line, "{cell:>width$}  ")?;
-                }
-            }
-            writeln!(f, "{}", line.trim_end())?;
-        }
+        let headings = "case,name,unit,>raw,>ours,>min,>max,>ours/raw,>goal,result,>syncs/op";
+        let mut table = Table::new(headings.split(','));
+        self.rows.iter().for_each(|row| table.row(row.cells()));
         let mib = self.verified_bytes >> 20;
-        writeln!(f, "\nread back and compared: {} batches, {mib} MiB", self.verified_batches)
+        writeln!(f, "{table:#}\nread back and compared: {} batches, {mib} MiB", self.verified_batches)
     }
 }
 
@@ -163,15 +145,6 @@ impl Row {
     }
 }
 
-/// Formats a value with about three significant digits.
-fn number(value: f64) -> String {
-    match value.abs() {
-        size if size >= 100.0 || size == 0.0 => format!("{value:.0}"),
-        size if size >= 10.0 => format!("{value:.1}"),
-        _ => format!("{value:.2}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -185,10 +158,5 @@ mod tests {
         let slower = row().with_baseline(&[9.0, 10.0, 20.0], &[10.0, 12.5, 20.0]);
         assert_eq!(slower.clone().goal(Goal::RatioAtLeast(0.9)).met, Some(true));
         assert_eq!(slower.goal(Goal::RatioAtLeast(0.95)).met, Some(false));
-    }
-
-    #[test]
-    fn numbers_keep_three_significant_digits() {
-        assert_eq!([0.0, 0.5, 2.345, 12.34, 1234.5].map(number), ["0", "0.50", "2.35", "12.3", "1234"]);
     }
 }

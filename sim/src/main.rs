@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     match arguments.world.as_str() {
         "consensus-idle" => measurements::idle(&arguments),
         "membership-loss" => measurements::membership_loss(&arguments),
-        "scale" => measurements::scale(&arguments),
+        "scale" => passed = measurements::scale(&arguments),
         "all" => passed = run_all(arguments),
         name => {
             let world = World::named(name).inspect_err(|error| println!("{error}"));

@@ -26,56 +26,41 @@ pub(crate) fn idle(arguments: &Arguments) {
     );
 }
 
-/// Measures the memory use, idle traffic and failover time of a large cluster.
-pub(crate) fn scale(arguments: &Arguments) {
-    let setup = scale::Setup::standard();
-    println!("scale: {} nodes, {} vnodes, {} topics", setup.nodes, setup.vnodes, setup.topics);
-    let baseline = resident_bytes();
-    let state = scale::metadata_state(setup);
-    let bytes = resident_bytes().saturating_sub(baseline);
-    println!(
-        "metadata: {:.0} MiB per node, {} bytes per topic",
-        bytes as f64 / 1_048_576.0,
-        bytes / setup.topics
-    );
-    drop(state);
-    let lossless = membership::loss::Setup {
-        count: setup.nodes,
-        loss: 0.0,
-        seconds: 300,
-        ..membership::loss::Setup::standard()
+/// Prints what a node does in clusters of 5 to 50. Returns whether the growth is within its limit.
+pub(crate) fn scale(arguments: &Arguments) -> bool {
+    const NODES: [u32; 4] = [5, 10, 25, 50];
+    let seed = arguments.from;
+    let runs = NODES.map(|nodes| {
+        scale::measure(scale::Setup { seed, nodes, topics_per_node: 20, rounds: 40, records_per_segment: 8 })
+    });
+    let runs = runs.each_ref();
+    let row = |name: &str, [a, b, c, d]: [f64; 4]| {
+        println!("| {name} | {a:.0} | {b:.0} | {c:.0} | {d:.0} | {:.2} |", d / a);
     };
-    for loss in [0.0, 0.05] {
-        let stats = membership::loss::measure(arguments.from, membership::loss::Setup { loss, ..lossless });
-        println!(
-            "gossip, {:.0} % packet loss: {:.0} bytes/s per node; node failure detected after {:.1} s, \
-             known to all after {:.1} s; {} false positives",
-            loss * 100.0,
-            stats.bytes_per_second,
-            stats.first_detection,
-            stats.last_detection,
-            stats.false_deaths,
-        );
+    println!("| per node | {} nodes | growth |", NODES.map(|nodes| nodes.to_string()).join(" | "));
+    println!("|---|---:|---:|---:|---:|---:|");
+    for (name, figures) in [
+        ("commands applied/s", runs.map(|run| run.loaded.commands)),
+        ("metadata held, bytes", runs.map(|run| run.metadata_bytes)),
+        ("messages sent/s", runs.map(|run| run.loaded.messages)),
+    ] {
+        row(name, figures.map(|figure| figure.mean));
+        row(&format!("{name}, highest node"), figures.map(|figure| figure.max));
     }
-    let stats = scale::measure(setup);
-    println!(
-        "Raft groups: all have a leader {:.1} s after startup; idle traffic {:.0} messages/s and {:.0} \
-         bytes/s per node",
-        stats.all_elected, stats.envelopes, stats.bytes
-    );
-    println!(
-        "failure of a node leading {} groups: half have a new leader after {:.1} s, all after {:.1} s; \
-         {} other groups changed leader",
-        stats.leaderless, stats.half_failed_over, stats.all_failed_over, stats.disturbed
-    );
-}
-
-/// Returns the resident set size of this process in bytes, or 0 if it is unavailable.
-fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    kib.unwrap_or(0) * 1024
+    row("idle messages sent/s", runs.map(|run| run.idle.messages.mean));
+    row("new leaders after a node dies, ms", runs.map(|run| run.failover_ms as f64));
+    for (phase, rates) in [("loaded", runs.map(|run| &run.loaded)), ("idle", runs.map(|run| &run.idle))] {
+        row(&format!("{phase}: bytes sent/s"), rates.map(|it| it.sent_bytes.mean));
+        for kind in rates[3].kinds.keys() {
+            row(&format!("{phase}: {kind}/s"), rates.map(|it| it.kinds.get(kind).copied().unwrap_or(0.0)));
+        }
+    }
+    let gossip = membership::loss::Setup { loss: 0.0, seconds: 60, ..membership::loss::Setup::standard() };
+    let gossip = NODES.map(|nodes| membership::loss::Setup { count: nodes.into(), ..gossip });
+    row("gossip bytes sent/s", gossip.map(|setup| membership::loss::measure(seed, setup).bytes_per_second));
+    let excess = runs[3].excess_over(runs[0]);
+    println!("\nscale: grew more than {} times: {excess:?}", scale::GROWTH_MAX);
+    excess.is_empty()
 }
 
 /// Measures failure detection among 50 members under packet loss.

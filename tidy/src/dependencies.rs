@@ -36,7 +36,7 @@ const IO_CRATES: [&str; 14] = [
 fn allowed(name: &str) -> Option<Vec<&'static str>> {
     let core = || ["types"].into_iter().chain(SIBLINGS).chain(["consensus", "broker", "connection"]);
     let allowed = match name {
-        "derive" | "tidy" | "xtask" => vec![],
+        "derive" | "load" | "tidy" | "xtask" => vec![],
         "types" => vec!["derive"],
         "broker" => core().filter(|name| !["broker", "connection"].contains(name)).collect(),
         "connection" => vec!["types", "compression", "wire", "broker"],
@@ -46,14 +46,13 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "consensus" => vec!["types", "storage", "raft"],
         "client" => vec!["types", "compression", "wire"],
         // Every crate may use `types`.
-        "cli" => vec!["types", "views", "server", "client", "backup"],
+        "cli" => vec!["types", "views", "server", "client", "backup", "load"],
         "backup" => vec!["types", "wire", "storage", "metadata", "client"],
         "sim" => core().chain(["client"]).collect(),
-        "bench" | "fuzz" => core().chain(["server", "client"]).collect(),
-        // Reuses the machine description from `bench`.
-        "compare" => vec!["types", "client", "bench"],
+        "fuzz" => core().chain(["server", "client"]).collect(),
+        "bench" => core().chain(["server", "client", "load"]).collect(),
+        "compare" | "probe" => vec!["types", "client", "load"],
         "python" => vec!["types", "views", "client"],
-        "probe" => vec!["types", "client"],
         sibling if SIBLINGS.contains(&sibling) => vec!["types"],
         _ => return None,
     };

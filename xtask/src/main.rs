@@ -160,9 +160,9 @@ fn bench(name: &str, arguments: &[&str]) -> Result {
     let malachi = format!("{target}/release/malachi");
     let mut benchmark = Command::new(format!("{target}/release/{package}"));
     if name == "compare" {
-        run(&mut Command::new("bench/compare/install"))?;
-        benchmark.args(["--malachi", &malachi, "--dir", &target]);
-        benchmark.args(["--output", "docs/performance/comparison.md"]);
+        let tools = format!("{target}/compare");
+        run(Command::new("bench/compare/install").arg(&tools))?;
+        benchmark.args(["--malachi", &malachi, "--dir", &target, "--tools", &tools]);
         benchmark.args(variable("ROUNDS").map(|rounds| format!("--rounds={rounds}")));
         benchmark.args(variable("SECONDS_EACH").map(|seconds| format!("--seconds={seconds}")));
     } else {

@@ -69,7 +69,7 @@ fn check(simulator: &Path, name: &str) -> Result<String> {
         let arguments = ["--world", world, "--from", from, "--seeds", seeds];
         Command::new(simulator).args(arguments).env("MUTANT", mutant).output()
     };
-    let mutated = simulate(name, "0", seeds)?;
+    let mutated = simulate(name, header("From: ").unwrap_or("0"), seeds)?;
     if mutated.status.success() {
         return Err(format!("it survives {seeds} seeds of {world}").into());
     }

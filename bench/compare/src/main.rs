@@ -1,181 +1,140 @@
-//! `malachi-compare`: benchmarks Malachi and other brokers under the same workloads and writes a report.
+//! `malachi-compare`: runs the same loads on Malachi and other brokers, and writes the comparison page.
 //!
-//! Exit status: 0 on success, 1 for an invalid measurement or a system error, 2 for invalid flags. A server
-//! that is not installed, cannot create a workload's logs, or outperforms Malachi is reported as such and
-//! does not fail the run.
+//! Exit status: 0 on success, 1 if a measurement failed, 2 for invalid flags. A failed measurement does not
+//! stop the others, and the page shows it. Losing to another broker is not a failure.
 
+mod driver;
 mod host;
-mod load;
-mod logs;
-mod payload;
+mod measure;
 mod plan;
-mod raw;
 mod report;
-mod session;
-mod socket;
-mod tail;
+mod results;
 mod workload;
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::path::{PathBuf, absolute};
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
-use bench::Machine;
-use clap::Parser;
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::{Parser, ValueEnum as _};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::host::Server;
-use crate::plan::{Plan, Results};
-use crate::report::Report;
-use crate::workload::Workload;
+use crate::host::Programs;
+use crate::plan::Plan;
+use crate::results::Results;
+use crate::workload::{Arm, Cell};
 
-/// Benchmarks Malachi and other brokers under the same workloads and writes a report.
+/// Runs the same loads on Malachi and other brokers, and writes the comparison page.
 #[derive(Debug, Parser)]
 #[command(name = "malachi-compare", version)]
 struct Cli {
-    /// Path to the Malachi binary
+    /// The Malachi binary
     #[arg(long, default_value = "target/release/malachi")]
     malachi: PathBuf,
-    /// Directory on the disk under test; temporary files are removed afterwards
-    #[arg(long, default_value = ".")]
+    /// The directory that bench/compare/install filled
+    #[arg(long, default_value = "target/compare")]
+    tools: PathBuf,
+    /// A directory on the disk under test, with 20 GB free
+    #[arg(long, default_value = "target")]
     dir: PathBuf,
-    /// Report file (default: standard output)
-    #[arg(long)]
-    output: Option<PathBuf>,
-    /// Number of rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
-    rounds: u32,
-    /// Seconds to measure each workload on each server
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
-    seconds: u64,
-    /// Warm-up before each measurement, in milliseconds
-    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(0..=60_000))]
-    warm_up_ms: u64,
-    /// Seed for shuffling the run order
+    /// Where to write the results, the page and the charts
+    #[arg(long, default_value = "docs")]
+    docs: PathBuf,
+    /// Measurements of each cell on each arm
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// The length of a measurement
+    #[arg(long, default_value_t = 1.5)]
+    seconds: f64,
+    /// Load on Kafka before its first measurement, multiplied by the number of nodes
+    #[arg(long, default_value_t = 60.0)]
+    jvm_warm_up_seconds: f64,
+    /// Seed for the order of measurements
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run only these workloads
-    #[arg(long = "cell", value_parser = parse_workload)]
-    workloads: Vec<Workload>,
-    /// Only these servers
-    #[arg(long = "server", value_parser = parse_server)]
-    servers: Vec<Server>,
-    /// Run the echo server on this port
+    /// What to measure
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Cell::value_variants().to_vec())]
+    cells: Vec<Cell>,
+    /// What to compare
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Arm::value_variants().to_vec())]
+    arms: Vec<Arm>,
+    /// Cluster sizes: 1, 3 or both
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 3])]
+    nodes: Vec<usize>,
+    /// Keep the saved results that this run does not measure again
+    #[arg(long)]
+    keep: bool,
+    /// Only write the page and the charts, from the saved results
+    #[arg(long)]
+    render: bool,
+    /// Act as Malachi's driver
     #[arg(long, hide = true)]
-    echo: Option<u16>,
+    driver: bool,
 }
 
-fn parse_workload(text: &str) -> Result<Workload, String> {
-    let names = Workload::ALL.map(Workload::name).join(", ");
-    Workload::ALL.into_iter().find(|workload| workload.name() == text).ok_or(format!("one of {names}"))
+impl Cli {
+    fn results_file(&self) -> PathBuf {
+        self.docs.join("performance/comparison.json")
+    }
+
+    fn saved(&self) -> Result<Results> {
+        let file = self.results_file();
+        Ok(serde_json::from_slice(&std::fs::read(&file).with_context(|| file.display().to_string())?)?)
+    }
 }
 
-fn parse_server(text: &str) -> Result<Server, String> {
-    let names = Server::ALL.map(Server::name).join(", ");
-    Server::ALL.into_iter().find(|server| server.name() == text).ok_or(format!("one of {names}"))
-}
-
-#[tokio::main]
-async fn main() -> ExitCode {
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
     let cli = Cli::parse();
-    // Dropping the `run` future on a signal also kills the servers.
-    let result = tokio::select! {
-        result = run(&cli) => result,
-        signal = interrupted() => Err(signal),
-    };
-    match result {
-        Ok(status) => status,
-        Err(error) => {
-            print_progress(&format!("Error: {error:#}"));
-            ExitCode::FAILURE
-        }
+    if cli.driver {
+        return driver::malachi::serve().await;
     }
-}
-
-/// Resolves on SIGINT or SIGTERM.
-async fn interrupted() -> anyhow::Error {
-    let (Ok(mut interrupt), Ok(mut terminate)) =
-        (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
-    else {
-        return anyhow::anyhow!("cannot install signal handlers");
-    };
+    if cli.render {
+        return report::write(&cli.saved()?, &cli.docs);
+    }
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    // Dropping the future kills the servers and removes their data.
     tokio::select! {
-        _ = interrupt.recv() => anyhow::anyhow!("interrupted"),
-        _ = terminate.recv() => anyhow::anyhow!("terminated"),
+        result = run(&cli) => result,
+        _ = interrupt.recv() => bail!("interrupted"),
+        _ = terminate.recv() => bail!("terminated"),
     }
 }
 
-async fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
-    if let Some(port) = cli.echo {
-        session::serve_echo(port).await?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    Server::set_malachi(cli.malachi.clone());
-    let begin = Instant::now();
-    let machine = Machine::detect(&cli.dir);
-    let dir = Scratch::new(&cli.dir)?;
-    let all = |chosen: &[Server]| if chosen.is_empty() { Server::ALL.to_vec() } else { chosen.to_vec() };
-    let plan = Plan {
-        dir: dir.0.clone(),
-        rounds: cli.rounds as usize,
-        warm_up: Duration::from_millis(cli.warm_up_ms),
-        measured: Duration::from_secs(cli.seconds),
-        seed: cli.seed,
-        workloads: if cli.workloads.is_empty() { Workload::ALL.to_vec() } else { cli.workloads.clone() },
-        servers: all(&cli.servers),
+async fn run(cli: &Cli) -> Result<()> {
+    ensure!(cli.nodes.iter().all(|nodes| [1, 3].contains(nodes)), "--nodes takes 1 and 3");
+    ensure!((0.01..=60.0).contains(&cli.seconds), "--seconds takes 0.01 to 60");
+    std::fs::create_dir_all(cli.docs.join("performance"))?;
+    let scratch = tempfile::TempDir::with_prefix_in("compare-", absolute(&cli.dir)?)?;
+    let (dir, Cli { seconds, jvm_warm_up_seconds, .. }) = (scratch.path(), cli);
+    let results = if cli.keep {
+        let saved = cli.saved()?;
+        let same = (&saved.seconds, &saved.jvm_warm_up_seconds) == (seconds, jvm_warm_up_seconds);
+        ensure!(same, "--keep needs the durations of the saved run");
+        saved
+    } else {
+        let fsync = |bytes| load::baseline::fsync(dir, bytes, Duration::from_secs_f64(*seconds));
+        Results {
+            machine: load::Machine::detect(dir),
+            disk: [fsync(1 << 10)?, fsync(1 << 20)?],
+            versions: BTreeMap::new(),
+            seconds: *seconds,
+            jvm_warm_up_seconds: *jvm_warm_up_seconds,
+            entries: Vec::new(),
+        }
     };
-    let results = plan::run(&plan, &mut print_progress).await?;
-    let version =
-        |server: &Server| (*server, if *server == Server::Echo { "-".into() } else { server.version() });
-    let report = Report {
-        machine: &machine,
-        results: &results,
-        rounds: plan.rounds,
-        seconds: [plan.measured.as_secs_f64(), plan.warm_up.as_secs_f64()],
-        seed: plan.seed,
-        workloads: &plan.workloads,
-        servers: &plan.servers.iter().map(version).collect::<Vec<_>>(),
-        minutes: begin.elapsed().as_secs_f64() / 60.0,
-    };
-    let text = report.markdown();
-    match &cli.output {
-        Some(path) => std::fs::write(path, text).with_context(|| path.display().to_string())?,
-        None => io::stdout().lock().write_all(text.as_bytes())?,
+    let programs = Programs { malachi: absolute(&cli.malachi)?, tools: absolute(&cli.tools)? };
+    let mut plan = Plan { cli, dir, programs, results, drivers: BTreeMap::new(), started: Instant::now() };
+    for &nodes in &cli.nodes {
+        plan.run(nodes).await?;
     }
-    Ok(status(&results))
+    report::write(&plan.results, &cli.docs)?;
+    let failed = plan.results.entries.iter().filter(|entry| entry.figures.is_err()).count();
+    ensure!(failed == 0, "{failed} measurements failed");
+    Ok(())
 }
 
-fn status(results: &Results) -> ExitCode {
-    let invalid = results.measurements.iter().filter(|entry| entry.metrics.is_err()).count();
-    let uncounted = results.sync_counts.iter().filter(|entry| entry.per_record.is_err()).count();
-    if invalid + uncounted == 0 {
-        return ExitCode::SUCCESS;
-    }
-    print_progress(&format!("{invalid} measurements are invalid, {uncounted} fsync counts failed"));
-    ExitCode::FAILURE
-}
-
-/// A temporary directory for this run, removed on drop.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new(parent: &std::path::Path) -> anyhow::Result<Self> {
-        let parent = parent.canonicalize().with_context(|| parent.display().to_string())?;
-        let dir = parent.join(format!("compare-{}", std::process::id()));
-        std::fs::create_dir(&dir).with_context(|| dir.display().to_string())?;
-        Ok(Self(dir))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        drop(std::fs::remove_dir_all(&self.0));
-    }
-}
-
-/// Prints a line to standard error, ignoring write errors.
-fn print_progress(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
+fn progress(text: &str) {
+    let _ = writeln!(io::stderr(), "{text}");
 }

@@ -1,40 +1,21 @@
-//! End-to-end tests of the binary against its built-in echo server.
+//! Runs the binary without any server installed.
 
 #![allow(clippy::unwrap_used)]
 
-use std::path::Path;
-use std::process::{Command, Output};
-
-fn compare(dir: &Path, arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_malachi-compare"));
-    command.arg("--dir").arg(dir).arg("--malachi").arg(dir.join("none")).args(arguments);
-    command.output().unwrap()
-}
+use std::fs;
+use std::process::Command;
 
 #[test]
-fn run_writes_report_and_cleans_up() {
+fn comparison_reports_a_missing_server_keeps_other_cells_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
-    let document = dir.path().join("document.md");
-    let arguments =
-        ["--rounds", "1", "--seconds", "1", "--warm-up-ms", "0", "--cell", "P2", "--server", "echo"];
-    let arguments =
-        [&arguments[..], &["--server", "malachi", "--output", document.to_str().unwrap()]].concat();
-    let output = compare(dir.path(), &arguments);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let text = std::fs::read_to_string(&document).unwrap();
-    let row = text.lines().rfind(|line| line.starts_with("| echo |")).unwrap();
-    let records: String = row.split('|').nth(2).unwrap().chars().filter(char::is_ascii_digit).collect();
-    assert!(records.parse::<u64>().unwrap() > 0, "{row}");
-    assert!(text.contains("| malachi | not installed |"), "{text}");
-    let left: Vec<_> =
-        std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(left, ["document.md"]);
-}
-
-#[test]
-fn invalid_flag_lists_valid_values() {
-    let dir = tempfile::tempdir().unwrap();
-    let output = compare(dir.path(), &["--server", "carrier pigeon"]);
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.code() == Some(2) && stderr.contains("nats jetstream"), "{stderr}");
+    for selection in ["--cells single,small", "--cells small,batches --keep"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_malachi-compare"));
+        command.args(format!("--dir . --seconds 0.01 --nodes 1 --arms malachi {selection}").split(' '));
+        assert_eq!(command.current_dir(&dir).output().unwrap().status.code(), Some(1));
+    }
+    let read = |name| fs::read_to_string(dir.path().join("docs/performance").join(name)).unwrap();
+    assert_eq!(read("comparison.json").matches("not installed").count(), 3);
+    assert!(read("comparison.md").contains("not installed"));
+    let left: Vec<_> = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(left, ["docs"]);
 }

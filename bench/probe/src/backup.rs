@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use client::{Batch, Error};
+use load::Process;
 
 use crate::broker::Broker;
 use crate::probe::print_line;
@@ -18,23 +19,21 @@ const BATCH_KIB: u64 = 128;
 
 /// Runs a shell script with the given `$0`, `$1` and so on. Returns its seconds and its sampled peak memory in MiB.
 async fn measure(script: &str, arguments: &[&Path]) -> (f64, u64) {
-    let (started, mut peak_kib) = (Instant::now(), 0);
+    let (started, mut peak_bytes) = (Instant::now(), 0);
     let child = Command::new("sh").args(["-ec", script]).args(arguments).stdout(Stdio::null()).spawn();
     let mut child = child.expect("failed to start a shell");
     while child.try_wait().expect("failed to poll the command").is_none() {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let kib = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
-        peak_kib = kib.and_then(|kib| kib.parse().ok()).unwrap_or(peak_kib);
+        peak_bytes = Process(child.id()).peak_resident_bytes().max(peak_bytes);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(child.wait().is_ok_and(|status| status.success()), "{script} failed");
-    (started.elapsed().as_secs_f64(), peak_kib / 1024)
+    (started.elapsed().as_secs_f64(), peak_bytes >> 20)
 }
 
 /// Times `malachi COMMAND`, which reads `input`, against a copy of `input`.
 async fn compare(program: &str, broker: &Broker, command: &str, input: &Path) {
     let evict = r#"sync -f "$0"; find "$0" -type f -exec dd if={} iflag=nocache count=0 status=none \;"#;
-    let (copy, location) = (broker.dir.join("copy"), broker.dir.join("backup"));
+    let (copy, location) = (broker.dir().join("copy"), broker.dir().join("backup"));
     measure(evict, &[input]).await;
     // Only the segments' directories: the log directory also has preallocated files.
     let cp = r#"mkdir "$1"; find "$0" -type d -name '*-r*-s*' -exec cp -r --reflink=never -t "$1" {} +"#;
@@ -60,13 +59,13 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
         client.produce_batch(TOPIC, batch).await?;
     }
     print_line(&format!("{records} records of 1 KiB"));
-    compare(program, &broker, "backup create", &broker.dir.join("log")).await;
+    compare(program, &broker, "backup create", &broker.dir().join("log")).await;
     broker.kill();
     for name in ["log", "raft"] {
-        std::fs::remove_dir_all(broker.dir.join(name)).expect("failed to remove a data directory");
+        std::fs::remove_dir_all(broker.dir().join(name)).expect("failed to remove a data directory");
     }
     let client = broker.start().await;
-    compare(program, &broker, "restore", &broker.dir.join("backup")).await;
+    compare(program, &broker, "restore", &broker.dir().join("backup")).await;
     let (mut consumer, mut read) = (client.consumer(TOPIC).max(1000).open().await?, 0);
     while read < records {
         let count = consumer.poll().await?.count;

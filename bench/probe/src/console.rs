@@ -4,18 +4,17 @@
 //! The benchmark times each page's API requests, and compares produce throughput with and without a page that
 //! repeats them. It does not run a browser. The load test reads its records back.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 use client::{Client, Error};
+use load::Ratios;
 use serde_json::Value;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, http};
+use crate::probe::print_line;
 use crate::scale::{create_wide_topic, produce_keys, produce_to_each_topic};
-use crate::speed::Table;
-use crate::{load, setting};
+use crate::{loadtest, setting};
 
 /// The console's `POLL_MS`.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -47,11 +46,11 @@ const PAGES: [(&str, &[&str], bool); 9] = [
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
     let mut broker = Broker::new(program);
-    broker.settings.push(("MALACHI_NODE_NAME", "bench"));
+    broker.set(&[("MALACHI_NODE_NAME", "bench")]);
     let client = broker.start().await;
     let console = Console::log_in(broker.console_port());
     populate(&broker, &client, &console).await?;
-    let mut table = Table::default();
+    let mut table = Ratios::default();
     for round in 0..setting("ROUNDS", 5) {
         for (name, requests, _) in PAGES {
             let started = Instant::now();
@@ -74,7 +73,7 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
             table.add(&format!("produce with {name} open, MB/s"), rates[1], "no console", rates[0]);
         }
     }
-    table.print();
+    print_line(&table);
     Ok(())
 }
 
@@ -115,7 +114,7 @@ fn produce_rate(program: &str, broker: &Broker, console: &Console, requests: &[&
                 }
             }
         });
-        load::run(program, broker.port(), setting("SECONDS_EACH", 6), LOAD).number("/mb_per_s")
+        loadtest::run(program, broker.port(), setting("SECONDS_EACH", 6), LOAD).number("/mb_per_s")
     })
 }
 
@@ -154,17 +153,8 @@ impl Console {
     }
 
     fn request(&self, method: &str, path: &str, body: &str) -> Value {
-        let mut socket =
-            TcpStream::connect(("127.0.0.1", self.port)).expect("failed to connect to the console");
         let headers = format!("Authorization: Bearer {}\r\nContent-Length: {}", self.token, body.len());
         let request = format!("{method} /api/v1{path} HTTP/1.0\r\n{headers}\r\n\r\n{body}");
-        let mut text = String::new();
-        socket
-            .write_all(request.as_bytes())
-            .and_then(|()| socket.read_to_string(&mut text))
-            .expect("the request failed");
-        let (head, body) = text.split_once("\r\n\r\n").expect("the response is incomplete");
-        assert_eq!(head.split(' ').nth(1), Some("200"), "{path}: {body}");
-        serde_json::from_str(body).expect("the response is not JSON")
+        serde_json::from_str(&http(self.port, &request)).expect("the response is not JSON")
     }
 }

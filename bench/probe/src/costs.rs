@@ -12,7 +12,7 @@ use client::{Client, Error, Fetch};
 use tokio::task::JoinSet;
 
 use crate::broker::Broker;
-use crate::probe::{Probe, print_line};
+use crate::probe::print_line;
 use crate::scale::{create_wide_topic, record};
 use crate::setting;
 
@@ -60,8 +60,10 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
 async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<(), Error> {
     let mut broker = Broker::new(program);
     // Release freed memory immediately and disable huge pages, so that only live memory is measured.
-    broker.settings = vec![("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")];
-    broker.settings.extend((kind == Kind::Segment).then_some(("MALACHI_SEGMENT_MAX_BYTES", "1")));
+    broker.set(&[("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")]);
+    if kind == Kind::Segment {
+        broker.set(&[("MALACHI_SEGMENT_MAX_BYTES", "1")]);
+    }
     let client = broker.start().await;
     client.create_topic("one", 0).await?;
     client.produce("one", &[record(0, 0)]).await?;
@@ -69,8 +71,8 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
     let appends = if kind == Kind::Segment { APPENDS / 20 } else { APPENDS };
     client.create_topic("busy", 0).await?;
     let append_before = append(&broker, appends).await?;
-    let empty = Probe::new(broker.pid());
-    let (kib, descriptors) = (empty.rss_kib(), empty.descriptors());
+    let process = broker.process();
+    let (resident, descriptors) = (process.resident_bytes(), process.descriptors());
     let mut streams = Vec::new();
     match kind {
         Kind::Range => create_wide_topic(&client, count as usize).await?,
@@ -95,12 +97,11 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
         }
     }
     tokio::time::sleep(IDLE).await;
-    let probe = Probe::new(broker.pid());
+    let cpu_before = process.cpu_seconds();
     tokio::time::sleep(IDLE).await;
-    let bytes_each = |probe: &Probe| probe.rss_kib().saturating_sub(kib) * 1024 / count;
-    let (extra_descriptors, busy) =
-        (probe.descriptors().saturating_sub(descriptors), probe.cpu_seconds() * 100.0 / IDLE.as_secs_f64());
-    let bytes = bytes_each(&probe);
+    let bytes_each = |broker: &Broker| broker.process().resident_bytes().saturating_sub(resident) / count;
+    let busy = (process.cpu_seconds() - cpu_before) * 100.0 / IDLE.as_secs_f64();
+    let (bytes, extra_descriptors) = (bytes_each(&broker), process.descriptors().saturating_sub(descriptors));
     let append_after = append(&broker, appends).await?;
     let row = format!(
         "| {name} | {count} | {bytes} | {extra_descriptors} | {busy:.1} | {append_before:.0}, {append_after:.0} |"
@@ -113,11 +114,7 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
     broker.kill();
     let started = Instant::now();
     let client = broker.start().await;
-    print_line(&format!(
-        "{row} {:.1} | {} |",
-        started.elapsed().as_secs_f64(),
-        bytes_each(&Probe::new(broker.pid()))
-    ));
+    print_line(&format!("{row} {:.1} | {} |", started.elapsed().as_secs_f64(), bytes_each(&broker)));
     assert_eq!(client.topics("").await?.len(), before);
     Ok(())
 }

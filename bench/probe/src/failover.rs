@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use client::{Batch, Client, Error, Fetch, Options, Producer};
+use load::{Stat, Table};
 
 use crate::cluster::{Cluster, NODES};
 use crate::probe::print_line;
@@ -55,15 +56,15 @@ async fn read_back(client: &Client, topic: &str, count: u64) -> Result<(), Error
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    let mut cluster = Cluster::new(program, "1");
+    let mut cluster = Cluster::new(program, 1);
     cluster.start().await;
-    let mut pauses: BTreeMap<(bool, bool), Vec<Duration>> = BTreeMap::new();
+    let mut pauses: BTreeMap<(bool, bool), Vec<f64>> = BTreeMap::new();
     let mut total = 0;
     for round in 0..setting("ROUNDS", 24) {
         let (topic, mut next) = (format!("t{round}"), 0);
         let primary = replication::create_replicated_topic(&cluster, &topic).await[0];
         let via_primary = round % 2 == 1;
-        let address = |node: usize| format!("127.0.0.1:{}", cluster.client_port(node % NODES));
+        let address = |node: usize| format!("127.0.0.1:{}", cluster.nodes[node % NODES].port());
         let entry_node = primary + usize::from(!via_primary);
         let fallback_addresses = vec![address(entry_node + 1), address(entry_node + 2)];
         let client = Client::connect_with(Options {
@@ -75,25 +76,21 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
         send(&mut producer, &mut next).await?;
         let leads = cluster.leader().await == primary;
         let killed = Instant::now();
-        cluster.kill_one(primary);
+        cluster.nodes[primary].kill();
         let pause = killed.elapsed() + send(&mut producer, &mut next).await?;
-        pauses.entry((leads, via_primary)).or_default().push(pause);
-        cluster.start_one(primary);
+        pauses.entry((leads, via_primary)).or_default().push(pause.as_secs_f64() * 1e3);
+        cluster.nodes[primary].spawn();
         cluster.wait_until_healthy().await;
         read_back(&cluster.client(primary).await?, &topic, next).await?;
         total += next;
     }
-    print_line(
-        "| killed node | client connected to | kills | median pause, ms | max pause, ms \
-         |\n|---|---|---:|---:|---:|",
-    );
-    for ((leads, via_primary), mut pauses) in pauses {
-        pauses.sort_unstable();
+    let mut table =
+        Table::new(["killed node", "client connected to", ">kills", ">pause, ms: median (min to max)"]);
+    for ((leads, via_primary), pauses) in pauses {
         let role = if leads { "primary and vnode leader" } else { "primary only" };
         let entry_node = if via_primary { "the primary" } else { "another node" };
-        let [median, longest] = [pauses.len() / 2, pauses.len() - 1].map(|at| pauses[at].as_millis());
-        print_line(&format!("| {role} | {entry_node} | {} | {median} | {longest} |", pauses.len()));
+        table.row([role, entry_node, &pauses.len().to_string(), &Stat::of(&pauses).to_string()]);
     }
-    print_line(&format!("{total} records acknowledged, each read back once and in order"));
+    print_line(&format!("{table}\n{total} records acknowledged, each read back once and in order"));
     Ok(())
 }

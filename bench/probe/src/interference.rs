@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use client::Error;
+use load::Ratios;
 
 use crate::broker::Broker;
-use crate::load::{self, Report};
-use crate::speed::Table;
+use crate::loadtest::{self, Report};
 
 const PRODUCER: &str = "--connections 1 --record-size 1000 --rate 1000";
 const SECONDS: u64 = 3;
@@ -19,6 +19,8 @@ const HEAD_START: Duration = Duration::from_millis(300);
 const FIRST_RECORDS: &str = "--topic many --topics 3000 --connections 8 --rate 6000 --record-size 100";
 const PREPOPULATE: &str =
     "--scenario fetch --topic old --connections 1 --record-size 1000 --prepopulate 2000000";
+const COLD_READER: &str =
+    "--scenario fetch --topic old --connections 1 --max 1000 --prepopulate 0 --no-verify";
 /// With 1 MiB segments, this load rolls 100 segments per second.
 const ROLLING: &str = "--topic rolling --connections 4 --batch 100 --record-size 1000 --rate 1000";
 
@@ -27,13 +29,17 @@ enum Interference {
     FirstRecords,
     Rolls,
     Deletion,
+    /// Fetches of 1 MB per second, or 0 for no limit.
+    ColdReader(u32),
 }
 
-pub(crate) async fn measure(program: &str, table: &mut Table) -> Result<(), Error> {
+pub(crate) async fn measure(program: &str, table: &mut Ratios) -> Result<(), Error> {
     for (interference, name) in [
         (Interference::FirstRecords, "first writes to 3,000 topics"),
         (Interference::Rolls, "100 segment rolls per second"),
         (Interference::Deletion, "the deletion of 2 GB"),
+        (Interference::ColdReader(0), "a read from disk at full speed"),
+        (Interference::ColdReader(200), "a read from disk at 200 MB/s"),
     ] {
         let [alone, contended] = run_pair(program, interference).await?;
         for percentile in ["p90", "p99"] {
@@ -51,17 +57,18 @@ pub(crate) async fn measure(program: &str, table: &mut Table) -> Result<(), Erro
 
 async fn run_pair(program: &str, interference: Interference) -> Result<[Report; 2], Error> {
     let mut broker = Broker::new(program);
-    broker
-        .settings
-        .extend((interference == Interference::Rolls).then_some(("MALACHI_SEGMENT_MAX_BYTES", "1048576")));
+    if interference == Interference::Rolls {
+        broker.set(&[("MALACHI_SEGMENT_MAX_BYTES", "1048576")]);
+    }
     let (client, port) = (broker.start().await, broker.port());
     let run = |seconds, load: String| {
         let program = program.to_owned();
-        tokio::task::spawn_blocking(move || load::run(&program, port, seconds, &load))
+        tokio::task::spawn_blocking(move || loadtest::run(&program, port, seconds, &load))
     };
     let report = async |run: tokio::task::JoinHandle<Report>| run.await.expect("the load test failed");
-    if interference == Interference::Deletion {
+    if matches!(interference, Interference::Deletion | Interference::ColdReader(_)) {
         report(run(1, PREPOPULATE.to_owned())).await;
+        load::baseline::disk::evict(broker.dir());
     }
     let alone = report(run(SECONDS, format!("{PRODUCER} --topic alone --warmup 2"))).await;
     let contended = run(SECONDS, format!("{PRODUCER} --topic beside --warmup 0"));
@@ -72,6 +79,7 @@ async fn run_pair(program: &str, interference: Interference) -> Result<[Report; 
             drop(report(run(1, format!("{FIRST_RECORDS} --warmup 0 --no-verify"))).await)
         }
         Interference::Rolls => drop(report(run(SECONDS, format!("{ROLLING} --warmup 0 --no-verify"))).await),
+        Interference::ColdReader(rate) => drop(report(run(2, format!("{COLD_READER} --rate {rate}"))).await),
         Interference::Deletion => client.delete_topic("old").await?,
     }
     Ok([alone, report(contended).await])

@@ -1,22 +1,18 @@
 //! Benchmarks that run real broker processes. Each has a module and a `make` target.
 //!
-//! `broker` and `cluster` start the processes, `probe` samples their resource usage, `load` runs
-//! `malachi loadtest`, and `disk` measures raw device baselines. Written records are read back, and a
-//! benchmark fails if any are missing.
+//! `broker` and `cluster` start the processes, `probe` reports their resource usage, and `loadtest` runs
+//! `malachi loadtest`. Written records are read back, and a benchmark fails if any are missing.
 
 mod backup;
-mod baseline;
 mod broker;
 mod cluster;
 mod console;
 mod costs;
-mod disk;
 mod failover;
 mod groups;
 mod interference;
-mod load;
+mod loadtest;
 mod metadata;
-mod paced;
 mod probe;
 mod python;
 mod replication;
@@ -24,6 +20,9 @@ mod restart;
 mod rolling_restart;
 mod scale;
 mod speed;
+
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 
@@ -60,6 +59,18 @@ enum Benchmark {
 /// Reads a numeric environment variable, which is how `make` passes its variables.
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
+}
+
+/// Repeats `attempt` every 10 ms until it succeeds. Panics with its last error after five minutes.
+async fn retry<T, E: Debug>(goal: &str, mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(300);
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "timed out waiting for {goal}: {error:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
 }
 
 #[tokio::main]

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use client::{Client, Error, Event, Record};
+use load::{Stat, shuffled};
 
 use crate::broker::Broker;
 use crate::probe::print_line;
@@ -22,11 +23,11 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     let (records, rounds) = (setting("RECORDS", 1_000_000), setting("ROUNDS", 3).max(1));
     let mut broker = Broker::new(program);
     // With one range, the records come back in the order of their numbers.
-    broker.settings.push(("MALACHI_AUTO_SPLIT", "false"));
+    broker.set(&[("MALACHI_AUTO_SPLIT", "false")]);
     let client = broker.start().await;
     let mut samples = CLIENTS.map(|_| Vec::new());
     for round in 0..rounds {
-        for (name, samples) in CLIENTS.into_iter().zip(&mut samples) {
+        for (name, samples) in shuffled(CLIENTS.into_iter().zip(&mut samples), round) {
             let topic = format!("{name}-{round}");
             client.create_topic(&topic, 0).await?;
             samples.push(match name {
@@ -36,10 +37,9 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
             client.delete_topic(&topic).await?;
         }
     }
-    let rates = samples.map(|mut samples| {
+    let rates = samples.map(|samples| {
         [0, 1].map(|phase| {
-            samples.sort_by(|a, b| a[phase].total_cmp(&b[phase]));
-            records as f64 / samples[samples.len() / 2][phase]
+            Stat::from_iter(samples.iter().map(|seconds| records as f64 / seconds[phase])).median
         })
     });
     print_line(&format!("{records} records of 100 bytes, all read back; median of {rounds} rounds"));

@@ -11,9 +11,10 @@
 use std::time::{Duration, Instant};
 
 use client::{Depth, Error, Record};
+use load::{Process, Stat};
 
 use crate::cluster::{Cluster, NODES};
-use crate::load::{self, Report};
+use crate::loadtest::{self, Report};
 use crate::probe::print_line;
 use crate::setting;
 
@@ -21,14 +22,6 @@ use crate::setting;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Requests per second in the slow follower test, well below saturation.
 const RATE: &str = "2000";
-
-/// CPU seconds used by this process's children that have exited.
-fn exited_children_cpu() -> f64 {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = fields.iter().skip(13).take(2).filter_map(|field| field.parse::<f64>().ok());
-    ticks.sum::<f64>() / 100.0
-}
 
 /// Creates a topic with an open, fully replicated segment and returns its replica nodes, primary first.
 pub(crate) async fn create_replicated_topic(cluster: &Cluster, name: &str) -> Vec<usize> {
@@ -66,12 +59,13 @@ struct LoadResult {
 
 /// Runs a load test against one node.
 fn run_load(cluster: &Cluster, program: &str, node: usize, topic: &str, extra_args: &[&str]) -> LoadResult {
-    let (before, children_before) = (cluster.cpu_seconds(), exited_children_cpu());
+    let (before, children_before) = (cluster.cpu_seconds(), Process::current().children_cpu_seconds());
     let arguments = format!("--topic {topic} {}", extra_args.join(" "));
-    let report = load::run(program, cluster.client_port(node), crate::setting("SECONDS_EACH", 5), &arguments);
+    let report =
+        loadtest::run(program, cluster.nodes[node].port(), crate::setting("SECONDS_EACH", 5), &arguments);
     let cpu = cluster.cpu_seconds();
     let mut cpu: Vec<f64> = cpu.iter().zip(before).map(|(after, before)| after - before).collect();
-    cpu.push(exited_children_cpu() - children_before);
+    cpu.push(Process::current().children_cpu_seconds() - children_before);
     LoadResult { report, cpu }
 }
 
@@ -110,18 +104,18 @@ async fn max_throughput(cluster: &Cluster, program: &str) {
 
 /// Alternates runs with and without a slow follower, so that background noise affects both equally.
 async fn slow_follower(cluster: &mut Cluster, program: &str) {
-    let delay = Duration::from_millis(setting("SLOW_MS", 200));
+    let delay_ms = setting("SLOW_MS", 200);
     let args =
         ["--connections", "64", "--batch", "1", "--record-size", "100", "--rate", RATE, "--warmup", "2"];
     let mut p99 = [Vec::new(), Vec::new()];
     let mut replicas = create_replicated_topic(cluster, "slow").await;
     for round in 0..2 * setting("ROUNDS", 3) {
         let is_slow = round % 2 == 1;
-        cluster.kill_one(replicas[2]);
+        cluster.nodes[replicas[2]].kill();
         if is_slow {
-            cluster.start_one_slowed(replicas[2], delay);
+            cluster.nodes[replicas[2]].spawn_slowed(delay_ms);
         } else {
-            cluster.start_one(replicas[2]);
+            cluster.nodes[replicas[2]].spawn();
         }
         let slowed = replicas[2];
         cluster.wait_until_healthy().await;
@@ -130,17 +124,14 @@ async fn slow_follower(cluster: &mut Cluster, program: &str) {
         assert!(replicas[0] != slowed, "the restarted follower became the primary");
         let mut result = run_load(cluster, program, replicas[0], "slow", &args);
         result.cpu = replicas.iter().chain([&NODES]).map(|node| result.cpu[*node]).collect();
-        let label = format!("one follower's fsyncs delayed by {} ms", delay.as_millis());
+        let label = format!("one follower's fsyncs delayed by {delay_ms} ms");
         print_result(if is_slow { &label } else { "no fsync delay" }, &result);
         p99[usize::from(is_slow)].push(result.report.number("/latency_ms/p99"));
         // Restart the same node next round, so that only the delay differs.
         replicas.retain(|node| *node != slowed);
         replicas.push(slowed);
     }
-    let [without, with] = p99.map(|mut all| {
-        all.sort_by(f64::total_cmp);
-        all[all.len() / 2]
-    });
+    let [without, with] = p99.map(|all| Stat::of(&all).median);
     print_line(&format!(
         "p99 with a slow follower: {:.2} times the baseline ({with:.2} ms vs {without:.2} ms)",
         with / without
@@ -148,7 +139,7 @@ async fn slow_follower(cluster: &mut Cluster, program: &str) {
 }
 
 pub(crate) async fn run(program: &str, is_slow: bool) -> Result<(), Error> {
-    let mut cluster = Cluster::new(program, "1");
+    let mut cluster = Cluster::new(program, 1);
     cluster.start().await;
     if is_slow {
         slow_follower(&mut cluster, program).await;

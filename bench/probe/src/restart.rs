@@ -6,22 +6,17 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use client::{Client, Error, Fetch, RangeState, Record};
 
 use crate::cluster::{Cluster, NODES};
 use crate::probe::print_line;
+use crate::scale::record;
+use crate::{retry, setting};
 
 /// Number of concurrent splits, each on its own connection.
 const SPLITTERS: usize = 16;
 /// Time allowed for creating all ranges.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(1200);
-const SERVE_TIMEOUT: Duration = Duration::from_secs(300);
-
-fn record(key: usize) -> Record {
-    let key = Some(Bytes::from(key.to_string()));
-    Record { key, value: Bytes::from_static(b"of a segment"), timestamp: 0, headers: Vec::new() }
-}
 
 fn print_time(label: &str, elapsed: Duration) {
     print_line(&format!("{label:<60} {:>9.0} ms", elapsed.as_secs_f64() * 1e3));
@@ -69,49 +64,32 @@ async fn create_wide_topic(cluster: &Cluster, target: usize) -> Result<(), Error
 
 /// Produces one record for each of `keys` keys, retrying until all are stored.
 async fn produce_keys(client: &Client, keys: usize) {
-    let records: Vec<Record> = (0..keys).map(record).collect();
+    let records: Vec<Record> = (0..keys as u64).map(|key| record(key, 0)).collect();
     for chunk in records.chunks(500) {
-        let started = Instant::now();
-        while let Err(error) = client.produce("wide", chunk).await {
-            assert!(started.elapsed() < SERVE_TIMEOUT, "produce failed: {error}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        retry("a produce", async || client.produce("wide", chunk).await).await;
     }
 }
 
 /// Prints how long a restarted node takes to serve a login, a produce and a fetch.
 async fn measure_startup(cluster: &Cluster, node: usize, started: Instant) {
-    let client = loop {
-        match cluster.client(node).await {
-            Ok(client) => break client,
-            Err(error) => assert!(started.elapsed() < SERVE_TIMEOUT, "login failed: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    };
+    let client = retry("a login", async || cluster.client(node).await).await;
     print_time(&format!("  node {node}: first login"), started.elapsed());
-    while let Err(error) = client.produce("wide", &[record(1)]).await {
-        assert!(started.elapsed() < SERVE_TIMEOUT, "produce failed: {error}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    retry("a produce", async || client.produce("wide", &[record(1, 0)]).await).await;
     print_time(&format!("  node {node}: first produce"), started.elapsed());
-    let fetch = || Fetch { topic: Some(Bytes::from_static(b"wide")), max: 10, ..Fetch::default() };
-    loop {
-        match client.fetch(fetch()).await {
-            Ok(page) if page.count > 0 => break,
-            Ok(_) => assert!(started.elapsed() < SERVE_TIMEOUT, "no records"),
-            Err(error) => assert!(started.elapsed() < SERVE_TIMEOUT, "fetch failed: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let fetch = || Fetch { topic: Some("wide".into()), max: 10, ..Fetch::default() };
+    let has_records = async || match client.fetch(fetch()).await {
+        Ok(page) if page.count > 0 => Ok(()),
+        other => Err(other.err()),
+    };
+    retry("records", has_records).await;
     print_time(&format!("  node {node}: first fetch"), started.elapsed());
-    let cpu = cluster.cpu_seconds().get(node).copied().unwrap_or_default();
+    let cpu = cluster.cpu_seconds()[node];
     print_line(&format!("  node {node}: {cpu:.1} s CPU so far"));
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    let segments: usize =
-        std::env::var("SEGMENTS").ok().and_then(|count| count.parse().ok()).unwrap_or(10_000);
-    let mut cluster = Cluster::new(program, "1");
+    let segments = setting("SEGMENTS", 10_000) as usize;
+    let mut cluster = Cluster::new(program, 1);
     cluster.start().await;
     let started = Instant::now();
     create_wide_topic(&cluster, segments).await?;
@@ -122,9 +100,9 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     print_time("write to all ranges, three replicas each", started.elapsed());
 
     let node = (leader + 1) % NODES;
-    cluster.kill_one(node);
+    cluster.nodes[node].kill();
     let started = Instant::now();
-    cluster.start_one(node);
+    cluster.nodes[node].spawn();
     print_line("one node killed and restarted");
     measure_startup(&cluster, node, started).await;
 

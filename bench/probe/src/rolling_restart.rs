@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use client::{Batch, Client, Error};
+use load::Table;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -88,9 +89,9 @@ async fn restart_nodes(cluster: &mut Cluster) -> Result<(Vec<Instant>, Duration)
     let producer = tokio::spawn(produce(cluster.client(0).await?, stop));
     for node in (0..setting("ROUNDS", 3)).flat_map(|_| 0..NODES) {
         sleep(UPTIME).await;
-        cluster.stop_one(node).await;
+        cluster.nodes[node].stop().await;
         sleep(DOWNTIME).await;
-        cluster.start_one(node);
+        cluster.nodes[node].spawn();
         cluster.wait_until_healthy().await;
     }
     sleep(UPTIME).await;
@@ -99,7 +100,7 @@ async fn restart_nodes(cluster: &mut Cluster) -> Result<(Vec<Instant>, Duration)
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    let mut cluster = Cluster::new(program, "1");
+    let mut cluster = Cluster::new(program, 1);
     cluster.start().await;
     let client = cluster.client(0).await?;
     client.create_topic(TOPIC, 16).await?;
@@ -130,12 +131,16 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
             }
         }
     }
-    print_line("| client | worst delay, ms | redelivered |\n|---|---:|---:|");
-    print_line(&format!("| Producer | {} | |", longest_ack.as_millis()));
+    let mut table = Table::new(["client", ">worst delay, ms", ">redelivered"]);
+    table.row(["Producer", &longest_ack.as_millis().to_string()]);
     for (audience, (first, count)) in received {
         let worst = first.iter().map(|(number, at)| *at - sent[*number]).max().unwrap_or_default();
-        print_line(&format!("| {audience:?} | {} | {} |", worst.as_millis(), count - first.len()));
+        table.row([
+            format!("{audience:?}"),
+            worst.as_millis().to_string(),
+            (count - first.len()).to_string(),
+        ]);
     }
-    print_line(&format!("{} records acknowledged, all delivered", sent.len()));
+    print_line(&format!("{table}\n{} records acknowledged, all delivered", sent.len()));
     Ok(())
 }

@@ -7,17 +7,17 @@
 //!
 //! `ONLY` selects one of `small`, `large`, `tail`, `catch-up`, `replicated` and `interference`.
 
-use std::io::Write;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use client::{Client, Error, Fetch};
+use load::baseline::disk::{self, PageCache};
+use load::{Ratios, baseline, ms};
 
 use crate::broker::Broker;
 use crate::cluster::Cluster;
-use crate::disk::PageCache;
-use crate::load::{self, Report};
-use crate::probe::{Probe, print_line};
-use crate::{baseline, disk, interference, paced, replication, setting};
+use crate::loadtest::{self, Report};
+use crate::probe::print_line;
+use crate::{interference, replication, setting};
 
 const P1: &str = "--connections 1 --record-size 1000";
 const P2: &str = "--connections 64 --record-size 100";
@@ -28,6 +28,7 @@ const TAIL: &str = "--scenario tail --connections 2 --batch 100 --record-size 10
 const CATCH_UP_RECORDS: u32 = 2_000_000;
 /// Maximum number of rounds for the slow catch-up and interference benchmarks.
 const LONG_ROUNDS: u64 = 3;
+const BASELINE_TIME: Duration = Duration::from_secs(1);
 
 const MINIMAL_SERVER: &str = "minimal durable server";
 const PACED: &str = "minimal pipeline at the same rate";
@@ -39,43 +40,8 @@ type Settings = &'static [(&'static str, &'static str)];
 const RECYCLING: Settings =
     &[("MALACHI_RETENTION_MAX_BYTES", "268435456"), ("MALACHI_RETENTION_INTERVAL_MS", "200")];
 
-/// Results in insertion order: label, baseline name, and each round's measured and baseline values.
-#[derive(Default)]
-pub(crate) struct Table(Vec<(String, &'static str, Vec<[f64; 2]>)>);
-
-impl Table {
-    pub(crate) fn add(&mut self, label: &str, figure: f64, baseline_name: &'static str, limit: f64) {
-        // Print progress, because a round takes minutes.
-        drop(writeln!(std::io::stderr(), "{label}: {figure:.2}; {baseline_name}: {limit:.2}"));
-        match self.0.iter_mut().find(|row| row.0 == label && row.1 == baseline_name) {
-            Some(row) => row.2.push([figure, limit]),
-            None => self.0.push((label.to_owned(), baseline_name, vec![[figure, limit]])),
-        }
-    }
-
-    pub(crate) fn print(&self) {
-        print_line(
-            "| measurement | median (min to max) | baseline | baseline value | ratio \
-             |\n|---|---:|---|---:|---:|",
-        );
-        for (label, baseline_name, rounds) in &self.0 {
-            let spread = |select: fn(&[f64; 2]) -> f64| {
-                let mut all: Vec<f64> = rounds.iter().map(select).collect();
-                all.sort_by(f64::total_cmp);
-                [0, all.len() / 2, all.len() - 1]
-                    .map(|index| format!("{:.*}", if all[index] < 100.0 { 2 } else { 0 }, all[index]))
-            };
-            let [figure, limit] = [spread(|round| round[0]), spread(|round| round[1])]
-                .map(|[min, median, max]| format!("{median} ({min} to {max})"));
-            let [_, ratio, _] = spread(|round| round[0] / round[1]);
-            let ratio = if rounds.iter().any(|round| round[1] == 0.0) { "" } else { &ratio };
-            print_line(&format!("| {label} | {figure} | {baseline_name} | {limit} | {ratio} |"));
-        }
-    }
-}
-
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    let mut table = Table::default();
+    let mut table = Ratios::default();
     let only = std::env::var("ONLY").unwrap_or_default();
     let is_selected = |part: &str| only.is_empty() || only == part;
     for round in 0..setting("ROUNDS", 7) {
@@ -98,7 +64,7 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
             interference::measure(program, &mut table).await?;
         }
     }
-    table.print();
+    print_line(&table);
     Ok(())
 }
 
@@ -122,28 +88,29 @@ fn with_baseline(load: &str) -> String {
 
 async fn run_standalone(program: &str, settings: Settings, load: &str) -> Report {
     let mut broker = Broker::new(program);
-    broker.settings = settings.to_vec();
+    broker.set(settings);
     broker.start().await;
     // A topic's first record creates its segment, and it takes a few seconds to reach every topic.
     let warmup = if load.contains("--topics") { 4 } else { 1 };
-    load::run(program, broker.port(), seconds(), &format!("{load} --warmup {warmup}"))
+    loadtest::run(program, broker.port(), seconds(), &format!("{load} --warmup {warmup}"))
 }
 
 fn minimal_server(connections: usize, block_bytes: usize, followers: usize) -> baseline::Measurement {
-    baseline::measure(&std::env::temp_dir(), connections, block_bytes, followers)
+    baseline::durable_server(&std::env::temp_dir(), connections, block_bytes, followers, BASELINE_TIME)
         .expect("the baseline run failed")
 }
 
 fn fsync_baseline(block_bytes: usize) -> baseline::Measurement {
-    baseline::measure_fsync(&std::env::temp_dir(), block_bytes).expect("the baseline run failed")
+    baseline::fsync(&std::env::temp_dir(), block_bytes, BASELINE_TIME).expect("the baseline run failed")
 }
 
 fn sequential_baseline() -> [f64; 2] {
     disk::sequential_write(&std::env::temp_dir(), 1).expect("the baseline run failed")
 }
 
-async fn small(program: &str, table: &mut Table) {
-    let (floor, sync) = (minimal_server(1, 1000, 0).latency, fsync_baseline(1000).latency);
+async fn small(program: &str, table: &mut Ratios) {
+    let [floor, sync] = [minimal_server(1, 1000, 0), fsync_baseline(1000)]
+        .map(|run| [run.latency.p50, run.latency.p99].map(ms));
     let report = run_standalone(program, &[], P1).await;
     for (index, percentile) in ["p50", "p99"].into_iter().enumerate() {
         let (label, ms) =
@@ -158,7 +125,7 @@ async fn small(program: &str, table: &mut Table) {
     table.add("P2, acks/s", acks, "an echo server", report.number("/baseline/loopback_per_s"));
 }
 
-async fn large(program: &str, table: &mut Table) {
+async fn large(program: &str, table: &mut Ratios) {
     let mb_per_s =
         async |settings, load: &str| run_standalone(program, settings, load).await.number("/mb_per_s");
     let (mut plain, mut one_file) = (0.0, 0.0);
@@ -188,12 +155,12 @@ async fn large(program: &str, table: &mut Table) {
     let mut broker = Broker::new(program);
     broker.start().await;
     let before = broker.core_seconds();
-    let report = load::run(program, broker.port(), seconds(), &format!("{P3} --no-verify"));
+    let report = loadtest::run(program, broker.port(), seconds(), &format!("{P3} --no-verify"));
     let micros = (broker.core_seconds() - before) * 1e6 / report.number("/operations");
     table.add("P3, core thread, µs per request", micros, "records per request", 100.0);
 }
 
-async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
+async fn tail(program: &str, table: &mut Ratios) -> Result<(), Error> {
     // The maximum rate, in 100 KB requests per second.
     let full = (run_standalone(program, &[], P3).await.number("/mb_per_s") * 10.0) as u32;
     let mut broker = Broker::new(program);
@@ -202,14 +169,17 @@ async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
     let seconds = seconds().max(2);
     let load = |topic: &str, rate: u32| {
         let arguments = format!("{TAIL} --rate {rate} --warmup 1 --topic {topic}");
-        load::run(program, broker.port(), seconds, &arguments)
+        loadtest::run(program, broker.port(), seconds, &arguments)
     };
-    let paced_baseline =
-        |rate| paced::measure(&broker.dir, 100_000, rate, seconds as u32).expect("the baseline run failed");
+    let paced_baseline = |rate| {
+        baseline::paced_pipeline(broker.dir(), 100_000, rate, seconds as u32)
+            .expect("the baseline run failed")
+    };
     // Discard the first run. After P3, it hit a device stall of 0.1 to 0.2 s in every round.
     load("first", full / 2);
     for (name, topic, rate) in [("C1", "half", full / 2), ("C1 at half its rate", "quarter", full / 4)] {
         let (floor, baseline_ms) = with_steal_time(|| paced_baseline(rate));
+        let floor = [floor.p99, floor.p999].map(ms);
         let (report, ms) = with_steal_time(|| load(topic, rate));
         table.add(&format!("{name}, CPU steal, ms"), ms, PACED, baseline_ms);
         for ((percentile, key), floor) in [("p99", "p99"), ("p99.9", "p999")].into_iter().zip(floor) {
@@ -221,8 +191,8 @@ async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
             );
         }
     }
-    let probe = Probe::new(broker.pid());
-    let before = probe.rss_kib();
+    let resident_mib = || broker.process().resident_bytes() as f64 / f64::from(1 << 20);
+    let before = resident_mib();
     // This subscription is never polled, so it never acknowledges.
     let _stopped = client.subscription("stopped", b"stopped").window(10_000).open();
     // Produce several times the broker's memory limit.
@@ -231,11 +201,11 @@ async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
     }
     table.add(
         "C3, MiB after three C1 runs with a stalled consumer",
-        probe.rss_kib() as f64 / 1024.0,
+        resident_mib(),
         "before the runs",
-        before as f64 / 1024.0,
+        before,
     );
-    table.add("C3, peak MB", probe.peak_rss_kib() as f64 * 1.024e-3, "the limit", 512.0);
+    table.add("C3, peak MB", broker.process().peak_resident_bytes() as f64 / 1e6, "the limit", 512.0);
     // Keep the broker's files until after the next run, because deleting them stalls the device.
     broker.kill();
     tail_at_retention(program, full / 2, seconds, table).await;
@@ -243,13 +213,12 @@ async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
 }
 
 /// Measures the steady state of a log at its retention limit, where appends overwrite recycled files.
-async fn tail_at_retention(program: &str, rate: u32, seconds: u64, table: &mut Table) {
+async fn tail_at_retention(program: &str, rate: u32, seconds: u64, table: &mut Ratios) {
     let mut broker = Broker::new(program);
-    broker.settings = RECYCLING.to_vec();
-    broker.dir.push("at-retention");
+    broker.set(RECYCLING);
     broker.start().await;
     let load = format!("{TAIL} --rate {rate} --warmup 3 --no-verify");
-    let (report, ms) = with_steal_time(|| load::run(program, broker.port(), seconds, &load));
+    let (report, ms) = with_steal_time(|| loadtest::run(program, broker.port(), seconds, &load));
     let label = "C1 with file recycling (unverified)";
     table.add(&format!("{label}, CPU steal, ms"), ms, "run time", (seconds + 3) as f64 * 1e3);
     for (percentile, key, target) in [("p99", "p99", 3.0), ("p99.9", "p999", 10.0)] {
@@ -262,16 +231,16 @@ async fn tail_at_retention(program: &str, rate: u32, seconds: u64, table: &mut T
     }
 }
 
-async fn catch_up(program: &str, table: &mut Table) -> Result<(), Error> {
+async fn catch_up(program: &str, table: &mut Ratios) -> Result<(), Error> {
     let mut broker = Broker::new(program);
     let client = broker.start().await;
     let load = format!(
         "--scenario fetch --topic old --connections 2 --max 1000 --record-size 1000 --prepopulate {CATCH_UP_RECORDS}"
     );
-    load::run(program, broker.port(), 1, &load);
+    loadtest::run(program, broker.port(), 1, &load);
     // Warm the page cache, which appends do not populate.
-    disk::read(&broker.dir, PageCache::Keep);
-    let cached = disk::read(&broker.dir, PageCache::Keep);
+    disk::read(broker.dir(), PageCache::Keep);
+    let cached = disk::read(broker.dir(), PageCache::Keep);
     table.add(
         "C2 cached, one reader with checksums, MB/s",
         fetch_all(&client).await?,
@@ -281,14 +250,14 @@ async fn catch_up(program: &str, table: &mut Table) -> Result<(), Error> {
     let limits =
         [("raw file read", PageCache::Keep), ("raw file read with drop-behind", PageCache::DropBehind)];
     let limits = limits.map(|(baseline_name, pages)| {
-        disk::evict(&broker.dir);
-        (baseline_name, disk::read(&broker.dir, pages))
+        disk::evict(broker.dir());
+        (baseline_name, disk::read(broker.dir(), pages))
     });
     for (label, is_pushed) in [("C2 cold, MB/s", false), ("C2 cold, pushed, MB/s", true)] {
         // Restart the broker, which would otherwise keep recently read files cached for the next reader.
         broker.kill();
         let client = broker.start().await;
-        disk::evict(&broker.dir);
+        disk::evict(broker.dir());
         let rate = if is_pushed { stream_all(&client).await? } else { fetch_all(&client).await? };
         limits.into_iter().for_each(|(baseline_name, limit)| table.add(label, rate, baseline_name, limit));
     }
@@ -320,12 +289,12 @@ async fn stream_all(client: &Client) -> Result<f64, Error> {
     Ok(f64::from(count) / 1e3 / started.elapsed().as_secs_f64())
 }
 
-async fn replicated(program: &str, table: &mut Table) {
-    let mut cluster = Cluster::new(program, "1");
+async fn replicated(program: &str, table: &mut Ratios) {
+    let mut cluster = Cluster::new(program, 1);
     cluster.start().await;
     let at_primary = async |topic: &str, load: &str| {
-        let port = cluster.client_port(replication::create_replicated_topic(&cluster, topic).await[0]);
-        load::run(program, port, seconds(), &format!("{load} --topic {topic} --warmup 1"))
+        let port = cluster.nodes[replication::create_replicated_topic(&cluster, topic).await[0]].port();
+        loadtest::run(program, port, seconds(), &format!("{load} --topic {topic} --warmup 1"))
     };
     let third = sequential_baseline()[0] / 3.0;
     let report = at_primary("large", P3).await;

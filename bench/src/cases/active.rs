@@ -7,14 +7,14 @@
 use std::fs;
 
 use anyhow::ensure;
+use load::Process;
+use load::baseline::sync_file_system;
 use storage::store::Config;
 
 use super::sealed::{to_f64, write_replica_files};
 use super::{Case, Context, Outcome, many};
 use crate::check;
 use crate::engine::Engine;
-use crate::measure::{descriptors, resident_bytes};
-use crate::raw::sync_file_system;
 use crate::replica::BenchReplica;
 use crate::report::{Goal, Row};
 
@@ -32,22 +32,22 @@ pub(super) fn run(context: &Context<'_>) -> anyhow::Result<Outcome> {
         write_replica_files(&dir, replica, context.payloads, None)?;
     }
     sync_file_system(&dir)?;
-    let start = (resident_bytes(), descriptors());
+    let start = (Process::current().resident_bytes() as f64, Process::current().descriptors());
     let mut engine = Engine::open(&dir, Config::default())?;
     engine.wait_idle()?;
-    let after_open = resident_bytes();
+    let after_open = Process::current().resident_bytes() as f64;
     many::append_to_each(context, &mut engine, &mut replicas, 64)?;
     engine.wait_idle()?;
-    let after_append = resident_bytes();
+    let after_append = Process::current().resident_bytes() as f64;
     // Tick until every replica has checkpointed its end and released its append state.
     for _ in 0..count {
         engine.tick_idle()?;
         engine.wait_idle()?;
     }
-    let after_idle = resident_bytes();
+    let after_idle = Process::current().resident_bytes() as f64;
     let gauges = engine.gauges();
     ensure!(gauges.active == replicas.len(), "{gauges:?}");
-    let open = to_f64(descriptors().saturating_sub(start.1));
+    let open = to_f64(Process::current().descriptors().saturating_sub(start.1));
     let bytes = |resident: f64| [(resident - start.0).max(0.0) / to_f64(replicas.len())];
     let row = |label: &str, unit, value: &[f64]| {
         Row::new(Case::Idle, format!("{label} {count} active"), unit, value)

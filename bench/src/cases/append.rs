@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::ensure;
+use load::baseline::RawFile;
 use storage::segment::layout;
 use storage::store::Config;
 use types::{Offset, limits};
@@ -14,7 +15,6 @@ use types::{Offset, limits};
 use super::{Case, Context, Outcome, rate, timed};
 use crate::check;
 use crate::engine::Engine;
-use crate::raw::RawFile;
 use crate::replica::BenchReplica;
 use crate::report::{Goal, Row};
 
@@ -90,8 +90,7 @@ fn run_size(
         filled.fill(&mut engines[1], context.payloads, capacity_frames)?;
         filled.delete(&mut engines[1])?;
     }
-    let path = context.dir.join(format!("raw-{payload_bytes}"));
-    let mut raw_file = RawFile::new(&path, flushes * frame_bytes)?;
+    let mut raw_file = RawFile::new(&context.dir, flushes * frame_bytes)?;
     let mut raw = Vec::new();
     let mut all_series =
         FileKind::ALL.map(|kind| Series { kind, rates: Vec::new(), syncs: 0, replicas: Vec::new() });
@@ -102,8 +101,7 @@ fn run_size(
         let frames: Vec<_> = (0..flushes).map(|index| replica.frame(context.payloads, index)).collect();
         let (elapsed, ()) = timed(|| {
             for frame in &frames {
-                raw_file.write(frame)?;
-                raw_file.sync()?;
+                raw_file.store(frame)?;
             }
             Ok(())
         })?;
@@ -120,7 +118,7 @@ fn run_size(
             )?;
         }
     }
-    raw_file.remove()?;
+    drop(raw_file);
     drop(engines);
     for (engine_index, dir) in dirs.iter().enumerate() {
         let uses_engine = |series: &&Series| usize::from(series.kind == FileKind::Recycled) == engine_index;

@@ -3,12 +3,12 @@
 //! The baseline puts all appenders' frames in one write and one fsync, which is optimal for any design that
 //! syncs before acknowledging.
 
+use load::baseline::RawFile;
 use storage::store::Config;
 
 use super::{Case, Context, Outcome, rate, timed};
 use crate::check;
 use crate::engine::Engine;
-use crate::raw::RawFile;
 use crate::replica::BenchReplica;
 use crate::report::{Goal, Row};
 
@@ -46,15 +46,14 @@ pub(super) fn run(context: &Context<'_>) -> anyhow::Result<Outcome> {
     replica.create(&mut engine, false)?;
     let frame = replica.frame(context.payloads, 0);
     let raw_bytes = flushes * APPENDERS * replica.frame_bytes() as u64;
-    let mut raw_file = RawFile::new(&context.dir.join("raw"), raw_bytes)?;
+    let mut raw_file = RawFile::new(&context.dir, raw_bytes)?;
     let mut all_series = [Series::new(1), Series::new(APPENDERS)];
     for _ in 0..context.rounds {
         for series in &mut all_series {
             let frames: Vec<_> = (0..series.appenders).flat_map(|_| frame.clone()).collect();
             let (elapsed, ()) = timed(|| {
                 for _ in 0..flushes {
-                    raw_file.write(&frames)?;
-                    raw_file.sync()?;
+                    raw_file.store(&frames)?;
                 }
                 Ok(())
             })?;
@@ -68,7 +67,7 @@ pub(super) fn run(context: &Context<'_>) -> anyhow::Result<Outcome> {
             series.syncs += engine.counters().syncs - before;
         }
     }
-    raw_file.remove()?;
+    drop(raw_file);
     drop(engine);
     let verified = vec![check::read_back(&dir, context.payloads, &[replica])?];
     let rounds = context.rounds as u64;

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use load::baseline::{RawFile, sync_file_system};
 use storage::store::{Config, RequestId};
 
 use super::{Case, Context, Outcome, rate, timed};
 use crate::check;
 use crate::engine::Engine;
-use crate::raw::{RawFile, sync_file_system};
 use crate::replica::BenchReplica;
 use crate::report::Row;
 
@@ -76,7 +76,7 @@ pub(super) fn run(context: &Context<'_>) -> anyhow::Result<Outcome> {
         }
     }
     rows.extend(append_during_idle_checkpoint(context, &mut engine, &mut replicas, &mut raw_files[0])?);
-    raw_files.into_iter().try_for_each(RawFile::remove)?;
+    drop(raw_files);
     drop(engine);
     let operations = count * rounds as u64;
     for (series, in_flight) in all_series.iter().zip(IN_FLIGHT) {
@@ -185,7 +185,7 @@ fn round_robin(
 }
 
 fn raw_files(context: &Context<'_>, count: u64) -> anyhow::Result<Vec<RawFile>> {
-    let new = |number| RawFile::unsynced(&context.dir.join(format!("raw-{number}")), 64 * 1024);
+    let new = |_| RawFile::unsynced(&context.dir, 64 * 1024);
     let files = (0..count).map(new).collect::<Result<Vec<_>, _>>()?;
     sync_file_system(&context.dir)?;
     Ok(files)

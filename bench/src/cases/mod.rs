@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use load::Machine;
 use serde::Serialize;
 
 use crate::check::Verified;
-use crate::machine::Machine;
 use crate::payload::Payloads;
 use crate::report::{Report, Row};
 

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use anyhow::{bail, ensure};
+use load::own_cpu_seconds;
 use storage::segment::layout;
 use storage::store::{Config, Reply, Report, Request};
 use types::Offset;
@@ -14,7 +15,6 @@ use types::Offset;
 use super::{Case, Context, Outcome, timed};
 use crate::check;
 use crate::engine::Engine;
-use crate::measure::cpu_seconds;
 use crate::replica::BenchReplica;
 use crate::report::{Goal, Row};
 
@@ -40,13 +40,13 @@ struct Speed {
 
 impl Speed {
     fn add(&mut self, bytes: u64, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let cpu_before = cpu_seconds();
+        let cpu_before = own_cpu_seconds();
         let (elapsed, ()) = timed(work)?;
         // Small enough to be exact in an f64.
         #[allow(clippy::cast_precision_loss)]
         let gigabytes = bytes as f64 / 1e9;
         self.wall.push(gigabytes / elapsed.as_secs_f64());
-        self.core.push(gigabytes / (cpu_seconds() - cpu_before));
+        self.core.push(gigabytes / (own_cpu_seconds() - cpu_before));
         Ok(())
     }
 }

@@ -7,6 +7,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::ensure;
+use load::Process;
+use load::baseline::sync_file_system;
 use storage::format::batch::Nonce;
 use storage::format::index::{self, Entry};
 use storage::format::meta::Meta;
@@ -17,9 +19,7 @@ use types::{Offset, WallTime};
 use super::{Case, Context, Outcome, active, timed};
 use crate::check;
 use crate::engine::Engine;
-use crate::measure::{descriptors, resident_bytes};
 use crate::payload::Payloads;
-use crate::raw::sync_file_system;
 use crate::replica::{BenchReplica, EPOCH};
 use crate::report::{Goal, Row};
 
@@ -41,10 +41,10 @@ pub(super) fn run(context: &Context<'_>) -> anyhow::Result<Outcome> {
     sync_file_system(&dir)?;
 
     // Open an empty store first, to exclude the fixed cost of a store.
-    let before = descriptors();
+    let before = Process::current().descriptors();
     let empty = Engine::open(&context.dir.join("empty"), Config::default())?;
     // The directory and its lock.
-    let base_descriptors = descriptors() - before;
+    let base_descriptors = Process::current().descriptors() - before;
     drop(empty);
     let (mut raw, mut ours, mut bytes, mut open, mut syncs) =
         (Vec::new(), Vec::new(), Vec::new(), Vec::new(), 0);
@@ -52,7 +52,8 @@ pub(super) fn run(context: &Context<'_>) -> anyhow::Result<Outcome> {
     for round in 0..context.rounds.min(3) {
         let (elapsed, ()) = timed(|| replicas.iter().try_for_each(|replica| read_meta(&dir, replica)))?;
         raw.push(elapsed.as_secs_f64());
-        let (resident, opened) = (resident_bytes(), descriptors());
+        let (resident, opened) =
+            (Process::current().resident_bytes() as f64, Process::current().descriptors());
         let (elapsed, mut engine) = timed(|| Engine::open(&dir, Config::default()))?;
         engine.wait_idle()?;
         ensure!(
@@ -62,10 +63,12 @@ pub(super) fn run(context: &Context<'_>) -> anyhow::Result<Outcome> {
             replicas.len()
         );
         ours.push(elapsed.as_secs_f64());
-        open.push(to_f64((descriptors() - opened).saturating_sub(base_descriptors)));
+        open.push(to_f64((Process::current().descriptors() - opened).saturating_sub(base_descriptors)));
         // Memory freed by a round is used again by the next, which would then seem to cost nothing.
         if round == 0 {
-            bytes.push((resident_bytes() - resident).max(0.0) / to_f64(replicas.len()));
+            bytes.push(
+                (Process::current().resident_bytes() as f64 - resident).max(0.0) / to_f64(replicas.len()),
+            );
             active_outcome = active::run(context)?;
         }
         syncs += engine.counters().syncs;

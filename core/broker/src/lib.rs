@@ -68,6 +68,7 @@ pub use api::session::{LockedUser, Operation, Permissions, Role, Session, UserIn
 pub use api::stats::{
     ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StorageFailures, TopicStats,
 };
+pub use api::task::{Task, TaskOutput};
 pub use api::trace::{Requester, TraceEvent};
 pub use control::{JoinCheck, Registration};
 pub use groups::lag::{GroupLags, LaggingGroup};

@@ -38,7 +38,9 @@ use crate::replica;
 use crate::runtime::tags::{Barrier, ClusterProposal, Io, Proposal, Rpc, Timer};
 use crate::runtime::{Completion, InternalEvent, Lifecycle, Phase};
 use crate::write::Writer;
+use gate::{Gate, Inbound};
 
+mod gate;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod test_hooks;
 
@@ -57,6 +59,7 @@ pub struct Node {
     pub(crate) maintenance: Maintenance,
     pub(crate) control: Control,
     pub(crate) admin: Admin,
+    gate: Gate,
     wake_at: Option<Instant>,
 }
 
@@ -95,6 +98,7 @@ impl Node {
             maintenance: Maintenance::default(),
             control: Control::new(&config),
             admin: Admin::new(),
+            gate: Gate::default(),
             wake_at: None,
             ctx: Context::new(config, store),
         }
@@ -182,7 +186,7 @@ impl Node {
                 ctx.rt.clock = Some(status);
                 ctx.emit(InternalEvent::ClockChecked);
             }
-            Event::Request { id, session, request } => self.on_client_request(id, &session, request),
+            Event::Request { id, session, request } => self.admit(Inbound::Client(id, session, request)),
             Event::Login { id, login } => auth::login(ctx, id, login),
             Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),
             Event::Disconnected(connection) => ctx.emit(InternalEvent::ClientDisconnected(connection)),
@@ -193,6 +197,7 @@ impl Node {
                     Volume::Raft => ctx.meta.on_disk_completion(&mut ctx.rt, completion),
                 }
             }
+            Event::Computed(output) => ctx.meta.on_computed(&mut ctx.rt, *output.0),
             Event::VolumeMeasured(volume, space) => observations.on_volume_measured(volume, space),
             Event::VolumeTested(volume, problem) => self.health.volumes_mut().on_tested(volume, problem),
             Event::ForeignCluster(address) => observations.on_foreign_cluster(&ctx.rt, address),
@@ -213,6 +218,20 @@ impl Node {
             }
             Event::Timer => {}
         }
+    }
+
+    fn admit(&mut self, request: Inbound) {
+        if let Some(request) = self.gate.admit(&mut self.ctx, request) {
+            self.on_request(request);
+        }
+    }
+
+    fn on_request(&mut self, request: Inbound) {
+        match request {
+            Inbound::Client(id, session, request) => self.on_client_request(id, &session, request),
+            Inbound::Peer(node, call, message) => self.on_peer_request(node, call, message),
+        }
+        self.drain();
     }
 
     fn on_client_request(&mut self, id: RequestId, session: &Session, request: Request) {
@@ -251,7 +270,7 @@ impl Node {
                 lost.into_iter().for_each(|rpc| self.on_rpc(node, rpc, None));
                 self.ctx.emit(InternalEvent::PeerConnection { node, is_up });
             }
-            PeerEvent::Request { call, message } => self.on_peer_request(node, call, message),
+            PeerEvent::Request { call, message } => self.admit(Inbound::Peer(node, call, message)),
             PeerEvent::Response { rpc, message } => self.on_rpc(node, rpc, Some(message)),
             PeerEvent::RpcFailed { rpc } => self.on_rpc(node, rpc, None),
             PeerEvent::Message(Message::Raft(messages)) => meta.on_raft_messages(rt, node, messages),
@@ -259,6 +278,7 @@ impl Node {
             PeerEvent::Message(Message::AssignmentChanged(changed)) => {
                 self.groups.on_assignment_notification(deps!(self, groups), node, &changed)
             }
+            PeerEvent::Message(Message::FollowDropped) => meta.on_polls_dropped(node),
             PeerEvent::Message(Message::Loads(loads)) => self.maintenance.on_load_report(&self.ctx, loads),
             PeerEvent::Message(_) | PeerEvent::StatusChanged { .. } => {}
         }
@@ -276,6 +296,7 @@ impl Node {
             Message::MemberHeartbeats(_)
             | Message::MemberCommit(_)
             | Message::Members(_)
+            | Message::Positions(_)
             | Message::Readers(_) => {
                 self.groups.on_peer_request(deps!(self, groups), node, call, message);
             }
@@ -316,7 +337,12 @@ impl Node {
             // Nothing may be sealed or deleted because of metadata that no longer advances.
             Timer::Maintenance(_) if ctx.rt.is_suspended() => {}
             Timer::Maintenance(tag) => self.maintenance.on_timer(deps!(self, maintenance), tag),
+            Timer::Admin(tag) => self.admin.on_timer(deps!(self, admin), tag),
             Timer::Control => self.control.on_timer(ctx),
+            Timer::Gate => self.gate.release(ctx).into_iter().for_each(|request| self.on_request(request)),
+            Timer::EvictTopics | Timer::RestrictVnode => {
+                gate::evict(ctx, &self.writer, &self.reader, &self.groups, &timer)
+            }
         }
     }
 
@@ -362,9 +388,8 @@ impl Node {
                 Barrier::DeferredGroups(scope) => {
                     self.groups.on_barrier(deps!(self, groups), scope, confirmed)
                 }
-                Barrier::Retention | Barrier::OrphanGc | Barrier::PolicyPurge => {
-                    self.maintenance.on_barrier(ctx, tag, confirmed)
-                }
+                Barrier::Retention | Barrier::OrphanGc => self.maintenance.on_barrier(ctx, tag, confirmed),
+                Barrier::Census(job) => self.admin.on_census_barrier(deps!(self, admin), job, confirmed),
                 Barrier::DeferredAdmin(scope) => self.admin.on_barrier(deps!(self, admin), scope, confirmed),
             },
         }
@@ -379,6 +404,7 @@ impl Node {
         self.maintenance.on_event(deps!(self, maintenance), event);
         self.control.on_event(&mut self.ctx, event);
         self.admin.on_event(deps!(self, admin), event);
+        self.gate.on_event(&mut self.ctx, event);
     }
 
     fn on_lifecycle(&mut self, report: Lifecycle) {
@@ -504,9 +530,9 @@ impl Node {
     /// All ranges of a topic, in order, or `None` if there is no such topic. The caller checks access.
     ///
     /// # Errors
-    /// `Unavailable` if this node has not loaded the topic's vnode.
-    pub fn topic_outline(&self, name: &str) -> Result<Option<Vec<RangeOutline>>, Reason> {
-        admin::topic_outline(&self.ctx, &self.writer, &self.reader, name)
+    /// `Unavailable` if this node has not loaded the topic, which it then starts to do.
+    pub fn topic_outline(&mut self, name: &str) -> Result<Option<Vec<RangeOutline>>, Reason> {
+        admin::topic_outline(&mut self.ctx, &self.writer, &self.reader, name)
     }
 
     /// A user's password hash and global permissions, as this node knows them.
@@ -530,26 +556,28 @@ impl Node {
     }
 
     /// Describes at most `max` topics in id order, starting at `first`, and returns where the next page
-    /// starts. Segments are visited only if the topic has placement rules.
+    /// starts. Covers only the topics in the local metadata.
     pub fn topic_stats(&self, first: TopicId, max: usize) -> (Vec<TopicStats>, Option<TopicId>) {
         let ids = self.ctx.meta.topic_ids_from(first, max + 1);
         let stats = ids.iter().take(max).filter_map(|id| {
-            let overview = self.ctx.meta.state_for(*id).topic_overview(*id)?;
-            Some(TopicStats { overview, domain_violations: self.ctx.meta.topic_domain_violations(*id) })
+            let state = self.ctx.meta.state_for(*id);
+            let (overview, is_partial) = (state.topic_overview(*id)?, state.is_partial());
+            let domain_violations = self.admin.violations().of_topic(&self.ctx, *id);
+            Some(TopicStats { overview, is_partial, domain_violations })
         });
         (stats.collect(), ids.get(max).copied())
     }
 
-    /// The name, applied index and state hash of each Raft group that this node follows. Equal indexes must
-    /// have equal hashes on all nodes. Takes time linear in the size of the metadata.
-    pub fn state_hashes(&self) -> Vec<(String, types::RaftIndex, u64)> {
+    /// The name, applied index and state hash of each Raft group that it holds in full. Equal indexes must
+    /// have equal hashes on all nodes. The iterator does the hashing, so consume it off the core thread.
+    pub fn state_hashes(&self) -> impl Iterator<Item = (String, types::RaftIndex, u64)> + use<> {
         let (meta, cluster) = (&self.ctx.meta, self.ctx.meta.cluster());
         let vnodes = cluster.topology().into_iter().flat_map(|ring| ring.placements.keys());
-        let vnodes = vnodes.map(|id| (id, meta.vnode_state(*id)));
-        vnodes
+        let vnodes = vnodes.map(|id| (id, meta.vnode_state(*id))).filter(|(_, state)| !state.is_partial());
+        Vec::from_iter(vnodes.map(|(id, state)| (*id, state.clone())))
+            .into_iter()
             .map(|(id, state)| (format!("vnode {id}"), state.applied(), state.state_hash()))
             .chain([("cluster".to_owned(), cluster.applied(), cluster.state_hash())])
-            .collect()
     }
 
     /// What the segment store has flushed and found corrupt since startup. Takes constant time.
@@ -574,7 +602,7 @@ impl Node {
     pub fn gauges(&self) -> Gauges {
         let (Context { meta, replicas, .. }, repair) = (&self.ctx, self.maintenance.repair());
         Gauges {
-            topics: meta.topic_count(),
+            topics: meta.cluster_topic_count(),
             unavailable_segments: repair.unavailable(),
             repairing_segments: repair.repairing(),
             under_replicated_segments: repair.under_replicated(),
@@ -586,7 +614,7 @@ impl Node {
             store: replicas.store().gauges(),
             raft_log: meta.log_gauges(),
             cluster: meta.cluster_gauges(),
-            domain_violations: meta.domain_violations(),
+            domain_violations: self.admin.violations().totals(&self.ctx),
             failures: replicas.disk_health().failures,
             ..self.writer.gauges()
         }

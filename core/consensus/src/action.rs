@@ -39,6 +39,14 @@ pub enum Action {
         /// Set if this process proposed the entry.
         proposal: Option<ProposalId>,
     },
+    /// A snapshot has arrived from the leader. Decode it, on any thread, and then call
+    /// [`crate::Host::install_snapshot`]. `Restore` follows with the same bytes, unless the replica is reset.
+    DecodeSnapshot {
+        group: VnodeId,
+        /// Pass this back unchanged.
+        incarnation: u64,
+        state: Bytes,
+    },
     /// Replace the group's state machine with a snapshot.
     Restore {
         group: VnodeId,

@@ -110,3 +110,49 @@ fn group_commits_each_of_many_ranges_separately() {
     let offsets: Vec<u64> = vnode.positions(WIDE, &group).iter().map(|position| position.next.0).collect();
     assert_eq!(offsets, (0..RANGES as u64).collect::<Vec<_>>());
 }
+
+#[test]
+fn long_range_is_searched_in_both_directions_and_its_clone_is_unaffected_by_changes() {
+    let (mut vnode, range) = (Vnode::default(), RangeId { topic: WIDE, seq: RangeSeq(0) });
+    let id = |seq| SegmentId { range, seq: SegmentSeq(seq) };
+    create(&mut vnode, WIDE, "long", 16);
+    for seq in 0..600 {
+        let (segment, start, at) = (id(seq), Offset(2 * seq), WallTime(1));
+        run(
+            &mut vnode,
+            &Command::RegisterSegment(RegisterSegment {
+                segment,
+                start,
+                replicas: vec![NodeId(1)],
+                opened_at: at,
+            }),
+        );
+        run(
+            &mut vnode,
+            &Command::SealSegment(SealSegment {
+                segment,
+                length: 2,
+                byte_size: 7,
+                lost: 0,
+                sealed_at: at,
+                activate_prepared: false,
+            }),
+        );
+    }
+    let (clone, encoded) = (vnode.clone(), vnode.encode_snapshot());
+    (0..250).for_each(|seq| drop(run(&mut vnode, &Command::DeleteSegment { segment: id(seq) })));
+    for seq in 0..=600 {
+        let first = seq.max(250);
+        for offset in [2 * seq, 2 * seq + 1] {
+            assert_eq!(vnode.segment_at(range, Offset(offset)).map(|(id, _)| id.seq.0), (first..600).next());
+        }
+        assert!(vnode.segments_of_from(id(seq)).rev().map(|(id, _)| id.seq.0).eq((first..600).rev()));
+        assert!(vnode.segments_after(Some(id(seq))).map(|(id, _)| id.seq.0).eq(first.max(seq + 1)..600));
+    }
+    assert_eq!(vnode.range_totals(range), (350, 350 * 7));
+    let Reply::TopicDeleted { segments } = run(&mut vnode, &Command::DeleteTopic { topic: WIDE }) else {
+        panic!("the topic exists")
+    };
+    assert!(segments.map(|removed| removed.segment).eq((250..600).map(id)));
+    assert_eq!(clone.encode_snapshot(), encoded);
+}

@@ -6,6 +6,7 @@ extern crate malachi_peer as peer;
 
 use bytes::{Buf, Bytes};
 use peer::Message;
+use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
 use peer::message::{
     ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
     ProposeReply, RaftGroupMessage, ReadIndexReply,
@@ -305,6 +306,37 @@ fn message() -> impl Strategy<Value = Message> {
                     commit_rate: (variant == 1).then_some(b),
                 },
             }),
+            Kind::Positions => Message::Positions(key(a, &short)),
+            Kind::PositionsReply => {
+                Message::PositionsReply((variant > 0).then(|| peer::message::group::Committed {
+                    topic_groups: a,
+                    charged_bytes: b,
+                    leader: hint,
+                    ..Default::default()
+                }))
+            }
+            Kind::Follow => Message::Follow(Box::new(Follow {
+                vnode: VnodeId(a),
+                after: RaftIndex(a >> 2),
+                until: RaftIndex(b >> 2),
+                loaded: types::TopicName::new(&short).map(TopicKey::Name).into_iter().collect(),
+                missing: [TopicKey::Id(segment(a, b).range.topic)].into(),
+                is_starting: variant == 0,
+                wait_ms: variant.into(),
+            })),
+            Kind::FollowReply => Message::FollowReply(match variant % 3 {
+                0 => FollowReply::TooLarge,
+                1 => FollowReply::NotServed { hint: Some(NodeId(a.into())) },
+                _ => FollowReply::Changes(Changes {
+                    through: RaftIndex(a >> 2),
+                    entries: vec![(RaftIndex(b), types::Term(a), short.clone())],
+                    is_reset: a < b,
+                    rows: short,
+                }),
+            }),
+            Kind::FollowDropped => Message::FollowDropped,
+            Kind::TopicName => Message::TopicName(segment(a, b).range.topic),
+            Kind::TopicNameReply => Message::TopicNameReply(types::TopicName::new(&short).ok()),
             Kind::Readers => Message::Readers(key(a, &short)),
             Kind::ReadersReply => Message::ReadersReply(variant == 0),
             Kind::Loads => Message::Loads(vec![
@@ -415,6 +447,9 @@ proptest! {
     ) {
         let mut bytes = encode(&message).to_vec();
         is_refused_or_canonical(other, &bytes.clone().into());
+        if bytes.is_empty() {
+            return Ok(());
+        }
         for (at, byte) in changes {
             let at = at.index(bytes.len());
             bytes[at] = byte;
@@ -427,7 +462,9 @@ proptest! {
     #[test]
     fn truncated_or_extended_message_is_rejected(message in message(), byte in any::<u8>()) {
         let bytes = encode(&message);
-        prop_assert!(Message::decode(message.kind(), bytes.slice(..bytes.len() - 1)).is_err());
+        if let Some(shorter) = bytes.len().checked_sub(1) {
+            prop_assert!(Message::decode(message.kind(), bytes.slice(..shorter)).is_err());
+        }
         let extended = [&bytes[..], &[byte]].concat();
         prop_assert!(Message::decode(message.kind(), extended.into()).is_err());
     }

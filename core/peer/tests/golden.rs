@@ -11,6 +11,7 @@ use peer::Message;
 use peer::message::{
     ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
     ProposeReply, RaftGroupMessage, ReadIndexReply,
+    follow::{Changes, Follow, FollowReply, TopicKey},
     group::{
         self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
     },
@@ -336,6 +337,25 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (refused(group::Refusal::Unavailable), "0204".to_owned()),
         (refused(group::Refusal::Migrating), "0205".to_owned()),
         (Message::CommitReply(CommitReply::Unknown), "03".to_owned()),
+        (Message::Positions(key()), key_hex.clone()),
+        (Message::PositionsReply(None), "00".to_owned()),
+        (
+            Message::PositionsReply(Some(group::Committed {
+                positions: vec![types::cursor::SpanPosition {
+                    range: RangeSeq(1),
+                    span: types::KeySpan::new(4, 8).unwrap(),
+                    next: Offset(7),
+                }],
+                at: Some(WallTime(9)),
+                topic_groups: 2,
+                charged_bytes: 3,
+                leader: Some(NodeId(5)),
+            })),
+            format!(
+                "0100000001{:016x}{:016x}{:016x}{:016x}01{:016x}{:016x}{:016x}{NODE}",
+                1, 4, 8, 7, 9, 2, 3
+            ),
+        ),
         (Message::Readers(key()), key_hex.clone()),
         (Message::ReadersReply(true), "01".to_owned()),
         (Message::Members(key()), key_hex),
@@ -359,6 +379,32 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
             Message::TraceParent(TraceParent { range: load().range, index: 3, crc: 4, trace: 5, span: 6 }),
             format!("{:032x}{}0000000300000004{:032x}{}", 1, n(2), 5, n(6)),
         ),
+        (
+            Message::Follow(Box::new(Follow {
+                vnode: VnodeId(1),
+                after: RaftIndex(2),
+                until: RaftIndex(3),
+                loaded: [TopicKey::Name(types::TopicName::new(b"a").unwrap())].into(),
+                missing: [TopicKey::Id(TopicId(4))].into(),
+                is_starting: true,
+                wait_ms: 5,
+            })),
+            format!("{}{}{}000000010000000001610000000101{:032x}0100000005", n(1), n(2), n(3), 4),
+        ),
+        (
+            Message::FollowReply(FollowReply::Changes(Changes {
+                through: RaftIndex(3),
+                entries: vec![(RaftIndex(2), types::Term(1), "a".into())],
+                is_reset: false,
+                rows: "b".into(),
+            })),
+            format!("00{}00000001{}{}0000000161000000000162", n(3), n(2), n(1)),
+        ),
+        (Message::FollowReply(FollowReply::NotServed { hint }), format!("01{NODE}")),
+        (Message::FollowReply(FollowReply::TooLarge), "02".to_owned()),
+        (Message::FollowDropped, String::new()),
+        (Message::TopicName(TopicId(1)), format!("{:032x}", 1)),
+        (Message::TopicNameReply(types::TopicName::new(b"a").ok()), "010000000161".to_owned()),
         (Message::Gossip("a".into()), "0000000161".to_owned()),
         (Message::ClockProbe(Instant(1)), n(1)),
         (

@@ -45,10 +45,24 @@ impl Image {
 
     /// Verifies and decodes an image.
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
-        let covered = bytes.len().checked_sub(CRC_BYTES).ok_or(Error::Truncated)?;
-        let mut trailer = Reader::new(bytes.slice(covered..));
-        let body = bytes.slice(..covered);
-        if trailer.u32()? != crc32fast::hash(&body) {
+        let checksum = crc32fast::hash(&bytes);
+        Self::decode_checksummed(bytes, checksum)
+    }
+
+    /// The CRC-32 of a whole valid image, derived from its trailer without reading the rest.
+    #[must_use]
+    pub fn checksum(image: &[u8]) -> u32 {
+        let trailer = image.last_chunk::<CRC_BYTES>().copied().unwrap_or_default();
+        let mut hasher = crc32fast::Hasher::new_with_initial(u32::from_be_bytes(trailer));
+        hasher.update(&trailer);
+        hasher.finalize()
+    }
+
+    /// Like [`decode`](Self::decode), for a caller that already has the CRC-32 of all of `bytes`.
+    pub fn decode_checksummed(bytes: Bytes, checksum: u32) -> Result<Self, Error> {
+        let body = bytes.slice(..bytes.len().checked_sub(CRC_BYTES).ok_or(Error::Truncated)?);
+        // Appending the same bytes keeps different CRCs different, so this checks the body's CRC.
+        if checksum != Self::checksum(&bytes) {
             return Err(Error::Invalid("a snapshot's checksum"));
         }
         let mut reader = Reader::new(body);
@@ -59,5 +73,21 @@ impl Image {
         let state = reader.blob()?;
         reader.finish()?;
         Ok(Self { members, state })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn derived_checksum_covers_every_bit() {
+        let image = Image::encode_for_sole_voter(types::NodeId(1), b"state");
+        assert_eq!(Image::checksum(&image), crc32fast::hash(&image));
+        for bit in 0..image.len() * 8 {
+            let mut damaged = image.to_vec();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(Image::decode(damaged.into()).is_err(), "bit {bit}");
+        }
     }
 }

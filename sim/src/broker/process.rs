@@ -193,6 +193,10 @@ impl World {
                     resources::jobs(self.disks[volume].outstanding(), jobs_max)?;
                 }
             }
+            Action::Compute(task) => {
+                let micros = 1 << self.rng.random_range(0..19);
+                self.clock.schedule_in(micros, SimEvent::Compute(self.model.boot_id, task));
+            }
             Action::WakeAt(at) => {
                 let at = at.0.saturating_sub(process.clock_offset).max(self.clock.now);
                 process.wake_at = Some(at);
@@ -285,6 +289,13 @@ impl World {
         if self.rng.random_bool(0.01) { self.step(Event::Timer) } else { Ok(()) }
     }
 
+    pub(super) fn compute(&mut self, boot_id: BootId, task: broker::Task) -> Result<(), Violation> {
+        if self.process.is_none() || self.model.boot_id != boot_id {
+            return Ok(());
+        }
+        self.step(Event::Computed(task.run()))
+    }
+
     /// Fires the node's timer unless it has been superseded.
     pub(super) fn wake(&mut self, boot_id: BootId, at: u64) -> Result<(), Violation> {
         let current = self.process.as_ref().is_some_and(|process| process.wake_at == Some(at));
@@ -341,7 +352,10 @@ fn causes_first(mut actions: Actions) -> Actions {
             matches!(reply, Reply::Fetched(_) | Reply::Failed(Reason::InvalidCursor | Reason::NoSuchTopic))
         }
         Action::Log(event) => matches!(event, LogEvent::GroupRebalanced { .. }),
-        _ => matches!(action, Action::StreamEnded { .. } | Action::Push { .. } | Action::Disk(..)),
+        _ => matches!(
+            action,
+            Action::StreamEnded { .. } | Action::Push { .. } | Action::Disk(..) | Action::Compute(_)
+        ),
     };
     for at in 0..actions.len() {
         if let Action::Log(LogEvent::TopicCreated { .. } | LogEvent::TopicDeleted { .. }) = actions[at] {

@@ -37,6 +37,8 @@ pub(super) enum SimEvent {
     DiskStep(usize, BootId),
     /// A job's completion reaches the node.
     DiskDone(usize, BootId, Completion),
+    /// A task of the node finishes.
+    Compute(BootId, broker::Task),
     /// The current event batch ends.
     Flush(BootId),
     /// The node's timer fires.
@@ -167,6 +169,7 @@ impl World {
             SimEvent::DiskDone(volume, boot_id, completion) => {
                 self.on_disk_completion(volume, boot_id, completion)?
             }
+            SimEvent::Compute(boot_id, task) => self.compute(boot_id, task)?,
             SimEvent::Flush(boot_id) => self.flush_if_current(boot_id)?,
             SimEvent::Wake(boot_id, at) => self.wake(boot_id, at)?,
             SimEvent::ToServer(conn, bytes) => self.on_server_bytes(conn, &bytes),

@@ -20,6 +20,7 @@ use raft::{ReplicaId, Role};
 use types::{FenceToken, Incarnation, NodeId, RaftIndex, Term, VnodeId};
 
 use super::node::Node;
+use super::partial_views::PartialViews;
 use super::world::World;
 use crate::invariants::{Violation, control, ensure};
 
@@ -48,6 +49,7 @@ struct GroupHistory {
 pub(super) struct ConsistencyChecker {
     groups: BTreeMap<VnodeId, GroupHistory>,
     fences: BTreeMap<FenceToken, NodeId>,
+    pub(super) views: PartialViews,
 }
 
 impl ConsistencyChecker {
@@ -120,6 +122,7 @@ impl World {
 
     fn check_state_machine(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
         let Some(applied) = self.applied(id, group) else { return Ok(()) };
+        let is_partial = group != CLUSTER_GROUP && self.check_view(id, group)?;
         let process = self.process(id);
         let before = process.last_applied.insert(group, applied);
         if before == Some(applied) || applied == RaftIndex::ZERO {
@@ -128,6 +131,9 @@ impl World {
         ensure(before.is_none_or(|before| before < applied), "VIEW", || {
             format!("the applied index of {group} on node {id} went back from {before:?} to {applied}")
         })?;
+        if is_partial {
+            return Ok(());
+        }
         self.check_migrations(id, group)?;
         if let Some(state) = self.process(id).node.vnode_metadata(group) {
             control::stale_term_rejected(state.topics().map(|(_, topic)| topic.name.as_str()))?;

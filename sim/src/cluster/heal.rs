@@ -47,6 +47,11 @@ impl World {
         self.summary.heal_micros_max = self.clock.now - started_at;
         // A silent member is reported until its session expires, even to a new coordinator.
         self.wait(|world| world.remaining_coordinator())?;
+        // A forwarded produce outlives the node that forwarded it, until its segment's proposal ends.
+        let deadline = self.clock.now + 10_000_000;
+        while self.check_no_pending_requests().is_err() && self.clock.now < deadline {
+            self.run_until(self.clock.now + STEP)?;
+        }
         self.check_no_pending_requests()?;
         self.check_final_metadata()
     }
@@ -146,7 +151,11 @@ impl World {
             if hosts != members.contains(id) {
                 return Some(format!("node {id} hosts {group}: {hosts}, but its members are {members:?}"));
             }
-            if applied(*id) != leader_applied {
+            let partial = self.is_view_current(*id, group);
+            if hosts && partial.is_some() {
+                return Some(format!("node {id} is a member of {group}, but its state is partial"));
+            }
+            if !partial.unwrap_or(applied(*id) == leader_applied) {
                 return Some(format!(
                     "node {id} has applied index {} of {group}, its leader {leader_applied}",
                     applied(*id)
@@ -206,13 +215,13 @@ impl World {
     }
 
     fn check_final_metadata(&self) -> Result<(), Violation> {
-        for node in self.nodes.values() {
+        for (id, node) in &self.nodes {
             let Some(process) = &node.process else { continue };
             let cluster = process.node.cluster_metadata();
             let Some(topology) = cluster.topology() else { continue };
             let vnodes = topology.placements.keys();
             let vnodes =
-                vnodes.filter_map(|vnode| Some((*vnode, process.node.vnode_metadata(*vnode)?))).collect();
+                vnodes.filter_map(|vnode| Some((*vnode, self.complete_state(*id, *vnode)?))).collect();
             self.model.check(cluster, &vnodes)?;
             self.administrators.check(cluster, &vnodes)?;
         }

@@ -135,6 +135,7 @@ impl World {
         config.build = self.build_of(id);
         config.bootstrap = formation;
         config.vnode_replicas = setup.vnode_replicas;
+        config.topic_idle = std::time::Duration::from_secs([1, 3, 60][(seed % 3) as usize]);
         config.replace_after = setup.replace_after;
         config.snapshot_entries = setup.snapshot_entries;
         config.seed_users = vec![SeedUser { name: ADMIN.into(), hash: "$test$".into(), permissions }];
@@ -330,6 +331,10 @@ impl World {
                 if !std::mem::replace(&mut self.process(id).busy[volume], true) {
                     self.clock.schedule_in(1, SimEvent::DiskStep(process_id, volume));
                 }
+            }
+            Action::Compute(task) => {
+                let micros = 1 << self.rng.random_range(0..19);
+                self.clock.schedule_in(micros, SimEvent::Compute(process_id, task));
             }
             Action::WakeAt(at) => {
                 let at = at.0.saturating_sub(self.process(id).clock_offset).max(self.clock.now);

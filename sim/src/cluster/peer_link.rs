@@ -18,10 +18,10 @@ use crate::invariants::{Violation, ensure};
 
 /// `node`'s end of a connection. Connection numbers are never reused.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LinkId {
-    pub(super) node: NodeId,
-    pub(super) peer: NodeId,
-    pub(super) number: u64,
+pub(crate) struct LinkId {
+    pub(crate) node: NodeId,
+    pub(crate) peer: NodeId,
+    pub(crate) number: u64,
 }
 
 /// The links of one process.
@@ -33,17 +33,37 @@ pub(super) struct PeerLinks {
     answered: BTreeSet<CallId>,
 }
 
-struct End {
-    id: LinkId,
-    link: Link,
-    is_up: bool,
-    rpcs: BTreeMap<peer::CallId, RpcId>,
+pub(crate) struct End {
+    pub(crate) id: LinkId,
+    pub(crate) link: Link,
+    pub(crate) is_up: bool,
+    pub(crate) rpcs: BTreeMap<peer::CallId, RpcId>,
     /// When its next timer event is scheduled.
     wake_at: u64,
 }
 
 impl End {
-    fn next_event(&mut self, now: Instant) -> Result<Option<(PeerEvent, Option<WindowPermit>)>, peer::Error> {
+    pub(crate) fn new(id: LinkId, is_dialer: bool, nonce: [u8; 32], now: Instant) -> Self {
+        let [name, build, address] = ["node", "simulated", "node:4043"].map(str::to_owned);
+        let identity = PeerIdentity {
+            control_plane: None,
+            node: id.node,
+            incarnation: Incarnation(1),
+            features: 0,
+            name,
+            build,
+            address,
+        };
+        let trust = Trust::Secret(Secret::new(b"the secret of the cluster").expect("it is long enough"));
+        let setup = Setup { identity, trust, channel_binding: Bytes::new(), nonce };
+        let link = if is_dialer { Link::dial(setup, Some(id.peer), now) } else { Link::accept(setup, now) };
+        Self { id, link, is_up: false, rpcs: BTreeMap::new(), wake_at: u64::MAX }
+    }
+
+    pub(crate) fn next_event(
+        &mut self,
+        now: Instant,
+    ) -> Result<Option<(PeerEvent, Option<WindowPermit>)>, peer::Error> {
         while let Some(received) = self.link.receive(now)? {
             let mut rpc = |call| self.rpcs.remove(&call).expect("a call completes once");
             return Ok(Some(match received {
@@ -73,21 +93,8 @@ impl World {
         if let Some(earlier) = self.process(node).links.ends.get(&peer).map(|end| end.id) {
             self.close_link(earlier);
         }
-        let [name, build, address] = ["node", "simulated", "node:4043"].map(str::to_owned);
-        let identity = PeerIdentity {
-            control_plane: None,
-            node,
-            incarnation: Incarnation(1),
-            features: 0,
-            name,
-            build,
-            address,
-        };
-        let trust = Trust::Secret(Secret::new(b"the secret of the cluster").expect("it is long enough"));
-        let setup = Setup { identity, trust, channel_binding: Bytes::new(), nonce: self.fault_rng.random() };
-        let (id, now) = (LinkId { node, peer, number }, Instant(self.clock.now));
-        let link = if is_dialer { Link::dial(setup, Some(peer), now) } else { Link::accept(setup, now) };
-        let end = End { id, link, is_up: false, rpcs: BTreeMap::new(), wake_at: u64::MAX };
+        let id = LinkId { node, peer, number };
+        let end = End::new(id, is_dialer, self.fault_rng.random(), Instant(self.clock.now));
         self.process(node).links.ends.insert(peer, end);
         self.flush_link(id);
     }

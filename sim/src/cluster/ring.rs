@@ -189,8 +189,7 @@ impl World {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
         for segment in process.node.removals() {
             let state = |vnode: VnodeId| -> Option<&Vnode> {
-                let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
-                let state = processes.filter_map(|process| process.node.vnode_metadata(vnode));
+                let state = self.nodes.keys().filter_map(|id| self.complete_state(*id, vnode));
                 state.max_by_key(|state| state.applied())
             };
             let listed = self.ring.vnodes.keys().filter(|vnode| !self.has_left(**vnode)).find(|vnode| {

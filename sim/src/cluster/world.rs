@@ -44,6 +44,7 @@ pub(super) enum SimEvent {
     Flush(ProcessId),
     DiskStep(ProcessId, usize),
     DiskDone(ProcessId, usize, Completion),
+    Compute(ProcessId, broker::Task),
     Dial,
     Disconnected(LinkId),
     /// A frame arrives.
@@ -271,6 +272,7 @@ impl World {
             SimEvent::DiskDone((id, _), volume, completion) => {
                 self.on_disk_completion(id, volume, completion)
             }
+            SimEvent::Compute((id, _), task) => self.step(id, broker::Event::Computed(task.run())),
             SimEvent::Dial => self.dial(),
             SimEvent::Disconnected(link) => {
                 self.close_link(link);
@@ -316,6 +318,7 @@ fn target_process(event: &SimEvent) -> Option<ProcessId> {
         | SimEvent::Flush(process_id)
         | SimEvent::DiskStep(process_id, _)
         | SimEvent::DiskDone(process_id, ..)
+        | SimEvent::Compute(process_id, _)
         | SimEvent::StartShutdown(process_id)
         | SimEvent::FinishShutdown(process_id) => Some(*process_id),
         _ => None,

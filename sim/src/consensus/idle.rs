@@ -88,6 +88,9 @@ fn drain_actions(host: &mut Host, disk: &mut SimDisk) {
             match action {
                 Action::Disk(job) => disk.submit(job),
                 Action::ReplicaLoaded { group, .. } => host.start_group(group),
+                Action::DecodeSnapshot { group, incarnation, .. } => {
+                    host.install_snapshot(group, incarnation);
+                }
                 Action::TakeSnapshot { group, order } => host.save_snapshot(group, &order, &[]),
                 _ => {}
             }

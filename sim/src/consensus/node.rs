@@ -270,6 +270,10 @@ impl World {
                 self.replica_state(id, group)?.machine = machine;
                 self.model(group).checker.check_state(id, index, machine)
             }
+            Action::DecodeSnapshot { group, incarnation, .. } => {
+                self.process(id).host.install_snapshot(group, incarnation);
+                Ok(())
+            }
             Action::TakeSnapshot { group, order } => {
                 let state = self.replica_state(id, group)?.machine.encode();
                 let fails = !self.healing && self.fault_rng.random_bool(0.05);

@@ -360,6 +360,7 @@ impl World {
     }
 
     fn perform(&mut self, actions: Actions) -> Result<(), Violation> {
+        let mut tasks = Vec::new();
         for action in actions {
             match action {
                 Action::Disk(Volume::Log, job) => {
@@ -371,6 +372,7 @@ impl World {
                 }
                 Action::Disk(Volume::Raft, job) => self.disks[1].submit(job),
                 Action::Reply { id, reply } => drop(self.replies.insert(id, reply)),
+                Action::Compute(task) => tasks.push(task),
                 Action::WakeAt(at) => {
                     self.wake_at = Some(at.0.saturating_sub(self.clock_offset).max(self.clock.now))
                 }
@@ -386,7 +388,7 @@ impl World {
                 other => return Err(Violation::new("REPLY", format!("unexpected action {other:?}"))),
             }
         }
-        Ok(())
+        tasks.into_iter().try_for_each(|task| self.step(Event::Computed(task.run())))
     }
 
     fn on_log_event(&mut self, log_event: &LogEvent) -> Result<(), Violation> {

@@ -1,294 +1,180 @@
-//! Measures idle traffic and failover time in a large cluster with fault-free disks and links.
+//! Measures what one node does as the cluster and its load grow in proportion.
 //!
-//! Raft groups use the real placement, and topics are created through their logs. [`crate::membership::loss`]
-//! measures failure detection separately. Member replacement, which deliberately waits minutes, is not
-//! simulated. Neither is each node's metadata cache, whose size [`metadata_state`] shows.
+//! Real nodes run over real peer links, with their replicas in memory. Gossip is the only traffic left out:
+//! [`crate::membership::loss`] measures it.
+
+mod cluster;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use consensus::{Action, Config, Host};
-use metadata::machine::Version;
-use metadata::vnode::{Command, CreateTopic, Vnode};
-use placement::place::{Options, place_all};
-use placement::rank::Item;
-use raft::ProposalId;
-use storage::disk::Disk;
-use types::keyspace::KeyHash;
-use types::{NodeId, RaftIndex, Ring, TopicId, VnodeId};
+use broker::BootstrapMode;
+use broker::test_hooks::TestHooks;
+use types::{NodeId, VnodeId};
 
-use crate::disk::{Faults, SimDisk};
+use self::cluster::{Cluster, Process};
+use self::workload::{VALUE_BYTES, Workload};
 
-/// The timeout of every wait, in ticks.
-const TICKS_MAX: u64 = 400;
-/// The broker's tick interval.
-const TICK_SECONDS: f64 = 0.1;
-/// Topics created per tick.
-const TOPICS_PER_TICK: u64 = 10_000;
-/// Members per Raft group.
-const REPLICAS: usize = 3;
-/// How far a node may exceed its even share of groups.
-const MAX_SKEW: usize = 2;
+/// How many times a node's work may grow from the smallest cluster to the largest.
+pub const GROWTH_MAX: f64 = 2.0;
+const VNODES_PER_NODE: u32 = 2;
+const IDLE_MS: u64 = 5000;
 
-/// The cluster size.
+/// The size of the cluster and its load.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
-    pub nodes: u128,
-    /// The number of vnodes, each with one Raft group.
-    pub vnodes: u32,
-    /// The total number of topics.
-    pub topics: u64,
+    pub seed: u64,
+    pub nodes: u32,
+    pub topics_per_node: u32,
+    /// Produces, fetches and commits per topic, at two a second.
+    pub rounds: u32,
+    pub records_per_segment: u64,
 }
 
-impl Setup {
-    /// A hundred nodes, 1,024 vnodes, 100,000 topics.
+/// One figure, over all nodes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct PerNode {
+    pub mean: f64,
+    pub max: f64,
+}
+
+/// What a node does per virtual second.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Rates {
+    /// Commands of any Raft group, whether applied as a member or received from one.
+    pub commands: PerNode,
+    pub messages: PerNode,
+    pub sent_bytes: PerNode,
+    /// The mean of each kind of message.
+    pub kinds: BTreeMap<String, f64>,
+}
+
+/// The results of one run.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Measurements {
+    pub loaded: Rates,
+    /// After the load, with the clients still connected.
+    pub idle: Rates,
+    /// The encoded size of the cluster's and all vnodes' metadata on a node.
+    pub metadata_bytes: PerNode,
+    /// Virtual time from the silent death of a node until its vnodes have new leaders.
+    pub failover_ms: u64,
+}
+
+impl Measurements {
+    /// The figures whose mean is more than [`GROWTH_MAX`] times that of `smaller`.
     #[must_use]
-    pub fn standard() -> Self {
-        Self { nodes: 100, vnodes: 1024, topics: 100_000 }
+    pub fn excess_over(&self, smaller: &Self) -> Vec<&'static str> {
+        let figures = [
+            ("commands applied", self.loaded.commands, smaller.loaded.commands),
+            ("metadata held", self.metadata_bytes, smaller.metadata_bytes),
+            ("messages sent", self.loaded.messages, smaller.loaded.messages),
+        ];
+        let excess = figures.into_iter().filter(|(_, large, small)| large.mean > GROWTH_MAX * small.mean);
+        excess.map(|(name, ..)| name).collect()
     }
 }
 
-/// Results, in virtual time.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Measurements {
-    /// Seconds from the first start until every group had a leader.
-    pub all_elected: f64,
-    /// Groups that the killed node led.
-    pub leaderless: usize,
-    /// Seconds from the kill until half of its groups had a ready leader.
-    pub half_failed_over: f64,
-    /// Seconds from the kill until all groups had a ready leader.
-    pub all_failed_over: f64,
-    /// Groups whose leader changed although it was alive.
-    pub disturbed: usize,
-    /// Raft envelopes per second sent by one idle node.
-    pub envelopes: f64,
-    /// Bytes per second sent by one idle node.
-    pub bytes: f64,
-}
-
-struct Groups {
-    nodes: BTreeMap<NodeId, (Host, SimDisk)>,
-    machines: BTreeMap<(NodeId, VnodeId), Vnode>,
-    dead: Option<NodeId>,
-    envelopes: u64,
-    bytes: u64,
-}
-
-/// Starts the cluster, creates the topics, measures idle traffic, then kills the node that leads the most
-/// groups.
+/// Forms a cluster, loads it, reads everything back, and kills the node that leads the most vnodes.
 ///
-/// Panics if an election times out.
+/// Panics if a request fails, a record is wrong or a wait times out.
 #[must_use]
 pub fn measure(setup: Setup) -> Measurements {
-    let mut groups = Groups::new(setup);
-    let ticks = groups
-        .wait_until("every group has a leader", |groups| groups.leaders().len() == setup.vnodes as usize);
-    let mut measurements =
-        Measurements { all_elected: ticks as f64 * TICK_SECONDS, ..Measurements::default() };
-    groups.create_topics(setup);
-    let (envelopes, bytes) = (groups.envelopes, groups.bytes);
-    groups.run_ticks(100);
-    let node_seconds = 100.0 * TICK_SECONDS * setup.nodes as f64;
-    measurements.envelopes = (groups.envelopes - envelopes) as f64 / node_seconds;
-    measurements.bytes = (groups.bytes - bytes) as f64 / node_seconds;
-    groups.kill_busiest_node(setup, &mut measurements);
-    groups.check(setup);
-    measurements
+    let mut cluster = form(setup);
+    let mut workload = Workload::new(&mut cluster, setup);
+    // The first round waits for the consumer groups to form.
+    workload.run_round(&mut cluster);
+    let loaded = rates(&mut cluster, |cluster| (1..setup.rounds).for_each(|_| workload.run_round(cluster)));
+    let metadata_bytes = per_node(&mut cluster, 1.0, |Process { node, .. }| {
+        let vnodes = placements(node).filter_map(|(vnode, _)| node.vnode_metadata(*vnode));
+        let bytes: usize = vnodes.map(|state| state.encode_snapshot().len()).sum();
+        (bytes + node.cluster_metadata().encode_snapshot().len()) as u64
+    });
+    let idle = rates(&mut cluster, |cluster| cluster.run_until(cluster.now_ms + IDLE_MS));
+    workload.read_back(&mut cluster);
+    Measurements { loaded, idle, metadata_bytes, failover_ms: kill_busiest_leader(&mut cluster) }
 }
 
-/// Builds the metadata state of all vnodes, as every node caches it.
-#[must_use]
-pub fn metadata_state(setup: Setup) -> BTreeMap<VnodeId, Vnode> {
-    let ring = ring(setup);
-    let mut states: BTreeMap<VnodeId, (u64, Vnode)> = BTreeMap::new();
-    for number in 0..setup.topics {
-        let (vnode, command) = topic(&ring, number);
-        let (index, machine) = states.entry(vnode).or_insert_with(|| (0, Vnode::new(Version::BUILD)));
-        *index += 1;
-        machine.apply(RaftIndex(*index), &command);
-    }
-    states.into_iter().map(|(vnode, (_, machine))| (vnode, machine)).collect()
-}
-
-fn ring(setup: Setup) -> Ring {
-    Ring::initial(setup.vnodes).expect("a ring has a vnode")
-}
-
-/// Returns the vnode and the create command for topic `number`.
-fn topic(ring: &Ring, number: u64) -> (VnodeId, Bytes) {
-    let name = Bytes::from(format!("department-{}.events-{number}", number % 97));
-    let vnode = ring.route(KeyHash::Xxh32.of(&name)).expect("the ring covers everything");
-    let id = TopicId((u128::from(number) << 64) | 1);
-    let create = CreateTopic { name, id, keyspace_bits: 16, key_hash: KeyHash::Xxh32.id() };
-    (vnode, Command::CreateTopic(create).encode())
-}
-
-impl Groups {
-    fn new(setup: Setup) -> Self {
-        let ids: Vec<NodeId> = (1..=setup.nodes).map(|number| NodeId(number << 64 | number)).collect();
-        let node = |(seed, id): (u64, &NodeId)| {
-            let host = Host::new(Config::new(*id, seed));
-            (*id, (host, SimDisk::new(seed, Faults::none())))
-        };
-        let mut groups = Self {
-            nodes: (1..).zip(&ids).map(node).collect(),
-            machines: BTreeMap::new(),
-            dead: None,
-            envelopes: 0,
-            bytes: 0,
-        };
-        groups.nodes.values_mut().for_each(|(host, _)| host.start());
-        groups.run_to_idle();
-        let items: Vec<Item> = (0..setup.vnodes).map(|vnode| Item::Vnode(VnodeId(vnode.into()))).collect();
-        let placed = place_all(&items, &ids, REPLICAS, Options::default(), Some(MAX_SKEW));
-        for (item, founders) in placed.expect("there are nodes") {
-            let Item::Vnode(vnode) = item else { continue };
-            for founder in &founders {
-                let (host, _) = groups.nodes.get_mut(founder).expect("placement returns known nodes");
-                host.create_group(vnode, &founders);
-            }
-        }
-        groups.run_to_idle();
-        groups
-    }
-
-    /// The ready leader of each group.
-    fn leaders(&self) -> BTreeMap<VnodeId, NodeId> {
-        let mut leaders = BTreeMap::new();
-        for (node, (host, _)) in &self.nodes {
-            let led = host.groups().filter(|(_, group)| group.is_ready()).map(|(vnode, _)| (vnode, *node));
-            leaders.extend(led);
-        }
-        leaders
-    }
-
-    fn create_topics(&mut self, setup: Setup) {
-        let ring = ring(setup);
-        let leaders = self.leaders();
-        for number in 0..setup.topics {
-            let (vnode, command) = topic(&ring, number);
-            let (host, _) = self.nodes.get_mut(&leaders[&vnode]).expect("the leader is running");
-            host.propose(vnode, ProposalId(number), command);
-            if (number + 1) % TOPICS_PER_TICK == 0 {
-                self.run_ticks(1);
-            }
-        }
-        // Followers learn the commit index from the next heartbeat.
-        self.run_ticks(5);
-        self.check(setup);
-    }
-
-    /// Checks that every live member has all of its group's topics.
-    fn check(&self, setup: Setup) {
-        let leaders = self.leaders();
-        let topics: usize =
-            leaders.iter().map(|(vnode, node)| self.machines[&(*node, *vnode)].topic_count()).sum();
-        assert_eq!(topics as u64, setup.topics, "every topic is on one group");
-        for ((node, vnode), machine) in self.machines.iter().filter(|((node, _), _)| Some(*node) != self.dead)
-        {
-            let leader = &self.machines[&(leaders[vnode], *vnode)];
-            assert_eq!(machine.state_hash(), leader.state_hash(), "{vnode} on {node}");
-        }
-    }
-
-    /// Kills the node that leads the most groups and waits for the failover.
-    fn kill_busiest_node(&mut self, setup: Setup, measurements: &mut Measurements) {
-        let before = self.leaders();
-        let led_by = |node: &NodeId| before.values().filter(|leader| *leader == node).count();
-        let victim = *self.nodes.keys().max_by_key(|node| led_by(node)).expect("there are nodes");
-        measurements.leaderless = led_by(&victim);
-        self.nodes.remove(&victim);
-        self.dead = Some(victim);
-        let mut half = None;
-        let all = setup.vnodes as usize;
-        let missing = measurements.leaderless;
-        let mut ticks = 0;
-        let total_ticks = self.wait_until("every group has a leader again", |groups| {
-            ticks += 1;
-            let led = groups.leaders().len();
-            if led + missing / 2 >= all {
-                half.get_or_insert(ticks);
-            }
-            led == all
+/// Starts the nodes, and waits until they have spread the vnodes among themselves.
+fn form(setup: Setup) -> Cluster {
+    let mut cluster = Cluster::default();
+    for _ in 0..setup.nodes {
+        cluster.add_node(|config| {
+            config.bootstrap = BootstrapMode::Create { vnodes: setup.nodes * VNODES_PER_NODE };
+            config.placement.initial_nodes = Some(setup.nodes as usize);
+            config.placement.max_skew = Some(1);
+            config.segment_bytes = setup.records_per_segment * VALUE_BYTES as u64;
         });
-        measurements.half_failed_over = half.unwrap_or(total_ticks) as f64 * TICK_SECONDS;
-        measurements.all_failed_over = total_ticks as f64 * TICK_SECONDS;
-        let now = self.leaders();
-        let survivors = before.iter().filter(|(_, leader)| **leader != victim);
-        measurements.disturbed = survivors.filter(|(vnode, leader)| now.get(vnode) != Some(leader)).count();
-        self.run_ticks(5);
+        // Nodes whose timers fire together would share more messages than real ones.
+        cluster.run_until(cluster.now_ms + 37);
     }
-
-    /// Returns the number of ticks until `condition` held.
-    fn wait_until(&mut self, what: &str, mut condition: impl FnMut(&Self) -> bool) -> u64 {
-        for ticks in 1..=TICKS_MAX {
-            self.run_ticks(1);
-            if condition(self) {
-                return ticks;
-            }
-        }
-        panic!("timed out waiting until {what}");
-    }
-
-    /// Runs `count` ticks, delivering all messages after each.
-    fn run_ticks(&mut self, count: u64) {
-        for _ in 0..count {
-            self.nodes.values_mut().for_each(|(host, _)| host.tick());
-            self.run_to_idle();
-        }
-    }
-
-    fn run_to_idle(&mut self) {
-        let mut busy: BTreeSet<NodeId> = self.nodes.keys().copied().collect();
-        while !busy.is_empty() {
-            let mut outbox = Vec::new();
-            for id in std::mem::take(&mut busy) {
-                let Some((host, disk)) = self.nodes.get_mut(&id) else { continue };
-                drain_actions(id, host, disk, &mut self.machines);
-                outbox.extend(host.take_outbox().map(|(to, envelopes)| (id, to, envelopes)));
-            }
-            for (from, to, envelopes) in outbox {
-                self.envelopes += envelopes.len() as u64;
-                self.bytes += envelopes.iter().map(|(_, envelope)| 8 + envelope.len() as u64).sum::<u64>();
-                let Some((host, _)) = self.nodes.get_mut(&to) else { continue };
-                busy.insert(to);
-                for (group, envelope) in envelopes {
-                    assert!(host.receive(from, group, envelope), "every envelope is accepted");
+    cluster.wait_until("every node is ready", |cluster| cluster.processes.values().all(|it| it.is_ready));
+    cluster.wait_until("the vnodes are spread", |cluster| {
+        cluster.processes.iter().all(|(id, Process { node, .. })| {
+            let is_in_place = |(vnode, members): (&VnodeId, &Vec<NodeId>)| match node.raft_replica(*vnode) {
+                Some(group) => {
+                    members.contains(id)
+                        && group.members().voters().count() == 3
+                        && group.is_ready() == (members[0] == *id)
                 }
-            }
-        }
+                None => !members.contains(id),
+            };
+            let hosted = placements(node).filter(|(_, members)| members.contains(id)).count();
+            hosted <= 3 * VNODES_PER_NODE as usize + 1 && placements(node).all(is_in_place)
+        })
+    });
+    cluster.run_until(cluster.now_ms + IDLE_MS);
+    cluster
+}
+
+fn placements(node: &broker::Node) -> impl Iterator<Item = (&VnodeId, &Vec<NodeId>)> {
+    node.cluster_metadata().topology().into_iter().flat_map(|topology| &topology.placements)
+}
+
+fn rates(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster)) -> Rates {
+    for process in cluster.processes.values_mut() {
+        process.node.take_applied_count();
+        (process.messages, process.sent_bytes) = (BTreeMap::new(), 0);
+    }
+    let start_ms = cluster.now_ms;
+    run(cluster);
+    let seconds = (cluster.now_ms - start_ms) as f64 / 1000.0;
+    let mut kinds = BTreeMap::<String, f64>::new();
+    for (kind, count) in cluster.processes.values().flat_map(|process| &process.messages) {
+        *kinds.entry(kind.clone()).or_default() += *count as f64 / seconds / cluster.processes.len() as f64;
+    }
+    Rates {
+        commands: per_node(cluster, seconds, |process| process.node.take_applied_count()),
+        messages: per_node(cluster, seconds, |process| process.messages.values().sum()),
+        sent_bytes: per_node(cluster, seconds, |process| process.sent_bytes),
+        kinds,
     }
 }
 
-/// Performs a host's actions and disk jobs until it is idle.
-fn drain_actions(
-    id: NodeId,
-    host: &mut Host,
-    disk: &mut SimDisk,
-    machines: &mut BTreeMap<(NodeId, VnodeId), Vnode>,
-) {
-    loop {
-        while let Some(action) = host.next_action() {
-            match action {
-                Action::Disk(job) => disk.submit(job),
-                Action::ReplicaLoaded { group, .. } => {
-                    machines.insert((id, group), Vnode::new(Version::BUILD));
-                    host.start_group(group);
-                }
-                Action::Apply { group, entry, .. } => {
-                    let machine = machines.get_mut(&(id, group)).expect("the replica was loaded");
-                    machine.apply(entry.index, &entry.data);
-                }
-                Action::TakeSnapshot { group, order } => host.skip_snapshot(group, &order),
-                _ => {}
-            }
-        }
-        match disk.wait() {
-            Some(completion) => host.complete(completion),
-            None => return,
-        }
+fn per_node(cluster: &mut Cluster, divisor: f64, figure: impl Fn(&mut Process) -> u64) -> PerNode {
+    let all: Vec<f64> = cluster.processes.values_mut().map(|it| figure(it) as f64 / divisor).collect();
+    PerNode { mean: all.iter().sum::<f64>() / all.len() as f64, max: all.into_iter().fold(0.0, f64::max) }
+}
+
+/// Returns the milliseconds until every vnode has a leader again. No other leader may change.
+fn kill_busiest_leader(cluster: &mut Cluster) -> u64 {
+    let (before, start_ms) = (leaders(cluster), cluster.now_ms);
+    let led_by = |node: &NodeId| before.iter().filter(|(_, leader)| leader == node).count();
+    let victim = cluster.processes.keys().copied().max_by_key(led_by).expect("there are nodes");
+    cluster.processes.remove(&victim);
+    cluster.wait_until("every vnode has a leader again", |cluster| leaders(cluster).len() == before.len());
+    assert_eq!(before.difference(&leaders(cluster)).count(), led_by(&victim), "a live leader was replaced");
+    cluster.now_ms - start_ms
+}
+
+fn leaders(cluster: &Cluster) -> BTreeSet<(VnodeId, NodeId)> {
+    let mut leaders = BTreeSet::new();
+    for (id, Process { node, .. }) in &cluster.processes {
+        let led = placements(node)
+            .filter(|(vnode, _)| node.raft_replica(**vnode).is_some_and(raft::Group::is_ready));
+        leaders.extend(led.map(|(vnode, _)| (*vnode, *id)));
     }
+    leaders
 }
 
 #[cfg(test)]
@@ -296,17 +182,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failover_is_fast_and_leaves_other_groups_alone() {
-        let setup = Setup { nodes: 9, vnodes: 40, topics: 300 };
-        let measurements = measure(setup);
-        assert!(measurements.leaderless > 0 && measurements.disturbed == 0, "{measurements:?}");
-        // Failover takes one to two election timeouts, plus another round after a split vote.
+    fn three_times_the_nodes_and_load_do_not_double_the_work_of_a_node() {
+        let run =
+            |nodes| measure(Setup { seed: 0, nodes, topics_per_node: 10, rounds: 6, records_per_segment: 4 });
+        let (small, large) = (run(5), run(15));
         assert!(
-            measurements.all_failed_over >= 0.9 && measurements.all_failed_over < 8.0,
-            "{measurements:?}"
+            small.loaded.commands.mean > 0.0 && large.excess_over(&small).is_empty(),
+            "{small:#?} {large:#?}"
         );
-        assert_eq!(measure(setup), measurements, "the run is deterministic");
-        let states = metadata_state(setup);
-        assert_eq!(states.values().map(Vnode::topic_count).sum::<usize>(), 300);
+        // One to two election timeouts, plus another round after a split vote.
+        assert!((900..8000).contains(&large.failover_ms), "{large:?}");
+        assert_eq!(run(5), small, "the run is deterministic");
     }
 }

@@ -15,6 +15,11 @@ fn run_with(world: &str, seeds: impl Iterator<Item = u64>, options: Options) -> 
     total
 }
 
+/// This many seeds at machine version 1, and as many at the current one, which has partial views.
+fn both_versions(count: u64) -> impl Iterator<Item = u64> {
+    (0..count).chain(504..504 + count)
+}
+
 #[track_caller]
 fn exceeds(total: &Report, bounds: &[(&str, u64)]) {
     for (name, bound) in bounds {
@@ -54,7 +59,7 @@ fn broker() {
 
 #[test]
 fn cluster() {
-    let total = run("cluster", 0..80);
+    let total = run("cluster", both_versions(40));
     exceeds(&total, &[("boots", 500), ("elections", 800), ("power_losses", 250)]);
     exceeds(&total, &[("acknowledged", 8000), ("unknown", 1000), ("reads", 6000)]);
     exceeds(&total, &[("partitions", 300), ("removed", 50), ("wiped", 10)]);
@@ -64,14 +69,14 @@ fn cluster() {
 
 #[test]
 fn groups() {
-    let total = run("groups", 0..20);
+    let total = run("groups", both_versions(10));
     exceeds(&total, &[("delivered", 4000), ("redelivered", 50), ("commits", 400)]);
     exceeds(&total, &[("pushes", 200), ("members_left", 20), ("consumer_errors", 15)]);
 }
 
 #[test]
 fn records() {
-    let total = run("records", 0..30);
+    let total = run("records", both_versions(15));
     exceeds(&total, &[("records_acknowledged", 5000), ("records_read", 25_000), ("records_unknown", 100)]);
     exceeds(&total, &[("audits", 400), ("damaged", 1), ("power_losses", 15)]);
     exceeds(&total, &[("partitions", 15)]);

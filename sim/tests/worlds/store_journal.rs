@@ -372,3 +372,16 @@ fn startup_bounds_its_in_flight_jobs() {
     let quarantined = |(_, status): &(SegmentId, Status)| matches!(status, Status::Present(extent) if matches!(extent.state, State::Quarantined(_)));
     assert_eq!(store.replicas().filter(quarantined).count() as u64, REPLICAS + 1);
 }
+
+#[test]
+fn tick_between_two_flushes_writes_nothing_back() {
+    let mut store = fresh(1, &config());
+    create(&mut store, 0);
+    for _ in 0..20 {
+        append(&mut store, 0, b"to the journal").expect("a healthy disk");
+    }
+    for dependents in [1, 0] {
+        store.tick(std::time::Duration::from_millis(250));
+        assert_eq!(store.gauges().journal_replicas, dependents);
+    }
+}

@@ -176,3 +176,16 @@ fn idle_checkpoints_are_fair_on_a_slow_device() {
     }
     assert!((0..60).zip(initial).all(|(range, initial)| meta(&store, range) != initial));
 }
+
+/// Producers wait for all of these.
+#[test]
+fn roll_takes_six_fsyncs() {
+    let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &Config::default());
+    store.create(segment(0));
+    let end = store.append(segment(0), b"a record").expect("a healthy disk");
+    let before = store.disk.counts();
+    let reply = store.call(Request::Seal { segment: segment(0), end, at: WallTime(1) });
+    assert!(matches!((reply, store.create(segment(1))), (Reply::Sealed(_), Reply::Created)));
+    let after = store.disk.counts();
+    assert_eq!((after.syncs - before.syncs, after.dir_syncs - before.dir_syncs), (2, 4));
+}

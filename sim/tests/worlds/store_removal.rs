@@ -116,7 +116,7 @@ fn deletion_is_atomic_under_power_loss() {
 /// Fails each of the create's directory fsyncs in turn. The last one covers the marker file.
 #[test]
 fn create_on_a_full_volume_leaves_no_stray_marker() {
-    for (seed, skip) in (0..100).zip((0..4).cycle()) {
+    for (seed, skip) in (0..100).zip((0..3).cycle()) {
         let mut store = StoreHarness::start(SimDisk::new(seed, Faults::none()), &Config::default());
         store.disk.inject(Injection { skip, ..Injection::next(StepClass::SyncDir, ErrorKind::Full) });
         assert!(matches!(store.create(LIVE), Reply::Failed(_)));

@@ -442,7 +442,7 @@ fn retried_creation_keeps_the_log_while_its_marker_may_survive() {
     for seed in 0..100 {
         let mut store = fresh(seed);
         let failure = Injection::next(StepClass::SyncDir, ErrorKind::Io);
-        store.disk.inject(Injection { skip: 3, times: u32::MAX, ..failure });
+        store.disk.inject(Injection { skip: 2, times: u32::MAX, ..failure });
         assert!(matches!(store.create(segment(0)), Reply::Failed(_)));
         assert!(store.disk.has_dir(layout::marker(segment(0)).as_str()));
         assert!(matches!(store.create(segment(0)), Reply::Failed(_)));

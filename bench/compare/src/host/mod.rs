@@ -1,174 +1,140 @@
-//! Starts, connects to and cleans up server processes.
+//! Starts and cleans up server processes.
 //!
-//! Each server has its own directory, ports and process group, so stopping it kills its children and nothing
-//! else.
+//! Each node has its own directory, loopback ports and process group, so killing it kills its children and
+//! nothing else.
 
 mod removal;
 mod servers;
 mod syncs;
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, Result, bail};
+use load::Process;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-pub(crate) use servers::Server;
-pub(crate) use syncs::SyncCounter;
+pub(crate) use servers::Programs;
+use syncs::SyncCounter;
 
-use crate::load::Target;
-use crate::session::{Role, Session};
-use crate::socket::Socket;
+use crate::workload::Arm;
 
-/// How long a server may take to become ready.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Delay between connection attempts.
-const RETRY: Duration = Duration::from_millis(20);
-/// How much server output to include in a startup error.
-const OUTPUT_TAIL_BYTES: usize = 600;
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A server's directory and ports. The first port is for clients.
-#[derive(Clone, Debug)]
-struct Layout {
+/// The nodes of one cluster. Dropping it kills them and removes their data.
+pub(crate) struct Deployment {
+    pub(crate) launched: Instant,
     dir: PathBuf,
-    ports: [u16; 3],
-}
-
-impl Layout {
-    fn new(dir: PathBuf) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
-        // Keep all listeners open so that the ports are distinct.
-        let listeners = [(); 3].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
-        let mut ports = [0; 3];
-        for (port, listener) in ports.iter_mut().zip(&listeners) {
-            let listener = listener.as_ref().map_err(|error| anyhow::anyhow!("no port is free: {error}"))?;
-            *port = listener.local_addr()?.port();
-        }
-        Ok(Self { dir, ports })
-    }
-
-    fn path(&self, name: &str) -> String {
-        self.dir.join(name).display().to_string()
-    }
-}
-
-/// How a process is started.
-#[derive(Clone, Debug)]
-struct Launch {
-    program: PathBuf,
-    arguments: Vec<String>,
-    env: Vec<(&'static str, String)>,
-}
-
-impl Launch {
-    fn spawn(&self, output: &Path) -> anyhow::Result<ProcessGroup> {
-        let output = File::options().create(true).append(true).open(output)?;
-        let child = Command::new(&self.program)
-            .args(&self.arguments)
-            .envs(self.env.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
-            .process_group(0)
-            .spawn()
-            .with_context(|| self.program.display().to_string())?;
-        Ok(ProcessGroup(child))
-    }
-}
-
-/// A process and its children, killed on drop.
-#[derive(Debug)]
-struct ProcessGroup(Child);
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        if let Some(id) = i32::try_from(self.0.id()).ok().and_then(Pid::from_raw) {
-            // It may have ended by itself; either way it is reaped below.
-            let _ = kill_process_group(id, Signal::KILL);
-        }
-        drop(self.0.wait());
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct RunningServer {
-    server: Server,
-    layout: Layout,
-    /// The server comes last: its dependencies start before it and stop after it.
+    /// Each node's ports. The first is for clients.
+    ports: Vec<[u16; 3]>,
+    /// One for each node, then any helpers.
     groups: Vec<ProcessGroup>,
 }
 
-impl RunningServer {
-    /// Starts the server on an empty directory, waits until it is ready, and creates the first log.
-    pub(crate) async fn start(server: Server, dir: PathBuf) -> anyhow::Result<Self> {
-        let layout = Layout::new(dir)?;
-        let mut running = Self { server, layout, groups: Vec::new() };
-        let launches = server.launches(&running.layout)?;
-        for launch in launches {
-            running.groups.push(launch.spawn(&running.output())?);
+impl Deployment {
+    /// Starts the nodes on empty directories and waits until they listen.
+    pub(crate) async fn start(programs: &Programs, arm: Arm, nodes: usize, dir: PathBuf) -> Result<Self> {
+        let ports = (0..nodes).map(|_| Ok([port()?, port()?, port()?])).collect::<Result<_>>()?;
+        let mut this = Self { launched: Instant::now(), dir, ports, groups: Vec::new() };
+        let mut commands = Vec::new();
+        for node in 0..nodes {
+            commands.extend(programs.server(arm, &this.ports, node, &this.dir.join(node.to_string()))?);
         }
-        let ready = running.wait().await;
-        ready.with_context(|| format!("{} failed to start: {}", server.name(), running.output_tail()))?;
-        Ok(running)
-    }
-
-    pub(crate) fn server(&self) -> Server {
-        self.server
-    }
-
-    pub(crate) async fn count_syncs(&self) -> anyhow::Result<SyncCounter> {
-        let process = self.groups.last().context("server process is missing")?;
-        SyncCounter::start(process.0.id(), self.layout.dir.join("syncs")).await
-    }
-
-    fn output(&self) -> PathBuf {
-        self.layout.dir.join("output")
-    }
-
-    async fn wait(&mut self) -> anyhow::Result<()> {
-        let begin = Instant::now();
-        loop {
-            let error = match Socket::open(self.address(), self.session(Role::Create, 0)).await {
-                Ok(_) => return Ok(()),
-                Err(error) => error,
-            };
-            let exited = self.groups.last_mut().and_then(|group| group.0.try_wait().transpose());
-            if let Some(status) = exited {
-                bail!("the server exited with {}", status?);
-            }
-            if begin.elapsed() > START_TIMEOUT {
-                return Err(error);
-            }
-            tokio::time::sleep(RETRY).await;
+        let log = this.dir.join("output");
+        let output = File::create(&log)?;
+        this.launched = Instant::now();
+        for mut command in commands {
+            command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
+            this.groups.push(ProcessGroup::spawn(&mut command)?);
         }
+        for (ports, group) in this.ports.iter().zip(&mut this.groups) {
+            while TcpStream::connect((Ipv4Addr::LOCALHOST, ports[0])).is_err() {
+                if group.0.try_wait()?.is_some() || this.launched.elapsed() > START_TIMEOUT {
+                    crate::progress(&std::fs::read_to_string(log)?);
+                    bail!("the server did not start");
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+        Ok(this)
     }
 
-    fn output_tail(&self) -> String {
-        let text = std::fs::read(self.output()).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text[text.len().saturating_sub(OUTPUT_TAIL_BYTES)..]);
-        text.split_whitespace().collect::<Vec<_>>().join(" ")
+    pub(crate) fn addresses(&self) -> String {
+        self.ports.iter().map(|ports| format!("127.0.0.1:{}", ports[0])).collect::<Vec<_>>().join(",")
+    }
+
+    pub(crate) fn processes(&self) -> impl Iterator<Item = Process> {
+        self.groups.iter().map(ProcessGroup::process)
+    }
+
+    /// Whether Kafka, which deletes in the background, still has a directory for a topic with this prefix.
+    pub(crate) fn holds(&self, prefix: &str) -> bool {
+        let dirs = (0..self.ports.len()).flat_map(|node| self.dir.join(format!("{node}/data")).read_dir());
+        dirs.flatten().flatten().any(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
+    }
+
+    pub(crate) fn kill(&self, node: usize) {
+        self.groups[node].kill();
+    }
+
+    pub(crate) async fn count_syncs(&self) -> Result<SyncCounter> {
+        let ids: Vec<String> = self.processes().map(|process| process.0.to_string()).collect();
+        SyncCounter::start(&ids.join(","), self.dir.join("syncs")).await
     }
 }
 
-impl Target for RunningServer {
-    fn address(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.layout.ports[0]).into()
-    }
-
-    fn session(&self, role: Role, number: u64) -> Box<dyn Session> {
-        self.server.session(role, number)
-    }
-}
-
-impl Drop for RunningServer {
+impl Drop for Deployment {
     fn drop(&mut self) {
-        while let Some(group) = self.groups.pop() {
-            drop(group);
-        }
-        removal::remove(&self.layout.dir);
+        self.groups.clear();
+        removal::remove(&self.dir);
+    }
+}
+
+/// The processor time of a JVM's compiler threads, or 0 for any other process.
+pub(crate) fn jit_seconds(process: Process) -> f64 {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", process.0)).into_iter().flatten().flatten();
+    let ticks = threads.filter_map(|thread| {
+        let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
+        let fields = stat.split_once("CompilerThre) ")?.1.split(' ');
+        Some(fields.skip(11).take(2).flat_map(str::parse::<u64>).sum::<u64>())
+    });
+    ticks.sum::<u64>() as f64 / 100.0
+}
+
+/// A free port below the ephemeral range, where no outgoing connection takes it while a JVM starts.
+fn port() -> Result<u16> {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    let mut candidates = (0..1000).map(|_| 11_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 4096);
+    candidates.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()).context("no port is free")
+}
+
+/// A process and its children, killed on drop.
+pub(crate) struct ProcessGroup(pub(crate) Child);
+
+impl ProcessGroup {
+    pub(crate) fn spawn(command: &mut Command) -> Result<Self> {
+        Ok(Self(command.process_group(0).spawn().context("not installed")?))
+    }
+
+    pub(crate) fn process(&self) -> Process {
+        Process(self.0.id())
+    }
+
+    fn kill(&self) {
+        // It may have exited already.
+        let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        self.kill();
+        drop(self.0.wait());
     }
 }

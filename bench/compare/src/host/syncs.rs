@@ -10,8 +10,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::servers::find;
-
 /// Calls that make something durable.
 const CALLS: [&str; 6] = ["fsync", "fdatasync", "sync_file_range", "syncfs", "sync", "msync"];
 /// The `perf` reporting interval. The first report shows that counting has started.
@@ -28,17 +26,18 @@ pub(crate) struct SyncCounter {
 }
 
 impl SyncCounter {
-    /// Attaches to all threads of `process` and waits until counting starts. The `output` file is removed on
-    /// drop.
-    pub(super) async fn start(process: u32, output: PathBuf) -> anyhow::Result<Self> {
+    /// Attaches to all threads of the comma-separated `processes` and waits until counting starts. The
+    /// `output` file is removed on drop.
+    pub(super) async fn start(processes: &str, output: PathBuf) -> anyhow::Result<Self> {
         let events = CALLS.map(|call| format!("syscalls:sys_enter_{call}")).join(",");
-        let child = Command::new(find("perf").context("perf is not installed")?)
-            .args(["stat", "-x,", "-I", INTERVAL_MS, "-e", &events, "-p", &process.to_string(), "-o"])
+        let child = Command::new("perf")
+            .args(["stat", "-x,", "-I", INTERVAL_MS, "-e", &events, "-p", processes, "-o"])
             .arg(&output)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            .spawn()?;
+            .spawn()
+            .context("cannot run perf")?;
         let mut counter = Self { child, output };
         let begin = Instant::now();
         while counter.count()?.is_none() {

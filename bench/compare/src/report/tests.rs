@@ -1,133 +1,57 @@
+use load::baseline::Measurement;
+use load::{Machine, Summary};
+
 use super::*;
-use crate::logs::CreateFailure;
-use crate::plan::{Measurement, SyncCount};
-use crate::raw::DiskBaseline;
+use crate::results::Entry;
 
-fn metrics(records_per_s: f64) -> Metrics {
-    let latency = Latency { p50_ms: 1e3 / records_per_s, p99_ms: 1e4 / records_per_s, max_ms: 1.0 };
-    Metrics { records_per_s, mb_per_s: records_per_s / 1e3, latency: Some(latency) }
-}
-
-fn machine() -> Machine {
-    Machine {
-        cores: 2,
-        processor: "Abacus".to_owned(),
-        kernel: "6.1".to_owned(),
-        memory_bytes: 4 << 30,
-        file_system: "ext4 (rw)".to_owned(),
-        load: "0.10".to_owned(),
-    }
-}
-
-/// Renders three rounds, including a failed server and one that is not installed.
-fn document() -> String {
-    let mut measurements = Vec::new();
-    for (round, malachi, other) in [(0, 10_000.0, 5_000.0), (1, 12_000.0, 18_000.0), (2, 8_000.0, 2_000.0)] {
-        let rates = [(Server::Malachi, malachi), (Server::RedisAlways, other), (Server::Echo, 50_000.0)];
-        for (server, rate) in rates {
-            measurements.push(Measurement {
-                round,
-                workload: Workload::Many,
-                server,
-                metrics: Ok(metrics(rate)),
-            });
-        }
-        let outcome = if round == 1 {
-            Err("reading back: verification failed: 1 missing".to_owned())
-        } else {
-            Ok(metrics(1.0))
-        };
-        measurements.push(Measurement {
-            round,
-            workload: Workload::Many,
-            server: Server::RabbitQuorum,
-            metrics: outcome,
-        });
-        measurements.push(Measurement {
-            round,
-            workload: Workload::Tail,
-            server: Server::Malachi,
-            metrics: Ok(metrics(1e4)),
-        });
-        let read = Metrics { latency: None, ..metrics(1_234_567.0) };
-        measurements.push(Measurement {
-            round,
-            workload: Workload::CatchUp,
-            server: Server::Malachi,
-            metrics: Ok(read),
-        });
-    }
-    // The report must not depend on measurement order.
-    measurements.reverse();
-    let raw =
-        [0.1, 0.3, 0.2].map(|sync_ms| DiskBaseline { sync_ms, sync_p99_ms: 1.0, mb_per_s: 900.0 }).to_vec();
-    let sync_counts =
-        vec![SyncCount { workload: Workload::Many, server: Server::RedisAlways, per_record: Ok(0.25) }];
-    let creation_failures =
-        [((Workload::Spread, Server::RabbitStream), (0, CreateFailure::Slow { created: 80 }))].into();
-    let results = Results { raw, measurements, sync_counts, creation_failures };
-    let version = |server| (server, if server == Server::Nats { String::new() } else { "1.2".to_owned() });
-    let servers: Vec<_> = Server::ALL.into_iter().map(version).collect();
-    let report = Report {
-        machine: &machine(),
-        results: &results,
-        rounds: 3,
-        seconds: [2.0, 0.5],
-        seed: 7,
-        workloads: &[Workload::Many, Workload::Spread, Workload::Tail, Workload::CatchUp],
-        servers: &servers,
-        minutes: 1.0,
+/// The page for small records on three nodes. A rate of 0 stands for a failed round.
+fn page(rates: &[(Arm, usize, f64)]) -> String {
+    let entry = |&(arm, round, rate): &(Arm, usize, f64)| {
+        let figures = [(Metric::RecordsPerSecond, rate), (Metric::P99Ms, 1000.0 / rate)].into();
+        let figures = if rate > 0.0 { Ok(figures) } else { Err("1 missing".to_owned()) };
+        Entry { cell: Cell::Small, nodes: 3, arm, round, figures }
     };
-    report.markdown()
+    let dir = tempfile::tempdir().unwrap();
+    let results = Results {
+        machine: Machine::detect(dir.path()),
+        disk: [Measurement { per_second: 1.0, latency: Summary::default() }; 2],
+        versions: [].into(),
+        seconds: 1.0,
+        jvm_warm_up_seconds: 1.0,
+        entries: rates.iter().map(entry).collect(),
+    };
+    write(&results, dir.path()).unwrap();
+    fs::read_to_string(dir.path().join("performance/comparison.md")).unwrap()
+}
+
+#[track_caller]
+fn assert_has(page: &str, expected: &str) {
+    assert!(page.contains(expected), "{expected}\nis not in\n{page}");
 }
 
 #[test]
-fn reports_medians_and_per_round_ratios() {
-    let text = document();
-    for expected in [
-        "| 1,024 B written and synced, p50 | 0.20 ms | 0.10 to 0.30 |",
-        "## P2: 64 connections",
-        "| malachi | 10,000 | 8,000 to 12,000 | 10.0 | 0.10, 1.00, 1.00 | 1 |  |",
-        "| redis always | 5,000 | 2,000 to 18,000 | 5.00 | 0.20, 2.00, 1.00 | 0.50 (0.25 to 1.50) | 0.25 |",
-        "| malachi (durable) | 10,000 |",
-        "| malachi | 10,000 | 10,000 to 10,000 | 10.0 | 0.10, 1.00, 1.00 |\n",
-        "| echo | 50,000 | 50,000 to 50,000 |",
-        "| malachi | 1,234,567 | 1,234,567 to 1,234,567 | 1,235 | 1 |",
-    ] {
-        assert!(text.contains(expected), "{expected}\nis not in\n{text}");
-    }
-    assert!(!text.contains("mean little"), "three rounds are enough");
-    assert_eq!(text.matches("Durable:").count(), 4, "one in each load");
+fn targets_and_losses_follow_the_direction_of_each_metric() {
+    let page = page(&[(Arm::Malachi, 0, 400.0), (Arm::KafkaFsync, 0, 200.0), (Arm::Kafka, 0, 500.0)]);
+    assert_has(&page, "| Kafka, fsync | Small records | records/s | ≥ 2 | met: 2.00");
+    assert_has(&page, "| Kafka, fsync | Small records | p99, ms | ≤ 1 | met: 0.50");
+    assert_has(&page, "| Kafka, no fsync | Small records | records/s | ≥ 1 | **missed**: 0.80");
+    assert_has(&page, "| NATS, fsync | Small records | records/s | ≥ 2 | not run |");
+    assert_has(&page, "| Small records | 3 | records/s |  | Kafka 0.80 |");
+    assert_has(&page, "| Small records | 3 | p99, ms |  | Kafka 1.25 |");
+    assert_has(&page, "mean little");
 }
 
 #[test]
-fn missing_results_show_a_reason() {
-    let text = document();
-    assert!(
-        text.contains(
-            "| rabbitmq quorum | invalid in round 2: reading back: verification failed: 1 missing | | | \
-             | | |"
-        ),
-        "{text}"
-    );
-    assert!(text.contains("| nats jetstream | not installed | | | | | |"), "{text}");
-    assert!(text.contains("| nats jetstream | not installed | before fsync |"), "{text}");
-    assert!(text.contains("| rabbitmq stream | created only 80 of the logs in 10 s (round 1, not"), "{text}");
-    assert!(text.contains("| malachi again | not run | | | | | |"), "{text}");
+fn ratios_pair_equal_rounds() {
+    let page = page(&[(Arm::Malachi, 0, 100.0), (Arm::Malachi, 1, 600.0), (Arm::Kafka, 1, 200.0)]);
+    assert_has(&page, "met: 3.00 (3.00 to 3.00)");
 }
 
 #[test]
-fn table_rows_have_equal_column_counts() {
-    let text = document();
-    for table in text.split("\n\n").filter(|block| block.starts_with('|')) {
-        let cells: Vec<usize> = table.lines().map(|line| line.matches('|').count()).collect();
-        assert!(cells.windows(2).all(|pair| pair[0] == pair[1]), "{table}");
-    }
-    assert!(text.split("\n\n").filter(|block| block.starts_with('|')).count() >= 6, "{text}");
-}
-
-#[test]
-fn numbers_keep_their_digits() {
-    let numbers = [0.0, 0.000_012, 0.012, 0.5, 12.34, 123.4, 1234.5, 1_234_567.0].map(number);
-    assert_eq!(numbers, ["0", "0.000012", "0.0120", "0.50", "12.3", "123", "1,234", "1,234,567"]);
+fn a_failed_round_meets_no_target_and_counts_as_a_loss() {
+    let page = page(&[(Arm::Malachi, 0, 900.0), (Arm::Malachi, 1, 0.0), (Arm::Kafka, 0, 100.0)]);
+    assert_has(&page, "| records/s | ≥ 1 | Malachi failed |");
+    assert_has(&page, "| records/s |  | Kafka (Malachi failed) |");
+    assert_has(&page, "| Malachi | failed | failed |");
+    assert_has(&page, "Malachi: round 2 failed with `1 missing`");
 }

@@ -16,10 +16,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use client::{Client, Error, Fetch, Record};
+use client::{Client, Error, Fetch};
 
 use crate::broker::Broker;
 use crate::probe::{Probe, print_line};
+use crate::scale::{create_wide_topic, produce_keys, record};
+use crate::setting;
 
 /// Number of appends to time.
 const APPENDS: u32 = 2_000;
@@ -31,35 +33,16 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long a long poll waits.
 const POLL_MS: u32 = 30_000;
-/// The unit of CPU time in `/proc` (`USER_HZ`).
-const TICKS_PER_SECOND: f64 = 100.0;
-
-fn env_number(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-}
-
-fn record(key: u64) -> Record {
-    let key = Some(Bytes::from(key.to_string()));
-    Record { key, value: Bytes::from_static(b"for a group"), timestamp: 0, headers: Vec::new() }
-}
-
-/// CPU time that the broker has used so far.
-fn cpu_seconds(broker: &Broker) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", broker.pid())).unwrap_or_default();
-    let fields = stat.rsplit_once(')').map(|(_, fields)| fields).unwrap_or_default();
-    let ticks = fields.split_whitespace().skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok());
-    ticks.sum::<f64>() / TICKS_PER_SECOND
-}
 
 /// Appends one record at a time and prints the cost per append.
 async fn append(broker: &Broker, client: &Client, topic: &str, label: &str, count: u32) -> Result<(), Error> {
-    let (before, started) = (cpu_seconds(broker), Instant::now());
+    let (before, started) = (broker.process().cpu_seconds(), Instant::now());
     for key in 0..count {
-        client.produce(topic, &[record(key.into())]).await?;
+        client.produce(topic, &[record(key.into(), 0)]).await?;
     }
     let per_append = |seconds: f64| seconds * 1e6 / f64::from(count);
     let (cpu, elapsed) =
-        (per_append(cpu_seconds(broker) - before), per_append(started.elapsed().as_secs_f64()));
+        (per_append(broker.process().cpu_seconds() - before), per_append(started.elapsed().as_secs_f64()));
     print_line(&format!("  {label:<48} {cpu:>9.0} us CPU, {elapsed:>9.0} us per append"));
     Ok(())
 }
@@ -113,9 +96,9 @@ async fn run_scale(program: &str, divisor: u64) -> Result<(), Error> {
     let target = 1000 / divisor.max(1);
     let mut broker = Broker::new(program);
     let client = broker.start().await;
-    let mut probe = Probe::new(broker.pid());
+    let mut probe = Probe::new(broker.process());
     client.create_topic("t", 16).await?;
-    client.produce("t", &[record(0)]).await?;
+    client.produce("t", &[record(0, 0)]).await?;
     probe.report("a topic with a record");
     append(&broker, &client, "t", "without groups", APPENDS).await?;
     probe.report(&format!("{APPENDS} more records"));
@@ -145,34 +128,26 @@ async fn run_scale(program: &str, divisor: u64) -> Result<(), Error> {
     let elapsed = started.elapsed();
     tokio::time::sleep(SETTLE_TIME).await;
     probe.report(&format!("one member per group polling after {:.1} s", elapsed.as_secs_f64()));
-    let (before, started) = (cpu_seconds(&broker), Instant::now());
+    let (before, started) = (broker.process().cpu_seconds(), Instant::now());
     for round in 1..=u64::from(FAN_OUT_APPENDS) {
-        client.produce("t", &[record(round)]).await?;
+        client.produce("t", &[record(round, 0)]).await?;
         wait_for_count(&counters.committed, round * target).await;
     }
     let per_append = |seconds: f64| seconds * 1e3 / f64::from(FAN_OUT_APPENDS);
     print_line(&format!(
         "  {:<48} {:>9.1} ms CPU, {:>9.1} ms until all groups have committed",
         "one append delivered to every group",
-        per_append(cpu_seconds(&broker) - before),
+        per_append(broker.process().cpu_seconds() - before),
         per_append(started.elapsed().as_secs_f64())
     ));
     waiting.shutdown().await;
     probe.report("members disconnected");
 
-    client.create_topic("wide", 16).await?;
-    let mut active = std::collections::VecDeque::from([0]);
-    while (active.len() as u64) < target {
-        let Some(range) = active.pop_front() else { break };
-        let (left, right) = client.split_range("wide", range).await?;
-        active.extend([left, right]);
-    }
-    for chunk in (0..4000).map(record).collect::<Vec<_>>().chunks(1000) {
-        client.produce("wide", chunk).await?;
-    }
+    create_wide_topic(&client, target as usize).await?;
+    produce_keys(&client, 4000, 0).await?;
     let end = client.seek_time("wide", u64::MAX).await?;
     client.commit("wide", b"team", end).await?;
-    probe.report(&format!("a topic of {} ranges", active.len()));
+    probe.report(&format!("a topic of {target} ranges"));
     append(&broker, &client, "wide", "without members", APPENDS).await?;
     let end = client.seek_time("wide", u64::MAX).await?;
     client.commit("wide", b"team", end).await?;
@@ -205,9 +180,9 @@ async fn run_scale(program: &str, divisor: u64) -> Result<(), Error> {
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    let seconds = env_number("GROUPS_SECONDS", 600);
+    let seconds = setting("GROUPS_SECONDS", 600);
     if seconds > 0 {
         restarts::run(program, Duration::from_secs(seconds)).await?;
     }
-    run_scale(program, env_number("GROUPS_SCALE", 1)).await
+    run_scale(program, setting("GROUPS_SCALE", 1)).await
 }

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use client::{Client, Error, Record};
+use load::Summary;
 use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, NODES};
 use crate::probe::print_line;
 
 const MEMBERS: usize = 8;
-const RANGES: usize = 32;
+const RANGES: u32 = 32;
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a restarted member stays down.
 const DOWNTIME: Duration = Duration::from_millis(200);
@@ -90,16 +91,11 @@ async fn run_member(address: String, number: usize, deliveries: Shared, leave: A
 }
 
 pub(crate) async fn run(program: &str, duration: Duration) -> Result<(), Error> {
-    let mut cluster = Cluster::new(program, "1");
+    let mut cluster = Cluster::new(program, 1);
     cluster.start().await;
     let client = cluster.client(0).await?;
     client.create_topic("jobs", 16).await?;
-    let mut active = std::collections::VecDeque::from([0]);
-    while active.len() < RANGES {
-        let Some(range) = active.pop_front() else { break };
-        let (left, right) = client.split_range("jobs", range).await?;
-        active.extend([left, right]);
-    }
+    client.split_topic("jobs", RANGES).await?;
     let started = Instant::now();
     let stats = MemberStats { records: 0, last: started, longest_gap: Duration::ZERO };
     let deliveries = Deliveries {
@@ -112,7 +108,7 @@ pub(crate) async fn run(program: &str, duration: Duration) -> Result<(), Error> 
     let deliveries: Shared = Arc::new(Mutex::new(deliveries));
     let start = |number: usize| -> (JoinHandle<()>, Arc<AtomicBool>) {
         let leave = Arc::new(AtomicBool::new(false));
-        let address = format!("127.0.0.1:{}", cluster.client_port(number % NODES));
+        let address = format!("127.0.0.1:{}", cluster.nodes[number % NODES].port());
         (tokio::spawn(run_member(address, number, Arc::clone(&deliveries), Arc::clone(&leave))), leave)
     };
     let mut members: Vec<_> = (0..MEMBERS).map(start).collect();
@@ -159,7 +155,7 @@ pub(crate) async fn run(program: &str, duration: Duration) -> Result<(), Error> 
         assert!(ended.elapsed() < DRAIN_TIMEOUT, "not every record was delivered");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    print_report(&mut lock(&deliveries), restarts);
+    print_report(&lock(&deliveries), restarts);
     for (task, leave) in members {
         leave.store(true, Ordering::Relaxed);
         drop(task.await);
@@ -167,27 +163,16 @@ pub(crate) async fn run(program: &str, duration: Duration) -> Result<(), Error> 
     Ok(())
 }
 
-fn print_report(deliveries: &mut Deliveries, restarts: usize) {
-    let mut latencies: Vec<Duration> =
+fn print_report(deliveries: &Deliveries, restarts: usize) {
+    let latencies: Summary =
         deliveries.latencies.iter().skip(deliveries.warmup_records).flatten().copied().collect();
-    latencies.sort_unstable();
-    let quantile = |fraction: f64| {
-        let index = ((latencies.len().max(1) - 1) as f64 * fraction) as usize;
-        latencies.get(index).map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
-    };
     print_line(&format!(
         "{restarts} restarts in {:.0} s, {} records, all delivered, {} redelivered",
         deliveries.started.elapsed().as_secs_f64(),
-        latencies.len(),
+        latencies.count,
         deliveries.duplicates
     ));
-    print_line(&format!(
-        "  end-to-end latency:  p50 {:.1} ms  p99 {:.1} ms  p99.9 {:.1} ms  max {:.1} ms",
-        quantile(0.5),
-        quantile(0.99),
-        quantile(0.999),
-        quantile(1.0)
-    ));
+    print_line(&format!("  end-to-end latency:  {latencies}"));
     let longest_gap = deliveries.members.iter().map(|stats| stats.longest_gap).max().unwrap_or_default();
     let min = deliveries.members.iter().map(|stats| stats.records).min().unwrap_or_default();
     let max = deliveries.members.iter().map(|stats| stats.records).max().unwrap_or_default();

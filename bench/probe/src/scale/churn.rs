@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use client::{Client, Error, Record};
+use load::Summary;
 use tokio::sync::mpsc;
 use types::Keyspace;
 use types::keyspace::KeyHash;
@@ -21,8 +22,6 @@ use crate::broker::Broker;
 const TOPIC: &str = "churn";
 /// Number of keys per half. Every request has one record for each.
 const KEYS: usize = 10;
-/// Upper bounds of the histogram buckets, in milliseconds.
-const BUCKETS: [u64; 8] = [1, 2, 4, 8, 16, 32, 64, 128];
 
 /// Start and end time of one request.
 type RequestSpan = (Instant, Instant);
@@ -136,37 +135,11 @@ pub(crate) async fn run(broker: &Broker, times: usize) -> Result<Vec<String>, Er
     let expected: u64 = written_each.iter().map(|count| count * KEYS as u64).sum();
     assert_eq!(read.len(), 2 * KEYS, "some keys were not delivered");
     assert_eq!(read.into_values().sum::<u64>(), expected, "some records were not delivered");
-    let mut others = Vec::new();
-    while let Ok((start, end)) = right.try_recv() {
-        others.push(end - start);
-    }
+    let others: Summary =
+        std::iter::from_fn(|| right.try_recv().ok()).map(|(start, end)| end - start).collect();
     Ok(vec![
-        summarize("pause per split or merge", pauses),
-        summarize("requests to the other range", others),
+        format!("pause per split or merge: {}", Summary::from_iter(pauses)),
+        format!("{} requests to the other range: {others}", others.count),
         format!("{expected} records, in order per key"),
     ])
-}
-
-fn summarize(label: &str, mut latencies: Vec<Duration>) -> String {
-    latencies.sort_unstable();
-    let last = latencies.len().saturating_sub(1);
-    let quantile = |fraction: f64| {
-        let latency = latencies.get((last as f64 * fraction) as usize).copied().unwrap_or_default();
-        format!("{:.1}", latency.as_secs_f64() * 1000.0)
-    };
-    let mut line = format!(
-        "{label}: p50 {} p99 {} max {} ms, of {};",
-        quantile(0.5),
-        quantile(0.99),
-        quantile(1.0),
-        latencies.len()
-    );
-    let mut before = 0;
-    for bucket in BUCKETS {
-        let below = latencies.partition_point(|latency| *latency <= Duration::from_millis(bucket));
-        line.push_str(&format!(" ≤{bucket}: {}", below - before));
-        before = below;
-    }
-    line.push_str(&format!(" more: {}", latencies.len() - before));
-    line
 }

@@ -29,13 +29,7 @@ pub(crate) fn record(key: u64, value: u64) -> Record {
 
 pub(crate) async fn create_wide_topic(client: &Client, ranges: usize) -> Result<(), Error> {
     client.create_topic("wide", 16).await?;
-    let mut active = std::collections::VecDeque::from([0]);
-    while active.len() < ranges {
-        let Some(range) = active.pop_front() else { break };
-        let (left, right) = client.split_range("wide", range).await?;
-        active.extend([left, right]);
-    }
-    Ok(())
+    client.split_topic("wide", ranges as u32).await.map(drop)
 }
 
 /// Produces one record for each of `keys` keys.
@@ -113,10 +107,10 @@ async fn measure_idle_consumers(broker: &Broker, probe: &mut Probe, waiting: usi
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    let divisor: usize = std::env::var("SCALE").ok().and_then(|scale| scale.parse().ok()).unwrap_or(1);
+    let divisor = crate::setting("SCALE", 1) as usize;
     let mut broker = Broker::new(program);
     let client = broker.start().await;
-    let mut probe = Probe::new(broker.pid());
+    let mut probe = Probe::new(broker.process());
     probe.report("started");
 
     let summary = churn::run(&broker, 1000 / divisor).await?;
@@ -148,9 +142,9 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     measure_idle_consumers(&broker, &mut probe, 1000 / divisor).await?;
 
     broker.kill();
-    let mut probe = Probe::new("");
-    let client = broker.start().await;
-    probe.set_pid(broker.pid());
+    broker.spawn();
+    let mut probe = Probe::new(broker.process());
+    let client = crate::retry("a login", async || broker.client().await).await;
     probe.report("killed and restarted");
     let (count, pages) = read_all(&client, "wide").await?;
     assert_eq!(count, 2 * keys);

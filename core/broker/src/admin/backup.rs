@@ -28,11 +28,7 @@ const RESTORE_VERSION: Version = Version(2);
 /// Serves an authorized request from the local metadata.
 pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outcome {
     match request {
-        Request::Topics if !ctx.meta.covers_ring() => Err(Reason::Migrating),
-        Request::Topics => {
-            let names = ctx.meta.all_topics().map(|(_, _, topic)| text(topic.name.as_str()));
-            reply(Response::Topics(names.collect()))
-        }
+        Request::Topics => unreachable!("a census lists the topics"),
         Request::PasswordHashes => {
             let users = ctx.meta.cluster().users();
             let hashes = users.map(|(name, user)| (text(name.as_str()), text(&user.hash.shared())));
@@ -98,13 +94,16 @@ pub(super) fn on_read(
 }
 
 /// Keeps a restore away from the replicas of other topics, and from a cluster that could not complete it.
-fn check_restorable(ctx: &Context, topic: TopicId) -> Result<(), Reason> {
+fn check_restorable(ctx: &mut Context, topic: TopicId) -> Result<(), Reason> {
+    ctx.meta.want_topic(topic);
     let meta = &ctx.meta;
     let is_used = meta.owner_of(topic).is_some()
         || meta.state_for(topic).topic(topic).is_some()
         || meta.has_tombstone(topic);
     if is_used || topic == TopicId(0) {
         Err(Reason::AlreadyExists)
+    } else if !meta.is_topic_loaded(topic) {
+        Err(Reason::Unavailable)
     } else if meta.cluster().version() < RESTORE_VERSION {
         Err(Reason::UpgradePending)
     } else if ctx.rt.config.orphans == OrphanPolicy::Delete {
@@ -168,7 +167,7 @@ fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outc
         return Err(Reason::MalformedRequest);
     }
     check_restorable(ctx, topic)?;
-    if ctx.meta.topic_count() >= ctx.rt.config.budget.topics {
+    if ctx.meta.cluster_topic_count() >= ctx.rt.config.budget.topics {
         return Err(Reason::TooManyTopics);
     }
     // A vnode follows the cluster's version after a short delay.

@@ -1,12 +1,11 @@
 //! Reports the cluster's nodes, and drains, undrains and removes them.
 //!
 //! The final checks before a removal run here. The cluster state machine knows only placements, while a node
-//! can also see actual Raft memberships and segment replicas.
+//! can also see actual Raft memberships, and count segment replicas with a census.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::cluster::{self, ChangeNode, Command, Intent, RingChange, Topology};
-use metadata::vnode::Vnode;
 use types::{Codec, NodeId, Ring, VnodeId};
 use wire::request::NodeChange;
 use wire::response::{
@@ -14,6 +13,7 @@ use wire::response::{
 };
 use wire::{Payload, Reason};
 
+use super::census::Tally;
 use super::{Outcome, count, page, propose_cluster, ready, refusal, text};
 use crate::api::event::RequestId;
 use crate::context::Context;
@@ -78,18 +78,28 @@ pub(super) fn change_node(
     id: RequestId,
     node: NodeId,
     change: NodeChange,
-    retried: bool,
+    dry_run: bool,
+    tally: &Tally,
 ) -> Outcome {
-    let usage = node_usage(ctx, node);
-    let command = checked_command(ctx, node, change, &usage)?;
-    let pending = PendingNodeChange { node, change, usage, retried };
-    propose_cluster(ctx, id, &command, ClusterChange::Node(Box::new(pending)))
+    let usage = node_usage(ctx, node, tally);
+    // A vnode that did not answer may have segments on the node.
+    let failure = tally.failure.filter(|_| change == NodeChange::Remove);
+    let command = checked_command(ctx, node, change, &usage).and_then(|it| failure.map_or(Ok(it), Err));
+    if dry_run {
+        return ready(Payload::NodeChanged(NodeChanged { refusal: refusal(command.err(), true)?, ..usage }));
+    }
+    let pending = PendingNodeChange { node, change, usage, retried: false };
+    propose_cluster(ctx, id, &command?, ClusterChange::Node(Box::new(pending)))
 }
 
-pub(super) fn preview_node_change(ctx: &Context, node: NodeId, change: NodeChange) -> Outcome {
-    let usage = node_usage(ctx, node);
-    let refusal = refusal(checked_command(ctx, node, change, &usage).err(), true)?;
-    ready(Payload::NodeChanged(NodeChanged { refusal, ..usage }))
+pub(super) fn retry_node_change(
+    ctx: &mut Context,
+    id: RequestId,
+    mut pending: Box<PendingNodeChange>,
+) -> Outcome {
+    let command = checked_command(ctx, pending.node, pending.change, &pending.usage)?;
+    pending.retried = true;
+    propose_cluster(ctx, id, &command, ClusterChange::Node(pending))
 }
 
 /// Rejects changes that the state machine would refuse, and the unforced removal of a node that hosts data.
@@ -111,45 +121,30 @@ fn checked_command(
     let is_empty = usage.vnode_count == 0 && !usage.in_cluster_group && usage.segments == 0;
     match change {
         NodeChange::Remove if !is_empty => Err(Reason::NodeNotDrained),
-        // An unloaded vnode may have segments on the node.
-        NodeChange::Remove if !ctx.meta.is_fully_loaded() => Err(Reason::Unavailable),
         _ => Ok(command),
     }
 }
 
-/// What `node` hosts according to the local metadata. Linear in the total number of segments.
-pub(super) fn node_usage(ctx: &Context, node: NodeId) -> NodeChanged {
+/// What `node` hosts. A vnode that did not answer counts with its last known replicas.
+pub(super) fn node_usage(ctx: &Context, node: NodeId, tally: &Tally) -> NodeChanged {
     let meta = &ctx.meta;
     let vnodes = vnode_memberships(ctx).remove(&node).unwrap_or_default();
     let is_member = |group: &raft::Group| group.members().iter().any(|(member, _)| member.node == node);
-    let replica_sets = meta.vnodes().flat_map(Vnode::replica_sets);
-    let segment_count = replica_sets.filter(|(_, replicas)| replicas.contains(&node)).count();
+    let (unconfirmed, _) =
+        meta.node_totals(|vnode| tally.missing.contains(&vnode)).remove(&node).unwrap_or_default();
+    let found = tally.found.usage;
     NodeChanged {
         refusal: None,
         vnode_count: count(vnodes.len()),
         vnodes: vnodes.into_iter().take(page::items_max(ctx, 8)).collect(),
         in_cluster_group: meta.group(CLUSTER).is_some_and(is_member),
-        segments: segment_count as u64,
+        segments: found.replicas.saturating_add(found.prepared).saturating_add(unconfirmed),
     }
-}
-
-/// Counts the segments on `node` whose other reachable replicas are too few to be sure to have every
-/// acknowledged record. Linear in the total number of segments.
-pub(crate) fn segments_at_risk(ctx: &Context, node: NodeId) -> usize {
-    let remains = |other: &&NodeId| {
-        **other != node && ctx.rt.liveness.is_up(**other) && !ctx.meta.cluster().is_node_removed(**other)
-    };
-    let segments = ctx.meta.vnodes().flat_map(Vnode::segments);
-    let at_risk = segments.filter(|(_, segment)| {
-        let needed = if segment.is_active() { types::quorum::seal_count(segment.replicas.len()) } else { 1 };
-        segment.replicas.contains(&node) && segment.replicas.iter().filter(remains).count() < needed
-    });
-    at_risk.count()
 }
 
 /// The vnodes of each node: the union of its placements and of the memberships known to local Raft
 /// replicas.
-fn vnode_memberships(ctx: &Context) -> BTreeMap<NodeId, BTreeSet<VnodeId>> {
+pub(super) fn vnode_memberships(ctx: &Context) -> BTreeMap<NodeId, BTreeSet<VnodeId>> {
     let meta = &ctx.meta;
     let mut memberships: BTreeMap<NodeId, BTreeSet<VnodeId>> = BTreeMap::new();
     let Some(topology) = meta.cluster().topology() else { return memberships };

@@ -2,14 +2,12 @@
 //!
 //! Results include only what the session may access, and are paginated to bound the response size.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use metadata::vnode::{self, Sealed, SegmentState, Topic, Vnode};
 use types::{GroupName, Offset, RangeId, RangeSeq, TopicId, TopicName};
-use wire::response::{
-    GroupNames, RangeInfo, RangeState, TopicInfo, TopicState, TopicSummaries, TopicSummary,
-};
+use wire::response::{GroupNames, RangeInfo, RangeState, TopicInfo, TopicState, TopicSummary};
 use wire::{Payload, Reason, Str};
 
 use super::{Deps, Outcome, count, group_key, page, ready, resolve_topic, text};
@@ -29,14 +27,15 @@ pub struct RangeOutline {
 }
 
 /// All ranges of a topic, in order, or `None` if there is no such topic. The caller checks access.
-/// Fails with `Unavailable` if this node has not loaded the topic's vnode.
+/// Fails with `Unavailable` if this node has not loaded the topic.
 pub(crate) fn topic_outline(
-    ctx: &Context,
+    ctx: &mut Context,
     writer: &Writer,
     reader: &Reader,
     name: &str,
 ) -> Result<Option<Vec<RangeOutline>>, Reason> {
     let Ok(name) = TopicName::new(name.as_bytes()) else { return Ok(None) };
+    ctx.meta.want_name(&name);
     if !ctx.rt.is_serving() || !ctx.meta.is_name_loaded(&name) {
         return Err(Reason::Unavailable);
     }
@@ -52,38 +51,13 @@ pub(crate) fn topic_outline(
     Ok(Some(ranges.collect()))
 }
 
-pub(super) fn list_topics(ctx: &Context, session: &Session, prefix: &Str, after: &Str, max: u32) -> Outcome {
-    let first = page::start(prefix).max(page::start(after));
-    let [prefix, after] = [prefix, after].map(|name| name.as_deref().unwrap_or_default());
-    // The lowest names so far. One extra entry shows whether another page follows.
-    let mut lowest = BTreeMap::new();
-    for vnode_topics in ctx.meta.topics_from(first) {
-        for (vnode, id, topic) in vnode_topics {
-            let name = topic.name.as_str().as_bytes();
-            if !name.starts_with(prefix) {
-                break;
-            }
-            if name > after && auth::can_access_topic(ctx, session, name) {
-                lowest.insert((name, id), (vnode, id, topic));
-            }
-            if lowest.len() > page::size(max) + 1
-                && lowest.pop_last().is_some_and(|(last, _)| last == (name, id))
-            {
-                break;
-            }
-        }
-    }
-    let (topics, more) =
-        page::take(lowest.into_values().map(|(vnode, id, topic)| summary(vnode, id, topic)), max);
-    ready(Payload::Topics(TopicSummaries { topics, more }))
-}
-
+/// `groups` is the count of a member of the vnode, if this node is none.
 pub(super) fn describe_topic(
     deps: &mut Deps<'_>,
     session: &Session,
     topic: &Str,
-    from_range: u64,
-    max: u32,
+    (from_range, max): (u64, u32),
+    groups: Option<u32>,
 ) -> Outcome {
     let topic = accessible_topic(deps.ctx, session, topic)?;
     let vnode = deps.ctx.meta.state_for(topic);
@@ -91,7 +65,9 @@ pub(super) fn describe_topic(
     let ranges = vnode.ranges_of(topic).filter(|(id, _)| id.seq >= RangeSeq(from_range));
     let ranges = ranges.map(|(id, range)| range_info(deps.ctx, deps.writer, deps.reader, id, range));
     let (ranges, more) = page::take(ranges, max);
-    ready(Payload::Topic(TopicInfo { summary: summary(vnode, topic, entry), ranges, more }))
+    let mut summary = summary(vnode, topic, entry);
+    summary.groups = groups.unwrap_or(summary.groups);
+    ready(Payload::Topic(TopicInfo { summary, ranges, more }))
 }
 
 fn range_info(
@@ -103,10 +79,7 @@ fn range_info(
 ) -> RangeInfo {
     let vnode = ctx.meta.state_for(id.topic);
     let first = vnode.segments_of(id).next().map(|(_, segment)| segment.start);
-    let segments = vnode.segments_of(id);
-    let (count, bytes) = segments.fold((0_u32, 0), |(count, bytes), (_, segment)| {
-        (count.saturating_add(1), bytes + segment.sealed_bytes())
-    });
+    let (segments, bytes) = vnode.range_totals(id);
     RangeInfo {
         range: id.seq.0,
         state: match range.state {
@@ -117,7 +90,7 @@ fn range_info(
         key_start: range.span.start(),
         key_end: range.span.end(),
         parents: range.parents.iter().map(|seq| seq.0).collect(),
-        segments: count,
+        segments: count(segments),
         records: first.map_or(0, |first| reader.readable_end(ctx, writer, id).max(first).since(first)),
         bytes,
     }
@@ -132,10 +105,26 @@ pub(super) fn list_groups(
     max: u32,
 ) -> Outcome {
     let topic = accessible_topic(ctx, session, topic)?;
-    let names = ctx.meta.state_for(topic).groups_of(topic).map(GroupName::as_bytes);
+    group_page(group_names(ctx, ctx.meta.state_for(topic), session, topic, after, max), max)
+}
+
+/// The names for a page, and one more if another page follows.
+pub(super) fn group_names(
+    ctx: &Context,
+    vnode: &Vnode,
+    session: &Session,
+    topic: TopicId,
+    after: &Str,
+    max: u32,
+) -> BTreeSet<Bytes> {
+    let names = vnode.groups_of(topic).map(GroupName::as_bytes);
     let names =
         names.filter(|name| Some(*name) > after.as_deref() && auth::can_describe_group(ctx, session, name));
-    let (names, more) = page::take(names.map(Bytes::copy_from_slice), max);
+    names.take(page::size(max) + 1).map(Bytes::copy_from_slice).collect()
+}
+
+pub(super) fn group_page(names: BTreeSet<Bytes>, max: u32) -> Outcome {
+    let (names, more) = page::take(names.into_iter(), max);
     ready(Payload::Groups(GroupNames { names, more }))
 }
 
@@ -152,30 +141,24 @@ pub(super) fn describable_group(
         .ok_or(Reason::PermissionDenied)
 }
 
-fn accessible_topic(ctx: &mut Context, session: &Session, topic: &Str) -> Result<TopicId, Reason> {
+pub(super) fn accessible_topic(ctx: &mut Context, session: &Session, topic: &Str) -> Result<TopicId, Reason> {
     if !auth::can_access_topic(ctx, session, topic.as_deref().unwrap_or_default()) {
         return Err(Reason::PermissionDenied);
     }
     resolve_topic(ctx, topic)
 }
 
-fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {
-    let (mut ranges, mut segments, mut bytes) = (0, 0, 0);
-    for (range, _) in vnode.ranges_of(id) {
-        ranges += 1;
-        for (_, segment) in vnode.segments_of(range) {
-            segments += 1;
-            bytes += segment.sealed_bytes();
-        }
-    }
+pub(super) fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {
+    let ((segments, bytes), is_sealed) = (vnode.topic_totals(id), topic.state == vnode::TopicState::Sealed);
     TopicSummary {
         name: text(topic.name.as_str()),
-        state: if topic.state == vnode::TopicState::Sealed { TopicState::Sealed } else { TopicState::Active },
+        state: if is_sealed { TopicState::Sealed } else { TopicState::Active },
         keyspace_bits: topic.keyspace.bits(),
-        ranges: count(ranges),
-        active_ranges: count(vnode.active_ranges_of(id).count()),
+        // Ranges are numbered from 0 and never deleted.
+        ranges: u32::try_from(topic.next_range_seq.0).unwrap_or(u32::MAX),
+        active_ranges: if is_sealed { 0 } else { count(vnode.leaf_count_of(id)) },
         segments: count(segments),
         bytes,
-        groups: count(vnode.groups_of(id).count()),
+        groups: count(vnode.expected_position_usage(id).groups),
     }
 }

@@ -5,13 +5,16 @@
 //! every node.
 
 mod backup;
-pub(crate) mod cluster;
+mod census;
+mod cluster;
+mod cluster_wide;
 mod explain;
 mod flags;
 mod inspect;
 mod leader;
 mod page;
 mod policies;
+mod policy_purge;
 mod raft_status;
 mod requirements;
 mod ring;
@@ -21,6 +24,7 @@ mod topics;
 mod upgrade;
 mod user_lists;
 mod users;
+mod violations;
 
 use bytes::Bytes;
 use metadata::cluster::{Command, Refusal, Reply as Applied};
@@ -36,23 +40,24 @@ use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::budget::Reserve;
 use crate::context::Context;
-use crate::control::Control;
+use crate::control::{Control, JoinCheck};
 use crate::groups::{self, GroupKey, Groups};
 use crate::health::Health;
 use crate::maintenance::Maintenance;
 use crate::metadata::cluster_error_reason;
 use crate::metadata::deferred::Deferred;
 use crate::read::{self, Reader};
-use crate::runtime::tags::admin::{AdminClusterProposal, AdminIo, AdminRpc, ClusterChange};
+use crate::runtime::tags::admin::{AdminClusterProposal, AdminIo, AdminRpc, AdminTimer, ClusterChange};
 use crate::runtime::tags::{Barrier, Scope};
 use crate::runtime::{ClusterResult, InternalEvent, ProposalError, ReplicaResponse};
 use crate::write::Writer;
+use cluster_wide::Waiter;
 use raft_status::PartialReply;
 
 pub(crate) use explain::raft_group_names;
 pub use inspect::RangeOutline;
 pub(crate) use inspect::topic_outline;
-pub(crate) use requirements::needs_unavailable_vnode;
+pub(crate) use requirements::{needs_unavailable_vnode, topic_of, topic_of_forward};
 pub(crate) use routes::other_brokers;
 pub(crate) use topics::on_proposal;
 
@@ -69,6 +74,10 @@ pub(crate) struct Admin {
     inspections: segments::Inspections,
     leader_calls: leader::LeaderCalls,
     raft_queries: raft_status::Queries,
+    census: census::Census<Waiter>,
+    summaries_asked: cluster_wide::SummariesAsked,
+    policy_purge: policy_purge::PolicyPurge,
+    violations: violations::Violations,
 }
 
 /// The owners below `Admin`.
@@ -103,11 +112,19 @@ impl Admin {
             inspections: segments::Inspections::default(),
             leader_calls: leader::LeaderCalls::default(),
             raft_queries: raft_status::Queries::default(),
+            census: census::Census::new(),
+            summaries_asked: cluster_wide::SummariesAsked::new(),
+            policy_purge: policy_purge::PolicyPurge::default(),
+            violations: violations::Violations::default(),
         }
     }
 
     pub(crate) fn observations_mut(&mut self) -> &mut explain::Observations {
         &mut self.explainer.observations
+    }
+
+    pub(crate) fn violations(&self) -> &violations::Violations {
+        &self.violations
     }
 
     /// Handles every request that is not for a lower owner.
@@ -127,6 +144,7 @@ impl Admin {
             if has_room { PENDING } else { Err(Reason::Overloaded) }
         });
         finish(deps.ctx, id, outcome);
+        self.drain_census(deps);
     }
 
     pub(crate) fn on_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
@@ -140,6 +158,23 @@ impl Admin {
             let outcome = checked.and_then(|()| self.dispatch(deps, id, &session, request));
             finish(deps.ctx, id, outcome);
         }
+        self.drain_census(deps);
+    }
+
+    pub(crate) fn on_census_barrier(&mut self, deps: &mut Deps<'_>, job: u64, confirmed: bool) {
+        self.census.on_barrier(deps.ctx, job, confirmed);
+        self.drain_census(deps);
+    }
+
+    pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: AdminTimer) {
+        match timer {
+            AdminTimer::CensusStep => self.census.on_timer(deps.ctx),
+            _ if deps.ctx.rt.is_suspended() => {}
+            AdminTimer::Summaries => self.refresh_oldest_summaries(deps.ctx),
+            AdminTimer::PolicyPurge => self.policy_purge.start(deps.ctx, &mut self.census),
+            AdminTimer::Violations => self.violations.step(deps.ctx),
+        }
+        self.drain_census(deps);
     }
 
     fn dispatch(
@@ -160,17 +195,23 @@ impl Admin {
             }
             _ => return Err(Reason::UnknownApiKey),
         };
+        if let Some(inquiry) = cluster_wide::inquiry(ctx, session, &request)? {
+            return self.ask(ctx, id, cluster_wide::Call::new(session, request), inquiry);
+        }
         match request {
             R::CreateTopic { topic, keyspace_bits } => {
+                // The limit on topics must notice a vnode that is filling up.
+                let name = TopicName::new(topic.as_deref().unwrap_or_default());
+                let owner = name.ok().map(|name| ctx.meta.vnode_for_name(&name));
+                self.refresh_summaries(ctx, |vnode| Some(vnode) == owner);
                 topics::create(ctx, &mut self.topic_reserve, id, session, &topic, keyspace_bits)
             }
             R::SealTopic { topic } => topics::seal(ctx, id, &topic),
             R::DeleteTopic { topic } => topics::delete(ctx, id, &topic),
             R::SplitRange { topic, range } => topics::split_range(ctx, id, &topic, range),
             R::MergeRanges { topic, a, b } => topics::merge_ranges(ctx, id, &topic, [a, b]),
-            R::ListTopics { prefix, after, max } => inspect::list_topics(ctx, session, &prefix, &after, max),
             R::DescribeTopic { topic, from_range, max } => {
-                inspect::describe_topic(deps, session, &topic, from_range, max)
+                inspect::describe_topic(deps, session, &topic, (from_range, max), None)
             }
             R::Routes { topic } => routes::describe(ctx, deps.writer, session, &topic),
             R::DescribeLayout { topic } => {
@@ -193,11 +234,9 @@ impl Admin {
                     groups.query_group_lag(deps, id, key, from_range, page::size(max))
                 })
             }
-            R::CreateGroup(new) => deps.delegate(|groups, deps| groups.create_group(deps, id, session, &new)),
-            R::ResetGroup(to) => deps.delegate(|groups, deps| groups.reset_group(deps, id, session, &to)),
-            R::DeleteGroup { topic, group, .. } => deps.delegate(|groups, deps| {
-                groups.delete_group(deps, id, session, (topic.as_ref(), group.as_ref()))
-            }),
+            R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => {
+                deps.delegate(|groups, deps| groups.on_request(deps, id, session, Request::Wire(request)))
+            }
 
             R::DeleteUser { username } => users::delete(ctx, id, username),
             R::SetRole { username, role } => users::set_role(ctx, id, username, role),
@@ -213,7 +252,7 @@ impl Admin {
             R::DescribeUsers { from, max } => user_lists::details(ctx, &from, max),
             R::ListAcls { username } => user_lists::grants(ctx, &username),
 
-            R::DeletePolicy { name, force } => policies::delete(ctx, id, name.unwrap_or_default(), force),
+            R::DeletePolicy { name, force: true } => policies::delete(ctx, id, name.unwrap_or_default()),
             R::BindTopicPolicy { topic, name } => policies::bind(ctx, id, &topic, name),
             R::GetPolicy { topic } => policies::get(ctx, &topic),
             R::ListPolicies => policies::list(ctx),
@@ -222,23 +261,17 @@ impl Admin {
                 let status = Box::new(cluster::status_page(ctx, after, max)?);
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::Status(status))
             }
-            R::DescribeRing { from_token, max } => {
-                let page = ring::ring_page(ctx, from_token, max)?;
-                self.raft_queries.start(ctx, deps.health, id, PartialReply::Ring(page))
-            }
-            R::ChangeNode { node, change, dry_run: true } => cluster::preview_node_change(ctx, node, change),
-            R::ChangeNode { node, change, .. } => cluster::change_node(ctx, id, node, change, false),
             R::Reshard { .. } | R::Rebalance { .. } => self.leader_calls.start(deps, id, session, &request),
             R::ListFlags => flags::list(ctx),
             R::EnableFlag { flag, dry_run } => flags::enable(ctx, id, flag.unwrap_or_default(), dry_run),
-            R::UpgradeStatus { stop } => upgrade::report(ctx, stop),
+            R::UpgradeStatus { stop: None } => upgrade::report(ctx, 0),
             R::FinalizeUpgrade => upgrade::finalize(ctx, id),
             R::Backup(step) => backup::serve(ctx, id, step),
 
             R::ListSegments { topic, from_range, from_segment, max, depth } => {
                 self.inspections.list_segments(deps, id, &topic, (from_range, from_segment), max, depth)
             }
-            R::Explain(subject) => self.explainer.start(deps, &mut self.inspections, id, subject),
+            R::Explain(subject) => self.explainer.start(deps, &mut self.inspections, id, subject, None),
             _ => Err(Reason::UnknownApiKey),
         }
     }
@@ -251,7 +284,22 @@ impl Admin {
                 self.inspections.forget(*connection);
                 self.leader_calls.forget(*connection);
                 self.raft_queries.forget(*connection);
+                self.census
+                    .forget(|waiter| matches!(waiter, Waiter::Client(id, _) if id.connection == *connection));
             }
+            InternalEvent::Serving => {
+                deps.ctx.rt.after(deps.ctx.rt.config.retention.interval, AdminTimer::PolicyPurge);
+                deps.ctx.emit(InternalEvent::SummariesWanted);
+            }
+            InternalEvent::SummariesWanted => {
+                self.refresh_summaries(deps.ctx, |_| true);
+                self.drain_census(deps);
+            }
+            InternalEvent::ClusterChanged if deps.ctx.meta.may_be_stale() => {
+                let at = deps.ctx.rt.now.plus(cluster_wide::SUMMARY_INTERVAL);
+                deps.ctx.rt.timers.set_earliest(AdminTimer::Summaries, at);
+            }
+            InternalEvent::MetadataAdvanced => violations::Violations::wake(deps.ctx),
             InternalEvent::LagMeasured { requester, key, lag } => {
                 self.explainer.on_lag_measured(deps, requester, key, lag)
             }
@@ -260,9 +308,15 @@ impl Admin {
     }
 
     /// Answers a request forwarded by a peer, which has already authorized the client.
-    pub(crate) fn on_forward(&self, deps: &mut Deps<'_>, node: NodeId, call: CallId, forward: Forward) {
+    pub(crate) fn on_forward(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, forward: Forward) {
         let body = if forward.body.first() == Some(&leader::TAG) {
             leader::answer_peer(deps, &forward.body)
+        } else if forward.body.first() == Some(&census::TAG) {
+            self.census.answer_peer(deps.ctx, node, call, forward.body);
+            return self.drain_census(deps);
+        } else if forward.body.first() == Some(&JoinCheck::TAG) {
+            let body = JoinCheck::answer_peer(deps.ctx, node, forward.body);
+            return respond(deps.ctx, node, call, body);
         } else if let Some(groups) = RaftGroupReport::decode_query(forward.body.clone()) {
             RaftGroupReport::encode_list(&raft_status::local_reports(deps.ctx, deps.health, &groups))
         } else {
@@ -291,6 +345,10 @@ impl Admin {
             }
             AdminRpc::RaftStatus(id) => self.raft_queries.on_reply(deps.ctx, id, node, body.ok()),
             AdminRpc::Leader(id) => self.leader_calls.on_reply(deps.ctx, id, body),
+            AdminRpc::Census(id) => {
+                self.census.on_reply(deps.ctx, id, node, body.ok());
+                self.drain_census(deps);
+            }
             AdminRpc::Canary => {}
         }
     }
@@ -316,7 +374,7 @@ pub(crate) fn on_cluster_proposal(ctx: &mut Context, tag: AdminClusterProposal, 
     let AdminClusterProposal(id, change) = tag;
     let outcome = match (change, result) {
         (C::Node(pending), Err(ProposalError::Refused(Refusal::StaleRevision))) if !pending.retried => {
-            cluster::change_node(ctx, id, pending.node, pending.change, true)
+            cluster::retry_node_change(ctx, id, pending)
         }
         (C::User | C::OwnPassword(_), Err(ProposalError::Lost(_))) => Err(Reason::PersistFailed),
         (_, Err(error)) => Err(cluster_error_reason(error)),

@@ -5,7 +5,7 @@
 //!
 //! - In a cluster, requests wait for a read barrier, so they see changes acknowledged by other nodes.
 //! - The checks precede the proposal, so a bind can race a delete. Deletion therefore only retires the
-//!   policy, which keeps applying to its topics (see `maintenance::policy_purge`).
+//!   policy, which keeps applying to its topics (see `policy_purge`).
 
 use bytes::Bytes;
 use metadata::cluster::{Command, Policy, PolicyName, Setting};
@@ -39,15 +39,9 @@ pub(super) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Poli
     propose_cluster(ctx, id, &Command::DefinePolicy { name, policy }, ClusterChange::Plain)
 }
 
-pub(super) fn delete(ctx: &mut Context, id: RequestId, name: Bytes, force: bool) -> Outcome {
-    let parsed = bindable_policy(ctx, &name)?;
-    if !force && is_policy_bound(ctx, &parsed) {
-        return Err(Reason::PolicyInUse);
-    }
-    // An unloaded vnode may have a topic that uses the policy.
-    if !force && !ctx.meta.is_fully_loaded() {
-        return Err(Reason::Unavailable);
-    }
+/// The caller has checked that no topic uses the policy, unless the deletion is forced.
+pub(super) fn delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
+    bindable_policy(ctx, &name)?;
     let retire = Command::RetirePolicy { name: name.clone() };
     let can_retire = retire.version() <= ctx.meta.cluster().version();
     let command = if can_retire { retire } else { Command::DeletePolicy { name } };
@@ -68,11 +62,6 @@ pub(super) fn get(ctx: &mut Context, topic: &Str) -> Outcome {
     ready(Reply::Policy(Box::new(effective_policy(ctx, topic))))
 }
 
-/// Whether any topic is bound to the policy. Scans all topics.
-fn is_policy_bound(ctx: &Context, name: &PolicyName) -> bool {
-    ctx.meta.all_topics().any(|(_, _, topic)| topic.policy.as_ref() == Some(name))
-}
-
 pub(super) fn list(ctx: &Context) -> Outcome {
     let cluster = ctx.meta.cluster();
     let (mut bytes, mut rows) = (LIST_BYTES, Vec::new());
@@ -88,7 +77,7 @@ pub(super) fn list(ctx: &Context) -> Outcome {
     ready(Reply::Policies(rows))
 }
 
-fn bindable_policy(ctx: &Context, name: &[u8]) -> Result<PolicyName, Reason> {
+pub(super) fn bindable_policy(ctx: &Context, name: &[u8]) -> Result<PolicyName, Reason> {
     let name = PolicyName::new(name).ok();
     name.filter(|name| ctx.meta.cluster().is_policy_bindable(name.as_str())).ok_or(Reason::NoSuchPolicy)
 }

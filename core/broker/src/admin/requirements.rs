@@ -3,9 +3,12 @@
 //! A vnode's outage is confined to its own topics. A node serves nothing of a vnode that it has not loaded
 //! since it started. Of a loaded vnode without a quorum, it serves what needs no leader.
 
+use peer::message::Forward;
+use peer::message::follow::TopicKey;
 use types::TopicName;
+use types::codec::Codec;
 use wire::backup::Request as Step;
-use wire::request::{Commit, Depth, ResetGroup};
+use wire::request::{Commit, Depth, ResetGroup, Subject};
 use wire::{Reason, Request as R, Str};
 
 use super::{group_key, resolve_topic};
@@ -79,7 +82,7 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         }
         R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::ClusterAndTopic(None)),
         R::Backup(step) => match step {
-            Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
+            Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
             Step::Read { segment, .. } if ctx.meta.contains_segment(*segment) => None,
             Step::Export { topic } if TopicName::new(topic).is_ok() => Some(Freshness::Topic(Some(topic))),
             _ => Some(Freshness::Everything),
@@ -91,6 +94,14 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
 /// Whether the request could only time out or get a wrong answer.
 pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request: &Request) -> bool {
     let meta = &ctx.meta;
+    // Explanations describe the outage instead.
+    if meta.has_partial_views() && !matches!(request, Request::Wire(R::Explain(_))) {
+        match topic_of(request) {
+            Some(TopicKey::Name(name)) if !meta.is_name_loaded(&name) => return true,
+            Some(TopicKey::Id(topic)) if !meta.is_topic_loaded(topic) => return true,
+            _ => {}
+        }
+    }
     if meta.are_all_vnodes_available() {
         return false;
     }
@@ -107,6 +118,30 @@ pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request:
         || meta.lacks_quorum(meta.vnode_for_name(&name))
             && (needs_leader || meta.topic_by_name(&name).is_none())
             && auth::can_access_topic(ctx, session, topic)
+}
+
+/// The topic that must be loaded before the request runs.
+pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
+    let name = match (request, need_of(request)) {
+        (_, Need::State(topic) | Need::Leader(topic)) => topic.as_ref()?,
+        (Request::Wire(R::Explain(Subject::Range { topic, .. } | Subject::Group { topic, .. })), _) => {
+            topic.as_ref()?
+        }
+        (Request::Wire(R::Backup(step)), _) => match step {
+            Step::Export { topic } | Step::Publish { topic, .. } => topic,
+            Step::Read { segment, .. } | Step::Place { segment, .. } | Step::Stage { segment, .. } => {
+                return Some(TopicKey::Id(segment.range.topic));
+            }
+            Step::Topics | Step::PasswordHashes => return None,
+        },
+        _ => return None,
+    };
+    TopicName::new(name).ok().map(TopicKey::Name)
+}
+
+/// The topic that a peer wants explained, if any.
+pub(crate) fn topic_of_forward(forward: &Forward) -> Option<TopicKey> {
+    topic_of(&R::Explain(Subject::from_bytes(forward.body.clone()).ok()?).into())
 }
 
 /// What a request needs from the vnodes.

@@ -70,7 +70,9 @@ impl Inspections {
         let ranges = vnode.ranges_of(topic).map(|(range, _)| range).filter(|range| range.seq.0 >= from.0);
         let entries = ranges
             .flat_map(|range| {
-                let mut segments = vnode.segments_of(range);
+                let resumes = range.seq.0 == from.0 && depth != Depth::Bounds;
+                let seq = SegmentSeq(if resumes { from.1 } else { 0 });
+                let mut segments = vnode.segments_of_from(SegmentId { range, seq });
                 let last = segments.next_back();
                 segments.take(if depth == Depth::Bounds { 1 } else { usize::MAX }).chain(last)
             })

@@ -31,7 +31,7 @@ pub(super) fn create(
     }
     let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
     // The last quarter of the limit is rationed, except to operators.
-    let (count, max) = (ctx.meta.topic_count(), ctx.rt.config.budget.topics);
+    let (count, max) = (ctx.meta.cluster_topic_count(), ctx.rt.config.budget.topics);
     let is_admitted = count < max / 4 * 3
         || resolve_topic(ctx, topic).is_ok()
         || count < max && (is_operator || reserve.take(&session.user, &name, ctx.rt.now));

@@ -1,12 +1,11 @@
 //! Reports the progress of a rolling upgrade, and finalizes it.
 //!
-//! Finalizing needs every registered node, not only Raft members, because all nodes apply all metadata.
+//! Finalizing needs every registered node, not only Raft members, because any node may apply any command.
 
 use bytes::Bytes;
 use metadata::cluster::{self, Command, NodeState};
 use metadata::machine::Version;
-use metadata::vnode::Vnode;
-use types::{Codec, NodeId, quorum};
+use types::{Codec, NodeId};
 use wire::response::{FormatFlag, UpgradeStatus};
 use wire::{Payload, Reason};
 
@@ -16,42 +15,17 @@ use crate::context::Context;
 use crate::control::advertised;
 use crate::control::upgrade::{enabled_format, vnodes_behind};
 use crate::runtime::tags::admin::ClusterChange;
-use crate::write::placement::placement_needs;
 
 /// Size of a response frame without its payload, rounded up.
 const REPLY_OVERHEAD_BYTES: usize = 16;
 
-/// Answers `upgrade_status`. With `stop`, takes time linear in the total number of segments.
-pub(super) fn report(ctx: &Context, stop: Option<NodeId>) -> Outcome {
-    let mut status = status(ctx);
-    if let Some(node) = stop {
-        ctx.meta.cluster().node(node).ok_or(Reason::NoSuchNode)?;
-        // An unloaded vnode may have segments on the node.
-        if !ctx.meta.is_fully_loaded() {
-            return Err(Reason::Unavailable);
-        }
-        status.segments_at_risk = segments_needing(ctx, node) as u64;
-    }
+/// Answers `upgrade_status`.
+pub(super) fn report(ctx: &Context, segments_at_risk: u64) -> Outcome {
+    let status = UpgradeStatus { segments_at_risk, ..status(ctx) };
     if status.encoded_len() + REPLY_OVERHEAD_BYTES > ctx.rt.config.frame_bytes_max {
         return Err(Reason::Unsupported);
     }
     ready(Payload::UpgradeStatus(Box::new(status)))
-}
-
-/// Counts the segments whose other live replicas need not include one with every acknowledged record. That
-/// applies to sealed segments too, because repair may not have completed all their replicas. Also counts the
-/// active segments whose successor could not be placed.
-fn segments_needing(ctx: &Context, node: NodeId) -> usize {
-    let remains = |other: &&NodeId| **other != node && ctx.rt.liveness.is_usable(**other);
-    ctx.meta
-        .vnodes()
-        .flat_map(Vnode::segments)
-        .filter(|(id, segment)| {
-            let set = &segment.replicas;
-            set.contains(&node) && set.iter().filter(remains).count() < quorum::seal_count(set.len())
-                || segment.sealed_at().is_none() && placement_needs(ctx, id.range.topic, node)
-        })
-        .count()
 }
 
 /// Whether the flag would raise the format, and so end rollback, although a node is pinned to keep it

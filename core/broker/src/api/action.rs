@@ -67,6 +67,8 @@ pub enum Action {
     SetPeers(Vec<(NodeId, String)>),
     /// Run a disk job and deliver its completion as an event.
     Disk(Volume, Job),
+    /// Run a task off the core thread and deliver its output as [`Event::Computed`](crate::Event::Computed).
+    Compute(super::task::Task),
     /// Deliver [`Event::Timer`](crate::Event::Timer) at this instant. Replaces the previous timer.
     WakeAt(Instant),
     /// Recovery is complete and the node now serves clients.

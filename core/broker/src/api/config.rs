@@ -54,6 +54,8 @@ pub struct Config {
     pub bootstrap: BootstrapMode,
     /// Number of members in each vnode's Raft group, capped by the number of nodes.
     pub vnode_replicas: usize,
+    /// A non-member of a vnode evicts a topic that it has not used for one to two times this long.
+    pub topic_idle: Duration,
     /// How long a node must be dead before its replicas are replaced. Should exceed the duration of a
     /// restart.
     pub replace_after: Duration,
@@ -230,6 +232,7 @@ impl Config {
             format: Build::CURRENT.format(),
             bootstrap: BootstrapMode::Create { vnodes: 1 },
             vnode_replicas: 3,
+            topic_idle: Duration::from_secs(60),
             replace_after: REPLACE_AFTER_DEFAULT,
             directories: ["log", "raft"].map(str::to_owned),
             segment_replicas: 3,

@@ -60,6 +60,8 @@ pub enum Event {
     Disconnected(ConnectionId),
     /// A disk finished a job.
     Disk(Volume, Completion),
+    /// The output of an [`Action::Compute`](crate::Action::Compute).
+    Computed(super::task::TaskOutput),
     /// The result of the driver's test writes changed: a text that names the directory and its fault, or
     /// `None` if it works again.
     VolumeTested(Volume, Option<String>),

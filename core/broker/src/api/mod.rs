@@ -13,4 +13,5 @@ pub mod reply;
 pub mod request;
 pub mod session;
 pub(crate) mod stats;
+pub mod task;
 pub mod trace;

@@ -9,7 +9,7 @@ use wire::response::UserV2;
 use wire::{Reason, Str};
 
 /// An authenticated user. See [`Login`](crate::Login).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, types::Codec)]
 pub struct Session {
     pub user: Arc<str>,
     /// Revision of the user's credentials at login. The session becomes invalid when that revision changes.

@@ -6,7 +6,7 @@ use storage::{raft_log, store};
 /// A point-in-time snapshot of a node's statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
-    /// Topics in the metadata.
+    /// Topics in the cluster. The counts of vnodes without a local replica may lag.
     pub topics: usize,
     /// Ranges that this node has appended to or must seal a segment of.
     pub ranges: usize,
@@ -94,6 +94,8 @@ pub struct ClusterGauges {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicStats {
     pub overview: TopicOverview,
+    /// This node only uses the topic, and knows neither its consumer groups nor its violations.
+    pub is_partial: bool,
     /// Segments that break a placement rule.
     pub domain_violations: usize,
 }

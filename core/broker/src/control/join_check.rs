@@ -4,14 +4,14 @@
 //! that this node could provide. It skips what waiting cannot repair: a vnode without a leader, and a segment
 //! with no replica left. It only reads the node; the driver runs it and carries its queries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster::NodeState;
 use peer::Message;
 use peer::message::{Forward, ForwardReply};
-use types::{NodeId, SegmentId, VnodeId};
+use types::{Codec, NodeId, RaftIndex, SegmentId, VnodeId};
 use wire::response::{RaftGroupReport, ReportedStatus};
 
 use super::members::cluster_group_size;
@@ -23,6 +23,9 @@ use crate::metadata::{CLUSTER, group_name};
 const LEADERLESS_ROUNDS_MAX: u64 = 100;
 /// Rounds between queries about the groups that have no local replica.
 const QUERY_ROUNDS: u64 = 5;
+/// Vnodes whose segments are checked at the same time.
+const VNODES_PER_ROUND: usize = 64;
+const CHECKING: &str = "the segments are being checked";
 
 /// The progress of the check.
 #[derive(Debug, Default)]
@@ -30,13 +33,32 @@ pub struct JoinCheck {
     round: u64,
     /// Each group's voters, and the round in which it was last known to have a leader.
     voters: BTreeMap<VnodeId, (u64, Vec<NodeId>)>,
+    segments: BTreeMap<VnodeId, Progress>,
+}
+
+/// How far the segments of one vnode have been checked.
+#[derive(Debug, Codec)]
+struct Progress {
     /// The segments up to this one have passed.
-    checked: Option<(VnodeId, SegmentId)>,
+    checked: Option<SegmentId>,
+    /// `None` once all have passed.
+    problem: Option<String>,
+}
+
+/// Asks a member of `vnode` to check its next segments.
+#[derive(Debug, Codec)]
+struct SegmentQuery {
+    vnode: VnodeId,
+    checked: Option<SegmentId>,
+    /// A member with older cluster metadata may not know which nodes were removed.
+    cluster_index: RaftIndex,
 }
 
 impl JoinCheck {
     /// The time between rounds.
     pub const INTERVAL: Duration = Duration::from_millis(100);
+    /// First byte of a forwarded [`SegmentQuery`], and of its response.
+    pub(crate) const TAG: u8 = 0x83;
 
     /// Runs a round and adds the requests to send to `queries`. Returns what the node is waiting for, if
     /// anything.
@@ -54,12 +76,16 @@ impl JoinCheck {
         let mut available = groups.into_iter().filter(|id| self.is_available(*id));
         let group =
             available.find_map(|id| Some(format!("{} {}", group_name(id), self.group_problem(ctx, id)?)));
-        group.or_else(|| self.segment_problem(ctx))
+        group.or_else(|| self.segment_problem(ctx, queries))
     }
 
     /// Handles the reply to a query.
     pub fn on_reply(&mut self, message: &Message) {
         let Message::ForwardReply(ForwardReply::Response(body)) = message else { return };
+        if let Ok((Self::TAG, vnode, progress)) = <(u8, VnodeId, Progress)>::from_bytes(body.clone()) {
+            self.segments.insert(vnode, progress);
+            return;
+        }
         for report in RaftGroupReport::decode_list(body.clone()).unwrap_or_default() {
             if let ReportedStatus::Leader(status) = report.reported {
                 let voters = status.members.iter().filter(|member| member.voter).map(|member| member.node);
@@ -81,8 +107,7 @@ impl JoinCheck {
             }
         }
         for chunk in remote.chunks(types::limits::LIST_ITEMS_MAX as usize) {
-            let body = RaftGroupReport::encode_query(chunk);
-            let query = Message::Forward(Forward { session: 0, user: Bytes::new(), revision: 0, body });
+            let query = forward(RaftGroupReport::encode_query(chunk));
             queries.extend(
                 ctx.meta.raft_status_sources(&ctx.rt, chunk).into_iter().map(|to| (to, query.clone())),
             );
@@ -114,37 +139,69 @@ impl JoinCheck {
         (is_needed && !voters.contains(&config.node)).then(|| "is still adding a voter".to_owned())
     }
 
-    /// A node enters a sealed segment's replica set only with a complete replica, so the metadata suffices.
-    fn segment_problem(&mut self, ctx: &Context) -> Option<String> {
-        let (meta, config) = (&ctx.meta, &ctx.rt.config);
-        let available: BTreeSet<VnodeId> =
-            self.voters.keys().copied().filter(|id| self.is_available(*id)).collect();
-        let mut segments = meta.segments_after(self.checked, |vnode| available.contains(&vnode));
-        for (key @ (_, id), segment) in segments.by_ref().take(config.scan_batch_max) {
-            let replicas = &segment.replicas;
-            let left = replicas.iter().filter(|holder| !meta.cluster().is_node_removed(**holder)).count();
-            let (policy, factor) =
-                (ctx.meta.policy_of(id.range.topic), ctx.meta.replication_factor(id.range.topic));
-            // A cluster that has only grown has lost nothing, so it is enough that no record depends on one
-            // disk.
-            let may_have_lost = !segment.is_active() && meta.cluster().has_removed_nodes();
-            let needed = if may_have_lost { factor } else { ctx.meta.replicas_min(factor) };
-            if policy.has_constraints() && !ctx.meta.segment_rules(id.range.topic).allows(config.node) {
-                self.checked = Some(key);
-                continue;
+    fn segment_problem(&mut self, ctx: &Context, queries: &mut Vec<(NodeId, Message)>) -> Option<String> {
+        let (meta, mut budget) = (&ctx.meta, ctx.rt.config.scan_batch_max);
+        let is_open = |id: &VnodeId| self.segments.get(id).is_none_or(|progress| progress.problem.is_some());
+        let mut open = meta.all_vnodes();
+        open.retain(|id| self.voters.contains_key(id) && self.is_available(*id) && is_open(id));
+        for &vnode in open.iter().take(VNODES_PER_ROUND) {
+            let checked = self.segments.get(&vnode).and_then(|progress| progress.checked);
+            if meta.is_partial(vnode) {
+                let query = SegmentQuery { vnode, checked, cluster_index: meta.cluster().applied() };
+                let query = forward((Self::TAG, query).to_bytes());
+                let voters = self.voters[&vnode].1.iter().filter(|node| meta.is_connected(**node));
+                queries.extend(voters.map(|to| (*to, query.clone())));
+            } else {
+                self.segments
+                    .insert(vnode, check_segments(ctx, ctx.rt.config.node, vnode, checked, &mut budget));
             }
-            let is_short = left < needed && !replicas.contains(&config.node);
-            let is_empty = segment.end() == Some(segment.start);
-            if left > 0 && !is_empty && (left < replicas.len() || is_short) {
-                let topic = meta.state_for(id.range.topic).topic(id.range.topic);
-                let (name, range) = (topic.map_or("?", |topic| topic.name.as_str()), id.range.seq.0);
-                return Some(format!(
-                    "segment {range}/{} of topic {name} is not fully replicated yet",
-                    id.seq.0
-                ));
-            }
-            self.checked = Some(key);
         }
-        segments.next().map(|_| "the segments are being checked".to_owned())
+        open.iter()
+            .find_map(|id| self.segments.get(id).map_or(Some(CHECKING.into()), |it| it.problem.clone()))
     }
+
+    /// Answers the [`SegmentQuery`] of `node`, if this node leads the vnode.
+    pub(crate) fn answer_peer(ctx: &Context, node: NodeId, body: Bytes) -> Option<Bytes> {
+        let (_, SegmentQuery { vnode, checked, cluster_index }) = <(u8, _)>::from_bytes(body).ok()?;
+        let mut budget = ctx.rt.config.scan_batch_max;
+        (ctx.meta.is_ready_leader(vnode) && ctx.meta.cluster().applied() >= cluster_index)
+            .then(|| (Self::TAG, vnode, check_segments(ctx, node, vnode, checked, &mut budget)).to_bytes())
+    }
+}
+
+/// A node enters a sealed segment's replica set only with a complete replica, so the metadata suffices.
+fn check_segments(
+    ctx: &Context,
+    node: NodeId,
+    vnode: VnodeId,
+    mut checked: Option<SegmentId>,
+    budget: &mut usize,
+) -> Progress {
+    let meta = &ctx.meta;
+    for (id, segment) in meta.vnode_state(vnode).segments_after(checked) {
+        if *budget == 0 {
+            return Progress { checked, problem: Some(CHECKING.into()) };
+        }
+        *budget -= 1;
+        let (topic, replicas) = (id.range.topic, &segment.replicas);
+        let left = replicas.iter().filter(|holder| !meta.cluster().is_node_removed(**holder)).count();
+        let factor = meta.replication_factor(topic);
+        // A cluster that has only grown has lost nothing, so it is enough that no record depends on one disk.
+        let may_have_lost = !segment.is_active() && meta.cluster().has_removed_nodes();
+        let needed = if may_have_lost { factor } else { meta.replicas_min(factor) };
+        let is_allowed = !meta.policy_of(topic).has_constraints() || meta.segment_rules(topic).allows(node);
+        let is_short = left < needed && !replicas.contains(&node);
+        let is_empty = segment.end() == Some(segment.start);
+        if is_allowed && left > 0 && !is_empty && (left < replicas.len() || is_short) {
+            let (name, range, seq) = (meta.topic_display_name(topic), id.range.seq.0, id.seq.0);
+            let problem = format!("segment {range}/{seq} of topic {name} is not fully replicated yet");
+            return Progress { checked, problem: Some(problem) };
+        }
+        checked = Some(id);
+    }
+    Progress { checked, problem: None }
+}
+
+fn forward(body: Bytes) -> Message {
+    Message::Forward(Forward { session: 0, user: Bytes::new(), revision: 0, body })
 }

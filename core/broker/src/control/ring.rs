@@ -137,7 +137,8 @@ impl RingChanger {
         let is_rollback = self.rollback.is_some_and(|(change_id, _)| change_id == intent.start_version);
         let direction = if is_rollback { Direction::Rollback } else { Direction::Forward };
         // A vnode with no local state, including one whose group is still being created, reads as empty.
-        let state_of = |vnode| Some(ctx.meta.vnode_state(vnode));
+        // A partial state is about to be replaced by the complete one.
+        let state_of = |vnode| Some(ctx.meta.vnode_state(vnode)).filter(|state| !state.is_partial());
         match ring_change::next_step(topology, fence, direction, state_of) {
             Some(NextStep::Propose { vnode, commands }) => {
                 let steps = commands.into_iter().map(|command| (vnode, command)).collect();

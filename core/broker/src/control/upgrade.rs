@@ -3,7 +3,7 @@
 //! - Every Raft group starts at version 1 and rises only through an entry of its own log.
 //! - The cluster Raft group rises when the cluster is created and when an operator finalizes. Each vnode's
 //!   leader then follows it, so finalizing is one atomic decision, and completes by itself after any failure.
-//! - Finalizing needs every registered node, not only Raft members, because all nodes apply all metadata.
+//! - Finalizing needs every registered node, not only Raft members, because any node may apply any command.
 
 use std::collections::BTreeMap;
 

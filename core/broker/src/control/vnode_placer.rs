@@ -183,7 +183,7 @@ fn are_vnodes_misplaced(ctx: &Context) -> bool {
         loads.entry(*node).and_modify(|load| *load += 1);
     }
     let most = loads.values().copied().max().unwrap_or(0);
-    let is_new = view.members.len() <= initial_nodes || ctx.meta.topic_count() == 0;
+    let is_new = view.members.len() <= initial_nodes || ctx.meta.cluster_topic_count() == 0;
     let can_improve = |(vnode, nodes): (&VnodeId, &Vec<NodeId>)| {
         rules.cost(nodes).is_violation()
             && rules.improve(Item::Vnode(*vnode), nodes, &view.eligible).is_some()

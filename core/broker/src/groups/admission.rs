@@ -1,6 +1,6 @@
 //! Checks a consumer's permissions and names, and bounds the memory of positions by refusing new groups.
 //!
-//! Every node keeps the positions of all groups, so any consumer could otherwise fill every node's memory by
+//! A vnode's members keep the positions of its groups, so any consumer could otherwise fill their memory by
 //! inventing group names. A group that exists is never refused.
 //!
 //! A topic may use as much of the budget as remains free, so one topic gets at most half of it. The last
@@ -12,6 +12,7 @@ use types::{GroupName, limits, name};
 use wire::Reason;
 
 use super::commit::Committer;
+use super::members::has_positions;
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
@@ -24,15 +25,14 @@ impl Committer {
         session: &Session,
         key: &GroupKey,
     ) -> Result<(), Reason> {
-        let vnode = ctx.meta.state_for(key.topic);
-        if vnode.committed_at(key.topic, &key.group).is_some() {
+        if has_positions(ctx, key) {
             return Ok(());
         }
-        let topic = vnode.expected_position_usage(key.topic);
-        let bytes = topic.bytes().saturating_add(ctx.meta.position_bytes());
-        let is_below = |quarters: usize| {
-            bytes < ctx.rt.config.position_bytes_max / 4 * quarters
-                && topic.groups < limits::GROUPS_PER_TOPIC_MAX / 4 * quarters
+        // The load is unknown only for a moment after this node has left the vnode.
+        let Some((groups, bytes)) = ctx.meta.position_load(key) else { return Ok(()) };
+        let is_below = |quarters: u64| {
+            bytes < ctx.rt.config.position_bytes_max as u64 / 4 * quarters
+                && groups < limits::GROUPS_PER_TOPIC_MAX as u64 / 4 * quarters
         };
         if is_below(3) || (is_below(4) && self.reserve.take(&session.user, key, ctx.rt.now)) {
             return Ok(());
@@ -49,12 +49,18 @@ pub(super) fn check_group_names(
     group: &[u8],
     member: Option<&[u8]>,
 ) -> Result<GroupName, Reason> {
-    // The protocol has always allowed the empty name.
-    let is_valid = |name: &[u8]| name.is_empty() || name::is_valid(name, limits::GROUP_NAME_BYTES_MAX);
     let group = GroupName::new(group).map_err(|_| Reason::InvalidGroup)?;
-    let is_usable = is_valid(group.as_bytes())
-        || ctx.meta.topic(topic).is_some_and(|id| ctx.meta.state_for(id).committed_at(id, &group).is_some());
-    if is_usable && member.is_none_or(is_valid) { Ok(group) } else { Err(Reason::InvalidGroup) }
+    let is_usable = is_valid_name(group.as_bytes())
+        || ctx
+            .meta
+            .topic(topic)
+            .is_some_and(|topic| has_positions(ctx, &GroupKey { topic, group: group.clone() }));
+    if is_usable && member.is_none_or(is_valid_name) { Ok(group) } else { Err(Reason::InvalidGroup) }
+}
+
+/// The protocol has always allowed the empty name.
+pub(super) fn is_valid_name(name: &[u8]) -> bool {
+    name.is_empty() || name::is_valid(name, limits::GROUP_NAME_BYTES_MAX)
 }
 
 /// Checks that the session may consume as this group, and that the names are valid.

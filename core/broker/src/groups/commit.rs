@@ -25,7 +25,7 @@ use crate::context::Context;
 use crate::metadata::MetadataError;
 
 /// Pseudo-connection used in the request ids of commits forwarded by peers.
-const PEER_CONNECTION: ConnectionId = ConnectionId(u64::MAX);
+pub(super) const PEER_CONNECTION: ConnectionId = ConnectionId(u64::MAX);
 
 /// The commits in progress.
 #[derive(Debug, Default)]

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - At most one coordinator proposes a commit. A request with an unknown outcome is not retried.
 //! - A commit is acknowledged once the local metadata includes it, so the next fetch starts after it.
+//!   A node that stores no positions need not wait, because its next fetch asks a member.
 //! - Requests in flight are bounded, and each has exactly one outcome.
 
 use std::collections::BTreeMap;
@@ -81,12 +82,13 @@ impl CoordinatorClient {
         id: RequestId,
         reply: Option<Message>,
     ) -> Option<Outcome> {
-        let (_, query, retried) = self.requests.get_mut(&id).expect("a request outlives its RPC");
+        let (key, query, retried) = self.requests.get_mut(&id).expect("a request outlives its RPC");
         let hint = match (query, reply) {
             (Query::Commit(_), Some(Message::CommitReply(CommitReply::NotCoordinator { hint })))
             | (Query::Members(_), Some(Message::MembersReply(MembersReply::NotCoordinator { hint }))) => hint,
             (_, reply) => return Some(Outcome::Reply(reply)),
         };
+        ctx.meta.on_wrong_leader(key.topic, hint);
         if std::mem::replace(retried, true) {
             return Some(Outcome::NoCoordinator);
         }
@@ -124,7 +126,9 @@ impl CoordinatorClient {
 
     pub(super) fn take_applied(&mut self, ctx: &mut Context) -> Vec<RequestId> {
         let done = self.awaiting_apply.extract_if(.., |(_, topic, as_of, deadline)| {
-            ctx.meta.topic_applied_index(*topic) >= *as_of || *deadline <= ctx.rt.now
+            !ctx.meta.holds_positions(*topic)
+                || ctx.meta.topic_applied_index(*topic) >= *as_of
+                || *deadline <= ctx.rt.now
         });
         let done = done.map(|(id, ..)| id).collect();
         if let Some((.., deadline)) = self.awaiting_apply.first() {
@@ -136,7 +140,7 @@ impl CoordinatorClient {
 
 /// The last known coordinator of the topic's groups, unless it is this node.
 pub(super) fn coordinator_hint(ctx: &Context, topic: TopicId) -> Option<NodeId> {
-    ctx.meta.leader(ctx.meta.owner_of(topic)?).filter(|leader| *leader != ctx.rt.config.node)
+    ctx.meta.leader_hint(ctx.meta.owner_of(topic)?).filter(|leader| *leader != ctx.rt.config.node)
 }
 
 /// The coordinator, or else a peer that may know it. `None` if that node is down.

@@ -22,7 +22,7 @@ use super::local_consumers::LocalConsumers;
 use super::members::Members;
 use super::remote_members::{
     ASSIGNMENT_TIMEOUT, CachedAssignment, HEARTBEAT_INTERVAL, METADATA_CATCH_UP_TIMEOUT, Proxy,
-    RETRY_BACKOFF, Waiter,
+    RETRY_BACKOFF, StagedAssignment, Waiter,
 };
 use crate::api::event::RequestId;
 use crate::context::Context;
@@ -174,7 +174,7 @@ impl Proxy {
 
     fn apply_heartbeat_status(
         &mut self,
-        ctx: &Context,
+        ctx: &mut Context,
         sent_at: Instant,
         entry: &HeartbeatEntry,
         status: Option<MemberStatus>,
@@ -190,6 +190,14 @@ impl Proxy {
             }
             (_, cached) => cached.map(|cached| (cached.generation, cached.standing)).unwrap_or_default(),
         };
+        if let Some(MemberStatus::NotCoordinator { hint }) = status {
+            ctx.meta.on_wrong_leader(key.topic, hint);
+        }
+        let ticket = self.positions.next_ticket();
+        if standing.must_release && !ctx.meta.holds_positions(key.topic) {
+            // The next heartbeat reports whether the member has committed.
+            self.positions.refresh(ctx, key);
+        }
         let outdated = self.changed_since(key, sent_at, known);
         let Some(remote) = self.get_mut(key, member) else { return };
         let next = now.plus(if outdated || remote.leaving {
@@ -201,8 +209,11 @@ impl Proxy {
         });
         let heartbeat_at = match status {
             Some(MemberStatus::Assignment { generation, as_of, ranges, .. }) => {
-                remote.staged =
-                    Some((as_of, CachedAssignment { generation, ranges, standing, expires_at }, now));
+                // Otherwise frequent heartbeats could outrun every query.
+                let repeated = remote.staged.take().filter(|staged| staged.cached.generation == generation);
+                let ticket = repeated.map_or(ticket, |staged| staged.ticket);
+                let cached = CachedAssignment { generation, ranges, standing, expires_at };
+                remote.staged = Some(StagedAssignment { cached, as_of, ticket, arrived_at: now });
                 self.staged.insert((key.clone(), member.clone()));
                 next
             }
@@ -234,30 +245,46 @@ impl Proxy {
 
     /// Activates the staged assignments for which the local metadata has caught up.
     pub(super) fn activate_staged_assignments(&mut self, ctx: &mut Context) {
-        let now = ctx.rt.now;
         for (key, member) in self.staged.clone() {
-            let applied = ctx.meta.topic_applied_index(key.topic);
-            let Some(remote) = self.get_mut(&key, &member) else { continue };
-            // A range missing from the local metadata would be dropped from the assignment, and no member
-            // would read it.
-            let state = ctx.meta.state_for(key.topic);
-            let is_known = |cached: &CachedAssignment| {
-                cached.ranges.iter().all(|seq| state.range(RangeId { topic: key.topic, seq: *seq }).is_some())
-            };
-            let ready = remote.staged.take_if(|(as_of, cached, at)| {
-                (applied >= *as_of || now.since(*at) > METADATA_CATCH_UP_TIMEOUT) && is_known(cached)
-            });
-            let Some((_, cached, _)) = ready else {
-                await_metadata(ctx, now.plus(RETRY_BACKOFF));
-                continue;
-            };
-            let generation = cached.generation;
-            if remote.assignment.replace(cached).is_none_or(|old| old.generation != generation) {
-                self.changed.insert(key.clone());
-            }
-            self.release_waiters(&key, &member, None, Ok(()));
-            self.staged.remove(&(key, member));
+            self.activate(ctx, &key, member);
         }
+    }
+
+    pub(super) fn activate_staged_assignments_of(&mut self, ctx: &mut Context, key: &GroupKey) {
+        if !self.staged.is_empty() {
+            self.members_of(key).into_iter().for_each(|member| self.activate(ctx, key, member));
+        }
+    }
+
+    fn activate(&mut self, ctx: &mut Context, key: &GroupKey, member: MemberName) {
+        let (now, topic) = (ctx.rt.now, key.topic);
+        let Some(remote) = self.get_mut(key, &member) else { return };
+        let Some(staged) = &remote.staged else { return };
+        let is_local = ctx.meta.holds_positions(topic);
+        let has_positions = if is_local {
+            ctx.meta.topic_applied_index(topic) >= staged.as_of
+                || now.since(staged.arrived_at) > METADATA_CATCH_UP_TIMEOUT
+        } else {
+            ctx.meta.fetched_positions.get(key).is_some_and(|answer| answer.ticket >= staged.ticket)
+        };
+        // A range missing from the local metadata would be dropped from the assignment, and no member would
+        // read it.
+        let state = ctx.meta.state_for(topic);
+        let has_ranges =
+            staged.cached.ranges.iter().all(|&seq| state.range(RangeId { topic, seq }).is_some());
+        let Some(StagedAssignment { cached, .. }) = remote.staged.take_if(|_| has_positions && has_ranges)
+        else {
+            if !is_local && !has_positions {
+                self.positions.refresh(ctx, key);
+            }
+            return await_metadata(ctx, now.plus(RETRY_BACKOFF));
+        };
+        let generation = cached.generation;
+        if remote.assignment.replace(cached).is_none_or(|old| old.generation != generation) {
+            self.changed.insert(key.clone());
+        }
+        self.release_waiters(key, &member, None, Ok(()));
+        self.staged.remove(&(key.clone(), member));
     }
 }
 

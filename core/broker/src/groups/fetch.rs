@@ -2,19 +2,20 @@
 //! each of the read's checkpoints.
 
 use peer::message::group::GroupKey;
-use types::Instant;
+use types::{Instant, TopicId};
 use wire::Reason;
 
 use super::Deps;
 use super::admission::authorize_consumer;
 use super::members::{MemberAssignment, Members, resolve_membership};
+use super::position_queries::Resume;
 use super::remote_members::Waiter;
 use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::api::request::{Fetch, Membership};
 use crate::api::session::Session;
 use crate::auth;
-use crate::read::fetch::{detach, named_member, takes_notices};
+use crate::read::fetch::{detach, named_group, named_member, starts_at_committed, takes_notices};
 use crate::read::report::Checkpoint;
 use crate::read::state::{MemberFetch, Read, ReadPurpose};
 
@@ -43,12 +44,38 @@ pub(super) fn start_group_fetch(
     request: Fetch,
     deadline: Instant,
 ) {
+    resume_group_fetch(deps, members, id, request, deadline, None);
+}
+
+/// `fetched` is the topic on which the group's positions have just been fetched for this request.
+pub(super) fn resume_group_fetch(
+    deps: &mut Deps<'_>,
+    members: &mut Members,
+    id: RequestId,
+    request: Fetch,
+    deadline: Instant,
+    fetched: Option<TopicId>,
+) {
     let topic = request.topic.as_ref().and_then(|name| deps.ctx.meta.topic_entry(name));
+    let remote =
+        topic.as_ref().map(|(_, topic)| *topic).filter(|topic| !deps.ctx.meta.holds_positions(*topic));
+    let is_fetched = remote.is_some() && remote == fetched;
+    let missing = remote.filter(|_| !is_fetched);
+    let resume = || Resume::Fetch(Box::new(detach(&request)), deadline);
+    if let Some(topic) = missing.filter(|_| starts_at_committed(&request))
+        && let Some(group) = named_group(&request)
+    {
+        return members.proxy.positions.wait(deps.ctx, &GroupKey { topic, group }, id, resume());
+    }
     let member = named_member(&request).filter(|_| !deps.reader.is_revoked(id));
     let Some(((name, topic), (group, member))) = topic.zip(member) else {
-        return deps.reader.start_fetch(deps.ctx, deps.writer, id, request, deadline, false);
+        return deps.reader.start_fetch(deps.ctx, deps.writer, id, request, deadline, is_fetched);
     };
     let key = GroupKey { topic, group };
+    if is_fetched && !members.has_member(&key, &member) {
+        // The member left meanwhile, and must not rejoin.
+        return deps.ctx.reply(id, Err(Reason::NotOwner));
+    }
     members.local.attach(&key, &member, id.connection);
     match members.join_or_refresh_member(deps.ctx, &key, &member) {
         Err(reason) => deps.ctx.reply(id, Err(reason)),
@@ -56,9 +83,10 @@ pub(super) fn start_group_fetch(
             let waiter = Waiter::Fetch(Box::new(detach(&request)), deadline);
             members.proxy.await_assignment(deps.ctx, id, (&key, &member), waiter);
         }
+        Ok(true) if missing.is_some() => members.proxy.positions.wait(deps.ctx, &key, id, resume()),
         Ok(true) => {
             let MemberAssignment { cursor, spans, .. } = members.member_assignment(deps.ctx, &key, &member);
-            let saved = deps.ctx.meta.committed_positions(&key.group, topic);
+            let saved = deps.ctx.meta.committed_positions(&key).expect("held or just fetched").to_vec();
             let positions = deps.reader.start_positions(deps.ctx, topic, &request, &saved, &spans);
             let member = Some(Box::new(MemberFetch { key, cursor, request: detach(&request) }));
             let read = deps.reader.new_fetch(deps.ctx, (name, topic), &request, positions, deadline, member);

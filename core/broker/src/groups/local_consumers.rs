@@ -7,7 +7,7 @@ use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
 use types::{KeySpan, MemberName, RangeSeq};
 
-use super::members::spans_of;
+use super::members::{positions_of, spans_of};
 use crate::api::event::ConnectionId;
 use crate::context::Context;
 use crate::read::positions;
@@ -76,7 +76,7 @@ impl LocalConsumers {
     ) -> bool {
         let Some(local) = self.members.get(&(key.clone(), member.clone())) else { return true };
         let exempt = positions::resolve(&local.delivered, &[], &spans_of(ctx, key.topic, kept));
-        let committed = ctx.meta.state_for(key.topic).positions(key.topic, &key.group);
+        let committed = positions_of(ctx, key);
         local.delivered.iter().all(|sent| {
             // Child ranges have higher numbers than their parents.
             let has_reached = |done: &SpanPosition| (done.range, done.next) >= (sent.range, sent.next);

@@ -273,7 +273,7 @@ pub(super) fn resolve_membership(ctx: &mut Context, request: &Membership) -> Opt
 }
 
 pub(crate) fn has_positions(ctx: &Context, key: &GroupKey) -> bool {
-    ctx.meta.state_for(key.topic).committed_at(key.topic, &key.group).is_some()
+    ctx.meta.committed_at(key).is_some()
 }
 
 /// The sorted key spans of the ranges that this node knows.
@@ -285,7 +285,7 @@ pub(super) fn spans_of(ctx: &Context, topic: TopicId, ranges: &[RangeSeq]) -> Ve
     spans
 }
 
-/// The group's committed positions.
+/// The group's committed positions, as far as this node knows. No read may start from these.
 pub(super) fn positions_of<'a>(ctx: &'a Context, key: &GroupKey) -> &'a [SpanPosition] {
-    ctx.meta.state_for(key.topic).positions(key.topic, &key.group)
+    ctx.meta.committed_positions(key).unwrap_or_default()
 }

@@ -3,7 +3,8 @@
 //! The leader of a topic's vnode coordinates all consumer groups on that topic, wherever their members are
 //! connected (`coordinator`). For local members of a group coordinated elsewhere, this node acts as a proxy
 //! (`remote_members`, `coordinator_proxy`). Membership is soft state: after a restart or leader change,
-//! members rejoin with their next request. Committed positions are stored in the metadata.
+//! members rejoin with their next request. Only the vnode's members store committed positions, and
+//! other nodes ask them (`position_queries`).
 //!
 //! Invariants:
 //! - While a group has members, every current range of the topic has exactly one owner.
@@ -26,6 +27,7 @@ pub(crate) mod lag;
 mod local_consumers;
 mod members;
 mod offset_reset;
+mod position_queries;
 mod remote_members;
 mod reset_guard;
 mod stream;
@@ -44,6 +46,7 @@ use self::coordinator_client::{Outcome, Query};
 use self::fetch::{group_fetch, leave_group, on_checkpoint, start_group_fetch};
 use self::lag::LagTracker;
 use self::members::Members;
+use self::position_queries::{Resume, stored_positions};
 use self::remote_members::Waiter;
 use self::reset_guard::ReaderProbes;
 use self::stream::Streams;
@@ -93,6 +96,7 @@ enum DeferredRequest {
     /// If the barrier fails, it starts at the locally known positions, which never skips records.
     Stream,
     Commit(Session, Commit),
+    Positions(NodeId, CallId, GroupKey),
 }
 
 impl Groups {
@@ -115,7 +119,27 @@ impl Groups {
         session: &Session,
         request: Request,
     ) {
+        self.admit_request(deps, id, session, request);
+        self.settle(deps);
+    }
+
+    fn admit_request(&mut self, deps: &mut Deps<'_>, id: RequestId, session: &Session, request: Request) {
+        let Some((key, source)) = self.groups_to_fetch(deps.ctx, session, &request) else {
+            return self.run_request(deps, id, session, request);
+        };
+        let resume = Resume::Request(session.clone(), Box::new(request), source);
+        self.members.proxy.positions.wait(deps.ctx, &key, id, resume);
+    }
+
+    fn run_request(&mut self, deps: &mut Deps<'_>, id: RequestId, session: &Session, request: Request) {
         let result = match request {
+            Request::Wire(wire::Request::CreateGroup(new)) => {
+                return self.create_group(deps, id, session, &new);
+            }
+            Request::Wire(wire::Request::ResetGroup(to)) => return self.reset_group(deps, id, session, &to),
+            Request::Wire(wire::Request::DeleteGroup { topic, group, .. }) => {
+                return self.delete_group(deps, id, session, (topic.as_ref(), group.as_ref()));
+            }
             Request::Fetch(request) => group_fetch(deps, &mut self.members, id, session, request),
             Request::Wire(wire::Request::Commit(request))
                 if deps.ctx.meta.may_be_stale() && commit_needs_fresh_metadata(deps.ctx, &request) =>
@@ -150,7 +174,6 @@ impl Groups {
         if let Err(reason) = result {
             deps.ctx.reply(id, Err(reason));
         }
-        self.settle(deps);
     }
 
     fn subscribe(
@@ -187,6 +210,10 @@ impl Groups {
         {
             match request {
                 DeferredRequest::Stream => self.streams.start_stream(deps, &mut self.members, id),
+                DeferredRequest::Positions(node, call, key) => {
+                    let stored = stored_positions(deps.ctx, &key).filter(|_| is_fresh);
+                    deps.ctx.rt.respond(node, call, Message::PositionsReply(stored));
+                }
                 _ if !is_fresh => deps.ctx.reply(id, Err(Reason::Unavailable)),
                 DeferredRequest::Commit(session, request) => {
                     if let Err(reason) = self.commits.commit(deps, &mut self.members, id, &session, &request)
@@ -256,6 +283,7 @@ impl Groups {
         // The reader has just reported the end of the connection's long polls.
         self.settle(deps);
         self.deferred.forget(connection);
+        self.members.proxy.positions.forget(connection);
         self.members.proxy.on_connection_closed(connection);
         self.streams.drop_streams_of(deps, &mut self.members, connection);
         self.members.local.start_grace_period(deps.ctx, connection);
@@ -271,7 +299,9 @@ impl Groups {
         match timer {
             GroupsTimer::Departure(connection) => self.members.on_departure(deps.ctx, connection),
             GroupsTimer::ProxyLost(node) => self.members.on_proxy_lost(deps.ctx, node),
+            GroupsTimer::Positions(key) => self.retry_position_query(deps, &key),
             GroupsTimer::Eviction => {
+                self.evict_fetched_positions(deps.ctx);
                 self.streams.end_silent_streams(deps, &mut self.members);
                 self.members.evict_silent_members(deps.ctx);
             }
@@ -311,6 +341,7 @@ impl Groups {
                     self.on_outcome(deps, id, outcome);
                 }
             }
+            GroupsRpc::Positions(key) => self.on_positions_reply(deps, node, key, response),
             GroupsRpc::Readers(id) => {
                 self.on_readers_reply(deps, id, matches!(response, Some(Message::ReadersReply(true))))
             }
@@ -344,6 +375,7 @@ impl Groups {
             Message::Members(key) => {
                 deps.ctx.rt.respond(node, call, Message::MembersReply(self.members_reply(deps.ctx, &key)))
             }
+            Message::Positions(key) => self.on_position_query(deps.ctx, node, call, key),
             Message::Readers(key) => {
                 deps.ctx.rt.respond(node, call, Message::ReadersReply(self.has_unnamed_readers(&key, None)))
             }
@@ -392,18 +424,18 @@ impl Groups {
     /// pushes records that are no longer its own.
     fn settle(&mut self, deps: &mut Deps<'_>) {
         loop {
-            if let Some(key) = self
-                .members
-                .coordinator
-                .changed
-                .pop_first()
-                .or_else(|| self.members.proxy.changed.pop_first())
-            {
+            if let Some(key) = self.members.coordinator.changed.pop_first() {
+                // No fetched answer is known to be as recent as this assignment.
+                deps.ctx.meta.fetched_positions.remove(&key);
+                self.on_rebalanced(deps, &key);
+            } else if let Some(key) = self.members.proxy.changed.pop_first() {
                 self.on_rebalanced(deps, &key);
             } else if let Some((id, commit, result)) = self.commits.stream_results.pop_front() {
                 self.streams.on_committed(deps, &mut self.members, &mut self.commits, id, commit, result);
             } else if let Some((id, waiter, result)) = self.members.proxy.released.pop_front() {
                 self.on_released(deps, id, waiter, result);
+            } else if let Some((id, resume)) = self.members.proxy.positions.refused.pop_front() {
+                self.resume(deps, id, resume, Err(Reason::Overloaded));
             } else if let Some(report) = deps.reader.next_report() {
                 self.on_report(deps, report);
             } else {
@@ -464,6 +496,12 @@ impl Groups {
                 self.lags.on_lag_watermark(deps, number, range, succeeded)
             }
         }
+    }
+
+    /// Whether a local consumer needs the topic's metadata.
+    pub(crate) fn uses_topic(&self, topic: TopicId) -> bool {
+        let proxy = &self.members.proxy;
+        self.streams.has_topic(topic) || proxy.positions.has_topic(topic) || !proxy.keys_of(topic).is_empty()
     }
 
     pub(crate) fn coordinator(&self) -> &Coordinator {

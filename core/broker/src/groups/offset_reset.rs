@@ -23,7 +23,8 @@ use super::commit::Origin;
 use super::coordinator_client::{Outcome, Query, coordinator_hint};
 use super::hand_over::peers_know_claims;
 use super::lag::estimate_lag;
-use super::members::{has_positions, positions_of};
+use super::members::positions_of;
+use super::position_queries::Resume;
 use super::{Deps, Groups};
 use crate::api::event::RequestId;
 use crate::api::reply::Reply;
@@ -64,7 +65,7 @@ pub(super) enum ResetMode {
 
 impl Groups {
     /// Resets a group's positions. Replies once they are committed, or after the checks in a dry run.
-    pub(crate) fn reset_group(
+    pub(super) fn reset_group(
         &mut self,
         deps: &mut Deps<'_>,
         id: RequestId,
@@ -88,7 +89,7 @@ impl Groups {
     }
 
     /// Gives a new group its first positions. Any consumer may, since a commit would do the same.
-    pub(crate) fn create_group(
+    pub(super) fn create_group(
         &mut self,
         deps: &mut Deps<'_>,
         id: RequestId,
@@ -126,7 +127,7 @@ impl Groups {
     }
 
     /// Deletes a group that has no consumers. Replies once the deletion is committed.
-    pub(crate) fn delete_group(
+    pub(super) fn delete_group(
         &mut self,
         deps: &mut Deps<'_>,
         id: RequestId,
@@ -148,12 +149,20 @@ impl Groups {
         from_range: u64,
         page_size: usize,
     ) {
-        self.start_group_operation(deps, id, key, GroupOperation::Lag { from_range, page_size });
+        self.start_report(deps, id, key, GroupOperation::Lag { from_range, page_size });
     }
 
     /// Replies with a group's members and lag.
     pub(crate) fn describe_group(&mut self, deps: &mut Deps<'_>, id: RequestId, key: GroupKey) {
-        self.start_group_operation(deps, id, key, GroupOperation::Describe);
+        self.start_report(deps, id, key, GroupOperation::Describe);
+    }
+
+    fn start_report(&mut self, deps: &mut Deps<'_>, id: RequestId, key: GroupKey, operation: GroupOperation) {
+        if deps.ctx.meta.holds_positions(key.topic) {
+            return self.start_group_operation(deps, id, key, operation);
+        }
+        self.members.proxy.positions.wait(deps.ctx, &key, id, Resume::Operation(key.clone(), operation));
+        self.settle(deps);
     }
 
     pub(super) fn start_group_operation(
@@ -205,7 +214,8 @@ impl Groups {
             Outcome::Reply(_) => return Err(Reason::Unavailable),
             Outcome::NoCoordinator => return Err(Reason::NotOwner),
         };
-        let exists = !members.is_empty() || has_positions(deps.ctx, &key);
+        let committed = deps.ctx.meta.committed_positions(&key).ok_or(Reason::Unavailable)?;
+        let exists = !members.is_empty() || !committed.is_empty();
         let creates = matches!(operation, GroupOperation::Reset { mode: ResetMode::Missing, .. });
         match operation {
             GroupOperation::Lag { from_range, page_size } => {
@@ -333,7 +343,8 @@ fn reset_positions_from_group(
 ) -> Result<Vec<SpanPosition>, Reason> {
     let source = GroupName::new(source).map_err(|_| Reason::InvalidGroup)?;
     let vnode = ctx.meta.state_for(topic);
-    let committed = vnode.positions(topic, &source);
+    let committed =
+        ctx.meta.committed_positions(&GroupKey { topic, group: source }).ok_or(Reason::Unavailable)?;
     let full_span = vnode.full_span_of(topic).filter(|_| !committed.is_empty()).ok_or(Reason::NoSuchGroup)?;
     let positions = positions::resolve(committed, &[], &[full_span]);
     if positions.len() > types::limits::CURSOR_POSITIONS_MAX {

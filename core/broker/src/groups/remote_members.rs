@@ -6,7 +6,8 @@
 //! Invariants:
 //! - A cached assignment expires at the earliest time that the coordinator could evict the member.
 //! - An assignment takes effect only once the local metadata has reached the index at which it was computed,
-//!   so a member does not start before the previous owner's committed position.
+//!   so a member does not start before the previous owner's committed position. A node that stores no
+//!   positions fetches them instead.
 //! - Each member is either in the heartbeat schedule or in exactly one in-flight heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,6 +19,7 @@ use wire::Reason;
 
 use super::coordinator::first_key;
 use super::members::Activity;
+use super::position_queries::PositionQueries;
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::request::Fetch;
 
@@ -44,6 +46,7 @@ pub(crate) struct Proxy {
     pub(super) released: VecDeque<(RequestId, Waiter, Result<(), Reason>)>,
     /// Total number of waiters across all members.
     pub(super) waiter_count: usize,
+    pub(super) positions: PositionQueries,
 }
 
 #[derive(Debug, Default)]
@@ -57,15 +60,24 @@ struct RemoteGroup {
 pub(super) struct RemoteMember {
     pub(super) activity: Activity,
     pub(super) assignment: Option<CachedAssignment>,
-    /// An assignment that is not yet in effect, with the metadata index that it needs and the time it
-    /// arrived.
-    pub(super) staged: Option<(RaftIndex, CachedAssignment, Instant)>,
+    pub(super) staged: Option<StagedAssignment>,
     heartbeat_at: Option<Instant>,
     /// The coordinator according to the last reply or notification.
     pub(super) hint: Option<NodeId>,
     /// Whether the next heartbeat asks to leave the group.
     pub(super) leaving: bool,
     pub(super) waiters: Vec<(RequestId, Instant, Waiter)>,
+}
+
+/// An assignment that is not yet in effect.
+#[derive(Debug)]
+pub(super) struct StagedAssignment {
+    pub(super) cached: CachedAssignment,
+    /// The metadata index that it needs.
+    pub(super) as_of: RaftIndex,
+    /// The first query for positions that started after it arrived.
+    pub(super) ticket: u64,
+    pub(super) arrived_at: Instant,
 }
 
 /// An assignment received from the coordinator.
@@ -93,6 +105,14 @@ impl Proxy {
         self.groups
             .get(key)
             .is_some_and(|group| group.members.get(member).is_some_and(|remote| !remote.leaving))
+    }
+
+    pub(super) fn has_group(&self, key: &GroupKey) -> bool {
+        self.groups.contains_key(key)
+    }
+
+    pub(super) fn members_of(&self, key: &GroupKey) -> Vec<MemberName> {
+        self.groups.get(key).into_iter().flat_map(|group| group.members.keys()).cloned().collect()
     }
 
     /// The member's cached assignment.

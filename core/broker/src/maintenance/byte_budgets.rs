@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use metadata::vnode::Segment;
-use types::{NodeId, SegmentId, TopicId, WallTime};
+use metadata::vnode::{Segment, Vnode};
+use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, WallTime};
 
 use crate::metadata::retention_rules::Limits;
 
@@ -48,6 +48,17 @@ impl Budget {
 pub(super) struct Budgets {
     topics: BTreeMap<TopicId, Budget>,
     nodes: BTreeMap<NodeId, Budget>,
+    search: Option<Search>,
+}
+
+/// The search for the last evicted segment of one range.
+#[derive(Clone, Copy, Debug)]
+struct Search {
+    limits: Limits,
+    next: SegmentId,
+    newest: Option<WallTime>,
+    /// The segments numbered below this must go.
+    evicted_end: SegmentSeq,
 }
 
 impl Budgets {
@@ -64,9 +75,25 @@ impl Budgets {
         }
     }
 
-    /// How many of a range's segments, given in order, must go. A range has no holes, so an evicted segment
-    /// takes its predecessors with it.
-    pub(super) fn count_evicted(&self, segments: &[(SegmentId, &Segment)], limits: Limits) -> usize {
+    pub(super) fn is_empty(&self) -> bool {
+        self.topics.is_empty() && self.nodes.is_empty()
+    }
+
+    /// The number below which a range's segments must go, or `None` if that takes another call, each of which
+    /// visits `max` segments. A range has no holes, so an evicted segment takes its predecessors with it.
+    pub(super) fn evicted_end(
+        &mut self,
+        vnode: &Vnode,
+        range: RangeId,
+        limits: Limits,
+        max: usize,
+    ) -> Option<SegmentSeq> {
+        let next = SegmentId { range, seq: SegmentSeq(0) };
+        if limits == Limits::default() {
+            return Some(next.seq);
+        }
+        self.search.take_if(|search| (search.next.range, search.limits) != (range, limits));
+        let search = self.search.get_or_insert(Search { limits, next, newest: None, evicted_end: next.seq });
         let is_evicted = |(id, segment): &(SegmentId, &Segment)| {
             let topic = self.topics.get(&id.range.topic).zip(limits.topic);
             let nodes = segment.replicas.iter().filter_map(|node| self.nodes.get(node).zip(limits.node));
@@ -75,13 +102,15 @@ impl Budgets {
             segment.sealed_at().is_some_and(|at| budgets.any(|(budget, _)| budget.evicts((at, *id))))
         };
         // A segment that a slow clock dated early must not take newer-looking predecessors with it.
-        let (mut newest, mut count) = (None, 0);
-        for (index, entry) in segments.iter().enumerate() {
-            newest = newest.max(entry.1.sealed_at());
-            if is_evicted(entry) && (count == index || entry.1.sealed_at() == newest) {
-                count = index + 1;
+        let mut sealed = vnode.segments_of_from(search.next).filter(|(_, segment)| !segment.is_active());
+        for entry @ (id, segment) in sealed.by_ref().take(max) {
+            let follows_evicted = search.evicted_end == search.next.seq;
+            search.next.seq = SegmentSeq(id.seq.0 + 1);
+            search.newest = search.newest.max(segment.sealed_at());
+            if is_evicted(&entry) && (follows_evicted || segment.sealed_at() == search.newest) {
+                search.evicted_end = search.next.seq;
             }
         }
-        count
+        sealed.next().is_none().then_some(search.evicted_end)
     }
 }

@@ -6,7 +6,6 @@ mod auto_split;
 mod byte_budgets;
 mod consumed;
 mod orphan_gc;
-mod policy_purge;
 pub(crate) mod repair;
 mod retention;
 mod scrub;
@@ -38,7 +37,6 @@ pub(crate) struct Deps<'a> {
 pub(crate) struct Maintenance {
     repair: repair::Repair,
     retention: retention::Retention,
-    policy_purge: policy_purge::PolicyPurge,
     orphans: orphan_gc::OrphanGc,
     scrubber: scrub::Scrubber,
     auto_split: auto_split::AutoSplitter,
@@ -78,7 +76,7 @@ impl Maintenance {
             InternalEvent::Serving => {
                 // Delay the first sweep, because the wall clock may be wrong right after boot.
                 ctx.rt.after(ctx.rt.config.retention.interval, MaintenanceTimer::RetentionSweep);
-                ctx.rt.timers.set(MaintenanceTimer::OrphanScan, ctx.rt.now);
+                self.orphans.start(ctx);
                 scrub::Scrubber::schedule_pass(ctx);
                 self.scrubber.verify_next(ctx);
                 self.auto_split.start(ctx);
@@ -86,9 +84,10 @@ impl Maintenance {
             InternalEvent::TopicDeleted { topic, segments, .. } => {
                 self.retention.forget_topic(*topic);
                 self.auto_split.forget_topic(*topic);
-                self.orphans.on_topic_deleted(ctx, *topic, segments.as_deref());
+                self.orphans.on_topic_deleted(ctx, *topic, segments.clone());
             }
             InternalEvent::SegmentDeleted(segment) => self.orphans.on_segment_deleted(ctx, *segment),
+            InternalEvent::TopicLoaded(topic) => self.orphans.on_topic_loaded(ctx, *topic),
             InternalEvent::ReplicaUnused(segment) => self.orphans.remove_replica(ctx, *segment),
             InternalEvent::ReplicaDeleted => self.scrubber.prune_findings(ctx),
             InternalEvent::ReadFailed(segment) => self.scrubber.prioritize(ctx, *segment),
@@ -98,14 +97,12 @@ impl Maintenance {
 
     pub(crate) fn on_timer(&mut self, Deps { ctx, writer, .. }: &mut Deps<'_>, timer: MaintenanceTimer) {
         match timer {
-            MaintenanceTimer::RetentionSweep => {
-                self.retention.start_sweep(ctx);
-                self.policy_purge.start(ctx);
-            }
+            MaintenanceTimer::RetentionSweep => self.retention.start_sweep(ctx),
             MaintenanceTimer::RetentionStep => self.retention.step(ctx),
             MaintenanceTimer::ScrubPass => self.scrubber.start_pass(ctx),
             MaintenanceTimer::ScrubRead => self.scrubber.verify_next(ctx),
             MaintenanceTimer::OrphanScan => self.orphans.step(ctx),
+            MaintenanceTimer::DeletedTopics => self.orphans.step_deleted_topics(ctx),
             MaintenanceTimer::RetryRemovals => self.orphans.start_removals(ctx),
             MaintenanceTimer::Repair(timer) => self.repair.on_timer(ctx, writer, &self.scrubber, timer),
             MaintenanceTimer::LoadReport => self.auto_split.report_loads(ctx, writer),
@@ -157,7 +154,6 @@ impl Maintenance {
         match tag {
             Barrier::Retention => self.retention.on_barrier(ctx, confirmed),
             Barrier::OrphanGc => self.orphans.on_barrier(ctx, confirmed),
-            Barrier::PolicyPurge => self.policy_purge.on_barrier(ctx, confirmed),
             _ => unreachable!("{tag:?} belongs to another owner"),
         }
     }

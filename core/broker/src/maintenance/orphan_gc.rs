@@ -9,6 +9,7 @@
 //!   registration is applied. No future entry can therefore reference an orphan.
 //! - A pass lists the replicas, runs a read barrier on every vnode, and only then compares. It deletes
 //!   nothing if a barrier fails, the ring changed, or topics are migrating.
+//! - A replica whose topic is not loaded is never an orphan. The scan starts loading the topic.
 //! - While a vnode is unavailable, a pass covers only the topics that the other vnodes own or have deleted.
 //! - A replica is deleted only after a minimum number of consecutive passes and a minimum time as an orphan.
 //! - GC never runs on metadata that is corrupt, missing or of an unsupported version, because the node does
@@ -23,8 +24,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use metadata::vnode::RemovedSegments;
 use storage::store::{self, Status};
-use types::{Backoff, Instant, SegmentId, TopicId, VnodeId};
+use types::{Backoff, Instant, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, VnodeId};
 
 use crate::api::action::{LogEvent, StopReason};
 use crate::api::config::OrphanPolicy;
@@ -59,6 +61,10 @@ pub(crate) struct OrphanGc {
     candidates: BTreeMap<SegmentId, Candidate>,
     /// The last pass was skipped and that has been logged.
     skip_logged: bool,
+    /// Segments of deleted topics that have not been looked up in the store yet.
+    deleted_topics: Vec<RemovedSegments>,
+    /// The replicas that [`check_stale_metadata`] could not judge, as they were when the node started.
+    unchecked: BTreeMap<TopicId, Vec<(SegmentId, Status)>>,
 }
 
 /// A pass that waits for its read barrier.
@@ -105,11 +111,37 @@ impl OrphanGc {
     /// Replicas queued for removal.
     #[cfg(any(test, feature = "test-hooks"))]
     pub(crate) fn waiting(&self) -> impl Iterator<Item = SegmentId> {
-        self.waiting.iter().copied()
+        let deleted = self.deleted_topics.iter().cloned().flatten().map(|removed| removed.segment);
+        self.waiting.iter().copied().chain(deleted)
     }
 
-    /// Whether the replica is unreferenced and not already being removed.
+    /// Schedules the first pass, and loads the topics of replicas that no replica set accounts for.
+    pub(super) fn start(&mut self, ctx: &mut Context) {
+        ctx.rt.timers.set(MaintenanceTimer::OrphanScan, ctx.rt.now);
+        if ctx.meta.has_partial_views() {
+            let replicas = ctx.replicas.store().replicas();
+            for replica in replicas.filter(|(segment, _)| !ctx.meta.is_topic_loaded(segment.range.topic)) {
+                self.unchecked.entry(replica.0.range.topic).or_default().push(replica);
+            }
+            self.unchecked.keys().for_each(|topic| ctx.meta.want_topic(*topic));
+        }
+    }
+
+    /// Completes the startup check for rolled-back metadata.
+    pub(super) fn on_topic_loaded(&mut self, ctx: &mut Context, topic: TopicId) {
+        let replicas = self.unchecked.remove(&topic).into_iter().flatten();
+        if let Some(reason) = find_unregistered(ctx, None, replicas) {
+            ctx.rt.stop(reason);
+        }
+    }
+
     fn is_orphan(&self, ctx: &Context, segment: SegmentId) -> bool {
+        let topic = segment.range.topic;
+        (ctx.meta.is_topic_loaded(topic) || ctx.meta.has_tombstone(topic)) && self.is_suspect(ctx, segment)
+    }
+
+    /// Whether the replica is missing from the metadata that this node holds, and not already being removed.
+    fn is_suspect(&self, ctx: &Context, segment: SegmentId) -> bool {
         // The store still tracks a replica whose files have vanished, and that record must be collected too.
         let gone = || ctx.replicas.store().is_missing(segment).then_some(Status::MetaPending);
         let status = ctx.replicas.store().status(segment).or_else(gone);
@@ -132,7 +164,8 @@ impl OrphanGc {
         if is_finished {
             listed.extend(store.missing_replicas());
         }
-        listed.retain(|segment| self.is_orphan(ctx, *segment));
+        listed.retain(|segment| self.is_suspect(ctx, *segment));
+        listed.iter().for_each(|segment| ctx.meta.want_topic(segment.range.topic));
         self.suspects.extend(listed);
         if !is_finished {
             return ctx.rt.after(STEP_PAUSE, MaintenanceTimer::OrphanScan);
@@ -223,15 +256,32 @@ impl OrphanGc {
         &mut self,
         ctx: &mut Context,
         topic: TopicId,
-        segments: Option<&[SegmentId]>,
+        segments: Option<RemovedSegments>,
     ) {
         if let Some(segments) = segments {
-            segments.iter().for_each(|segment| self.on_segment_deleted(ctx, *segment));
+            self.deleted_topics.push(segments);
+            if self.deleted_topics.len() == 1 {
+                self.step_deleted_topics(ctx);
+            }
         } else if ctx.meta.has_tombstone(topic) {
-            let local = ctx.replicas.store().replicas().map(|(segment, _)| segment);
-            self.waiting.extend(local.filter(|segment| segment.range.topic == topic));
+            let first = SegmentId { range: RangeId { topic, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
+            let store = ctx.replicas.store();
+            self.waiting.extend(store.status(first).map(|_| first));
+            let local = store.replicas_after(Some(first)).map(|(segment, _)| segment);
+            self.waiting.extend(local.take_while(|segment| segment.range.topic == topic));
             self.start_removals(ctx);
         }
+    }
+
+    pub(super) fn step_deleted_topics(&mut self, ctx: &mut Context) {
+        for _ in 0..types::limits::SCAN_STEP_ITEMS_MAX {
+            let Some(segments) = self.deleted_topics.last_mut() else { return };
+            match segments.next() {
+                Some(removed) => self.on_segment_deleted(ctx, removed.segment),
+                None => drop(self.deleted_topics.pop()),
+            }
+        }
+        ctx.rt.after(STEP_PAUSE, MaintenanceTimer::DeletedTopics);
     }
 
     pub(super) fn on_segment_deleted(&mut self, ctx: &mut Context, segment: SegmentId) {
@@ -331,6 +381,14 @@ fn names<'a>(segments: impl Iterator<Item = &'a SegmentId>) -> Vec<String> {
 /// Migrating topics are exempt, because the local view of such a topic dates from when it left its old
 /// vnode.
 pub(crate) fn check_stale_metadata(ctx: &Context, only: Option<VnodeId>) -> Option<StopReason> {
+    find_unregistered(ctx, only, ctx.replicas.store().replicas())
+}
+
+fn find_unregistered(
+    ctx: &Context,
+    only: Option<VnodeId>,
+    replicas: impl Iterator<Item = (SegmentId, Status)>,
+) -> Option<StopReason> {
     let meta = &ctx.meta;
     let is_in_owning_vnode = |segment: &SegmentId| {
         let topic = segment.range.topic;
@@ -341,7 +399,6 @@ pub(crate) fn check_stale_metadata(ctx: &Context, only: Option<VnodeId>) -> Opti
             .map(|vnode| meta.vnode_state(vnode));
         vnode.is_some_and(|state| state.topic(topic).is_some_and(|row| state.owns(&row.name)))
     };
-    let replicas = ctx.replicas.store().replicas();
     let unregistered =
         replicas.filter(|(segment, status)| classify(ctx, *segment, *status) == ReplicaClass::Unregistered);
     let unregistered: Vec<SegmentId> =

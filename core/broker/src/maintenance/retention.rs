@@ -32,8 +32,11 @@ use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
 
 /// Ranges scanned per step, so that a large sweep does not block the event loop.
 const RANGES_PER_STEP: usize = 500;
-/// A step ends after the range that brings the number of consumer groups examined to this limit.
-const GROUPS_PER_STEP: usize = 10_000;
+/// A step ends after the range that brings the consumer groups and segments examined to this limit.
+const ITEMS_PER_STEP: usize = 2_000;
+/// The oldest segments of a range that one step examines. If all of them expire, the proposals reach their
+/// limit, so the sweep returns to the range.
+const WINDOW: usize = 2 * EXPIRING_MAX;
 /// Limit on in-flight deletion proposals.
 const EXPIRING_MAX: usize = 256;
 
@@ -66,10 +69,11 @@ enum Stage {
 
 /// Counts how many of a range's oldest segments have expired.
 ///
-/// `segments` lists all of them in order. Every group has consumed the offsets below `read`. `age_ms` takes a
-/// segment's index and seal time.
+/// `segments` lists the oldest in order, and the others hold `later_bytes`. Every group has consumed the
+/// offsets below `read`. `age_ms` takes a segment's index and seal time.
 fn count_expired<'a>(
     segments: impl DoubleEndedIterator<Item = &'a Segment> + Clone,
+    later_bytes: u64,
     bounds: Bounds,
     read: Offset,
     age_ms: impl Fn(usize, WallTime) -> u64,
@@ -87,6 +91,7 @@ fn count_expired<'a>(
     let sealed = sealed_prefix.map(|(_, sealed)| sealed);
     let by_size = bounds.bytes_max.map_or(0, |bytes_max| {
         let mut total: u128 = sealed.clone().map(|sealed| u128::from(sealed.byte_size)).sum();
+        total += u128::from(later_bytes);
         let excess = sealed.clone().take_while(|sealed| {
             let exceeds = total > u128::from(bytes_max);
             total -= u128::from(sealed.byte_size);
@@ -110,7 +115,10 @@ impl Retention {
     }
 
     fn end_sweep(&mut self, ctx: &mut Context) {
-        self.budgets = Budgets::default();
+        let budgets = std::mem::take(&mut self.budgets);
+        if !budgets.is_empty() {
+            ctx.rt.discard(budgets);
+        }
         ctx.rt
             .timers
             .set(MaintenanceTimer::RetentionSweep, self.started_at.plus(ctx.rt.config.retention.interval));
@@ -181,7 +189,7 @@ impl Retention {
     }
 
     fn expire(&mut self, ctx: &mut Context, mut scan: Scan<(VnodeId, RangeId)>) {
-        let (capacity, mut budget) = (EXPIRING_MAX - self.expiring.len(), GROUPS_PER_STEP);
+        let (capacity, mut budget) = (EXPIRING_MAX - self.expiring.len(), ITEMS_PER_STEP);
         let mut last_topic = scan.last().map(|(_, range)| range.topic);
         let (mut topics, mut to_expire) = (Vec::new(), Vec::new());
         let ranges = |after| ctx.meta.led_ranges_after(after);
@@ -189,11 +197,12 @@ impl Retention {
             if last_topic.replace(range.topic) != Some(range.topic) {
                 topics.push(range.topic);
             }
-            let groups = self.collect_expired(ctx, range, &mut to_expire);
-            if to_expire.len() >= capacity {
-                return Visit::Again;
+            match self.collect_expired(ctx, range, &mut to_expire) {
+                Some(items) if to_expire.len() < capacity => {
+                    Visit::Cost(items.max(ITEMS_PER_STEP / RANGES_PER_STEP))
+                }
+                _ => Visit::Again,
             }
-            Visit::Cost(groups.max(GROUPS_PER_STEP / RANGES_PER_STEP))
         });
         topics.into_iter().for_each(|topic| self.log_unresolved_policy(ctx, topic));
         for (segment, bytes) in to_expire.into_iter().take(capacity) {
@@ -221,20 +230,24 @@ impl Retention {
     }
 
     /// Appends the range's expired segments that are not already being deleted. Returns the number of
-    /// consumer groups examined.
+    /// consumer groups and segments examined, or `None` if the range needs another step.
     fn collect_expired(
         &mut self,
         ctx: &Context,
         range: RangeId,
         to_expire: &mut Vec<(SegmentId, u64)>,
-    ) -> usize {
+    ) -> Option<usize> {
         let (vnode, defaults) = (ctx.meta.state_for(range.topic), &ctx.rt.config.retention);
-        let Some(topic) = vnode.topic(range.topic) else { return 0 };
+        let Some(topic) = vnode.topic(range.topic) else { return Some(0) };
         let bounds = bounds(defaults, ctx.meta.cluster(), topic);
         if bounds == Bounds::NONE || self.refused.contains(&range) || self.awaits_policy(topic) {
-            return 0;
+            return Some(0);
         }
-        let segments: Vec<(SegmentId, &Segment)> = vnode.segments_of(range).collect();
+        let evicted_end =
+            self.budgets.evicted_end(vnode, range, bounds.budgets, ctx.rt.config.scan_batch_max)?;
+        let segments: Vec<(SegmentId, &Segment)> = vnode.segments_of(range).take(WINDOW).collect();
+        let sizes = segments.iter().map(|(_, segment)| segment.sealed_bytes());
+        let later_bytes = sizes.fold(vnode.range_totals(range).1, u64::saturating_sub);
         let row = vnode.range(range).filter(|_| bounds.depends_on_groups());
         let read = row.and_then(|row| consumed_by_all(vnode, range, row)).unwrap_or(Offset::ZERO);
         // A segment that is dated in the future is at least as old as the next one that is not, and as the
@@ -253,11 +266,12 @@ impl Retention {
         let age_ms = |index, at| {
             least_ages.get(&index).copied().unwrap_or_else(|| confirmed_age_ms(ctx, at)).unwrap_or(0)
         };
-        let count = count_expired(segments.iter().map(|(_, segment)| *segment), bounds, read, age_ms);
-        let count = count.max(self.budgets.count_evicted(&segments, bounds.budgets));
+        let count =
+            count_expired(segments.iter().map(|(_, segment)| *segment), later_bytes, bounds, read, age_ms);
+        let count = count.max(segments.partition_point(|(id, _)| id.seq < evicted_end));
         let oldest = segments[..count].iter().map(|(id, segment)| (*id, segment.sealed_bytes()));
         to_expire.extend(oldest.filter(|(id, _)| !self.expiring.contains_key(id)));
-        row.map_or(0, |_| vnode.groups_of(range.topic).count())
+        Some(segments.len() + row.map_or(0, |_| vnode.groups_of(range.topic).count()))
     }
 
     fn log_unresolved_policy(&mut self, ctx: &mut Context, id: TopicId) {
@@ -334,7 +348,7 @@ mod tests {
     fn count(rows: &[(u64, u64)], age_max: Option<u64>, bytes_max: Option<u64>, now: u64) -> usize {
         let segments = segments(rows, true);
         let bounds = Bounds { age_max, read_age_max: age_max, bytes_max, ..Bounds::NONE };
-        count_expired(segments.iter(), bounds, Offset::ZERO, |_, at| u64::saturating_sub(now, at.0))
+        count_expired(segments.iter(), 0, bounds, Offset::ZERO, |_, at| u64::saturating_sub(now, at.0))
     }
 
     #[test]
@@ -374,7 +388,7 @@ mod tests {
             .collect();
         let expired = |read: u64, bytes_max, now| {
             let bounds = Bounds { age_max: Some(600), read_age_max: Some(50), bytes_max, ..Bounds::NONE };
-            count_expired(segments.iter(), bounds, Offset(read), |_, at| u64::saturating_sub(now, at.0))
+            count_expired(segments.iter(), 0, bounds, Offset(read), |_, at| u64::saturating_sub(now, at.0))
         };
         assert_eq!([0, 1, 2, 3, u64::MAX].map(|read| expired(read, None, 400)), [0, 1, 2, 3, 3]);
         assert_eq!(expired(3, None, 220), 1, "consumed segments expire once they are old enough");
@@ -424,7 +438,8 @@ mod tests {
             let count_with = |age_max, bytes_max, now| {
                 let read_age_max = [read.1, age_max].into_iter().flatten().min();
                 let bounds = Bounds { age_max, read_age_max, bytes_max, ..Bounds::NONE };
-                count_expired(segments.iter(), bounds, Offset(read.0), |_, at| u64::saturating_sub(now, at.0))
+                let age_ms = |_, at: WallTime| u64::saturating_sub(now, at.0);
+                count_expired(segments.iter(), 0, bounds, Offset(read.0), age_ms)
             };
             let expired = count_with(age, bytes, now);
             prop_assert!(expired <= rows.len());

@@ -1,17 +1,19 @@
 //! Applies committed entries, whether they come from a local Raft replica or are observed through a peer.
 //!
-//! This is the one place that turns applied commands into events. It does so on every node, so the effects of
-//! a change do not depend on which node proposed it.
+//! This is the one place that turns applied commands into events. It does so on every node that holds the
+//! topic, so the effects of a change do not depend on which node proposed it.
 
 use bytes::Bytes;
 use metadata::cluster;
-use metadata::vnode::{Command, Reply};
+use metadata::vnode::{Audience, Command, Reply};
 use peer::message::{ProposeRefusal, ProposeReply};
 use raft::{Entry, ProposalId};
+use types::codec::Codec;
 use types::{GroupName, VnodeId};
 
 use super::origin::Origin;
 use super::proposals::Pending;
+use super::skipped_proposals::Outcome;
 use super::state_machine::Applied;
 use super::{CLUSTER, Metadata};
 use crate::runtime::{Completion, InternalEvent, ProposalError, ProposalFailure};
@@ -20,17 +22,23 @@ impl Metadata {
     /// Applies an entry committed by the local replica.
     pub(super) fn apply(&mut self, group: VnodeId, entry: Entry, proposal: Option<ProposalId>) {
         let (index, (origin, command, is_stale)) = (entry.index, decode_entry(&entry));
+        let mut outcome = None;
         if group == CLUSTER {
             let applied = self.cluster.apply(self.supported, index, Some(&command));
             self.on_cluster_entry_applied(origin, applied);
         } else if let Some(shard) = self.shards.get_mut(&group) {
+            let audience = shard.state_machine.state().audience_of(&command);
             let applied = shard.state_machine.apply(self.supported, index, (!is_stale).then_some(&command));
             #[cfg(any(test, feature = "test-hooks"))]
             self.leader_decisions.extend(super::LeaderDecision::of(group, &entry, origin, &applied.reply));
+            outcome = proposal.and_then(|_| Outcome::of(&applied.reply));
+            self.end_view_if_complete(group);
+            self.journal(group, &entry, audience, &applied);
             self.on_vnode_entry_applied(group, origin, &command, applied);
         }
         if let Some(id) = proposal {
-            self.reply_to_proposer(id, ProposeReply::Applied { index, reply: Bytes::new() });
+            let reply = outcome.map_or_else(Bytes::new, |outcome| outcome.to_bytes());
+            self.reply_to_proposer(id, ProposeReply::Applied { index, reply });
         }
         self.advanced_groups.insert(group);
     }
@@ -47,11 +55,28 @@ impl Metadata {
             }
         } else {
             let state = &mut self.shards.entry(group).or_default().state_machine;
+            let audience = state.state().audience_of(&command);
             if let Some(applied) =
                 state.apply_observed(self.supported, index, (!is_stale).then_some(&command))
             {
+                self.journal(group, &entry, audience, &applied);
                 self.on_vnode_entry_applied(group, origin, &command, applied);
             }
+        }
+    }
+
+    /// Keeps an entry that changed the visible state, for the partial views of other nodes.
+    fn journal(
+        &mut self,
+        vnode: VnodeId,
+        entry: &Entry,
+        audience: Option<Audience>,
+        applied: &Applied<Reply>,
+    ) {
+        let is_change = !applied.is_replay && !matches!(applied.reply, Reply::Refused(_));
+        if let Some(audience) = audience.filter(|_| is_change && !self.is_partial(vnode)) {
+            self.feeds.record(vnode, entry, audience);
+            self.advanced_groups.insert(vnode);
         }
     }
 
@@ -70,6 +95,8 @@ impl Metadata {
 
     fn on_cluster_entry_applied(&mut self, origin: Option<Origin>, applied: Applied<cluster::Reply>) {
         use cluster::Reply as R;
+        #[cfg(any(test, feature = "test-hooks"))]
+        self.count_applied();
         let Applied { reply, unsupported_version, .. } = applied;
         // The reply comes first, because a password change revokes the session that waits for it.
         if let Some(Pending::Cluster(tag)) = self.take_pending(CLUSTER, origin) {
@@ -106,6 +133,8 @@ impl Metadata {
         command: &Bytes,
         applied: Applied<Reply>,
     ) {
+        #[cfg(any(test, feature = "test-hooks"))]
+        self.count_applied();
         let Applied { reply, is_replay, unsupported_version } = applied;
         // A replayed entry must not affect routing: its topic may since have migrated or been deleted.
         if !is_replay {
@@ -133,8 +162,8 @@ impl Metadata {
     fn event_for(&mut self, command: &Bytes, reply: &Reply) -> Option<InternalEvent> {
         let removed = match reply {
             Reply::Refused(_) | Reply::PositionsCommitted(_) => return None,
-            Reply::TopicDeleted { segments } => segments.as_slice(),
-            _ => &[],
+            Reply::TopicDeleted { segments } => Some(segments.clone()),
+            _ => None,
         };
         Some(match Command::read(command)? {
             Command::CreateTopic(create) => InternalEvent::TopicCreated(create.name),
@@ -142,11 +171,9 @@ impl Metadata {
                 InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
             }
             Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
-            Command::DeleteTopic { topic } => InternalEvent::TopicDeleted {
-                topic,
-                name: self.names.forget(topic),
-                segments: Some(removed.iter().map(|removed| removed.segment).collect()),
-            },
+            Command::DeleteTopic { topic } => {
+                InternalEvent::TopicDeleted { topic, name: self.names.forget(topic), segments: removed }
+            }
             Command::SplitRange { range } | Command::SplitByLoad { range } => {
                 InternalEvent::RangesReplaced(vec![range])
             }

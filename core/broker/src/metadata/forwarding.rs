@@ -1,7 +1,7 @@
 //! Forwards proposals to Raft groups led by another node.
 //!
-//! Handles leader discovery, retries and timeouts. The leader replies only with whether it committed the
-//! entry. The proposal completes when that entry is applied locally.
+//! Handles leader discovery, retries and timeouts. The proposal completes when its entry is applied
+//! locally, or else in `skipped_proposals`.
 //!
 //! Invariants:
 //! - A proposal is in flight to one node at a time, and is retried only if the previous attempt certainly had
@@ -14,8 +14,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peer::message::{Propose, ProposeReply};
+use types::codec::Codec;
 use types::{Instant, NodeId, RaftIndex, VnodeId};
 
+use super::skipped_proposals::Outcome;
 use crate::runtime::ProposalFailure;
 
 /// Overall timeout, including retries.
@@ -33,6 +35,8 @@ struct ForwardedProposal {
     entry: Bytes,
     deadline: Instant,
     stage: Stage,
+    /// The leader's encoded result, once committed.
+    outcome: Bytes,
     /// Earliest time for the next attempt.
     retry_at: Instant,
     /// Selects the next candidate, round-robin.
@@ -65,6 +69,7 @@ impl ProposalForwarder {
                 entry,
                 deadline: now.plus(PROPOSAL_TIMEOUT),
                 stage: Stage::Idle,
+                outcome: Bytes::new(),
                 retry_at: now,
                 failed_attempts: 0,
             },
@@ -87,6 +92,10 @@ impl ProposalForwarder {
     /// Stops forwarding a proposal and returns its entry.
     pub(super) fn take(&mut self, key: ProposalKey) -> Option<Bytes> {
         self.proposals.remove(&key).map(|proposal| proposal.entry)
+    }
+
+    pub(super) fn outcome(&self, key: ProposalKey) -> Option<Outcome> {
+        Outcome::from_bytes(self.proposals.get(&key)?.outcome.clone()).ok()
     }
 
     pub(super) fn hint(&self, group: VnodeId) -> Option<NodeId> {
@@ -124,7 +133,8 @@ impl ProposalForwarder {
     ) -> Option<ProposalFailure> {
         let proposal = self.proposals.get_mut(&key)?;
         match reply {
-            ProposeReply::Applied { index, .. } => {
+            ProposeReply::Applied { index, reply } => {
+                proposal.outcome = reply.clone();
                 proposal.stage = Stage::Committed(*index);
                 None
             }

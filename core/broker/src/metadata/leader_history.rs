@@ -1,4 +1,4 @@
-//! Records applied leader-only decisions for the simulator's checkers.
+//! Records applied leader-only decisions, and counts all applied commands, for the simulator.
 
 use metadata::vnode::Reply;
 use raft::Entry;
@@ -28,6 +28,14 @@ impl LeaderDecision {
 }
 
 impl Metadata {
+    pub(super) fn count_applied(&mut self) {
+        self.applied_count += 1;
+    }
+
+    pub(crate) fn take_applied_count(&mut self) -> u64 {
+        std::mem::take(&mut self.applied_count)
+    }
+
     pub(crate) fn take_leader_decisions(&mut self) -> Vec<LeaderDecision> {
         std::mem::take(&mut self.leader_decisions)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use metadata::vnode::{RangeState, Segment, Vnode};
 use types::cursor::SpanPosition;
-use types::{GroupName, RangeId, SegmentId, Term, TopicId, TopicName, VnodeId};
+use types::{RangeId, SegmentId, Term, TopicId, TopicName, VnodeId};
 
 use super::Metadata;
 use crate::runtime::{InternalEvent, Runtime};
@@ -106,11 +106,6 @@ impl Metadata {
     pub(crate) fn has_remote_primary(&self, id: RangeId) -> bool {
         let active = self.state_for(id.topic).active_segment(id);
         active.is_some_and(|(_, entry)| entry.replicas.first() != Some(&self.node))
-    }
-
-    /// A consumer group's committed positions on `topic`. Empty if it has never committed.
-    pub(crate) fn committed_positions(&self, group: &GroupName, topic: TopicId) -> Vec<SpanPosition> {
-        self.state_for(topic).positions(topic, group).to_vec()
     }
 
     /// Whether every position names a known range of the topic and lies within that range's key span.

@@ -14,7 +14,9 @@
 mod apply;
 pub(crate) mod deferred;
 mod error;
+mod feed;
 mod forwarding;
+pub(crate) mod interest;
 mod isolated_replica;
 #[cfg(any(test, feature = "test-hooks"))]
 mod leader_history;
@@ -23,7 +25,9 @@ mod lost_quorum;
 pub(crate) mod nodes;
 mod observer;
 mod origin;
+mod partial_view;
 pub(crate) mod placement_rules;
+pub(crate) mod positions;
 mod proposals;
 mod read_barrier;
 pub mod recovery;
@@ -34,9 +38,11 @@ mod rpc;
 mod rpc_handlers;
 pub mod salvage;
 mod skipped_proposals;
+mod snapshots;
 mod startup_barrier;
 mod state_machine;
 mod stats;
+pub(crate) mod summaries;
 mod ticks;
 mod version_mismatch;
 
@@ -63,10 +69,11 @@ pub use error::MetadataError;
 pub(crate) use error::cluster_error_reason;
 #[cfg(any(test, feature = "test-hooks"))]
 pub use leader_history::LeaderDecision;
+pub(crate) use routing::cover_all;
 pub(crate) use stats::is_lagging;
 
 /// Id of the cluster Raft group, which holds cluster-wide metadata. No vnode uses this id.
-pub(crate) const CLUSTER: VnodeId = VnodeId(u64::MAX - 2);
+pub const CLUSTER: VnodeId = VnodeId(u64::MAX - 2);
 /// The vnode that a new ring starts with.
 pub(crate) const FIRST_VNODE: VnodeId = VnodeId(0);
 /// Deleted topics tolerated in the topic-to-vnode map, on top of one per live topic, before it is pruned.
@@ -89,6 +96,7 @@ pub(crate) struct Metadata {
     incarnation: u64,
     defaults: placement_rules::Defaults,
     names: lookup::NameCache,
+    pub(crate) fetched_positions: positions::FetchedPositions,
     host: Host,
     /// The highest machine version that this build applies.
     supported: Version,
@@ -100,11 +108,14 @@ pub(crate) struct Metadata {
     topics: BTreeMap<TopicId, VnodeId>,
     /// Topics that have left their source vnode and have not yet appeared at the destination.
     in_transit: BTreeMap<TopicId, routing::InTransit>,
+    summaries: summaries::Summaries,
     redirects: redirect::Redirects,
     /// Returned by lookups for a topic that no vnode has.
     empty_vnode: Vnode,
     pending: BTreeMap<forwarding::ProposalKey, proposals::Pending>,
     next_proposal: u64,
+    /// The vnodes that may have queued position commits.
+    committing: BTreeSet<VnodeId>,
     /// Whether this node bootstraps a new cluster when it has no Raft groups.
     bootstraps: bool,
     bootstrap: BootstrapState,
@@ -112,6 +123,11 @@ pub(crate) struct Metadata {
     deferred_groups: BTreeSet<VnodeId>,
     forwarder: forwarding::ProposalForwarder,
     observer: observer::Observer,
+    /// The vnodes whose local state is partial.
+    views: BTreeMap<VnodeId, partial_view::View>,
+    views_to_poll: BTreeSet<VnodeId>,
+    interest: interest::Interest,
+    feeds: feed::Feeds,
     inbound: rpc_handlers::InboundRpcs,
     /// RPC replies waiting to be sent.
     replies: Vec<(rpc_handlers::Caller, peer::Message)>,
@@ -138,6 +154,9 @@ pub(crate) struct Metadata {
     without_quorum: BTreeSet<VnodeId>,
     #[cfg(any(test, feature = "test-hooks"))]
     leader_decisions: Vec<LeaderDecision>,
+    /// Commands applied in any Raft group, as a member or not.
+    #[cfg(any(test, feature = "test-hooks"))]
+    applied_count: u64,
     /// Whether recovery has been reported for (the cluster metadata, the vnodes).
     ready: (bool, bool),
     /// Events and results in log order, until `drain` hands them to the runtime.
@@ -170,6 +189,7 @@ impl Metadata {
             incarnation,
             defaults: config.into(),
             names: lookup::NameCache::default(),
+            fetched_positions: positions::FetchedPositions::new(),
             host: Host::new(host),
             supported: config.build.version(),
             left_behind: None,
@@ -177,15 +197,21 @@ impl Metadata {
             shards: BTreeMap::new(),
             topics: BTreeMap::new(),
             in_transit: BTreeMap::new(),
+            summaries: BTreeMap::new(),
             redirects: redirect::Redirects::default(),
             empty_vnode: Vnode::default(),
             pending: BTreeMap::new(),
             next_proposal: 0,
+            committing: BTreeSet::new(),
             bootstraps: matches!(config.bootstrap, BootstrapMode::Create { .. }),
             bootstrap: BootstrapState::Loading,
             deferred_groups: BTreeSet::new(),
             forwarder: forwarding::ProposalForwarder::default(),
             observer: observer::Observer::default(),
+            views: BTreeMap::new(),
+            views_to_poll: BTreeSet::new(),
+            interest: interest::Interest::default(),
+            feeds: feed::Feeds::default(),
             inbound: rpc_handlers::InboundRpcs::default(),
             replies: Vec::new(),
             advanced_groups: BTreeSet::new(),
@@ -202,6 +228,8 @@ impl Metadata {
             without_quorum: BTreeSet::new(),
             #[cfg(any(test, feature = "test-hooks"))]
             leader_decisions: Vec::new(),
+            #[cfg(any(test, feature = "test-hooks"))]
+            applied_count: 0,
             ready: (false, false),
             completions: Vec::new(),
         }
@@ -309,6 +337,7 @@ impl Metadata {
         }
         for group in std::mem::take(&mut self.advanced_groups) {
             self.wake_observers(group);
+            self.wake_feed(group);
         }
         self.flush_outbound(rt);
         if let Some(action) = self.host.next_action() {
@@ -341,11 +370,11 @@ impl Metadata {
                 self.on_group_loaded(group, state, is_blank)
             }
             HostAction::Apply { group, entry, proposal } => self.apply(group, entry, proposal),
-            HostAction::Restore { group, state, .. } => self.restore(group, state),
-            HostAction::TakeSnapshot { group, order } => match self.encode_snapshot(group) {
-                Some((_, state)) => self.host.save_snapshot(group, &order, &state),
-                None => self.host.skip_snapshot(group, &order),
-            },
+            HostAction::DecodeSnapshot { group, incarnation, state } => {
+                self.decode_snapshot(rt, group, incarnation, state)
+            }
+            HostAction::Restore { group, state, .. } => self.restore(rt, group, state),
+            HostAction::TakeSnapshot { group, order } => self.take_snapshot(rt, group, order),
             HostAction::Refused { group, id, reason } => self.on_proposal_refused(group, id, reason),
             HostAction::OutcomeUnknown { group, id } => {
                 if !self.reply_to_proposer(id, ProposeReply::Unknown) {
@@ -444,7 +473,8 @@ impl Metadata {
         Ok(())
     }
 
-    fn restore(&mut self, group: VnodeId, state: Bytes) {
+    fn restore(&mut self, rt: &mut Runtime, group: VnodeId, state: Bytes) {
+        self.free_off_thread(rt, group);
         if let Err(error) = self.load_state(group, Some(state)) {
             self.on_restore_failed(group, error);
         }
@@ -489,6 +519,9 @@ impl Metadata {
                 self.shards.get(&vnode).map_or(RaftIndex::ZERO, |shard| shard.state_machine.state().applied())
             }
         };
+        if let Some(view) = self.views.get(&group) {
+            return view.through;
+        }
         let catching_up = self.is_catching_up(group);
         let local = self.host.group(group).filter(|_| !catching_up).map_or(RaftIndex::ZERO, Group::applied);
         let observed =

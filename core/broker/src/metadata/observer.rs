@@ -1,4 +1,4 @@
-//! Observes Raft groups that this node is not a member of, by long-polling a member for applied entries.
+//! Observes whole Raft groups without a current local replica, by long-polling a member for applied entries.
 //!
 //! Tracks the observed groups, the peer to poll and partially received snapshots. Entries arrive in log
 //! order, so observed state may be stale but never diverges. Any command based on it is validated again when
@@ -28,6 +28,8 @@ struct ObservedGroup {
     failed_attempts: usize,
     retry_at: Option<Instant>,
     partial: Option<PartialSnapshot>,
+    /// The index of a received snapshot that is being decoded. Polling waits for it.
+    decoding: Option<RaftIndex>,
     /// The last index received. The state machine's own index skips entries without a command.
     last_index: RaftIndex,
 }
@@ -63,6 +65,10 @@ impl Observer {
         self.groups = groups;
     }
 
+    pub(super) fn remove(&mut self, group: VnodeId) {
+        self.groups.remove(&group);
+    }
+
     /// The last index received for `group`, or 0 if there is none.
     pub(super) fn last_index(&self, group: VnodeId) -> RaftIndex {
         self.groups.get(&group).map_or(RaftIndex::ZERO, |group| group.last_index)
@@ -70,8 +76,9 @@ impl Observer {
 
     /// Groups that have no request in flight and are not backing off.
     pub(super) fn due(&self, now: Instant) -> Vec<VnodeId> {
-        let is_due =
-            |group: &ObservedGroup| group.in_flight.is_none() && group.retry_at.is_none_or(|at| at <= now);
+        let is_due = |group: &ObservedGroup| {
+            group.in_flight.is_none() && group.decoding.is_none() && group.retry_at.is_none_or(|at| at <= now)
+        };
         self.groups.iter().filter(|(_, group)| is_due(group)).map(|(id, _)| *id).collect()
     }
 
@@ -119,7 +126,7 @@ impl Observer {
             Some(ObserveReply::SnapshotChunk { index, total, offset, bytes }) => {
                 group.on_success(node);
                 let state = group.append_chunk(index, total, offset, &bytes)?;
-                group.last_index = group.last_index.max(index);
+                group.decoding = Some(index);
                 Some(Update::Snapshot(index, state))
             }
             Some(ObserveReply::NotHosted { hint }) => {
@@ -132,6 +139,16 @@ impl Observer {
                 None
             }
         }
+    }
+
+    /// Resumes polling after an [`Update::Snapshot`]. Returns whether the caller must install that snapshot.
+    pub(super) fn finish_snapshot(&mut self, id: VnodeId, index: RaftIndex, is_needed: bool) -> bool {
+        let Some(group) = self.groups.get_mut(&id) else { return false };
+        let installs = group.decoding.take_if(|at| *at == index).is_some() && is_needed;
+        if installs {
+            group.last_index = group.last_index.max(index);
+        }
+        installs
     }
 
     /// Switches to `node`, which is known to have new entries, and abandons any request in flight to another
@@ -171,7 +188,12 @@ impl ObservedGroup {
             (partial.index, partial.total) == (index, total) && partial.bytes.len() as u64 == offset
         };
         if !self.partial.as_ref().is_some_and(continues) {
-            self.partial = (offset == 0).then(|| PartialSnapshot { index, total, bytes: BytesMut::new() });
+            // Growing the buffer would copy all earlier chunks in one step.
+            self.partial = (offset == 0).then(|| PartialSnapshot {
+                index,
+                total,
+                bytes: BytesMut::with_capacity(total as usize),
+            });
         }
         let partial = self.partial.as_mut()?;
         partial.bytes.extend_from_slice(bytes);

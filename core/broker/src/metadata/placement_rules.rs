@@ -18,7 +18,6 @@ use wire::Reason;
 
 use super::{CLUSTER, Metadata};
 use crate::api::config::{Config, Placement};
-use crate::api::stats::DomainViolations;
 use crate::runtime::liveness::Liveness;
 
 /// The node's settings, which apply where a policy is silent.
@@ -183,31 +182,20 @@ impl Metadata {
         warnings
     }
 
-    /// Counts the topic's segments that break its rules. Rules that cannot be met count as at least one.
-    pub(crate) fn topic_domain_violations(&self, topic: TopicId) -> usize {
-        let (rules, vnode) = (self.segment_rules(topic), self.state_for(topic));
-        let ranges = vnode.ranges_of(topic).take_while(|_| rules.can_be_violated());
-        let segments = ranges.flat_map(|(range, _)| vnode.segments_of(range));
-        let count = segments.filter(|(_, segment)| rules.cost(&segment.replicas).is_violation()).count();
-        count.max(self.placement_warnings(self.policy_of(topic)).len().min(1))
+    /// Whether any segment could break a placement rule.
+    pub(crate) fn has_segment_rules(&self) -> bool {
+        self.defaults.placement.min_domains.is_some() || self.cluster().any_policy_constrains()
     }
 
-    /// Counts violations in the vnodes that this node leads. Linear in the number of segments that have
-    /// rules.
-    pub(crate) fn domain_violations(&self) -> DomainViolations {
-        let led = || self.led_groups().filter(|vnode| *vnode != CLUSTER);
-        let has_rules =
-            self.defaults.placement.min_domains.is_some() || self.cluster().any_policy_constrains();
-        let topics = led().filter(|_| has_rules).flat_map(|vnode| self.vnode_state(vnode).topics());
+    /// Counts the vnodes that this node leads whose members break a rule.
+    pub(crate) fn vnode_violations(&self) -> usize {
+        let led = self.led_groups().filter(|vnode| *vnode != CLUSTER);
         let members = |vnode: VnodeId| -> Vec<NodeId> {
             let group = self.group(vnode).into_iter();
             group.flat_map(|group| group.members().iter()).map(|(member, _)| member.node).collect()
         };
         let rules = self.vnode_rules();
-        DomainViolations {
-            segments: topics.map(|(topic, _)| self.topic_domain_violations(topic)).sum(),
-            vnodes: led().filter(|vnode| rules.cost(&members(*vnode)).is_violation()).count(),
-        }
+        led.filter(|vnode| rules.cost(&members(*vnode)).is_violation()).count()
     }
 
     /// The failure domains for Raft members, or `None` if spreading is off.

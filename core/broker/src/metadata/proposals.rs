@@ -123,9 +123,10 @@ impl Metadata {
 
     /// Proposes one batch of queued position commits. Returns `false` if no batch is ready.
     pub(super) fn propose_commits(&mut self) -> bool {
-        let ready =
-            self.shards.iter_mut().find(|(_, shard)| !shard.commit_in_flight && !shard.commits.is_empty());
-        let Some((&vnode, shard)) = ready else { return false };
+        self.committing.retain(|vnode| self.shards.get(vnode).is_some_and(|shard| !shard.commits.is_empty()));
+        let ready = self.committing.iter().find(|vnode| !self.shards[vnode].commit_in_flight);
+        let Some(&vnode) = ready else { return false };
+        let shard = self.shards.entry(vnode).or_default();
         shard.commit_in_flight = true;
         let mut positions = 0;
         let fitting = shard.commits.iter().take(COMMITS_PER_ENTRY_MAX).take_while(|(_, commit, _)| {

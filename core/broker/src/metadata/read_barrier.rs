@@ -32,13 +32,13 @@ const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 fn timeout(tag: Barrier) -> Duration {
     match tag {
         Barrier::TopicEnd(_) | Barrier::Quorum(_) => TOPIC_END_TIMEOUT,
-        Barrier::Retention | Barrier::OrphanGc | Barrier::PolicyPurge => BARRIER_TIMEOUT,
+        Barrier::Retention | Barrier::OrphanGc => BARRIER_TIMEOUT,
         _ => STALE_METADATA_TIMEOUT,
     }
 }
 
 fn delays_clients(tag: Barrier) -> bool {
-    !matches!(tag, Barrier::Retention | Barrier::OrphanGc | Barrier::PolicyPurge | Barrier::Quorum(_))
+    !matches!(tag, Barrier::Retention | Barrier::OrphanGc | Barrier::Quorum(_))
 }
 
 /// Progress of a barrier in one group.

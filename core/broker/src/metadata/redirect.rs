@@ -116,6 +116,7 @@ impl Metadata {
     fn queue_commit(&mut self, waiting: QueuedCommit) {
         let vnode = self.owner_of(waiting.1.topic).unwrap_or(FIRST_VNODE);
         self.shards.entry(vnode).or_default().commits.push_back(waiting);
+        self.committing.insert(vnode);
     }
 
     /// Completes each commit of an applied batch, and redirects those that reached the wrong vnode.

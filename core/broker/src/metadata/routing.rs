@@ -7,7 +7,7 @@
 //! deleted.
 //!
 //! Invariants:
-//! - Once seen, a topic stays visible for as long as it exists, in whatever order updates arrive.
+//! - Once seen, a topic stays visible until it is deleted or evicted, in whatever order updates arrive.
 //! - The metadata is complete only when the vnodes' token ranges cover the ring, because a gap may hide
 //!   migrating topics.
 
@@ -71,32 +71,10 @@ impl Metadata {
     }
 
     /// Every topic exactly once, with the state that contains it.
+    #[cfg(test)]
     pub(crate) fn all_topics(&self) -> impl Iterator<Item = (&Vnode, TopicId, &Topic)> {
         self.all_states().flat_map(move |(vnode, state)| {
             let owned = state.topics().filter(move |(topic, _)| self.owner_of(*topic) == vnode);
-            owned.map(move |(topic, row)| (state, topic, row))
-        })
-    }
-
-    /// The number of topics. Iterates over them only when a migration could make the per-vnode counts wrong.
-    pub(crate) fn topic_count(&self) -> usize {
-        let is_changing = self.cluster().topology().is_some_and(|topology| topology.pending.is_some());
-        if is_changing
-            || !self.in_transit.is_empty()
-            || self.shards.keys().any(|vnode| self.is_removed(*vnode))
-        {
-            return self.all_topics().count();
-        }
-        self.vnodes().map(Vnode::topic_count).sum()
-    }
-
-    /// One iterator per vnode over its topics in name order, starting at `first` (inclusive).
-    pub(crate) fn topics_from(
-        &self,
-        first: &str,
-    ) -> impl Iterator<Item = impl Iterator<Item = (&Vnode, TopicId, &Topic)>> {
-        self.all_states().map(move |(vnode, state)| {
-            let owned = state.topics_from(first).filter(move |(topic, _)| self.owner_of(*topic) == vnode);
             owned.map(move |(topic, row)| (state, topic, row))
         })
     }
@@ -174,7 +152,7 @@ impl Metadata {
     /// Whether `vnode` covers `name` and local lookups of that name read its state.
     pub(crate) fn is_authoritative_for(&self, vnode: VnodeId, name: &TopicName) -> bool {
         let is_owner = self.topic_by_name(name).is_none_or(|(topic, _)| self.owner_of(topic) == Some(vnode));
-        self.covers(vnode, token_of(name)) && is_owner
+        self.covers(vnode, token_of(name)) && self.selects_name(vnode, name) && is_owner
     }
 
     /// Whether `vnode` has been assigned `token`.
@@ -184,7 +162,7 @@ impl Metadata {
 
     /// The token range assigned to `vnode`. A vnode that never got an assignment covers everything if it is
     /// alone on the ring.
-    pub(super) fn token_range_of(&self, vnode: VnodeId) -> Option<TokenRange> {
+    pub(crate) fn token_range_of(&self, vnode: VnodeId) -> Option<TokenRange> {
         match self.vnode_state(vnode).ownership() {
             Ownership::Tokens(token_range) => Some(token_range),
             Ownership::Nothing => None,
@@ -221,7 +199,7 @@ impl Metadata {
             }
             Reply::TopicExtracted(Some(export)) => {
                 let ring_version = self.vnode_state(vnode).ring_version();
-                self.on_topic_migrated_out(vnode, export, ring_version);
+                self.on_topic_migrated_out(vnode, export, ring_version, self.is_partial(vnode));
             }
             // The migration was aborted, so topics that seemed in transit are still at the source.
             Reply::MigrationEnded => {
@@ -260,6 +238,8 @@ impl Metadata {
 
     /// Updates routing after a snapshot replaced the state `before` of `vnode`.
     pub(super) fn on_snapshot_installed(&mut self, vnode: VnodeId, before: &Vnode) {
+        self.end_view_if_complete(vnode);
+        self.feeds.restart(vnode, self.vnode_state(vnode).applied());
         self.index_topics(vnode);
         let current = self.vnode_state(vnode);
         let missing = before
@@ -277,7 +257,7 @@ impl Metadata {
     }
 
     /// Records `vnode` as the owner of `topic`, unless a more recent state of the topic is known.
-    fn on_topic_seen(&mut self, topic: TopicId, vnode: VnodeId) {
+    pub(super) fn on_topic_seen(&mut self, topic: TopicId, vnode: VnodeId) {
         let Some(name) = self.vnode_state(vnode).topic(topic).map(|row| row.name.clone()) else { return };
         if self
             .in_transit
@@ -312,17 +292,28 @@ impl Metadata {
     fn on_topics_migrated_out(&mut self, vnode: VnodeId, before: &Vnode, topics: &[TopicId]) {
         for export in topics.iter().filter_map(|topic| before.export(*topic)) {
             let was_owner = before.owns(&export.topic().1.name);
-            self.on_topic_migrated_out(vnode, &export, before.ring_version() + u64::from(was_owner));
+            let ring_version = before.ring_version() + u64::from(was_owner);
+            self.on_topic_migrated_out(vnode, &export, ring_version, before.is_partial());
         }
     }
 
     /// Handles a topic that left `vnode` at `ring_version` or later.
-    fn on_topic_migrated_out(&mut self, vnode: VnodeId, export: &Export, ring_version: u64) {
+    fn on_topic_migrated_out(
+        &mut self,
+        vnode: VnodeId,
+        export: &Export,
+        ring_version: u64,
+        is_partial: bool,
+    ) {
         let (topic, row) = export.topic();
         if self.owner_of(topic) != Some(vnode) {
             return;
         }
+        // The destination may be a partial view.
+        self.want_name(&row.name);
         let (token, state) = (token_of(&row.name), export.clone().into_vnode());
+        // Otherwise its groups would seem never to have committed.
+        let state = if is_partial { state.restricted_to([topic]) } else { state };
         let has_topic = |other: &VnodeId| is_at_least_as_recent(self.vnode_state(*other), &state, topic);
         if let Some(other) = self.shards.keys().copied().find(has_topic) {
             return self.on_topic_seen(topic, other);
@@ -341,6 +332,7 @@ impl Metadata {
     fn was_deleted(&self, topic: TopicId, in_transit: &InTransit, vnodes: &[VnodeId]) -> bool {
         vnodes.iter().any(|vnode| {
             self.covers(*vnode, in_transit.token)
+                && in_transit.state.topics().all(|(_, row)| self.selects_name(*vnode, &row.name))
                 && self.vnode_state(*vnode).topic(topic).is_none()
                 && self.vnode_state(*vnode).ring_version() >= in_transit.ring_version
         })
@@ -372,6 +364,7 @@ impl Metadata {
             if self.host.has_replica(vnode) {
                 continue;
             }
+            self.views.remove(&vnode);
             let Some(shard) = self.shards.remove(&vnode) else { continue };
             let before = shard.state_machine.state();
             let entry: Vec<TopicId> = before.topics().map(|(topic, _)| topic).collect();
@@ -391,7 +384,7 @@ impl Metadata {
     }
 
     /// The vnodes on the ring, plus the joining vnode if there is one.
-    pub(super) fn all_vnodes(&self) -> Vec<VnodeId> {
+    pub(crate) fn all_vnodes(&self) -> Vec<VnodeId> {
         let Some(topology) = self.cluster().topology() else { return Vec::new() };
         topology.placements.keys().copied().chain(topology.joining_vnode().map(|(vnode, _)| vnode)).collect()
     }
@@ -403,7 +396,7 @@ pub(super) fn token_of(name: &TopicName) -> u32 {
 }
 
 /// Whether the ranges together cover every token.
-fn cover_all(token_ranges: &[TokenRange]) -> bool {
+pub(crate) fn cover_all(token_ranges: &[TokenRange]) -> bool {
     // Half-open intervals, split where they wrap around the ring.
     let mut intervals: Vec<(u64, u64)> = Vec::new();
     for token_range in token_ranges {

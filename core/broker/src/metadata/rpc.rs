@@ -3,6 +3,7 @@
 //! This module chooses the peer to contact. `forwarding` and `observer` interpret the replies.
 
 use bytes::Bytes;
+use metadata::vnode::Vnode;
 use peer::Message;
 use peer::message::{
     Observe, ObserveReply, Propose, ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
@@ -16,6 +17,7 @@ use super::rpc_handlers::{Caller, ENTRIES_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
 use super::{CLUSTER, Metadata};
 use crate::api::action::{Action, Actions};
 use crate::api::event::{CallId, RpcId};
+use crate::api::task::Output;
 use crate::runtime::tags::metadata::MetadataRpc;
 use crate::runtime::{ProposalFailure, Runtime};
 
@@ -29,6 +31,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 8 + 4;
 impl Metadata {
     /// This layer tracks connections and ignores the failure detector.
     pub(crate) fn on_peer_connection(&mut self, rt: &mut Runtime, node: NodeId, is_up: bool) {
+        self.feeds.on_peer_connection(rt, node, is_up);
         if is_up {
             self.connected.insert(node);
             self.reconsider_quorums(rt, node);
@@ -60,6 +63,11 @@ impl Metadata {
         let reply = match message {
             Message::Propose(propose) => self.handle_propose(caller, propose).map(Message::ProposeReply),
             Message::Observe(request) => self.handle_observe(caller, request).map(Message::ObserveReply),
+            Message::Follow(request) => {
+                self.handle_follow(caller, *request);
+                None
+            }
+            Message::TopicName(topic) => Some(Message::TopicNameReply(self.name_of(topic))),
             Message::ReadIndex { vnode } => {
                 self.handle_read_index(caller, vnode).map(Message::ReadIndexReply)
             }
@@ -116,7 +124,7 @@ impl Metadata {
             // others.
             let is_new_node = vnode == CLUSTER && from == RaftIndex(1);
             if is_new_node && self.cluster().applied() > RaftIndex::ZERO {
-                return Some(self.observe_reply(vnode, from, snapshot_progress));
+                return self.observe_reply(caller, vnode, from, snapshot_progress);
             }
             return Some(ObserveReply::NotHosted { hint: self.leader_hint(vnode) });
         };
@@ -124,59 +132,74 @@ impl Metadata {
             let queued = self.inbound.add_poll(vnode, caller, from, wait_ms, self.now);
             return (!queued).then_some(ObserveReply::Overloaded);
         }
-        Some(self.observe_reply(vnode, from, snapshot_progress))
+        self.observe_reply(caller, vnode, from, snapshot_progress)
     }
 
+    /// Returns `None` if the reply waits for a snapshot to be encoded.
     fn observe_reply(
         &mut self,
+        caller: Caller,
         group: VnodeId,
         from: RaftIndex,
         resume_at: Option<(RaftIndex, u64)>,
-    ) -> ObserveReply {
+    ) -> Option<ObserveReply> {
         if resume_at.is_none()
             && let Some(entries) = self.host.applied_entries(group, from, ENTRIES_BYTES_MAX)
             // A single command can exceed the bulk message limit. In that case, send a snapshot in chunks
             // instead.
             && entries.iter().map(|(_, entry)| entry.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>() <= BULK_ENVELOPE_BYTES_MAX
         {
-            return ObserveReply::Entries(entries);
+            return Some(ObserveReply::Entries(entries));
         }
-        let cached = resume_at
-            .and_then(|(index, at)| Some((index, at, self.inbound.snapshot(group, index, self.now)?)));
-        let (index, offset, state) = match cached {
-            Some(cached) => cached,
-            None => match self.snapshot_for_observer(group) {
-                Some((index, state)) => (index, 0, state),
-                None => return ObserveReply::NotHosted { hint: self.leader(group) },
-            },
-        };
-        let total = state.len() as u64;
-        let start = usize::try_from(offset.min(total)).unwrap_or(state.len());
-        let bytes = state.slice(start..state.len().min(start + SNAPSHOT_CHUNK_BYTES));
-        ObserveReply::SnapshotChunk { index, total, offset: start as u64, bytes }
+        // A new transfer can use the cached snapshot if the log still continues from it.
+        let is_useful =
+            |at: &RaftIndex| *at >= from && self.host.applied_entries(group, at.next(), 0).is_some();
+        let restart_at = self.inbound.cached_snapshot_index(group).filter(is_useful).map(|index| (index, 0));
+        // The observer would reject an older snapshot, and its retries would keep that one in the cache.
+        let resume_at = resume_at.filter(|(index, _)| *index >= from);
+        let reply = resume_at.into_iter().chain(restart_at).find_map(|(index, offset)| {
+            Some(snapshot_chunk(index, &self.inbound.snapshot(group, index, self.now)?, offset))
+        });
+        if reply.is_none() && !self.inbound.await_snapshot(group, caller) {
+            return Some(ObserveReply::Overloaded);
+        }
+        reply
     }
 
-    /// Returns the cached snapshot if the log still continues from it, or else takes and caches a new one.
-    fn snapshot_for_observer(&mut self, group: VnodeId) -> Option<(RaftIndex, Bytes)> {
-        if let Some(index) = self.inbound.cached_snapshot_index(group)
-            && self.host.applied_entries(group, index.next(), 0).is_some()
-        {
-            return Some((index, self.inbound.snapshot(group, index, self.now)?));
-        }
-        let (last_command, state) = self.encode_snapshot(group)?;
+    /// Takes the snapshot that observers wait for. A vnode's is encoded off the core thread.
+    fn encode_for_observers(&mut self, rt: &mut Runtime, group: VnodeId) {
         // Entries after the last command are empty, so the snapshot covers them too.
-        let local = self.host.group(group).filter(|_| !self.is_catching_up(group)).map(raft::Group::applied);
-        let index = local.map_or(last_command, |local| local.max(last_command));
-        self.inbound.cache_snapshot(group, index, state.clone(), self.now);
-        Some((index, state))
+        let local = self.host.group(group).filter(|_| !self.is_catching_up(group));
+        let applied = local.map_or(RaftIndex::ZERO, raft::Group::applied);
+        if group == CLUSTER {
+            let snapshot = self.encode_snapshot(group).map(|(index, bytes)| (index.max(applied), bytes));
+            return self.on_encoded_for_observers(group, snapshot);
+        }
+        match self.saved_state(group).filter(|state| !state.is_partial()) {
+            Some(state) => rt.compute(move || Output::EncodedForObservers {
+                vnode: group,
+                snapshot: (state.applied().max(applied), state.encode_snapshot()),
+            }),
+            None => self.on_encoded_for_observers(group, None),
+        }
+    }
+
+    pub(super) fn on_encoded_for_observers(&mut self, group: VnodeId, snapshot: Option<(RaftIndex, Bytes)>) {
+        let mut reply = ObserveReply::NotHosted { hint: self.leader(group) };
+        if let Some((index, bytes)) = snapshot {
+            reply = snapshot_chunk(index, &bytes, 0);
+            self.inbound.cache_snapshot(group, index, bytes, self.now);
+        }
+        let callers = self.inbound.take_snapshot_waiters(group).into_iter();
+        self.replies.extend(callers.map(|caller| (caller, Message::ObserveReply(reply.clone()))));
     }
 
     /// Replies to the long polls that newly applied entries of `group` satisfy.
     pub(super) fn wake_observers(&mut self, group: VnodeId) {
         let Some(applied) = self.host.group(group).map(raft::Group::applied) else { return };
         for (caller, from) in self.inbound.wake(group, applied) {
-            let reply = self.observe_reply(group, from, None);
-            self.replies.push((caller, Message::ObserveReply(reply)));
+            let reply = self.observe_reply(caller, group, from, None);
+            self.replies.extend(reply.map(|reply| (caller, Message::ObserveReply(reply))));
         }
     }
 
@@ -203,6 +226,8 @@ impl Metadata {
                     if let Some(Message::ObserveReply(reply)) = response { Some(reply) } else { None };
                 self.on_observe_reply(rt, rpc, group, from, reply);
             }
+            MetadataRpc::Follow(vnode) => self.on_follow_reply(vnode, rpc, response),
+            MetadataRpc::TopicName(topic) => self.on_topic_name(topic, response),
             MetadataRpc::ReadIndex(group) => {
                 let index = self.read_index_from(group, node, response);
                 self.read_barriers.on_remote_read_index(group, rpc, index);
@@ -230,6 +255,9 @@ impl Metadata {
             _ => return None,
         };
         self.forwarder.set_hint(group, leader);
+        if let Some(index) = index {
+            self.catch_up(group, index, node, false);
+        }
         index
     }
 
@@ -240,8 +268,12 @@ impl Metadata {
         if let ProposeReply::Applied { index, .. } = reply {
             // The proposal completes only when its entry is applied locally. The observed peer may be
             // lagging, so poll the leader.
-            if self.is_observed(group) && self.applied_index(group) < *index {
+            if self.is_partial(group) {
+                self.on_applied_elsewhere(key, *index, node);
+            } else if self.is_observed(group) && self.applied_index(group) < *index {
                 self.observer.switch_source(group, node);
+                // The state may become partial before the entry arrives.
+                self.catch_up(group, *index, node, false);
             }
             self.resolve_skipped_proposals(group);
         }
@@ -260,15 +292,46 @@ impl Metadata {
         // vnode has left the ring, no state remains to apply them to. Treat both as a failed RPC, because
         // entries counted as received but not applied would leave a gap.
         let reply = reply.filter(|_| self.is_observed(group) && !self.is_removed(group));
+        // Unfiltered entries must not reach a partial state.
+        let reply = reply.filter(|it| !(self.is_partial(group) && matches!(it, ObserveReply::Entries(_))));
         match self.observer.on_reply(group, from, rpc, reply, self.now) {
             Some(Update::Entries(entries)) => {
                 for (index, (term, data)) in (from.0..).zip(entries) {
                     self.apply_observed(group, Entry { index: RaftIndex(index), term, data });
                 }
             }
-            Some(Update::Snapshot(index, state)) => self.restore_observed(rt, group, index, state),
+            Some(Update::Snapshot(index, bytes)) if group == CLUSTER => {
+                self.observer.finish_snapshot(group, index, true);
+                self.restore_observed(rt, group, index, bytes);
+            }
+            Some(Update::Snapshot(index, bytes)) => {
+                let supported = self.supported;
+                rt.compute(move || {
+                    let state = Vnode::decode_snapshot_up_to(supported, bytes.clone()).ok().map(Box::new);
+                    Output::Observed { vnode: group, snapshot: (index, bytes.clone()), state }
+                });
+            }
             None => {}
         }
+    }
+
+    /// Installs an observed snapshot, unless the vnode is no longer observed.
+    pub(super) fn on_observed_snapshot(
+        &mut self,
+        rt: &mut Runtime,
+        vnode: VnodeId,
+        (index, bytes): (RaftIndex, Bytes),
+        state: Option<Box<Vnode>>,
+    ) {
+        let is_needed = self.is_observed(vnode) && !self.is_removed(vnode);
+        if !self.observer.finish_snapshot(vnode, index, is_needed) {
+            return rt.discard(state);
+        }
+        self.free_off_thread(rt, vnode);
+        if let Some(state) = state {
+            self.shards.entry(vnode).or_default().state_machine.set_decoded(bytes.clone(), *state);
+        }
+        self.restore_observed(rt, vnode, index, bytes);
     }
 
     /// Proposes to the local replica, or queues the proposal for forwarding to the leader.
@@ -291,9 +354,17 @@ impl Metadata {
         for key in self.forwarder.ready_to_send(self.now) {
             self.send_proposal(rt, key);
         }
+        self.inbound.take_snapshots_to_encode().into_iter().for_each(|it| self.encode_for_observers(rt, it));
+        self.poll_views(rt);
         for group in self.observer.due(self.now) {
-            let (from, candidates) = (self.applied_index(group).next(), self.candidates(group));
-            self.observer.poll(group, from, &candidates, |to, request| {
+            let (applied, candidates) = (self.applied_index(group), self.candidates(group));
+            let is_partial = self.is_partial(group);
+            let from = if is_partial { applied.max(RaftIndex(1)) } else { applied.next() };
+            self.observer.poll(group, from, &candidates, |to, mut request| {
+                if is_partial {
+                    // Resuming a transfer that does not exist starts a new one.
+                    request.snapshot_progress.get_or_insert((RaftIndex::ZERO, 0));
+                }
                 rt.call(
                     to,
                     MetadataRpc::Observe(group, from),
@@ -344,11 +415,19 @@ impl Metadata {
 
     /// The leader to suggest to a peer. A non-member's own hint can predate a move of the vnode, and such
     /// hints could lead in a circle, so it passes on only one that the ring confirms.
-    fn leader_hint(&self, group: VnodeId) -> Option<NodeId> {
+    pub(crate) fn leader_hint(&self, group: VnodeId) -> Option<NodeId> {
         let is_current = |node: &NodeId| {
             group == CLUSTER || self.host.group(group).is_some() || self.placement(group).contains(node)
         };
         self.leader(group).filter(is_current)
+    }
+
+    /// Replaces the hint for the topic's vnode, after a peer has said that it is not the leader. A former
+    /// member may not know the topic, and then names nobody.
+    pub(crate) fn on_wrong_leader(&mut self, topic: types::TopicId, hint: Option<NodeId>) {
+        if let Some(vnode) = self.owner_of(topic) {
+            self.forwarder.set_hint(vnode, hint.filter(|node| self.connected.contains(node)));
+        }
     }
 
     /// The peer to ask for a read index: the leader if known, or else each candidate in turn.
@@ -396,12 +475,13 @@ impl Metadata {
         }
     }
 
-    /// Observes every group that has no up-to-date local replica.
+    /// Observes every group that has neither an up-to-date local replica nor a partial view.
     pub(super) fn update_observed_groups(&mut self) {
         if self.connected.is_empty() {
             return;
         }
         let groups = std::iter::once(CLUSTER).chain(self.all_vnodes());
+        let groups = groups.filter(|group| self.views.get(group).is_none_or(|view| view.needs_snapshot));
         let observed: Vec<VnodeId> = groups.filter(|group| self.is_observed(*group)).collect();
         self.observer.set_groups(observed.into_iter());
     }
@@ -410,6 +490,12 @@ impl Metadata {
     pub(super) fn is_observed(&self, group: VnodeId) -> bool {
         self.host.group(group).is_none() || self.is_catching_up(group)
     }
+}
+
+fn snapshot_chunk(index: RaftIndex, snapshot: &Bytes, offset: u64) -> ObserveReply {
+    let start = usize::try_from(offset).unwrap_or(usize::MAX).min(snapshot.len());
+    let bytes = snapshot.slice(start..snapshot.len().min(start + SNAPSHOT_CHUNK_BYTES));
+    ObserveReply::SnapshotChunk { index, total: snapshot.len() as u64, offset: start as u64, bytes }
 }
 
 fn send_envelopes(to: NodeId, envelopes: Vec<(VnodeId, Bytes)>, out: &mut Actions) {

@@ -48,6 +48,9 @@ pub(super) struct InboundRpcs {
     polls: BTreeMap<VnodeId, Vec<LongPoll>>,
     poll_count: usize,
     snapshots: BTreeMap<VnodeId, CachedSnapshot>,
+    /// A group has an entry while its snapshot is being encoded.
+    snapshot_waiters: BTreeMap<VnodeId, Vec<Caller>>,
+    snapshots_to_encode: Vec<VnodeId>,
 }
 
 impl InboundRpcs {
@@ -138,6 +141,23 @@ impl InboundRpcs {
             groups.flat_map(|(_, polls)| polls.extract_if(.., |poll| predicate(poll))).collect();
         self.poll_count -= taken.len();
         taken
+    }
+
+    /// Holds a request until a snapshot of `group` is encoded. Returns `false` at the limit.
+    pub(super) fn await_snapshot(&mut self, group: VnodeId, caller: Caller) -> bool {
+        let waiters = self.snapshot_waiters.entry(group).or_default();
+        self.snapshots_to_encode.extend(waiters.is_empty().then_some(group));
+        let has_room = waiters.len() < limits::OBSERVERS_MAX;
+        waiters.extend(has_room.then_some(caller));
+        has_room
+    }
+
+    pub(super) fn take_snapshots_to_encode(&mut self) -> Vec<VnodeId> {
+        std::mem::take(&mut self.snapshots_to_encode)
+    }
+
+    pub(super) fn take_snapshot_waiters(&mut self, group: VnodeId) -> Vec<Caller> {
+        self.snapshot_waiters.remove(&group).unwrap_or_default()
     }
 
     /// Returns the cached snapshot at `index` and renews its TTL.

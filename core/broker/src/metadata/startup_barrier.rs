@@ -157,7 +157,7 @@ impl Metadata {
         self.cluster().topology().filter(|ring| ring.pending.is_none()).map(|ring| ring.version)
     }
 
-    /// Whether the local state includes every topic that existed when this process started.
+    /// Whether every vnode has passed the barrier. Partial views may still hide topics.
     pub(crate) fn is_fully_loaded(&self) -> bool {
         self.ready.1 && self.startup_barrier.partial.is_none()
     }
@@ -174,15 +174,15 @@ impl Metadata {
 
     /// Whether a loaded vnode answers for `name`, which need not exist.
     pub(crate) fn is_name_loaded(&self, name: &TopicName) -> bool {
-        let Some(start) = &self.startup_barrier.partial else { return self.ready.1 };
+        let Some(start) = &self.startup_barrier.partial else { return self.ready.1 && self.has_name(name) };
         let vnode = self.vnode_for_name(name);
         let tokens = start.loaded.get(&vnode).copied().flatten();
         tokens.is_some_and(|tokens| tokens.covers(token_of(name))) && self.is_authoritative_for(vnode, name)
     }
 
-    /// Whether `topic` certainly belongs to no unloaded vnode.
+    /// Whether `topic` certainly belongs to no unloaded vnode, and no partial view hides it.
     pub(crate) fn is_topic_loaded(&self, topic: TopicId) -> bool {
-        self.is_fully_loaded()
+        self.is_fully_loaded() && self.has_id(topic)
             || self.owner_of(topic).is_some_and(|vnode| self.is_loaded(vnode))
                 && self.state_for(topic).topic(topic).is_some_and(|row| self.is_name_loaded(&row.name))
     }

@@ -19,6 +19,10 @@ pub(crate) trait ReplicatedState: Clone + Debug + Default {
     /// Index of the last entry applied; 0 before the first.
     fn applied(&self) -> RaftIndex;
 
+    fn is_partial(&self) -> bool {
+        false
+    }
+
     /// Applies the entry at `index`. `None` stands for a leader-only command from a stale term, which must be
     /// refused.
     fn apply(&mut self, supported: Version, index: RaftIndex, entry: Option<&Bytes>) -> Self::Reply;
@@ -40,6 +44,10 @@ impl ReplicatedState for Vnode {
 
     fn applied(&self) -> RaftIndex {
         Vnode::applied(self)
+    }
+
+    fn is_partial(&self) -> bool {
+        Vnode::is_partial(self)
     }
 
     fn apply(&mut self, supported: Version, index: RaftIndex, entry: Option<&Bytes>) -> vnode::Reply {
@@ -118,11 +126,13 @@ pub(crate) enum RestoreError {
     NewerVersion(Version),
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct StateMachine<M> {
     state: M,
     /// The local replica's own state, kept separately while it lags behind the observed `state`.
     catching_up: Option<M>,
+    /// A snapshot that is about to be restored, and its content.
+    decoded: Option<(Bytes, M)>,
 }
 
 /// The result of applying an entry.
@@ -140,6 +150,11 @@ impl<M: ReplicatedState> StateMachine<M> {
         &self.state
     }
 
+    /// For partial views, which change without a command.
+    pub(crate) fn state_mut(&mut self) -> &mut M {
+        &mut self.state
+    }
+
     /// Resets the local replica's state to `snapshot`, or to the empty state for `None`.
     pub(crate) fn restore(
         &mut self,
@@ -152,21 +167,31 @@ impl<M: ReplicatedState> StateMachine<M> {
         Ok(())
     }
 
-    /// Installs a snapshot observed from a peer, if it is newer than the visible state.
+    /// Installs a snapshot observed from a peer, if it is newer or more complete than the visible state.
     pub(crate) fn restore_observed(
         &mut self,
         supported: Version,
         snapshot: Bytes,
     ) -> Result<(), RestoreError> {
         let state = self.decode(supported, snapshot)?;
-        if state.applied() > self.state.applied() {
+        if (state.applied(), true) > (self.state.applied(), !self.state.is_partial()) {
             self.state = state;
         }
         Ok(())
     }
 
+    /// Spares the next restore from decoding, if it is given this very buffer.
+    pub(crate) fn set_decoded(&mut self, snapshot: Bytes, state: M) {
+        self.decoded = Some((snapshot, state));
+    }
+
     /// Halts on a snapshot of a newer version: the entries that follow it must not reach the older state.
     fn decode(&mut self, supported: Version, snapshot: Bytes) -> Result<M, RestoreError> {
+        if let Some((_, state)) =
+            self.decoded.take().filter(|(bytes, _)| bytes.as_ptr_range() == snapshot.as_ptr_range())
+        {
+            return Ok(state);
+        }
         let decoded = M::decode_snapshot(supported, snapshot);
         if let Err(RestoreError::NewerVersion(version)) = decoded {
             self.catching_up.iter_mut().chain([&mut self.state]).for_each(|state| state.halt(version));
@@ -230,8 +255,13 @@ impl<M: ReplicatedState> StateMachine<M> {
     /// Returns the replica's applied index and encoded state. Returns `None` at an unsupported version,
     /// because the snapshot would claim entries that were not applied.
     pub(crate) fn save(&self) -> Option<(RaftIndex, Bytes)> {
+        self.replica_state().map(|state| (state.applied(), state.encode_snapshot()))
+    }
+
+    /// The state that [`save`](Self::save) encodes.
+    pub(crate) fn replica_state(&self) -> Option<&M> {
         let state = self.catching_up.as_ref().unwrap_or(&self.state);
-        state.unsupported_version().is_none().then(|| (state.applied(), state.encode_snapshot()))
+        state.unsupported_version().is_none().then_some(state)
     }
 }
 

@@ -56,9 +56,4 @@ impl Metadata {
     pub(crate) fn has_lost_replica(&self, group: VnodeId) -> bool {
         self.host.has_lost_replica(group)
     }
-
-    /// The number of topics in the local state of `vnode`.
-    pub(crate) fn vnode_topic_count(&self, vnode: VnodeId) -> usize {
-        self.shards.get(&vnode).map_or(0, |shard| shard.state_machine.state().topic_count())
-    }
 }

@@ -30,6 +30,8 @@ impl Metadata {
                 self.host.tick();
                 self.check_isolation();
                 self.expire_requests(rt);
+                self.tick_feeds();
+                self.update_views(rt);
                 self.update_observed_groups();
                 self.retry_redirects();
                 self.report_late_vnodes();

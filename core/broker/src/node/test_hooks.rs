@@ -25,6 +25,8 @@ pub trait TestHooks {
     fn vnode_metadata(&self, vnode: VnodeId) -> Option<&Vnode>;
     /// Whether this node acts on its state of a vnode.
     fn has_loaded(&self, vnode: VnodeId) -> bool;
+    /// Whether this node would conclude that a topic of `vnode` does not exist, by its id or its name.
+    fn denies_topic(&self, vnode: VnodeId, id: TopicId, name: &types::TopicName) -> bool;
     /// This node's replica of a Raft group.
     fn raft_replica(&self, group: VnodeId) -> Option<&Group>;
     /// Whether this node has, or is creating, a replica of a Raft group.
@@ -36,6 +38,8 @@ pub trait TestHooks {
     fn next_flush(&self) -> Option<Instant>;
     /// A session for the user's current revision.
     fn session(&self, user: &str) -> Session;
+    /// How many commands this node has applied since the last call, as a member or not.
+    fn take_applied_count(&mut self) -> u64;
     /// The leader-only commands that this node has applied since the last call.
     fn take_leader_decisions(&mut self) -> Vec<LeaderDecision>;
     /// The generation of a consumer group that this node coordinates, and each member's ranges.
@@ -79,6 +83,14 @@ impl TestHooks for Node {
         self.ctx.meta.is_loaded(vnode)
     }
 
+    fn denies_topic(&self, vnode: VnodeId, id: TopicId, name: &types::TopicName) -> bool {
+        let meta = &self.ctx.meta;
+        meta.is_topic_loaded(id) && meta.state_for(id).topic(id).is_none()
+            || meta.vnode_for_name(name) == vnode
+                && meta.is_name_loaded(name)
+                && meta.topic_by_name(name).is_none()
+    }
+
     fn raft_replica(&self, group: VnodeId) -> Option<&Group> {
         self.ctx.meta.group(group)
     }
@@ -102,6 +114,10 @@ impl TestHooks for Node {
     fn session(&self, user: &str) -> Session {
         let revision = self.ctx.meta.cluster().user(user).map_or(0, |user| user.revision.0);
         Session { user: user.into(), revision, uses_role: false }
+    }
+
+    fn take_applied_count(&mut self) -> u64 {
+        self.ctx.meta.take_applied_count()
     }
 
     fn take_leader_decisions(&mut self) -> Vec<LeaderDecision> {

@@ -82,7 +82,7 @@ impl Reader {
         if self.is_revoked(id) {
             return ctx.reply(id, Err(Reason::PermissionDenied));
         }
-        let from_committed = request.group.is_some() && request.member.is_none() && request.cursor.is_none();
+        let from_committed = starts_at_committed(&request);
         let may_be_stale = !is_fresh && ctx.meta.may_be_stale();
         if from_committed && may_be_stale {
             // The fetch must see positions that the group committed through other nodes.
@@ -109,7 +109,10 @@ impl Reader {
             _ => ctx.meta.could_issue_positions(topic, positions),
         };
         let saved = match cursor {
-            None => group.map(|group| ctx.meta.committed_positions(&group, topic)).unwrap_or_default(),
+            None => match group.map(|group| ctx.meta.committed_positions(&GroupKey { topic, group })) {
+                Some(None) => return ctx.reply(id, Err(Reason::Unavailable)),
+                known => known.flatten().unwrap_or_default().to_vec(),
+            },
             Some(cursor) if cursor.is_for_missing_topic() => Vec::new(),
             Some(cursor) if cursor.topic == topic && is_known(&cursor.positions) => cursor.positions,
             Some(_) if may_be_stale => {
@@ -186,7 +189,12 @@ impl Reader {
     ) {
         for (id, fetch, is_fresh) in self.deferred.on_barrier(&mut ctx.rt, &mut ctx.meta, scope, confirmed) {
             let topic = fetch.request.topic.as_ref().and_then(|name| ctx.meta.topic(name));
-            if is_fresh || (fetch.from_committed && topic.is_some()) {
+            if starts_at_committed(&fetch.request)
+                && named_group(&fetch.request).is_some()
+                && topic.is_some_and(|topic| !ctx.meta.holds_positions(topic))
+            {
+                self.report(ctx, Report::NeedsAssignment(id, fetch.request, fetch.deadline));
+            } else if is_fresh || (fetch.from_committed && topic.is_some()) {
                 self.start_fetch(ctx, writer, id, fetch.request, fetch.deadline, true);
             } else {
                 ctx.reply(id, Err(Reason::Unavailable));
@@ -336,7 +344,12 @@ pub(crate) fn named_member(request: &Fetch) -> Option<(GroupName, MemberName)> {
     Some((named_group(request)?, member))
 }
 
-fn named_group(request: &Fetch) -> Option<GroupName> {
+/// Whether a fetch without a member starts at its group's committed positions.
+pub(crate) fn starts_at_committed(request: &Fetch) -> bool {
+    request.group.is_some() && request.member.is_none() && request.cursor.is_none()
+}
+
+pub(crate) fn named_group(request: &Fetch) -> Option<GroupName> {
     GroupName::new(request.group.as_ref()?).ok()
 }
 

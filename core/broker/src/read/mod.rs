@@ -90,6 +90,14 @@ impl Reader {
         }
     }
 
+    /// Postpones the eviction of the topics that are being read or waited for.
+    pub(crate) fn want_topics(&self, ctx: &mut Context) {
+        for name in self.long_polls.topics().iter().filter_map(|name| types::TopicName::new(name).ok()) {
+            ctx.meta.want_name(&name);
+        }
+        self.collector.topics().chain(self.seeks.topics()).for_each(|topic| ctx.meta.want_topic(topic));
+    }
+
     pub(crate) fn on_event(&mut self, ctx: &mut Context, writer: &Writer, event: &InternalEvent) {
         use InternalEvent as E;
         match event {
@@ -121,7 +129,10 @@ impl Reader {
                 self.revalidate_watermarks(ctx, writer, ranges);
                 name.iter().for_each(|name| self.wake_readers(ctx, writer, name));
             }
-            E::TopicMigrated(topic) => self.wake_topic(ctx, writer, *topic),
+            E::TopicEvicted(topic) => {
+                self.revalidate_watermarks(ctx, writer, self.collector.watermarks.ranges_of(*topic));
+            }
+            E::TopicMigrated(topic) | E::TopicLoaded(topic) => self.wake_topic(ctx, writer, *topic),
             E::RangesReplaced(ranges) => self.wake_topic(ctx, writer, ranges[0].topic),
             E::OwnershipChanged => self.wake_all_readers(ctx, writer, None),
             E::SnapshotInstalled(vnode) => {

@@ -24,7 +24,7 @@ use crate::write::Writer;
 pub(crate) enum Report {
     /// A member's fetch has stopped, and continues with [`Reader::proceed`] if its assignment still holds.
     MemberRead(RequestId, Read, Checkpoint),
-    /// The topic of a member's fetch exists now.
+    /// The topic of a group's fetch exists now. It needs an assignment, or positions from another node.
     NeedsAssignment(RequestId, Fetch, Instant),
     /// A member's long poll has ended without being woken.
     WaitEnded(GroupKey, MemberName),

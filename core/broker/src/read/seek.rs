@@ -90,6 +90,10 @@ impl Reader {
 }
 
 impl Seeks {
+    pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
+        self.waiting.values().map(|seek| seek.topic)
+    }
+
     pub(super) fn start_seek(
         &mut self,
         ctx: &mut Context,
@@ -255,10 +259,17 @@ fn seek_step(
     }
     // Do not report the end of a range while its high watermark is unknown.
     let active = vnode.active_segment(range).map(|(_, active)| active.start.max(position.next));
-    if active.is_some_and(|from| watermarks.locate(ctx, writer, range, from) == Location::Unknown) {
+    let location = active.map(|from| watermarks.locate(ctx, writer, range, from));
+    if location == Some(Location::Unknown) {
         return SeekStep::AwaitWatermark(position, range);
     }
     if seek.at == WallTime(u64::MAX) {
+        // Between a restart and the seal, only the replica knows the end.
+        if let Some(Location::Segment { segment, from, known: false, .. }) = location
+            && matches!(ctx.replicas.local(segment), Some(store::Status::Present(_)))
+        {
+            return SeekStep::QueryReplica(SpanPosition { next: from, ..position }, segment);
+        }
         return SeekStep::Found(SpanPosition {
             next: watermarks.readable_end(ctx, writer, range),
             ..position

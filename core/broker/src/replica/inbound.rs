@@ -4,7 +4,7 @@
 //! - Peers are served only after recovery, because until then an existing replica could be reported missing.
 
 use peer::Message;
-use peer::message::replica::{Error, ReplicaRequest, Reply};
+use peer::message::replica::{Error, ReplicaRequest, Reply, Request};
 use storage::store;
 use types::{NodeId, limits};
 
@@ -38,6 +38,12 @@ impl Replicas {
         }
     }
 
+    /// Whether the request needs no metadata. Repair probes random nodes for stray replicas, which would
+    /// otherwise load every topic on every node.
+    pub(crate) fn is_probe_of_nothing(&self, meta: &Metadata, message: &ReplicaRequest) -> bool {
+        message.request == Request::Inspect && meta.is_fully_loaded() && self.local(message.segment).is_none()
+    }
+
     fn admit(
         &mut self,
         rt: &Runtime,
@@ -45,7 +51,8 @@ impl Replicas {
         tag: ReplicaIo,
         message: ReplicaRequest,
     ) -> Result<store::Request, Reply> {
-        if !rt.is_serving() || !meta.is_topic_loaded(tag.segment.range.topic) {
+        let is_loaded = meta.is_topic_loaded(tag.segment.range.topic);
+        if !rt.is_serving() || !(is_loaded || self.is_probe_of_nothing(meta, &message)) {
             return Err(Reply::NotServed);
         }
         let request = translate::from_peer(message).map_err(|invalid| failed(&invalid.to_string()))?;

@@ -45,10 +45,14 @@ pub(crate) enum InternalEvent {
         /// Set if this node has ever resolved the name.
         name: Option<Bytes>,
         /// `None` if this node did not see the entry. Only a tombstone then allows deleting replicas.
-        segments: Option<Vec<SegmentId>>,
+        segments: Option<vnode::RemovedSegments>,
     },
     /// The topic appeared at another vnode. Changes made while it was in transit had no events.
     TopicMigrated(TopicId),
+    /// A partial view hid the topic until now. Its earlier changes had no events.
+    TopicLoaded(TopicId),
+    /// This node no longer keeps the topic's metadata. The topic still exists.
+    TopicEvicted(TopicId),
     /// One range was split, or two were merged.
     RangesReplaced(Vec<RangeId>),
     SegmentRegistered(SegmentId),
@@ -66,6 +70,8 @@ pub(crate) enum InternalEvent {
     ClusterRecovered,
     /// The nodes, the ring, the flags or the machine version may have changed.
     ClusterChanged,
+    /// A decision needs recent summaries of the vnodes that this node is no member of.
+    SummariesWanted,
     /// This node became the leader of a Raft group and has applied all entries of earlier terms.
     BecameLeader,
     /// The user's sessions older than `revision` are invalid.
@@ -83,6 +89,8 @@ pub(crate) enum InternalEvent {
     RangeAdvanced(RangeId),
     /// This primary cannot seal its segment cleanly. The result appears in the metadata.
     FailoverNeeded(SegmentId, SealCause),
+    /// A consumer read from an unsealed segment that a previous process wrote.
+    StaleSegmentRead,
     /// A read of the local replica failed.
     ReadFailed(SegmentId),
     /// Verifying the local replica found corruption.

@@ -23,6 +23,7 @@ use crate::api::config::Config;
 use crate::api::event::{CallId, RequestId, RpcId};
 use crate::api::maintenance_config;
 use crate::api::reply::Reply;
+use crate::api::task::{Output, Task};
 use crate::api::trace::TraceEvent;
 use crate::cluster_clock::{ClockStatus, FUTURE_MS};
 
@@ -148,6 +149,19 @@ impl Runtime {
 
     pub(crate) fn log(&mut self, event: LogEvent) {
         self.out.push(Action::Log(event));
+    }
+
+    /// Runs `work` off the core thread.
+    pub(crate) fn compute(&mut self, work: impl Fn() -> Output + Send + Sync + 'static) {
+        self.out.push(Action::Compute(Task::new(work)));
+    }
+
+    /// Frees a large value off the core thread, after this step.
+    pub(crate) fn discard(&mut self, value: impl Send + Sync + 'static) {
+        self.compute(move || {
+            let _owned = &value;
+            Output::Nothing
+        });
     }
 
     pub(crate) fn log_maintenance(&mut self, event: maintenance_config::LogEvent) {

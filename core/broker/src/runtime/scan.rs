@@ -4,6 +4,7 @@
 //! Only the last key is kept between steps, so the collection may change. An item that exists throughout is
 //! visited. One that is inserted behind the scan is left to the next scan.
 
+use std::ops::Bound;
 use std::time::Duration;
 
 /// The usual pause between two steps.
@@ -35,6 +36,23 @@ impl<K: Clone> Scan<K> {
     /// The key of the last item that is done.
     pub(crate) fn last(&self) -> Option<K> {
         self.last.clone()
+    }
+
+    /// The next `max` keys, for a caller that needs the collection mutably, and whether they end the scan.
+    pub(crate) fn next_keys<I: Iterator<Item = K>>(
+        &mut self,
+        mut max: usize,
+        keys_from: impl FnOnce((Bound<K>, Bound<K>)) -> I,
+    ) -> (Vec<K>, bool) {
+        let mut keys = Vec::new();
+        let items = |last: Option<K>| {
+            keys_from((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|key| (key, ()))
+        };
+        let is_finished = self.step(&mut max, items, |key, ()| {
+            keys.push(key);
+            Visit::Cost(1)
+        });
+        (keys, is_finished)
     }
 
     /// Visits items until `budget` is used up. `items_after` lists those behind a key, in order. Returns

@@ -1,5 +1,6 @@
 //! The multi-node test harness, and tests of joining and metadata replication.
 
+mod census;
 mod constraints;
 mod corruption;
 mod dead_nodes;
@@ -15,13 +16,16 @@ mod maintenance;
 mod members;
 mod missing_replicas;
 mod operator;
+mod partial_orphans;
 mod partial_partition;
+mod partial_views;
 mod placement;
 mod positions;
 mod prepared_segment;
 mod races;
 mod recovery;
 mod regressions;
+mod remote_positions;
 mod repair;
 mod replicas;
 mod ring;
@@ -239,6 +243,13 @@ impl Cluster {
             {
                 self.in_flight.push_back((from, to, PeerEvent::RpcFailed { rpc }));
             }
+            Action::SendRequest { message: peer::Message::Follow(follow), .. }
+                if self.observes_only_first_vnode == Some(from) && follow.vnode != FIRST_VNODE => {}
+            Action::SendRequest { to, rpc, message: peer::Message::Follow(follow), .. }
+                if self.unobservable == Some(follow.vnode) =>
+            {
+                self.in_flight.push_back((from, to, PeerEvent::RpcFailed { rpc }));
+            }
             Action::Send { to, message } if linked(&self.links, index_of(to)) => {
                 assert!(message.fits_stream(), "{:?} is too large to be sent", message.kind());
                 self.in_flight.push_back((index_of(to), id(from), PeerEvent::Message(message)));
@@ -307,6 +318,26 @@ impl Cluster {
         panic!("no reply");
     }
 
+    /// Makes every node follow these topics for at least a minute, as if its clients had named them.
+    fn use_topics(&mut self, topics: &[&str]) {
+        for (node, topic) in (0..self.nodes.len()).flat_map(|node| topics.iter().map(move |it| (node, it))) {
+            let topic = peer::message::follow::TopicKey::Name(TopicName::new(topic.as_bytes()).unwrap());
+            self.with_context(node, |ctx| {
+                ctx.meta.load(&mut ctx.rt, &topic, None);
+            });
+        }
+        self.deliver_all();
+    }
+
+    /// Makes a node observe whole vnodes, as it does when retention has a byte limit per node.
+    fn keep_complete_views(&mut self, node: usize) {
+        self.nodes[node].config.retention.node_bytes_max = Some(1 << 60);
+        self.nodes[node].node.ctx.rt.config.retention.node_bytes_max = Some(1 << 60);
+        self.wait_until("no view is partial", |cluster| {
+            !cluster.nodes[node].node.ctx.meta.has_partial_views()
+        });
+    }
+
     fn has_topic(&self, node: usize, topic: &str) -> bool {
         let name = TopicName::new(topic.as_bytes()).unwrap();
         self.nodes[node].node.ctx.meta.topic_by_name(&name).is_some()
@@ -341,6 +372,28 @@ fn joining_nodes_become_raft_voters() {
 }
 
 #[test]
+fn received_snapshot_is_installed_only_after_it_is_decoded() {
+    let mut cluster = Cluster::with_nodes(3);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let lagging = (leader + 1) % 3;
+    cluster.isolate(lagging);
+    cluster.wait_until("the leader gives up on the follower", |cluster| {
+        cluster.nodes[leader].node.ctx.meta.group(FIRST_VNODE).unwrap().peers().any(|peer| !peer.is_active)
+    });
+    assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
+    (0..30).for_each(|range| drop(cluster.call(leader, split(range))));
+    cluster.nodes[lagging].holds_tasks = true;
+    cluster.reconnect(lagging);
+    cluster.wait_until("the snapshot arrives", |cluster| !cluster.nodes[lagging].tasks.is_empty());
+    cluster.call(leader, split(30));
+    assert!(!cluster.has_topic(lagging, "t"));
+    cluster.nodes[lagging].holds_tasks = false;
+    cluster.wait_until("the follower has the snapshot and the later entries", |cluster| {
+        cluster.nodes[lagging].node.ctx.meta.vnode_state(FIRST_VNODE).leaf_count() == 32
+    });
+}
+
+#[test]
 fn majority_makes_progress_and_the_isolated_node_catches_up() {
     let mut cluster = Cluster::with_nodes(3);
     let leader = cluster.leader(FIRST_VNODE).unwrap();
@@ -364,6 +417,7 @@ fn non_member_observes_the_raft_group() {
     cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
     let observer =
         (0..5).find(|node| cluster.nodes[*node].node.ctx.meta.group(FIRST_VNODE).is_none()).unwrap();
+    cluster.keep_complete_views(observer);
     assert_eq!(cluster.call(observer, create("t")), Reply::DONE);
     assert!(cluster.has_topic(observer, "t"));
     assert_eq!(cluster.call(0, create("u")), Reply::DONE);
@@ -422,6 +476,7 @@ fn observer_of_an_isolated_member_sees_its_own_proposal() {
     let lagging = (0..4).find(|node| ![observer, leader].contains(node)).unwrap();
     let others = || (0..4).filter(move |node| ![observer, lagging].contains(node));
     others().for_each(|node| cluster.disconnect(observer, node));
+    cluster.use_topics(&["a"]);
     assert_eq!(cluster.call(leader, create("a")), Reply::DONE);
     cluster.wait_until("the observer uses its only reachable member", |cluster| {
         cluster.has_topic(observer, "a")

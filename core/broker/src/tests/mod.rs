@@ -1,6 +1,7 @@
 //! Broker unit tests, and their harness: one node on two in-memory disks.
 
 mod auto_split;
+mod bounded_steps;
 mod budget;
 mod clocks;
 mod cluster;
@@ -71,6 +72,9 @@ struct TestBroker {
     ready: bool,
     stop: Option<StopReason>,
     suspended: bool,
+    /// Tasks run at once, unless `holds_tasks` is set.
+    tasks: Vec<crate::Task>,
+    holds_tasks: bool,
     wake_at: Option<Instant>,
     /// Actions addressed to other nodes.
     outgoing: Vec<Action>,
@@ -122,6 +126,8 @@ impl TestBroker {
             ready: false,
             stop: None,
             suspended: false,
+            tasks: Vec::new(),
+            holds_tasks: false,
             wake_at: None,
             outgoing: Vec::new(),
         };
@@ -160,6 +166,7 @@ impl TestBroker {
             Some(store) => Node::with_store(self.config.clone(), Box::new(store.clone())),
             None => Node::new(self.config.clone()),
         };
+        self.tasks.clear();
         self.replies.clear();
         self.ready = false;
         self.step(Event::Start);
@@ -195,6 +202,7 @@ impl TestBroker {
                 Action::Reply { id, reply } => self.replies.push((id, reply)),
                 Action::Disk(Volume::Log, job) => self.log.jobs.push_back(job),
                 Action::Disk(Volume::Raft, job) => self.raft.jobs.push_back(job),
+                Action::Compute(task) => self.tasks.push(task),
                 Action::WakeAt(at) => self.wake_at = Some(at),
                 Action::Ready => self.ready = true,
                 Action::Suspended => self.suspended = true,
@@ -214,6 +222,11 @@ impl TestBroker {
                     self.outgoing.push(action);
                 }
             }
+        }
+        while !self.holds_tasks
+            && let Some(task) = self.tasks.pop()
+        {
+            self.step(Event::Computed(task.run()));
         }
     }
 

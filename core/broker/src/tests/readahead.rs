@@ -96,3 +96,55 @@ fn failed_readahead_is_retried() {
     values.dedup();
     assert_eq!(values.len() as u64, 2 * KEYS);
 }
+
+/// Restarts a broker that has records in 256 ranges, and stops the disks as soon as it serves.
+fn restarted_with_stale_segments() -> TestBroker {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    for range in 0..255 {
+        assert!(matches!(broker.call(split(range)), Reply::Ok(Payload::Split { .. })));
+    }
+    let keys: Vec<String> = (0..900).map(|key| format!("k{key}")).collect();
+    let records: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, &**key)).collect();
+    assert_eq!(broker.call(produce_keyed("t", &records)), produced(900));
+    broker.restart_and_run_jobs(0);
+    while !broker.ready {
+        assert_eq!(broker.run_jobs(1), 0, "startup is stuck");
+    }
+    broker
+}
+
+fn unsealed_count(broker: &TestBroker) -> usize {
+    broker.node.ctx.meta.active_segments().count()
+}
+
+#[test]
+fn seals_after_a_restart_wait_for_a_reader_but_producers_do_not() {
+    let mut broker = restarted_with_stale_segments();
+    let page = broker.fetch_page(fetch_all());
+    assert_eq!(page.values.len(), 900);
+    assert!(unsealed_count(&broker) > 100);
+    let keys: Vec<String> = (0..10).map(|key| format!("k{key}")).collect();
+    let records: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, "new")).collect();
+    assert_eq!(broker.call(produce_keyed("t", &records)), produced(10));
+    assert_eq!(broker.fetch_page(Fetch { cursor: Some(page.cursor), ..fetch_all() }).values, ["new"; 10]);
+    broker.advance(Duration::from_secs(2));
+    assert!(unsealed_count(&broker) <= 10);
+}
+
+#[test]
+fn readers_cannot_postpone_the_seals_forever() {
+    let mut broker = restarted_with_stale_segments();
+    for _ in 0..36 {
+        assert_eq!(broker.fetch_page(fetch_all()).values.len(), 900);
+        broker.advance(Duration::from_millis(900));
+    }
+    assert_eq!(unsealed_count(&broker), 0);
+}
+
+#[test]
+fn end_of_the_topic_is_found_before_its_segments_are_sealed() {
+    let mut broker = restarted_with_stale_segments();
+    let reply = broker.call(wire::Request::SeekTime { topic: name("t"), at_ms: u64::MAX });
+    let Reply::Ok(Payload::Cursor(cursor)) = reply else { panic!("{reply:?}") };
+    assert_eq!(broker.fetch_page(Fetch { cursor: Some(cursor), ..fetch_all() }).values.len(), 0);
+}

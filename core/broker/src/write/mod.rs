@@ -25,6 +25,7 @@ use crate::api::config::Config;
 use crate::api::event::RpcId;
 use crate::api::stats::{Gauges, QuorumStats};
 use crate::context::Context;
+use crate::runtime::scan::Scan;
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteRpc, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
 
@@ -52,12 +53,19 @@ impl Writer {
         }
     }
 
+    /// Whether the topic's metadata must stay loaded.
+    pub(crate) fn uses_topic(&self, topic: TopicId) -> bool {
+        !self.ranges.ids_of(topic).is_empty() || self.forwarders.has_records_of(topic)
+    }
+
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
         match event {
             InternalEvent::MetadataAdvanced | InternalEvent::PeerConnection { .. } => {
                 self.forwarders.retry_soon(&mut ctx.rt);
             }
-            InternalEvent::TopicDeleted { topic, .. } => self.partitioner.forget(*topic),
+            InternalEvent::TopicDeleted { topic, .. } | InternalEvent::TopicEvicted(topic) => {
+                self.partitioner.forget(*topic)
+            }
             _ => {}
         }
         self.ranges.on_event(ctx, event);
@@ -111,8 +119,8 @@ impl Writer {
     }
 
     /// Seals open segments whose local replica is quarantined, without waiting for an append to fail.
-    pub(crate) fn seal_quarantined_segments(&mut self, ctx: &mut Context) {
-        self.ranges.seal_quarantined(ctx);
+    pub(crate) fn seal_quarantined_segments(&mut self, ctx: &mut Context, ids: &[RangeId]) {
+        self.ranges.seal_quarantined(ctx, ids);
         self.drain(ctx);
     }
 
@@ -126,9 +134,9 @@ impl Writer {
         self.on_event(ctx, &InternalEvent::SegmentSealed(segment));
     }
 
-    /// The load meters of the ranges that have an open segment.
-    pub(crate) fn open_meters(&mut self) -> impl Iterator<Item = (RangeId, &mut Meter)> {
-        self.ranges.open_meters()
+    /// The load meter of a range that has an open segment.
+    pub(crate) fn open_meter_mut(&mut self, id: RangeId) -> Option<&mut Meter> {
+        self.ranges.open_meter_mut(id)
     }
 }
 
@@ -143,8 +151,9 @@ impl Writer {
         self.ranges.iter()
     }
 
-    pub(crate) fn range_ids(&self) -> impl Iterator<Item = RangeId> {
-        self.ranges().map(|(id, _)| id)
+    /// The next step of a scan over [`ranges`](Self::ranges), and whether it is the last.
+    pub(crate) fn next_range_ids(&self, ctx: &Context, scan: &mut Scan<RangeId>) -> (Vec<RangeId>, bool) {
+        self.ranges.next_ids(ctx, scan)
     }
 
     pub(crate) fn primary_of(&self, ctx: &Context, id: RangeId) -> PrimaryLocation {
@@ -198,6 +207,6 @@ impl Writer {
 }
 
 /// Every possible range id of a topic.
-fn topic_ranges(topic: TopicId) -> RangeInclusive<RangeId> {
+pub(crate) fn topic_ranges(topic: TopicId) -> RangeInclusive<RangeId> {
     RangeId { topic, seq: RangeSeq(0) }..=RangeId { topic, seq: RangeSeq(u64::MAX) }
 }

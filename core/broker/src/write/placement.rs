@@ -17,6 +17,10 @@ const AVOID_DURATION: Duration = Duration::from_secs(60);
 /// How long placement avoids a node that said that it is not serving.
 const NOT_SERVING_AVOID_DURATION: Duration = Duration::from_secs(1);
 
+/// A range's segments draw each follower from this many nodes. Every node with a replica keeps the topic's
+/// metadata, so drawing from all nodes would give all of them every long-lived topic.
+const CANDIDATES_PER_FOLLOWER: usize = 2;
+
 /// Temporarily prefers other nodes over one whose replica failed or lagged.
 pub(crate) fn avoid(ctx: &mut Context, node: NodeId) {
     ctx.replicas.avoid(ctx.rt.now, node, AVOID_DURATION);
@@ -31,8 +35,11 @@ pub(super) fn avoid_not_serving(ctx: &mut Context, node: NodeId) {
 
 /// The node that should open a range's next segment. Nodes with the same view of the cluster agree on it.
 pub(crate) fn preferred_primary(ctx: &Context, id: RangeId) -> NodeId {
-    let item = Item::Segment(SegmentId { range: id, seq: SegmentSeq(0) });
-    rank(item, &primary_candidates(ctx, id.topic)).first().copied().unwrap_or(ctx.rt.config.node)
+    rank(range_item(id), &primary_candidates(ctx, id.topic)).first().copied().unwrap_or(ctx.rt.config.node)
+}
+
+fn range_item(range: RangeId) -> Item {
+    Item::Segment(SegmentId { range, seq: SegmentSeq(0) })
 }
 
 /// The eligible nodes that best meet the topic's constraints, without this one if it cannot reach the
@@ -88,8 +95,11 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     let (local, topic) = (ctx.rt.config.node, segment.range.topic);
     let (rules, factor) = (ctx.meta.segment_rules(topic), ctx.meta.replication_factor(topic));
     let is_follower = |node: &NodeId| *node != local && rules.allows(*node);
-    let mut nodes = rank(Item::Segment(segment), &eligible_nodes(ctx));
+    let mut nodes = rank(range_item(segment.range), &eligible_nodes(ctx));
     nodes.retain(is_follower);
+    let pool = nodes.len().min(CANDIDATES_PER_FOLLOWER * factor.saturating_sub(1));
+    let rotated = rank(Item::Segment(segment), &nodes[..pool]);
+    nodes[..pool].copy_from_slice(&rotated);
     nodes.insert(0, local);
     // A node that failed recently is better than too few replicas.
     let missing = quorum::ack_count(factor).saturating_sub(nodes.len());

@@ -93,7 +93,7 @@ struct Slot {
     incarnation: u64,
     replica: ReplicaId,
     stage: Stage,
-    /// The rest of a write whose snapshot is being saved. Later writes wait in `persists`.
+    /// A write whose snapshot is being decoded or saved. Later writes wait in `persists`.
     installing: Option<Persist>,
     persists: VecDeque<Persist>,
     /// Index of the snapshot that the caller was asked to take.
@@ -370,16 +370,22 @@ impl Host {
 
     /// Saves the state requested by an [`Action::TakeSnapshot`].
     pub fn save_snapshot(&mut self, group: VnodeId, request: &SnapshotRequest, state: &[u8]) {
+        self.save_image(group, request.mark, request.image(state));
+    }
+
+    /// Like [`Host::save_snapshot`], given the result of [`SnapshotRequest::image`]. The group may have
+    /// applied further entries since the request.
+    pub fn save_image(&mut self, group: VnodeId, mark: raft::SnapshotMark, image: Bytes) {
         let Some(slot) = self.slots.get_mut(&group) else { return };
         // Ignore a snapshot requested by an earlier replica. It would replace this one's log.
-        if slot.requested_snapshot.take_if(|index| *index == request.mark.index).is_none() {
+        if slot.requested_snapshot.take_if(|index| *index == mark.index).is_none() {
             return;
         }
         let incarnation = slot.incarnation;
-        let id = self.track_request(LogRequest::SaveSnapshot(group, incarnation, request.mark.index));
-        let mark = raft_log::SnapshotMark { index: request.mark.index, term: request.mark.term };
-        self.log.save_snapshot(id, group, mark, request.image(state), &mut self.log_actions);
-        self.drain_log_actions();
+        if let Stage::Running(running) = &mut slot.stage {
+            running.set_snapshot_size(image.len());
+        }
+        self.write_image(LogRequest::SaveSnapshot(group, incarnation, mark.index), group, mark, image);
     }
 
     /// Declines an [`Action::TakeSnapshot`] because the state cannot be saved.

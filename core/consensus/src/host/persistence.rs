@@ -82,22 +82,48 @@ impl Host {
     fn submit_queued_persists(&mut self, group: VnodeId) {
         while let Some(slot) = self.slots.get_mut(&group)
             && slot.installing.is_none()
-            && let Some(mut persist) = slot.persists.pop_front()
+            && let Some(persist) = slot.persists.pop_front()
         {
             let incarnation = slot.incarnation;
-            match persist.snapshot.take() {
+            match &persist.snapshot {
                 None => self.append(group, incarnation, persist),
                 Some(snapshot) => {
+                    let image =
+                        Image::decode_checksummed(snapshot.image.clone(), Image::checksum(&snapshot.image));
+                    let state = image.expect("the group has verified the image").state;
                     slot.installing = Some(persist);
-                    let id = self.track_request(LogRequest::InstallSnapshot(group, incarnation));
-                    let mark =
-                        raft_log::SnapshotMark { index: snapshot.mark.index, term: snapshot.mark.term };
-                    self.log.save_snapshot(id, group, mark, snapshot.image, &mut self.log_actions);
-                    // The log may have replied synchronously.
-                    self.drain_log_actions();
+                    self.emit(Action::DecodeSnapshot { group, incarnation, state });
                 }
             }
         }
+    }
+
+    /// Continues after an [`Action::DecodeSnapshot`]. Returns `false` if that replica has been reset since.
+    pub fn install_snapshot(&mut self, group: VnodeId, incarnation: u64) -> bool {
+        let slot = self.slots.get_mut(&group).filter(|slot| slot.incarnation == incarnation);
+        let Some(snapshot) = slot.and_then(|slot| slot.installing.as_mut()?.snapshot.take()) else {
+            return false;
+        };
+        self.write_image(
+            LogRequest::InstallSnapshot(group, incarnation),
+            group,
+            snapshot.mark,
+            snapshot.image,
+        );
+        true
+    }
+
+    pub(super) fn write_image(
+        &mut self,
+        purpose: LogRequest,
+        group: VnodeId,
+        mark: raft::SnapshotMark,
+        image: Bytes,
+    ) {
+        let (id, checksum) = (self.track_request(purpose), Image::checksum(&image));
+        let mark = raft_log::SnapshotMark { index: mark.index, term: mark.term };
+        self.log.save_checksummed_snapshot(id, group, mark, (image, checksum), &mut self.log_actions);
+        self.drain_log_actions();
     }
 
     fn append(&mut self, group: VnodeId, incarnation: u64, persist: Persist) {

@@ -150,6 +150,9 @@ impl World {
                 node.machines.insert(group, text.split_terminator(' ').map(str::to_owned).collect());
                 node.events.push(format!("restored {group}"));
             }
+            Action::DecodeSnapshot { group, incarnation, .. } => {
+                node.host.install_snapshot(group, incarnation);
+            }
             Action::TakeSnapshot { group, order } => {
                 let state: String = node.machines[&group].iter().map(|text| format!("{text} ")).collect();
                 node.host.save_snapshot(group, &order, state.as_bytes());

@@ -155,7 +155,7 @@ impl Vnode {
             return Err(Refusal::TooManyTopics);
         }
         self.lease = lease;
-        self.tables.extend(export.tables);
+        self.add_tables(export.tables);
         Ok(Reply::TopicInserted)
     }
 

@@ -33,6 +33,7 @@ mod migration;
 mod overlay;
 mod overview;
 mod ownership;
+mod partial;
 mod position;
 mod range;
 mod read;
@@ -42,6 +43,7 @@ mod reply;
 mod restore;
 mod rows;
 mod segment;
+mod segment_table;
 mod snapshot;
 mod split_merge;
 mod tables;
@@ -59,6 +61,7 @@ pub use cursor::SpanPosition;
 pub use migration::{Export, Migration, MigrationId};
 pub use overview::{RangeDetail, SegmentDetail, TopicDetail, TopicOverview};
 pub use ownership::{Ownership, SetOwnership};
+pub use partial::Audience;
 pub use position::{Commit, ExpireGroup, PositionUsage};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
@@ -68,6 +71,7 @@ pub use segment::{
     PrepareSegment, REPLICAS_MAX, RegisterSegment, SealSegment, Sealed, Segment, SegmentState,
     SetSegmentReplicas,
 };
+pub use segment_table::RemovedSegments;
 pub use snapshot::Error as SnapshotError;
 pub use topic::{CreateTopic, Topic, TopicState};
 pub use types::TokenRange;
@@ -78,13 +82,15 @@ use split_merge::Trigger;
 /// Deleted topics that one vnode remembers.
 const TOMBSTONES_MAX: usize = 16_384;
 
-/// The replicated state of one vnode.
+/// The replicated state of one vnode. Clones share the tables and copy only what they change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vnode {
     version: Version,
     /// Set once the Raft group upgrades to a version that this build does not support. This is not replicated
     /// state: the upgrade entry counts as unapplied.
     unsupported_version: Option<Version>,
+    /// Not replicated state. See [`Vnode::is_partial`].
+    is_partial: bool,
     applied: RaftIndex,
     ring_view: ownership::RingView,
     /// The highest lease token seen in an ownership or migration command.
@@ -103,6 +109,7 @@ impl Vnode {
         Self {
             version,
             unsupported_version: None,
+            is_partial: false,
             applied: RaftIndex::ZERO,
             ring_view: ownership::RingView::default(),
             lease: FenceToken::ZERO,

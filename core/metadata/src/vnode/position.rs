@@ -10,10 +10,11 @@
 //! Positions are stored in canonical form (see `overlay`), so fragments coalesce once their offsets agree
 //! again.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use imbl::OrdMap;
 use types::codec::Codec;
 use types::{GroupName, RangeId, TopicId, WallTime, limits};
 
@@ -75,7 +76,7 @@ impl PositionUsage {
 /// The committed position table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Positions {
-    by_topic: BTreeMap<TopicId, BTreeMap<GroupName, GroupPositions>>,
+    by_topic: OrdMap<TopicId, OrdMap<GroupName, Arc<GroupPositions>>>,
     usage: PositionUsage,
 }
 
@@ -85,23 +86,23 @@ impl Positions {
     }
 
     pub(super) fn group_count(&self, topic: TopicId) -> usize {
-        self.by_topic.get(&topic).map_or(0, BTreeMap::len)
+        self.by_topic.get(&topic).map_or(0, OrdMap::len)
     }
 
     pub(super) fn get(&self, topic: TopicId, group: &GroupName) -> Option<&GroupPositions> {
-        self.by_topic.get(&topic)?.get(group)
+        self.by_topic.get(&topic)?.get(group).map(Arc::as_ref)
     }
 
     /// Sorted by topic id and group name.
     pub(super) fn iter(&self) -> impl Iterator<Item = (TopicId, &GroupName, &GroupPositions)> {
         self.by_topic
             .iter()
-            .flat_map(|(topic, groups)| groups.iter().map(|(name, committed)| (*topic, name, committed)))
+            .flat_map(|(topic, groups)| groups.iter().map(|(name, committed)| (*topic, name, &**committed)))
     }
 
     /// Groups with a position on the topic, in byte order.
     pub(super) fn groups(&self, topic: TopicId) -> impl Iterator<Item = &GroupName> {
-        self.by_topic.get(&topic).into_iter().flat_map(BTreeMap::keys)
+        self.by_topic.get(&topic).into_iter().flat_map(OrdMap::keys)
     }
 
     /// The groups of all topics that sort after `after`, by topic id and then name.
@@ -110,7 +111,8 @@ impl Positions {
         after: Option<&(TopicId, GroupName)>,
     ) -> impl Iterator<Item = (TopicId, &GroupName)> {
         let rest = after.and_then(|(topic, group)| {
-            let groups = self.by_topic.get(topic)?.range((Bound::Excluded(group), Bound::Unbounded));
+            let groups =
+                self.by_topic.get(topic)?.range::<_, GroupName>((Bound::Excluded(group), Bound::Unbounded));
             Some(groups.map(|(name, _)| (*topic, name)))
         });
         let others = after.map_or(Bound::Unbounded, |(topic, _)| Bound::Excluded(*topic));
@@ -119,7 +121,13 @@ impl Positions {
         rest.into_iter().flatten().chain(others)
     }
 
-    pub(super) fn set(&mut self, topic: TopicId, group: GroupName, committed: GroupPositions) {
+    pub(super) fn set(
+        &mut self,
+        topic: TopicId,
+        group: GroupName,
+        committed: impl Into<Arc<GroupPositions>>,
+    ) {
+        let committed = committed.into();
         self.usage.groups += 1;
         self.usage.positions += committed.positions.len();
         if let Some(replaced) = self.by_topic.entry(topic).or_default().insert(group, committed) {
@@ -173,7 +181,7 @@ impl Tables {
         };
         let groups = self.positions.by_topic.get_mut(&topic);
         let group_count = groups.as_ref().map_or(0, |groups| groups.len());
-        if let Some(existing) = groups.and_then(|groups| groups.get_mut(&group)) {
+        if let Some(existing) = groups.and_then(|groups| groups.get_mut(&group)).map(Arc::make_mut) {
             self.positions.usage.positions -= existing.positions.len();
             let merged = merge_into(existing);
             self.positions.usage.positions += existing.positions.len();

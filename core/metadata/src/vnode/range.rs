@@ -8,7 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
+use imbl::{OrdMap, OrdSet};
 use types::codec::Codec;
 use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime};
 
@@ -86,17 +88,24 @@ impl Range {
 /// The range table and its indexes. Ids sort by topic first, so listing a topic's ranges needs no index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges {
-    by_id: BTreeMap<RangeId, Range>,
+    by_id: OrdMap<RangeId, Range>,
     /// The leaves of each topic by the start of their span.
-    leaves: BTreeMap<TopicId, BTreeMap<u64, RangeSeq>>,
+    leaves: OrdMap<TopicId, Arc<BTreeMap<u64, RangeSeq>>>,
+    leaf_count: usize,
+    /// The replicas of prepared segments.
+    prepared: OrdSet<(NodeId, RangeId)>,
     /// Each replaced range's children, sorted by span.
-    children: BTreeMap<RangeId, Vec<RangeSeq>>,
+    children: OrdMap<RangeId, Vec<RangeSeq>>,
     /// The spans that splits and merges have produced.
-    spans: BTreeMap<TopicId, BTreeSet<KeySpan>>,
+    spans: OrdMap<TopicId, Arc<BTreeSet<KeySpan>>>,
 }
 
-fn id_bounds(topic: TopicId) -> std::ops::RangeInclusive<RangeId> {
+pub(super) fn id_bounds(topic: TopicId) -> std::ops::RangeInclusive<RangeId> {
     RangeId { topic, seq: RangeSeq(0) }..=RangeId { topic, seq: RangeSeq(u64::MAX) }
+}
+
+fn prepared_replicas(id: RangeId, range: &Range) -> impl Iterator<Item = (NodeId, RangeId)> {
+    range.prepared.iter().flat_map(|prepared| &prepared.replicas).map(move |node| (*node, id))
 }
 
 impl Ranges {
@@ -104,7 +113,7 @@ impl Ranges {
         self.by_id.get(&id)
     }
 
-    /// The caller must not change the span, the parents or the leaf status, which are indexed.
+    /// The caller must not change the span, parents, leaf status or prepared segment, which are indexed.
     pub(super) fn get_mut(&mut self, id: RangeId) -> Option<&mut Range> {
         self.by_id.get_mut(&id)
     }
@@ -112,15 +121,32 @@ impl Ranges {
     /// Adds a new range. Its parents and its lower sibling, if any, must already be present.
     pub(super) fn insert(&mut self, id: RangeId, range: Range) {
         if range.is_leaf() {
-            self.leaves.entry(id.topic).or_default().insert(range.span.start(), id.seq);
+            let leaves = Arc::make_mut(self.leaves.entry(id.topic).or_default());
+            self.leaf_count += usize::from(leaves.insert(range.span.start(), id.seq).is_none());
         }
         for seq in &range.parents {
             self.children.entry(RangeId { topic: id.topic, seq: *seq }).or_default().push(id.seq);
         }
         if !range.parents.is_empty() {
-            self.spans.entry(id.topic).or_default().insert(range.span);
+            Arc::make_mut(self.spans.entry(id.topic).or_default()).insert(range.span);
         }
+        self.prepared.extend(prepared_replicas(id, &range));
         self.by_id.insert(id, range);
+    }
+
+    /// Replaces the prepared segment of an existing range, and returns the previous one.
+    pub(super) fn set_prepared(&mut self, id: RangeId, next: Option<Box<Prepared>>) -> Option<Box<Prepared>> {
+        let range = &mut self.by_id[&id];
+        prepared_replicas(id, range).for_each(|key| _ = self.prepared.remove(&key));
+        let previous = std::mem::replace(&mut range.prepared, next);
+        self.prepared.extend(prepared_replicas(id, range));
+        previous
+    }
+
+    /// The ranges whose prepared segment has a replica on `node`.
+    pub(super) fn prepared_on(&self, node: NodeId) -> impl Iterator<Item = RangeId> {
+        let from = self.prepared.range((node, RangeId { topic: TopicId(0), seq: RangeSeq(0) })..);
+        from.map_while(move |(holder, range)| (*holder == node).then_some(*range))
     }
 
     /// Whether some range of the topic has, or had, exactly this span.
@@ -134,25 +160,25 @@ impl Ranges {
         let range = self.by_id.get_mut(&id).expect("the caller looked it up");
         range.state = RangeState::Replaced;
         let leaves = self.leaves.get_mut(&id.topic).expect("a topic has leaves");
-        leaves.remove(&range.span.start());
+        Arc::make_mut(leaves).remove(&range.span.start());
+        self.leaf_count -= 1;
     }
 
     /// Seals every active range of a topic.
     pub(super) fn seal_topic(&mut self, topic: TopicId) {
-        for (_, range) in self.by_id.range_mut(id_bounds(topic)) {
-            if range.state == RangeState::Active {
-                range.state = RangeState::Sealed;
-            }
+        for id in self.leaves(topic).map(|(id, _)| id).collect::<Vec<_>>() {
+            self.by_id[&id].state = RangeState::Sealed;
         }
     }
 
     pub(super) fn remove_topic(&mut self, topic: TopicId) {
         let ids: Vec<RangeId> = self.of_topic(topic).map(|(id, _)| id).collect();
         for id in ids {
+            self.set_prepared(id, None);
             self.by_id.remove(&id);
             self.children.remove(&id);
         }
-        self.leaves.remove(&topic);
+        self.leaf_count -= self.leaves.remove(&topic).map_or(0, |leaves| leaves.len());
         self.spans.remove(&topic);
     }
 
@@ -178,7 +204,7 @@ impl Ranges {
 
     /// Sorted by span.
     pub(super) fn leaves(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, &Range)> {
-        let seqs = self.leaves.get(&topic).into_iter().flat_map(BTreeMap::values);
+        let seqs = self.leaves.get(&topic).into_iter().flat_map(|leaves| leaves.values());
         seqs.map(move |seq| self.entry(RangeId { topic, seq: *seq }))
     }
 
@@ -189,11 +215,11 @@ impl Ranges {
     }
 
     pub(super) fn leaf_count(&self, topic: TopicId) -> usize {
-        self.leaves.get(&topic).map_or(0, BTreeMap::len)
+        self.leaves.get(&topic).map_or(0, |leaves| leaves.len())
     }
 
     pub(super) fn total_leaf_count(&self) -> usize {
-        self.leaves.values().map(BTreeMap::len).sum()
+        self.leaf_count
     }
 
     /// The leaf that covers a key position.

@@ -108,7 +108,7 @@ impl Vnode {
         self.tables.ranges.leaves(topic)
     }
 
-    /// The number of leaf ranges in all topics. O(topics).
+    /// The number of leaf ranges in all topics.
     #[must_use]
     pub fn leaf_count(&self) -> usize {
         self.tables.ranges.total_leaf_count()
@@ -176,7 +176,50 @@ impl Vnode {
 
     /// All active segments, sorted by id. Uses an index and does not visit sealed ones.
     pub fn active_segments(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
-        self.tables.segments.all_active()
+        self.active_segments_after(None)
+    }
+
+    /// The active segments with an id greater than `after`, sorted by id.
+    pub fn active_segments_after(
+        &self,
+        after: Option<SegmentId>,
+    ) -> impl Iterator<Item = (SegmentId, &Segment)> {
+        self.tables.segments.active_after(after)
+    }
+
+    /// The number of registered segments in all topics.
+    #[must_use]
+    pub fn segment_count(&self) -> usize {
+        self.tables.segments.len()
+    }
+
+    /// The number of a range's segments, and the bytes in the sealed ones. Visits none of them.
+    #[must_use]
+    pub fn range_totals(&self, range: RangeId) -> (usize, u64) {
+        let (count, bytes) = self.tables.segments.range_totals(range);
+        (count, u64::try_from(bytes).unwrap_or(u64::MAX))
+    }
+
+    /// Like [`range_totals`](Self::range_totals), for a whole topic.
+    #[must_use]
+    pub fn topic_totals(&self, topic: TopicId) -> (usize, u64) {
+        let totals = self.tables.segments.totals(topic);
+        (totals.count, u64::try_from(totals.sealed_bytes).unwrap_or(u64::MAX))
+    }
+
+    /// Each node that holds replicas of registered segments, with their number and sealed bytes.
+    pub fn node_totals(&self) -> impl Iterator<Item = (NodeId, u64, u64)> {
+        self.tables.segments.node_totals().map(|(node, totals)| {
+            (node, totals.count as u64, u64::try_from(totals.sealed_bytes).unwrap_or(u64::MAX))
+        })
+    }
+
+    /// The segments of one range from `first` on, sorted by offset.
+    pub fn segments_of_from(
+        &self,
+        first: SegmentId,
+    ) -> impl DoubleEndedIterator<Item = (SegmentId, &Segment)> {
+        self.tables.segments.of_range_from(first.range, std::ops::Bound::Included(first.seq))
     }
 
     /// The replica set of every registered or prepared segment, in unspecified order.

@@ -59,7 +59,7 @@ impl Vnode {
             return false;
         }
         for (id, _) in source.ranges_of(topic) {
-            tables.ranges.get_mut(id).expect("every range was copied").prepared = None;
+            tables.ranges.set_prepared(id, None);
         }
         tables.rewind_positions(replicas);
         self.tables.extend(tables);

@@ -1,129 +1,131 @@
 //! Reasons for refusing a vnode command. The `Display` strings are stable names, used in logs and by higher
 //! layers.
 
-/// Why a command was refused. A refused command changes nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
+use types::codec::Codec;
+
+/// Why a command was refused. A refused command changes nothing. The numbers are sent between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error, Codec)]
 pub enum Refusal {
     /// The command does not exist at the effective version, or the entry is too short.
     #[error("unknown_command")]
-    UnknownCommand,
+    UnknownCommand = 0,
     /// A known command whose arguments do not decode.
     #[error("invalid_command")]
-    InvalidCommand,
+    InvalidCommand = 1,
     /// The index was applied before.
     #[error("already_applied")]
-    AlreadyApplied,
+    AlreadyApplied = 2,
     /// The Raft group runs a version that this build does not support, so this member has stopped applying
     /// entries.
     #[error("later_version")]
-    UnsupportedVersion,
+    UnsupportedVersion = 3,
     /// The topic's name hashes outside the vnode's token range.
     #[error("not_owner")]
-    NotOwner,
+    NotOwner = 4,
     /// The topic is fenced for migration. For a migration command: it is fenced for a different migration.
     #[error("migrating")]
-    Migrating,
+    Migrating = 5,
     #[error("invalid_topic_name")]
-    InvalidTopicName,
+    InvalidTopicName = 6,
     /// A topic with that name or id already exists.
     #[error("already_exists")]
-    AlreadyExists,
+    AlreadyExists = 7,
     /// The keyspace width is not between 1 and 32.
     #[error("invalid_keyspace_bits")]
-    InvalidKeyspaceBits,
+    InvalidKeyspaceBits = 8,
     /// The key hash is unknown at this version.
     #[error("invalid_key_hash")]
-    InvalidKeyHash,
+    InvalidKeyHash = 9,
     /// The vnode has reached its topic limit.
     #[error("too_many_topics")]
-    TooManyTopics,
+    TooManyTopics = 10,
     #[error("no_such_topic")]
-    NoSuchTopic,
+    NoSuchTopic = 11,
     /// The policy name is invalid.
     #[error("invalid_policy")]
-    InvalidPolicy,
+    InvalidPolicy = 12,
     #[error("no_such_range")]
-    NoSuchRange,
+    NoSuchRange = 13,
     /// The range no longer accepts writes.
     #[error("sealed")]
-    Sealed,
+    Sealed = 14,
     /// The range covers a single key position.
     #[error("cannot_split")]
-    CannotSplit,
+    CannotSplit = 15,
     /// The ranges belong to two topics.
     #[error("different_topic")]
-    DifferentTopic,
+    DifferentTopic = 16,
     /// The ranges are not the halves of one block.
     #[error("not_buddies")]
-    NotBuddies,
+    NotBuddies = 17,
     /// The topic has reached its limit on total or active ranges.
     #[error("too_many_ranges")]
-    TooManyRanges,
+    TooManyRanges = 18,
     #[error("segment_exists")]
-    SegmentExists,
+    SegmentExists = 19,
     /// The id is not the range's next segment number.
     #[error("invalid_segment_id")]
-    InvalidSegmentId,
+    InvalidSegmentId = 20,
     /// The replica set is empty, too large, or has duplicates.
     #[error("invalid_replica_set")]
-    InvalidReplicaSet,
+    InvalidReplicaSet = 21,
     /// The current replica set differs from the expected one.
     #[error("stale_replica_set")]
-    StaleReplicaSet,
+    StaleReplicaSet = 22,
     /// The range, or an ancestor of it, has an active segment.
     #[error("range_has_active_segment")]
-    RangeHasActiveSegment,
+    RangeHasActiveSegment = 23,
     /// The segment does not start where the range ends.
     #[error("offset_mismatch")]
-    OffsetMismatch,
+    OffsetMismatch = 24,
     #[error("no_such_segment")]
-    NoSuchSegment,
+    NoSuchSegment = 25,
     /// The segment was already sealed with different values, which remain in effect.
     #[error("already_sealed")]
-    AlreadySealed,
+    AlreadySealed = 26,
     /// The segment's end offset overflows.
     #[error("invalid_length")]
-    InvalidLength,
+    InvalidLength = 27,
     /// The segment is not sealed.
     #[error("segment_active")]
-    SegmentActive,
+    SegmentActive = 28,
     /// Older segments still exist, so deleting this one would leave a gap.
     #[error("segment_not_oldest")]
-    SegmentNotOldest,
+    SegmentNotOldest = 29,
     #[error("invalid_group")]
-    InvalidGroup,
+    InvalidGroup = 30,
     /// The group has no position on the topic.
     #[error("no_such_group")]
-    NoSuchGroup,
+    NoSuchGroup = 31,
     /// The group committed at or after `idle_since`.
     #[error("group_not_idle")]
-    GroupNotIdle,
+    GroupNotIdle = 32,
     /// The positions are unsorted, overlap, or lie outside the range they name.
     #[error("invalid_position")]
-    InvalidPosition,
+    InvalidPosition = 33,
     /// The topic has reached its consumer group limit.
     #[error("too_many_groups")]
-    TooManyGroups,
+    TooManyGroups = 34,
     /// The commit would fragment the group's positions into too many spans.
     #[error("too_many_positions")]
-    TooManyPositions,
+    TooManyPositions = 35,
     /// The topic is not fenced for this migration, or was not fenced when it was exported.
     #[error("not_fenced")]
-    NotFenced,
+    NotFenced = 36,
     /// The topic's export does not fit one Raft entry.
     #[error("topic_too_large")]
-    TopicTooLarge,
+    TopicTooLarge = 37,
     /// The export is outdated: it differs from the topic that is present, or its migration has already
     /// finished.
     #[error("stale_export")]
-    StaleExport,
+    StaleExport = 38,
     /// The vnode has a newer ring version, or its ownership differs from the expected one.
     #[error("stale_ring")]
-    StaleRing,
+    StaleRing = 39,
     /// The command was decided by a leader of an earlier term than the entry's.
     #[error("stale_term")]
-    StaleTerm,
+    StaleTerm = 40,
     /// The vnode has seen a newer lease token.
     #[error("stale_fence")]
-    StaleFence,
+    StaleFence = 41,
 }

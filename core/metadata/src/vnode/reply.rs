@@ -2,7 +2,7 @@
 
 use types::{NodeId, RangeId, SegmentId};
 
-use super::{Export, Refusal};
+use super::{Export, Refusal, RemovedSegments};
 use crate::machine::Version;
 
 /// The result of one command.
@@ -16,7 +16,7 @@ pub enum Reply {
     TopicSealed,
     TopicDeleted {
         /// The segments whose replicas may now be deleted, sorted by id.
-        segments: Vec<Removed>,
+        segments: RemovedSegments,
     },
     RangeSplit {
         /// The lower half.

@@ -80,7 +80,7 @@ impl Vnode {
         if self.tables.topics.len() >= limits::TOPICS_MAX {
             return Err(Refusal::TooManyTopics);
         }
-        self.tables.extend(export.tables);
+        self.add_tables(export.tables);
         Ok(Reply::TopicCreated { root: RangeId { topic: id, seq: RangeSeq(0) } })
     }
 }

@@ -1,10 +1,9 @@
-//! The segment table: each segment's offsets, replicas and seal.
+//! A segment's offsets, replicas and seal, and the commands that change them.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::collections::BTreeSet;
 
 use types::codec::Codec;
-use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
+use types::{NodeId, Offset, RangeId, SegmentId, SegmentSeq, WallTime};
 
 use super::range::{Prepared, Range, RangeState};
 use super::tables::Tables;
@@ -150,127 +149,7 @@ impl Segment {
     }
 }
 
-/// The segment table, with indexes of start offsets and of active segments.
-///
-/// Ids sort by topic and range, so listing a range's segments needs no index. Lookup by offset does, because
-/// deleting empty segments leaves gaps in the numbering.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Segments {
-    by_id: BTreeMap<SegmentId, Segment>,
-    by_start: BTreeSet<(RangeId, Offset, SegmentSeq)>,
-    active: BTreeSet<SegmentId>,
-    /// Has an entry for exactly the topics that have segments.
-    totals: BTreeMap<TopicId, Totals>,
-}
-
-/// Running totals over a topic's segments, so that monitoring need not visit them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Totals {
-    pub(super) count: usize,
-    pub(super) active: usize,
-    /// Proposed sizes are not validated, so their sum could overflow a `u64`.
-    pub(super) sealed_bytes: u128,
-}
-
 const SEQ_MAX: SegmentSeq = SegmentSeq(u64::MAX);
-
-fn id_bounds(range: RangeId) -> std::ops::RangeInclusive<SegmentId> {
-    SegmentId { range, seq: SegmentSeq(0) }..=SegmentId { range, seq: SEQ_MAX }
-}
-
-impl Segments {
-    pub(super) fn get(&self, id: SegmentId) -> Option<&Segment> {
-        self.by_id.get(&id)
-    }
-
-    /// Sorted by id.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
-        self.by_id.iter().map(|(id, segment)| (*id, segment))
-    }
-
-    /// The segments with an id greater than `after`, sorted by id.
-    pub(super) fn after(&self, after: Option<SegmentId>) -> impl Iterator<Item = (SegmentId, &Segment)> {
-        self.by_id.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(id, segment)| (*id, segment))
-    }
-
-    /// The active segments, sorted by id.
-    pub(super) fn all_active(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
-        self.active.iter().map(|id| (*id, &self.by_id[id]))
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.by_id.len()
-    }
-
-    /// Sorted by segment number, which is also offset order.
-    pub(super) fn of_range(&self, range: RangeId) -> impl DoubleEndedIterator<Item = (SegmentId, &Segment)> {
-        self.by_id.range(id_bounds(range)).map(|(id, segment)| (*id, segment))
-    }
-
-    /// Sorted by id.
-    pub(super) fn of_topic(&self, topic: TopicId) -> impl Iterator<Item = (SegmentId, &Segment)> {
-        let first = SegmentId { range: RangeId { topic, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
-        let last = SegmentId { range: RangeId { topic, seq: RangeSeq(u64::MAX) }, seq: SEQ_MAX };
-        self.by_id.range(first..=last).map(|(id, segment)| (*id, segment))
-    }
-
-    /// The range's active segment. Only the last segment can be active.
-    pub(super) fn active(&self, range: RangeId) -> Option<(SegmentId, &Segment)> {
-        self.of_range(range).next_back().filter(|(_, segment)| segment.is_active())
-    }
-
-    /// The segment that contains `offset`, or the first non-empty one after it.
-    pub(super) fn at_or_after(&self, range: RangeId, offset: Offset) -> Option<(SegmentId, &Segment)> {
-        let (first, upper) = ((range, Offset::ZERO, SegmentSeq(0)), (range, offset, SEQ_MAX));
-        let last = (range, Offset(u64::MAX), SEQ_MAX);
-        let has_records = |(_, segment): &(SegmentId, &Segment)| {
-            segment.end().is_none_or(|end| end > offset.max(segment.start))
-        };
-        let entry = |&(range, _, seq): &(RangeId, Offset, SegmentSeq)| {
-            let id = SegmentId { range, seq };
-            (id, &self.by_id[&id])
-        };
-        // Only the last segment starting at or before `offset` can contain it. Earlier ones with the same
-        // start are empty.
-        let before = self.by_start.range(first..=upper).next_back().map(entry).filter(has_records);
-        let after = || self.by_start.range((Excluded(upper), Included(last))).map(entry).find(has_records);
-        before.or_else(after)
-    }
-
-    pub(super) fn totals(&self, topic: TopicId) -> Totals {
-        self.totals.get(&topic).copied().unwrap_or_default()
-    }
-
-    pub(super) fn insert(&mut self, id: SegmentId, segment: Segment) {
-        self.remove(id);
-        let totals = self.totals.entry(id.range.topic).or_default();
-        totals.count += 1;
-        totals.active += usize::from(segment.is_active());
-        totals.sealed_bytes += u128::from(segment.sealed_bytes());
-        self.by_start.insert((id.range, segment.start, id.seq));
-        self.active.extend(segment.is_active().then_some(id));
-        self.by_id.insert(id, segment);
-    }
-
-    fn remove(&mut self, id: SegmentId) -> Option<Segment> {
-        let segment = self.by_id.remove(&id)?;
-        self.by_start.remove(&(id.range, segment.start, id.seq));
-        self.active.remove(&id);
-        let totals = self.totals.entry(id.range.topic).or_default();
-        totals.count -= 1;
-        totals.active -= usize::from(segment.is_active());
-        totals.sealed_bytes -= u128::from(segment.sealed_bytes());
-        if totals.count == 0 {
-            self.totals.remove(&id.range.topic);
-        }
-        Some(segment)
-    }
-
-    pub(super) fn remove_topic(&mut self, topic: TopicId) -> Vec<(SegmentId, Segment)> {
-        let ids: Vec<SegmentId> = self.of_topic(topic).map(|(id, _)| id).collect();
-        ids.into_iter().filter_map(|id| self.remove(id).map(|segment| (id, segment))).collect()
-    }
-}
 
 pub(super) fn is_valid_replica_set(replicas: &[NodeId]) -> bool {
     let distinct: BTreeSet<&NodeId> = replicas.iter().collect();
@@ -326,7 +205,7 @@ impl Tables {
         }
         let range = self.ranges.get_mut(id.range).expect("looked up above");
         range.next_segment_seq = SegmentSeq(id.seq.0 + 1);
-        range.prepared = Some(Box::new(Prepared { seq: id.seq, replicas }));
+        self.ranges.set_prepared(id.range, Some(Box::new(Prepared { seq: id.seq, replicas })));
         Ok(Reply::SegmentPrepared)
     }
 
@@ -345,7 +224,7 @@ impl Tables {
     }
 
     pub(super) fn seal_segment(&mut self, seal: SealSegment) -> Result<Reply, Refusal> {
-        let segment = self.segments.by_id.get_mut(&seal.segment).ok_or(Refusal::NoSuchSegment)?;
+        let segment = self.segments.get(seal.segment).ok_or(Refusal::NoSuchSegment)?;
         match segment.state {
             // A retry after a lost reply. The original seal time is kept.
             SegmentState::Sealed(Sealed { length, byte_size, lost, at: _ })
@@ -359,17 +238,13 @@ impl Tables {
         let SealSegment { length, byte_size, lost, sealed_at: at, .. } = seal;
         let end = segment.start.checked_add(length).and_then(|end| end.checked_add(lost));
         let end = end.ok_or(Refusal::InvalidLength)?;
-        segment.state = SegmentState::Sealed(Sealed { length, byte_size, lost, at });
-        self.segments.active.remove(&seal.segment);
-        let totals = self.segments.totals.entry(seal.segment.range.topic).or_default();
-        totals.active -= 1;
-        totals.sealed_bytes += u128::from(byte_size);
+        let state = SegmentState::Sealed(Sealed { length, byte_size, lost, at });
+        self.segments.insert(seal.segment, Segment { state, ..segment.clone() });
         let range = self.ranges.get_mut(seal.segment.range).expect("a segment's range exists");
         range.sealed_end = end;
         // A replaced or sealed range gets no more segments.
-        let next =
-            range.prepared.take().filter(|_| seal.activate_prepared && range.state == RangeState::Active);
-        if let Some(next) = next {
+        let activates = seal.activate_prepared && range.state == RangeState::Active;
+        if let Some(next) = self.ranges.set_prepared(seal.segment.range, None).filter(|_| activates) {
             let id = SegmentId { seq: next.seq, ..seal.segment };
             let Prepared { replicas, .. } = *next;
             let state = SegmentState::Active;
@@ -393,7 +268,7 @@ impl Tables {
     }
 
     pub(super) fn set_segment_replicas(&mut self, set: SetSegmentReplicas) -> Result<Reply, Refusal> {
-        let segment = self.segments.by_id.get_mut(&set.segment).ok_or(Refusal::NoSuchSegment)?;
+        let segment = self.segments.get(set.segment).ok_or(Refusal::NoSuchSegment)?;
         if !is_valid_replica_set(&set.replicas) {
             return Err(Refusal::InvalidReplicaSet);
         }
@@ -405,7 +280,7 @@ impl Tables {
         if segment.replicas != set.expected {
             return Err(Refusal::StaleReplicaSet);
         }
-        segment.replicas = set.replicas;
+        self.segments.insert(set.segment, Segment { replicas: set.replicas, ..*segment });
         Ok(Reply::ReplicasSet)
     }
 }

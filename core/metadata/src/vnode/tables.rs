@@ -16,7 +16,8 @@ use types::{RangeId, SegmentId, TopicId, limits};
 use super::overlay::is_canonical;
 use super::position::{GroupPositions, Positions};
 use super::range::{Prepared, RangeState, Ranges};
-use super::segment::{Segments, is_valid_replica_set};
+use super::segment::is_valid_replica_set;
+use super::segment_table::{RemovedSegments, Segments};
 use super::snapshot::Error;
 use super::topic::{TopicState, Topics};
 use super::{Range, Removed, Sealed, Segment, SegmentState};
@@ -40,9 +41,7 @@ impl Tables {
         for (id, range) in self.ranges.of_topic(id) {
             copy.ranges.insert(id, range.clone());
         }
-        for (id, segment) in self.segments.of_topic(id) {
-            copy.segments.insert(id, segment.clone());
-        }
+        copy.segments.copy_topic(&self.segments, id);
         copy.positions.copy_topic(&self.positions, id);
         copy
     }
@@ -55,28 +54,23 @@ impl Tables {
         for (id, range) in other.ranges.iter() {
             self.ranges.insert(id, range.clone());
         }
-        for (id, segment) in other.segments.iter() {
-            self.segments.insert(id, segment.clone());
-        }
         for (id, _) in other.topics.iter() {
+            self.segments.copy_topic(&other.segments, id);
             self.positions.copy_topic(&other.positions, id);
         }
     }
 
     /// Removes all of a topic's rows. Returns its registered and prepared segments, sorted by id.
-    pub(super) fn remove_topic(&mut self, id: TopicId) -> Vec<Removed> {
+    pub(super) fn remove_topic(&mut self, id: TopicId) -> RemovedSegments {
         let prepared = self.ranges.of_topic(id).filter_map(|(range, row)| {
             let Prepared { seq, replicas } = row.prepared.as_deref()?;
             Some(Removed { segment: SegmentId { range, seq: *seq }, replicas: replicas.clone() })
         });
-        let mut removed: Vec<Removed> = prepared.collect();
+        let prepared = prepared.collect();
         self.topics.remove(id);
         self.ranges.remove_topic(id);
         self.positions.remove_topic(id);
-        let listed = self.segments.remove_topic(id).into_iter();
-        removed.extend(listed.map(|(segment, row)| Removed { segment, replicas: row.replicas }));
-        removed.sort_unstable_by_key(|removed| removed.segment);
-        removed
+        self.segments.remove_topic(id, prepared)
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {

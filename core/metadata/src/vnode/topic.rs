@@ -1,9 +1,9 @@
 //! The topic table and the commands that create, seal, delete and configure topics.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use imbl::OrdMap;
 use types::codec::Codec;
 use types::keyspace::KeyHash;
 use types::{Keyspace, RangeId, RangeSeq, TopicId, TopicName, limits};
@@ -56,8 +56,8 @@ pub enum TopicState {
 /// The topic table, with an index by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Topics {
-    by_id: BTreeMap<TopicId, Topic>,
-    by_name: BTreeMap<TopicName, TopicId>,
+    by_id: OrdMap<TopicId, Topic>,
+    by_name: OrdMap<TopicName, TopicId>,
 }
 
 impl Topics {
@@ -81,7 +81,7 @@ impl Topics {
 
     /// The topics whose name is at least `first`, sorted bytewise.
     pub(super) fn by_name_from(&self, first: &str) -> impl Iterator<Item = (TopicId, &Topic)> + use<'_> {
-        let ids = self.by_name.range::<str, _>((Bound::Included(first), Bound::Unbounded));
+        let ids = self.by_name.range::<_, str>((Bound::Included(first), Bound::Unbounded));
         ids.map(|(_, id)| (*id, &self.by_id[id]))
     }
 

@@ -14,6 +14,10 @@ use super::outbox::window_cost;
 use crate::message::{Category, Kind};
 use crate::stream::StreamId;
 
+/// A message of up to this many chunks is allocated once, so it is not copied as it grows. The limit keeps
+/// memory proportional to the received bytes, whatever length the peer declares.
+const CHUNKS_RESERVED_MAX: usize = 16;
+
 /// A reassembled message that has not been decoded yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RawMessage {
@@ -91,6 +95,9 @@ impl Inbox {
             None => Bytes::new(),
             Some(bytes) if is_complete && bytes.is_empty() => chunk,
             Some(bytes) => {
+                if bytes.is_empty() {
+                    bytes.reserve(partial.total.min(CHUNKS_RESERVED_MAX * chunk.len()));
+                }
                 bytes.put(chunk);
                 if is_complete { std::mem::take(bytes).freeze() } else { Bytes::new() }
             }

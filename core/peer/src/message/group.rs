@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use types::codec::{self, Codec, Format, Reader, Writer};
-use types::{Generation, GroupName, MemberName, NodeId, RaftIndex, RangeSeq, TopicId, limits};
+use types::cursor::SpanPosition;
+use types::{Generation, GroupName, MemberName, NodeId, RaftIndex, RangeSeq, TopicId, WallTime, limits};
 
 /// Identifies a consumer group. It uses the topic id, so a recreated topic has distinct groups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
@@ -167,6 +168,26 @@ pub struct Member {
     pub ranges: u32,
     /// Milliseconds since the member was last active.
     pub idle_ms: u64,
+}
+
+/// A consumer group's committed positions, read after a read barrier.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Committed {
+    /// Sorted and disjoint. Empty if the group has never committed.
+    #[codec(len = ..=limits::CURSOR_POSITIONS_MAX, valid = are_disjoint)]
+    pub positions: Vec<SpanPosition>,
+    /// The time of the last commit.
+    pub at: Option<WallTime>,
+    /// Number of consumer groups with positions on the topic.
+    pub topic_groups: u64,
+    /// What counts against the sender's budget for positions when the topic gets a new group.
+    pub charged_bytes: u64,
+    /// The vnode's leader, if known.
+    pub leader: Option<NodeId>,
+}
+
+fn are_disjoint(positions: &[SpanPosition]) -> bool {
+    positions.is_sorted_by(|a, b| a.span.end() <= b.span.start())
 }
 
 fn are_assignable(ranges: &[RangeSeq]) -> bool {

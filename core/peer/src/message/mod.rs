@@ -3,6 +3,7 @@
 //! This module defines each message, its kind number and its default stream. Raft messages, commands and
 //! client requests are carried as opaque slices. Framing, calls and flow control are in `link`.
 
+pub mod follow;
 pub mod group;
 pub(crate) mod kind;
 pub mod load;
@@ -11,7 +12,9 @@ pub mod replica;
 
 use bytes::Bytes;
 use types::codec::{self, Codec, Length, Variants};
-use types::{FenceToken, Instant, NodeId, RaftIndex, Term, VectoredBuf, VnodeId, WallTime, limits};
+use types::{
+    FenceToken, Instant, NodeId, RaftIndex, Term, TopicId, TopicName, VectoredBuf, VnodeId, WallTime, limits,
+};
 
 pub use kind::Category;
 
@@ -35,6 +38,14 @@ pub enum Message {
     /// Long-polls for the entries that a vnode has applied.
     Observe(Observe) = 0x2002,
     ObserveReply(ObserveReply) = 0x3002,
+    /// Long-polls for the changes to some topics of a vnode.
+    Follow(Box<follow::Follow>) = 0x2020,
+    FollowReply(follow::FollowReply) = 0x3020,
+    /// The sender took the receiver for disconnected, and will not answer its earlier `Follow` requests.
+    FollowDropped = 0x1020,
+    /// Asks for the name of a topic that the receiver has mentioned by id.
+    TopicName(TopicId) = 0x2021,
+    TopicNameReply(Option<TopicName>) = 0x3021,
     /// Proposes a command to a vnode's leader.
     Propose(Propose) = 0x2003,
     ProposeReply(ProposeReply) = 0x3003,
@@ -70,6 +81,10 @@ pub enum Message {
     /// Asks whether consumers on the receiver use a group without being its members.
     Readers(group::GroupKey) = 0x200b,
     ReadersReply(bool) = 0x300b,
+    /// Asks a member of the topic's vnode for a consumer group's committed positions.
+    Positions(group::GroupKey) = 0x200d,
+    /// `None` if the receiver does not store them, or could not confirm that they are current.
+    PositionsReply(Option<group::Committed>) = 0x300d,
     /// A non-empty batch of load reports for ranges whose vnode the receiver leads.
     Loads(#[codec(len = 1..=limits::LOADS_PER_MESSAGE_MAX)] Vec<load::Load>) = 0x1005,
     /// Asks for a [`ClockSample`]. Carries the sender's monotonic time, which the receiver only echoes.
@@ -228,7 +243,7 @@ pub enum ProposeReply {
         /// The command's log index.
         #[codec(valid = RaftIndex::is_bounded)]
         index: RaftIndex,
-        /// The state machine's encoded reply.
+        /// The command's result, for a proposer that will not apply the entry. May be empty.
         reply: Bytes,
     } = 0,
     /// Not proposed: the receiver is not the leader.
@@ -306,6 +321,7 @@ impl Message {
             Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),
             Self::Forward(forward) => StreamId::for_key(Class::Request, forward.session),
             Self::Observe(observe) => StreamId::for_key(Class::Bulk, observe.vnode.0),
+            Self::Follow(follow) => request_stream(follow.vnode),
             Self::Propose(propose) => request_stream(propose.vnode),
             Self::ReadIndex { vnode } => request_stream(*vnode),
             Self::Replica(request) => {

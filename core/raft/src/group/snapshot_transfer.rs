@@ -45,6 +45,7 @@ struct Incoming {
     mark: SnapshotMark,
     total: u64,
     bytes: BytesMut,
+    checksum: crc32fast::Hasher,
 }
 
 /// A received snapshot chunk.
@@ -211,37 +212,34 @@ impl Group {
             (incoming.from, incoming.term, incoming.mark, incoming.total) == (from.replica, term, mark, total)
         };
         if !slot.as_ref().is_some_and(continues) {
-            *slot = Some(Incoming { from: from.replica, term, mark, total, bytes: BytesMut::new() });
+            // Growing the buffer would copy all earlier chunks in one step.
+            let bytes = BytesMut::with_capacity(total.min(limits::RAFT_SNAPSHOT_BYTES_MAX as u64) as usize);
+            let checksum = crc32fast::Hasher::new();
+            *slot = Some(Incoming { from: from.replica, term, mark, total, bytes, checksum });
         }
         let incoming = slot.as_mut().expect("set above");
         if offset == incoming.bytes.len() as u64 {
             incoming.bytes.extend_from_slice(&bytes);
+            incoming.checksum.update(&bytes);
         }
         let received = incoming.bytes.len() as u64;
         if received == total {
-            let image = std::mem::take(&mut incoming.bytes).freeze();
-            *slot = None;
-            return self.accept_image(from.replica, term, mark, image, out);
+            let complete = slot.take().expect("set above");
+            return self.accept_image(complete, out);
         }
         received
     }
 
     /// Validates a complete image and returns its length, or 0 if it is rejected and must be sent again.
-    fn accept_image(
-        &mut self,
-        from: ReplicaId,
-        term: Term,
-        mark: SnapshotMark,
-        image: Bytes,
-        out: &mut Vec<Action>,
-    ) -> u64 {
-        let total = image.len() as u64;
+    fn accept_image(&mut self, incoming: Incoming, out: &mut Vec<Action>) -> u64 {
+        let Incoming { from, term, mark, total, bytes, checksum } = incoming;
+        let image = bytes.freeze();
         // The snapshot may predate this member, in which case the entry that adds it follows.
         let is_for_me = |members: &Members| match members.of_replica(self.me.replica) {
             Some((node, _)) => node == self.me.node,
             None => !members.was_allocated(self.me.replica),
         };
-        match Image::decode(image.clone()) {
+        match Image::decode_checksummed(image.clone(), checksum.finalize()) {
             Ok(decoded) if is_for_me(&decoded.members) => {
                 self.on_snapshot_received(ReceivedSnapshot { from, term, mark, image, decoded }, out);
                 total

@@ -13,11 +13,18 @@ use crate::event::{Action, EntryId, Snapshot, SnapshotMark, SnapshotRequest};
 use crate::image::Image;
 use crate::members::ReplicaId;
 
+/// Snapshots become rarer once they would write this many times the bytes of the entries that they replace.
+const AMPLIFICATION: u64 = 4;
+/// The limit of that stretching. The entries stay in memory, and one step frees them all.
+const STRETCH_MAX: u64 = 4;
+
 #[derive(Debug)]
 pub(super) struct Snapshots {
     /// The latest durable snapshot.
     latest: SnapshotMark,
     since_last: AppliedStats,
+    /// Multiplies the configured distance between snapshots.
+    stretch: u64,
     /// A local snapshot whose save is in flight.
     saving: Option<SnapshotRequest>,
     /// Fully received, but not yet passed to the engine.
@@ -48,6 +55,7 @@ impl Snapshots {
         Self {
             latest,
             since_last: AppliedStats::default(),
+            stretch: 1,
             saving: None,
             received: None,
             installing: None,
@@ -80,8 +88,15 @@ impl Snapshots {
 }
 
 impl Group {
+    /// Spaces further snapshots out in proportion to the size of the last one.
+    pub fn set_snapshot_size(&mut self, bytes: usize) {
+        let unit = self.config.snapshot_bytes.saturating_mul(AMPLIFICATION).max(1);
+        self.snapshots.stretch = (bytes as u64).div_ceil(unit).clamp(1, STRETCH_MAX);
+    }
+
     pub(super) fn maybe_request_snapshot(&mut self, out: &mut Vec<Action>) {
         let AppliedStats { bytes, entries } = self.snapshots.since_last;
+        let (bytes, entries) = (bytes / self.snapshots.stretch, entries / self.snapshots.stretch);
         let due = bytes >= self.config.snapshot_bytes || entries >= self.config.snapshot_entries;
         let busy = self.snapshots.saving.is_some()
             || self.snapshots.received.is_some()

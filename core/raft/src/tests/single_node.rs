@@ -181,6 +181,20 @@ fn snapshots_are_requested_at_the_threshold_one_at_a_time() {
 }
 
 #[test]
+fn large_snapshots_are_requested_less_often_up_to_a_limit() {
+    for (bytes, distance) in [(4000, 5), (8000, 10), (usize::MAX, 20)] {
+        let mut node = started();
+        node.group.set_snapshot_size(bytes);
+        for id in 0..30 {
+            node.propose(id, "x");
+            node.write_all();
+        }
+        node.save_snapshot();
+        assert_eq!(node.group.snapshot().index, index(1 + distance));
+    }
+}
+
+#[test]
 fn restart_resumes_after_the_snapshot() {
     let mut node = started();
     for id in 0..5 {

@@ -50,26 +50,43 @@ pub enum Error {
 /// Encodes the header that precedes `payload`.
 #[must_use]
 pub fn encode_header(id: Id, payload: &[u8]) -> Bytes {
+    encode_header_checksummed(id, payload.len(), crc32fast::hash(payload))
+}
+
+pub(crate) fn encode_header_checksummed(id: Id, payload_bytes: usize, checksum: u32) -> Bytes {
     let mut out = BytesMut::with_capacity(HEADER_BYTES);
     out.put_slice(&MAGIC);
     out.put_u8(VERSION);
-    out.put_u64(payload.len() as u64);
+    out.put_u64(payload_bytes as u64);
     out.put_u64(id.group.0);
     out.put_u64(id.index.0);
     out.put_u64(id.term.0);
-    out.put_u32(crc32fast::hash(payload));
+    out.put_u32(checksum);
     out.put_u32(crc32fast::hash(&out[..CRC_AT]));
     out.freeze()
 }
 
 /// Verifies that the file `bytes` holds exactly the snapshot `id`, and returns its payload.
 pub fn decode(id: Id, bytes: &Bytes) -> Result<Bytes, Error> {
-    let (found, payload) = decode_any(bytes)?;
+    decode_checksummed(id, bytes, payload_checksum(bytes))
+}
+
+fn payload_checksum(file: &[u8]) -> u32 {
+    crc32fast::hash(file.get(HEADER_BYTES..).unwrap_or_default())
+}
+
+/// Like [`decode`], given the CRC-32 of the bytes after the header.
+pub(crate) fn decode_checksummed(id: Id, bytes: &Bytes, checksum: u32) -> Result<Bytes, Error> {
+    let (found, payload) = verify(bytes, checksum)?;
     if found == id { Ok(payload) } else { Err(Error::IdMismatch) }
 }
 
 /// Verifies the file `bytes`, and returns the id and payload of the snapshot that it holds.
 pub fn decode_any(bytes: &Bytes) -> Result<(Id, Bytes), Error> {
+    verify(bytes, payload_checksum(bytes))
+}
+
+fn verify(bytes: &Bytes, checksum: u32) -> Result<(Id, Bytes), Error> {
     let Some(header) = bytes.get(..HEADER_BYTES) else { return Err(Error::Damaged) };
     if header[..3] != MAGIC || header[CRC_AT..] != crc32fast::hash(&header[..CRC_AT]).to_be_bytes() {
         return Err(Error::Damaged);
@@ -79,7 +96,7 @@ pub fn decode_any(bytes: &Bytes) -> Result<(Id, Bytes), Error> {
     }
     let (found, len, crc) = parse_fields(&header[4..CRC_AT]).map_err(|_| Error::Damaged)?;
     let payload = bytes.slice(HEADER_BYTES..);
-    if len != payload.len() as u64 || crc != crc32fast::hash(&payload) {
+    if len != payload.len() as u64 || crc != checksum {
         return Err(Error::Damaged);
     }
     Ok((found, payload))

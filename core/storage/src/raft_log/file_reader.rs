@@ -25,11 +25,19 @@ impl FileReader {
         (Self { file, len: None, data: BytesMut::new() }, Step::Open { file, path })
     }
 
+    pub(super) fn bytes_read(&self) -> usize {
+        self.data.len()
+    }
+
     /// Consumes the output of the last step.
     pub(super) fn step(&mut self, output: Output) -> ReadProgress {
         let mut eof = false;
         match output {
-            Output::Length(len) => self.len = Some(len),
+            Output::Length(len) => {
+                self.len = Some(len);
+                // Growing the buffer would copy all earlier reads in one step.
+                self.data.reserve(len.min(limits::RAFT_SNAPSHOT_BYTES_MAX as u64) as usize);
+            }
             Output::Data(data) => {
                 eof = data.is_empty();
                 self.data.extend_from_slice(&data);

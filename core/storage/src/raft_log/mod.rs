@@ -240,6 +240,19 @@ impl RaftLog {
         data: Bytes,
         out: &mut Vec<Action>,
     ) {
+        let checksum = crc32fast::hash(&data);
+        self.save_checksummed_snapshot(id, group, mark, (data, checksum), out);
+    }
+
+    /// Like [`save_snapshot`](Self::save_snapshot), given the data's CRC-32. No step then reads all the data.
+    pub fn save_checksummed_snapshot(
+        &mut self,
+        id: RequestId,
+        group: VnodeId,
+        mark: SnapshotMark,
+        data: (Bytes, u32),
+        out: &mut Vec<Action>,
+    ) {
         if let Err(error) = self.start_save(id, group, mark, data, out) {
             out.push(Action::Reply(id, Reply::Failed(error)));
         }

@@ -42,6 +42,12 @@ struct PendingLoad {
     group: VnodeId,
     mark: SnapshotMark,
     reader: FileReader,
+    /// Covers the payload read so far.
+    checksum: crc32fast::Hasher,
+}
+
+fn file_id(group: VnodeId, mark: SnapshotMark) -> Id {
+    Id { group, index: mark.index, term: mark.term }
 }
 
 impl RaftLog {
@@ -50,7 +56,7 @@ impl RaftLog {
         id: RequestId,
         group: VnodeId,
         mark: SnapshotMark,
-        data: Bytes,
+        (data, checksum): (Bytes, u32),
         out: &mut Vec<Action>,
     ) -> Result<(), Error> {
         self.check_open()?;
@@ -66,7 +72,7 @@ impl RaftLog {
         let flushing = self.flush.iter_mut().flat_map(|flush| flush.retentions.iter_mut());
         unconfirmed.chain(flushing).for_each(|retention| retention.keep_snapshot(group, mark.index));
         let file = self.ids.next_file_id();
-        let header = raft_snapshot::encode_header(Id { group, index: mark.index, term: mark.term }, &data);
+        let header = raft_snapshot::encode_header_checksummed(file_id(group, mark), data.len(), checksum);
         let path = names::temp_snapshot(group, mark.index);
         let steps = vec![Step::Create { file, path }, Step::Write { file, at: 0, data: vec![header] }];
         self.snapshots.saves.insert(
@@ -198,13 +204,19 @@ impl RaftLog {
             return Err(Error::NoSnapshot);
         }
         let (reader, open) = FileReader::open(self.ids.next_file_id(), names::snapshot(group, mark.index));
-        self.snapshots.loads.insert(id, PendingLoad { group, mark, reader });
+        self.snapshots
+            .loads
+            .insert(id, PendingLoad { group, mark, reader, checksum: crc32fast::Hasher::new() });
         self.submit(Task::Load(id), vec![open], out);
         Ok(())
     }
 
     pub(super) fn on_load_step(&mut self, id: RequestId, result: JobResult, out: &mut Vec<Action>) {
         let Some(load) = self.snapshots.loads.get_mut(&id) else { return };
+        if let Ok(disk::Output::Data(data)) = &result {
+            let header_left = raft_snapshot::HEADER_BYTES.saturating_sub(load.reader.bytes_read());
+            load.checksum.update(data.get(header_left..).unwrap_or_default());
+        }
         let content = match result.map(|output| load.reader.step(output)) {
             Ok(ReadProgress::Step(step)) => {
                 self.submit(Task::Load(id), vec![step], out);
@@ -213,10 +225,12 @@ impl RaftLog {
             Ok(ReadProgress::Done(bytes)) => Ok(bytes),
             Err(error) => Err(error),
         };
-        let Some(PendingLoad { group, mark, reader }) = self.snapshots.loads.remove(&id) else { return };
+        let Some(PendingLoad { group, mark, reader, checksum }) = self.snapshots.loads.remove(&id) else {
+            return;
+        };
         self.submit(Task::CleanUp, vec![Step::Close(reader.file)], out);
         let reply = match content {
-            Ok(bytes) => self.decode_snapshot(group, mark, &bytes, out),
+            Ok(bytes) => self.decode_snapshot(group, mark, &bytes, checksum.finalize(), out),
             Err(error) if error.kind == disk::ErrorKind::NotFound => {
                 self.on_snapshot_lost(group, mark, "missing", out)
             }
@@ -230,9 +244,10 @@ impl RaftLog {
         group: VnodeId,
         mark: SnapshotMark,
         bytes: &Bytes,
+        checksum: u32,
         out: &mut Vec<Action>,
     ) -> Reply {
-        match raft_snapshot::decode(Id { group, index: mark.index, term: mark.term }, bytes) {
+        match raft_snapshot::decode_checksummed(file_id(group, mark), bytes, checksum) {
             Ok(data) => Reply::Snapshot { mark, data },
             Err(error) => self.on_snapshot_lost(group, mark, &error.to_string(), out),
         }

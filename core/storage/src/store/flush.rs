@@ -24,6 +24,9 @@ const OPEN_FILES_DIVISOR: usize = 4;
 const WRITE_BACKS_PER_FLUSH: usize = 8;
 /// Replicas written back per tick when no flush is in flight.
 const WRITE_BACKS_WHEN_IDLE: usize = 64;
+/// With this many journal writes since the last tick, the store is between two flushes. Write-backs would
+/// delay the next one, and their replicas would soon depend on the journal again.
+const BUSY_JOURNAL_WRITES: usize = 16;
 
 impl Store {
     /// Submits buffered appends, up to the limit on in-flight flushes.
@@ -194,9 +197,10 @@ impl Store {
         }
     }
 
-    /// Writes journaled frames back to their log files when no flush is in flight.
+    /// Writes journaled frames back to their log files when the store is idle. Called on every tick.
     pub(super) fn write_back(&mut self) {
-        if !self.shared.inflight.is_empty() {
+        let is_busy = std::mem::take(&mut self.shared.journal.recent_writes) >= BUSY_JOURNAL_WRITES;
+        if is_busy || !self.shared.inflight.is_empty() {
             return;
         }
         let flush_group = self.shared.inflight.begin();

@@ -63,6 +63,8 @@ pub(crate) struct Journal {
     next_sequence: u64,
     /// The journal is fsynced up to this position.
     durable: JournalPosition,
+    /// Journal writes since the store's last tick.
+    pub(super) recent_writes: usize,
 }
 
 impl Journal {
@@ -77,6 +79,7 @@ impl Journal {
             at: u64::MAX,
             next_sequence: 1,
             durable: JournalPosition::default(),
+            recent_writes: 0,
         }
     }
 
@@ -179,6 +182,7 @@ impl Journal {
         }
         steps.push(Step::Sync(file));
         self.at = at;
+        self.recent_writes += 1;
         (steps, JournalPosition { sequence: file_header.sequence, at }, self.current)
     }
 

@@ -73,7 +73,8 @@ impl Batch {
 
     /// Decodes the records of an uncompressed batch without copying them.
     pub fn decode_records(&self) -> Result<Vec<Record>, Malformed> {
-        let mut records = Vec::with_capacity(self.records.len() / limits::RECORD_BYTES_MIN);
+        let count_max = self.records.len() / limits::RECORD_BYTES_MIN;
+        let mut records = Vec::with_capacity(count_max.min(self.count as usize));
         let mut reader = Reader::new(self.records.clone());
         while reader.remaining() > 0 {
             records.push(Record::decode(&mut reader)?);

@@ -37,7 +37,8 @@ impl Page {
 
     /// Decodes the records without copying. No record may span slices, which holds for any decoded page.
     pub fn decode_records(&self) -> Result<Vec<Record>, Malformed> {
-        let mut records = Vec::with_capacity(self.records_len() / limits::RECORD_BYTES_MIN);
+        let count_max = self.records_len() / limits::RECORD_BYTES_MIN;
+        let mut records = Vec::with_capacity(count_max.min(self.count as usize));
         for slice in &self.records {
             let mut reader = Reader::new(slice.clone());
             while reader.remaining() > 0 {

@@ -46,9 +46,13 @@ impl DirectFdCache {
     pub(super) fn get_or_open(&self, id: FileId, file: &OpenFile) -> Option<Arc<OwnedFd>> {
         let mut open = self.lock();
         let cached = open.iter().position(|(open, _)| *open == id).and_then(|at| open.remove(at));
+        // With many active files every write misses, so the fsync helpers open and close outside the lock.
+        drop(open);
         let fd = cached.map(|(_, fd)| fd).or_else(|| reopen(file))?;
-        open.truncate(DIRECT_DESCRIPTORS_MAX - 1);
+        let mut open = self.lock();
+        let _evicted = open.remove(DIRECT_DESCRIPTORS_MAX - 1);
         open.push_front((id, fd.clone()));
+        drop(open);
         Some(fd)
     }
 

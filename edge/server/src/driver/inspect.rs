@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use broker::Node;
+use broker::{Node, RangeOutline};
 use tokio::sync::oneshot;
+use wire::Reason;
 
 use super::{Disks, Driver, Input, WeakCoreHandle};
 use crate::metrics::CoreStats;
@@ -11,9 +12,11 @@ use crate::metrics::CoreStats;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Short, because the metrics fall back to their previous values.
 const METRICS_TIMEOUT: Duration = Duration::from_millis(500);
+const LOAD_ATTEMPTS: usize = 40;
+const LOAD_PAUSE: Duration = Duration::from_millis(50);
 
 /// A read that runs on the core thread, between two events.
-pub(super) type Inspection = Box<dyn FnOnce(&Driver) + Send>;
+pub(super) type Inspection = Box<dyn FnOnce(&mut Driver) + Send>;
 
 impl WeakCoreHandle {
     /// Runs `read` on the core thread, so it must be quick. Returns `None` if the core is stopped or stuck.
@@ -32,15 +35,28 @@ impl WeakCoreHandle {
         self.read_within(METRICS_TIMEOUT, |driver| read(&driver.node, &driver.disks)).await
     }
 
+    /// Calls [`Node::topic_outline`] until the node has loaded the topic.
+    pub(crate) async fn topic_outline(&self, name: &str) -> Result<Option<Vec<RangeOutline>>, Reason> {
+        for _ in 0..LOAD_ATTEMPTS {
+            let name = name.to_owned();
+            match self.read_within(TIMEOUT, move |driver| driver.node.topic_outline(&name)).await {
+                Some(Err(Reason::Unavailable)) => tokio::time::sleep(LOAD_PAUSE).await,
+                Some(result) => return result,
+                None => break,
+            }
+        }
+        Err(Reason::Unavailable)
+    }
+
     /// Samples the core and disk statistics, in time linear in the number of ranges and replicas.
     pub(crate) async fn stats(&self) -> Option<CoreStats> {
-        self.read_within(METRICS_TIMEOUT, Driver::stats).await
+        self.read_within(METRICS_TIMEOUT, |driver| driver.stats()).await
     }
 
     async fn read_within<T: Send + 'static>(
         &self,
         timeout: Duration,
-        read: impl FnOnce(&Driver) -> T + Send + 'static,
+        read: impl FnOnce(&mut Driver) -> T + Send + 'static,
     ) -> Option<T> {
         let (reply_tx, reply_rx) = oneshot::channel();
         // The caller may have timed out.

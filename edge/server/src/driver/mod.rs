@@ -13,6 +13,7 @@ mod event_batch;
 mod inspect;
 mod leadership;
 mod reporter;
+mod tasks;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -30,6 +31,7 @@ use types::{Incarnation, NodeId};
 use self::clock_sync::ClockSync;
 use self::event_batch::EventBatch;
 use self::reporter::Reporter;
+use self::tasks::Tasks;
 use crate::boot::clock_steps::ClockSteps;
 use crate::clock::Clock;
 use crate::cluster::PeerRouter;
@@ -258,6 +260,7 @@ pub(crate) fn start(
         actions: Actions::new(),
         logger: EventLogger::new(),
         log_jobs: Vec::new(),
+        tasks: Tasks::default(),
         connections: HashMap::new(),
         queue_depths: (0, 0),
         wake_at: None,
@@ -305,6 +308,7 @@ struct Driver {
     reported_space: [Option<broker::VolumeSpace>; 2],
     /// Log-disk jobs buffered until the end of the current batch.
     log_jobs: Vec<Job>,
+    tasks: Tasks,
     connections: HashMap<ConnectionId, Client>,
     /// Lengths of the client and completion queues, sampled during the current batch.
     queue_depths: (usize, usize),
@@ -338,8 +342,10 @@ impl Driver {
                 timer.as_mut().reset(wake);
             }
             let mut timer_fired = false;
+            let mut computed = None;
             tokio::select! {
                 biased;
+                Some(output) = self.tasks.next_output() => computed = Some(output),
                 _ = completions.recv_many(&mut completed, BATCH_MAX) => {}
                 // This queue never closes, because the task holds a sender.
                 _ = peers.recv_many(&mut peer_inputs, BATCH_MAX) => {}
@@ -356,6 +362,9 @@ impl Driver {
             if timer_fired || self.wake_at.is_some_and(|at| at <= self.now) {
                 self.report_volumes();
                 self.step_all([Event::Timer]);
+            }
+            if let Some(output) = computed {
+                self.step_all([Event::Computed(output)]);
             }
             if !completed.is_empty() {
                 self.step_all(
@@ -526,6 +535,7 @@ impl Driver {
         match action {
             Action::Disk(Volume::Log, job) => self.log_jobs.push(job),
             Action::Disk(Volume::Raft, job) => self.disks.raft.submit(job),
+            Action::Compute(task) => self.tasks.submit(task),
             Action::Reply { id, reply } => {
                 self.track_session(id.connection, &reply);
                 self.deliver(id.connection, ClientEvent::Reply { number: id.number, reply });

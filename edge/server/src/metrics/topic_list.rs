@@ -1,4 +1,4 @@
-//! The list of all topics, shared by every scrape and event stream.
+//! The topics of this node's vnodes, shared by every scrape and event stream.
 //!
 //! The core answers in pages, so that requests run in between. A list is reused for a time proportional to
 //! its size: a small cluster shows changes at once, and a large one is not listed over and over.
@@ -35,6 +35,9 @@ pub(crate) struct TopicRow {
     pub(super) total_bytes: u64,
     pub(super) groups: Vec<String>,
     pub(super) domain_violations: u64,
+    /// The topic has counters here, but only the members of its vnode list it.
+    #[serde(skip)]
+    pub(super) is_partial: bool,
 }
 
 #[derive(Debug, Default)]
@@ -53,17 +56,18 @@ pub(super) struct TopicListCache {
 }
 
 impl Metrics {
-    /// The topics in this node's metadata, or the previous list if the core does not answer in time.
+    /// The topics of this node's vnodes, or the previous list if the core does not answer in time.
     pub(crate) async fn list_topics(&self, core: &WeakCoreHandle) -> Arc<TopicList> {
         let (cache, started) = (&self.topic_list, Instant::now());
         if let Ok(mut expires_at) = tokio::time::timeout(WAIT_MAX, cache.expires_at.lock()).await
             && expires_at.is_none_or(|at| at <= started)
-            && let Some(topics) = read_topics(core).await
+            && let Some(mut topics) = read_topics(core).await
         {
             self.topics.reconcile(&topics, started);
             let millis =
                 topics.iter().map(|row| 1 + row.groups.len() as u64 + row.segment_count / SEGMENTS_PER_MS);
             *expires_at = Some(Instant::now() + Duration::from_millis(millis.sum()).min(REUSE_MAX));
+            topics.retain(|row| !row.is_partial);
             let list = Arc::new(TopicList { topics, json: OnceLock::new() });
             *cache.list.lock().unwrap_or_else(PoisonError::into_inner) = list;
         }
@@ -91,7 +95,7 @@ pub(super) fn serialize<S: Serializer>(list: &Arc<TopicList>, serializer: S) -> 
 }
 
 impl From<TopicStats> for TopicRow {
-    fn from(TopicStats { overview, domain_violations }: TopicStats) -> Self {
+    fn from(TopicStats { overview, is_partial, domain_violations }: TopicStats) -> Self {
         let groups = overview.groups.iter().map(|group| types::name::escape(group.as_bytes()));
         Self {
             name: overview.name.as_str().to_owned(),
@@ -108,6 +112,7 @@ impl From<TopicStats> for TopicRow {
             total_bytes: overview.total_bytes,
             groups: groups.collect(),
             domain_violations: domain_violations as u64,
+            is_partial,
         }
     }
 }

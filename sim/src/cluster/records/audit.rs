@@ -12,7 +12,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use broker::test_hooks::TestHooks;
 use metadata::vnode::{Segment, Vnode};
 use rand::Rng;
 use storage::store::State;
@@ -70,10 +69,9 @@ impl World {
 
     fn latest_by_vnode(&self) -> BTreeMap<VnodeId, &Vnode> {
         let mut latest: BTreeMap<VnodeId, &Vnode> = BTreeMap::new();
-        for (id, node) in &self.nodes {
-            let Some(process) = &node.process else { continue };
+        for id in self.nodes.keys() {
             for group in self.groups_of(*id) {
-                let Some(state) = process.node.vnode_metadata(group) else { continue };
+                let Some(state) = self.complete_state(*id, group) else { continue };
                 let newest = latest.entry(group).or_insert(state);
                 if newest.applied() < state.applied() {
                     *newest = state;

@@ -122,8 +122,9 @@ impl World {
             Reply::Fetched(fetched) => {
                 let known_backlog = reader.known_backlog.take().filter(|_| fetched.count == 0 && !may_skip);
                 recovery::check_empty_page(format_args!("reader {index} on node {id}"), known_backlog)?;
-                let unread =
-                    reader.unread.filter(|id| fetched.count == 0 && !self.records.model.is_dropped(*id));
+                // A gap is reported at once. That page moves the cursor, so it does not mean the end.
+                let is_end = fetched.count == 0 && fetched.notices.expired == 0 && fetched.lost == 0;
+                let unread = reader.unread.filter(|id| is_end && !self.records.model.is_dropped(*id));
                 if let Some(record) = unread.map(record_label) {
                     let detail = format!("node {id} told reader {index} that the topic ends before {record}");
                     return Err(Violation::new("FALSE-END", detail));

@@ -263,11 +263,11 @@ impl World {
             return Ok(true);
         }
         let disks = self.disk_images()?;
-        for node in self.nodes.values() {
+        for (other, node) in &self.nodes {
             let Some(process) = &node.process else { continue };
             let topology = process.node.cluster_metadata().topology();
             let vnodes = topology.map_or_else(Vec::new, |topology| topology.placements.keys().collect());
-            for state in vnodes.into_iter().filter_map(|vnode| process.node.vnode_metadata(*vnode)) {
+            for state in vnodes.into_iter().filter_map(|vnode| self.complete_state(*other, *vnode)) {
                 let mut segments = state.segments().filter(|(_, listed)| listed.replicas.contains(&id));
                 if segments.any(|(segment, listed)| !self.survives_replica_loss(id, segment, listed, &disks))
                 {

@@ -353,8 +353,7 @@ impl World {
         group: VnodeId,
         until: u64,
     ) -> Result<(Phase, u64), Violation> {
-        let process = self.nodes.get(&node).and_then(|node| node.process.as_ref());
-        let state = process.and_then(|process| process.node.vnode_metadata(group));
+        let state = self.complete_state(node, group);
         if self.clock.now > until || state.is_none() {
             return Ok((Phase::HealNetwork, 1));
         }

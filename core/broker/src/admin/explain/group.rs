@@ -27,7 +27,11 @@ pub(super) fn explain_group(view: &View<'_>, key: &GroupKey, lag: &GroupLag) -> 
     let members = view.groups.coordinator().member_statuses(view.ctx, key);
     let mut facts: Facts =
         vec![("generation", generation.to_string()), ("members", members.len().to_string())];
-    facts.extend(lag_facts(lag));
+    // Without the positions, `lag` says nothing.
+    let has_lag = view.ctx.meta.holds_positions(key.topic);
+    if has_lag {
+        facts.extend(lag_facts(lag));
+    }
     facts.extend(members.iter().take(NAMED_MAX).map(|member| ("member", describe_member(view, member))));
     facts.extend(
         members.iter().flat_map(describe_assignment).take(NAMED_MAX).map(|text| ("assignment", text)),
@@ -55,7 +59,7 @@ pub(super) fn explain_group(view: &View<'_>, key: &GroupKey, lag: &GroupLag) -> 
             format!("range {}: committed offset {}, end offset {}", position.range.0, position.next.0, end.0),
         ));
     }
-    let lagging = lag.ranges.iter().filter(|range| range.records > 0);
+    let lagging = lag.ranges.iter().filter(|range| has_lag && range.records > 0);
     facts.extend(lagging.take(NAMED_MAX).map(|range| ("range_lag", describe_range_lag(range))));
     let committed = state.committed_at(key.topic, &key.group);
     let committed = committed.map(|at| view.ctx.rt.wall.0.saturating_sub(at.0));
@@ -74,6 +78,8 @@ pub(super) fn explain_group(view: &View<'_>, key: &GroupKey, lag: &GroupLag) -> 
     let idle_for = members.iter().map(|member| member.idle).min();
     let cause = if let Some(cause) = cause_of_no_coordinator(view, key).or_else(|| cause_of_gap(view, key)) {
         cause
+    } else if !has_lag {
+        Cause::waiting("coordinator_unreachable", "the topic is moving to another vnode", "retry")
     } else if let Some(left) = view.groups.coordinator().rebalance_delay_remaining(view.ctx, key) {
         let text = format!(
             "{local_name} has just become the group's coordinator and is waiting for members to rejoin"

@@ -26,6 +26,7 @@ use wire::request::Subject;
 use wire::response::{Explanation, GroupLag};
 use wire::{Payload, Reason, Str};
 
+use super::census::Tally;
 use super::segments::Inspections;
 use super::{Deps, Outcome, PENDING, finish, forward, group_key, ready, resolve_topic, respond};
 use crate::api::event::{CallId, ConnectionId, RequestId};
@@ -45,17 +46,19 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Explainer {
     /// The requests that another node is answering.
-    forwarded: BTreeMap<RequestId, Subject>,
+    forwarded: BTreeMap<RequestId, (Subject, Option<Tally>)>,
     pub(super) observations: Observations,
 }
 
 impl Explainer {
+    /// `tally` counts the segments of a subject that is a node.
     pub(super) fn start(
         &mut self,
         deps: &mut Deps<'_>,
         inspections: &mut Inspections,
         id: RequestId,
         subject: Subject,
+        tally: Option<Tally>,
     ) -> Outcome {
         if let Some(explanation) = self.view(deps).explain_unknown_topic(&subject) {
             return ready(Payload::Explanation(Box::new(explanation)));
@@ -69,12 +72,12 @@ impl Explainer {
             }
             (Ok(None), _) => {
                 let explanation = self.explain_locally(deps, &subject)?;
-                self.complete(deps, inspections, id, &subject, explanation)
+                self.complete(deps, inspections, id, (&subject, tally), explanation)
             }
             (Ok(Some(_)), _) if self.forwarded.len() >= FORWARDED_MAX => Err(Reason::Overloaded),
             (Ok(Some(to)), _) => {
                 deps.ctx.rt.call(to, AdminRpc::Explain(id), forward(subject.to_bytes()), RPC_TIMEOUT);
-                self.forwarded.insert(id, subject);
+                self.forwarded.insert(id, (subject, tally));
                 PENDING
             }
         }
@@ -101,7 +104,7 @@ impl Explainer {
         from: NodeId,
         body: Option<Bytes>,
     ) {
-        let Some(subject) = self.forwarded.remove(&id) else { return };
+        let Some((subject, tally)) = self.forwarded.remove(&id) else { return };
         let report = match body.map(Explanation::from_bytes) {
             Some(Ok(report)) if report.reported_by == from => Ok(report),
             _ => {
@@ -110,7 +113,8 @@ impl Explainer {
                 self.explain_locally(deps, &subject).map(|report| cause::with_fact(report, "note", note))
             }
         };
-        let outcome = report.and_then(|report| self.complete(deps, inspections, id, &subject, report));
+        let outcome =
+            report.and_then(|report| self.complete(deps, inspections, id, (&subject, tally), report));
         finish(deps.ctx, id, outcome);
     }
 
@@ -175,17 +179,21 @@ impl Explainer {
         }
     }
 
-    /// For a range, adds the local forwarding queue and the active segment's replica health.
+    /// For a range, adds the local forwarding queue and the active segment's replica health. For a node, adds
+    /// its segments.
     fn complete(
         &self,
         deps: &mut Deps<'_>,
         inspections: &mut Inspections,
         id: RequestId,
-        subject: &Subject,
+        (subject, tally): (&Subject, Option<Tally>),
         mut explanation: Explanation,
     ) -> Outcome {
         // Ignore a peer's segment details. This node collects them itself.
         explanation.segment = None;
+        if let (Subject::Node { node }, Some(tally)) = (subject, tally) {
+            explanation = node::with_usage(deps.ctx, *node, &tally, explanation);
+        }
         let Subject::Range { topic, range } = subject else {
             return ready(Payload::Explanation(Box::new(explanation)));
         };

@@ -1,7 +1,6 @@
 //! `explain node`: a node's health and the work that depends on it.
 
 use metadata::cluster::NodeState;
-use metadata::vnode::Vnode;
 use raft::Role;
 use storage::store::{State as ReplicaState, Status};
 use types::NodeId;
@@ -12,7 +11,9 @@ use super::clock::clock_cause;
 use super::faults::{local_disk_cause, sickness};
 use super::raft_group_names;
 use super::view::View;
-use crate::admin::cluster::{node_usage, segments_at_risk};
+use crate::admin::census::Tally;
+use crate::admin::cluster::{node_usage, vnode_memberships};
+use crate::context::Context;
 use crate::control::{Registration, registration};
 use crate::metadata::group_name;
 use crate::runtime::liveness::Health;
@@ -39,8 +40,8 @@ struct RaftReplicaIssues {
     learners: Vec<String>,
 }
 
-/// Explains `node` as seen from this node, or returns `None` if it is not in the cluster. Linear in the
-/// total number of segments.
+/// Explains `node` as seen from this node, or returns `None` if it is not in the cluster. The count of
+/// replicas may lag: see [`with_usage`].
 pub(super) fn explain_node(view: &View<'_>, node: NodeId) -> Option<Explanation> {
     let entry = view.ctx.meta.cluster().node(node)?;
     let local = view.ctx.rt.config.node;
@@ -53,17 +54,10 @@ pub(super) fn explain_node(view: &View<'_>, node: NodeId) -> Option<Explanation>
     };
     facts.push(("state", state.to_owned()));
     facts.push(("health", format!("{health:?}").to_lowercase()));
-    let segments = view.ctx.meta.vnodes().flat_map(Vnode::segments);
-    let (mut replicas, mut primary) = (0_u64, 0_u64);
-    for (_, segment) in segments.filter(|(_, segment)| segment.replicas.contains(&node)) {
-        replicas += 1;
-        primary += u64::from(segment.is_active() && segment.replicas.first() == Some(&node));
-    }
+    let (replicas, _) = view.ctx.meta.node_totals(|_| true).remove(&node).unwrap_or_default();
     facts.push(("replicas", replicas.to_string()));
-    facts.push(("primary_segments", primary.to_string()));
-    facts.push(("segments_at_risk", segments_at_risk(view.ctx, node).to_string()));
-    let usage = node_usage(view.ctx, node);
-    facts.push(("vnodes", usage.vnode_count.to_string()));
+    let vnodes = vnode_memberships(view.ctx).remove(&node).unwrap_or_default().len() as u64;
+    facts.push(("vnodes", vnodes.to_string()));
     let is_eligible = eligible_nodes(view.ctx).contains(&node);
     facts.push((
         "accepts_new_segments",
@@ -79,9 +73,47 @@ pub(super) fn explain_node(view: &View<'_>, node: NodeId) -> Option<Explanation>
         .to_owned(),
     ));
     let failures = (node == local).then(|| local_failures(view, &mut facts));
-    let remaining = (u64::from(usage.vnode_count), replicas);
+    let remaining = (vnodes, replicas);
     let cause = cause_of_node(view, node, entry.state, health, remaining, is_eligible, failures);
     Some(view.conclude(cause, facts))
+}
+
+/// Replaces what a report says about the node's segments with the result of a census.
+pub(super) fn with_usage(ctx: &Context, node: NodeId, tally: &Tally, mut report: Explanation) -> Explanation {
+    let (hosted, found) = (node_usage(ctx, node, tally), tally.found.usage);
+    let replicas = hosted.segments - found.prepared;
+    let not_counted = tally.failure.map(|reason| match tally.missing.is_empty() {
+        true => format!("the counts may be too low ({})", reason.as_str()),
+        false => format!("no member answered for {}", raft_group_names(tally.missing.iter().copied())),
+    });
+    let facts = [
+        ("replicas", Some(replicas.to_string())),
+        ("primary_segments", Some(found.primary.to_string())),
+        // A zero would say that a forced removal is safe.
+        ("segments_at_risk", (found.at_risk > 0 || not_counted.is_none()).then(|| found.at_risk.to_string())),
+        ("not_counted", not_counted),
+    ];
+    let is_replaced = |name: &[u8]| facts.iter().any(|(new, _)| new.as_bytes() == name);
+    let at = report.facts.iter().take_while(|(name, _)| !is_replaced(name)).count();
+    report.facts.retain(|(name, _)| !is_replaced(name));
+    report.facts.splice(at..at, facts.into_iter().filter_map(|(name, it)| Some((name.into(), it?.into()))));
+    if report.cause != "draining" && report.cause != "drained" {
+        return report;
+    }
+    let cause = draining_cause(hosted.vnode_count.into(), replicas, tally.failure.is_none());
+    Explanation { facts: report.facts, ..cause.into_explanation(report.reported_by, Vec::new()) }
+}
+
+fn draining_cause(vnodes: u64, replicas: u64, is_complete: bool) -> Cause {
+    if vnodes == 0 && replicas == 0 && is_complete {
+        let next = "it is safe to remove the node from the cluster";
+        return Cause::progressing("drained", "the node holds no vnodes or replicas", next);
+    }
+    Cause::waiting(
+        "draining",
+        format!("the node is draining: {vnodes} vnodes and {replicas} replicas remain"),
+        "they move automatically; if the counts stop falling, check that enough other nodes can accept them",
+    )
 }
 
 fn cause_of_node(
@@ -103,20 +135,7 @@ fn cause_of_node(
         return cause;
     }
     if state == NodeState::Draining {
-        if vnodes == 0 && replicas == 0 {
-            return Cause::progressing(
-                "drained",
-                "the node holds no vnodes or replicas",
-                "it is safe to remove the node from the cluster",
-            );
-        }
-        let text = format!("the node is draining: {vnodes} vnodes and {replicas} replicas remain");
-        return Cause::waiting(
-            "draining",
-            text,
-            "they move automatically; if the counts stop falling, check that enough other nodes can \
-             accept them",
-        );
+        return draining_cause(vnodes, replicas, true);
     }
     let disk_cause = failures.as_ref().and_then(|_| local_disk_cause(view));
     let LocalFailures { quarantined, unreadable, stopped_ranges, raft } = failures.unwrap_or_default();

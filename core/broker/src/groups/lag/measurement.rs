@@ -9,6 +9,7 @@ use std::time::Duration;
 use peer::message::group::GroupKey;
 use storage::format::batch::Batch;
 use storage::store;
+use types::cursor::SpanPosition;
 use types::{NodeId, Offset, RangeId, SegmentId, WallTime, limits};
 use wire::response::{GroupLag, RangeLag};
 use wire::{Payload, Reason};
@@ -33,6 +34,8 @@ const MEASUREMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
 #[derive(Debug)]
 pub(crate) struct Measurement {
     key: GroupKey,
+    /// The positions at the start, in case this node stops knowing them.
+    positions: Vec<SpanPosition>,
     requester: LagRequester,
     commit_rate: Option<u64>,
     /// The result includes every record acknowledged before this round.
@@ -136,6 +139,7 @@ impl LagTracker {
         self.next_id += 1;
         let number = self.next_id;
         let measurement = Measurement {
+            positions: super::positions_of(deps.ctx, &key).to_vec(),
             key,
             requester,
             commit_rate,
@@ -171,7 +175,7 @@ impl LagTracker {
             }
         }
         if measurement.pending_watermarks == 0 {
-            measurement.rows = rows_of(deps.ctx, deps.writer, deps.reader, &measurement.key);
+            measurement.rows = rows_of(deps.ctx, deps.writer, deps.reader, &measurement);
             if let LagRequester::Client { from_range, .. } = measurement.requester {
                 // Spend the read budget on the requested page first.
                 let page_start = measurement.rows.partition_point(|row| row.backlog.range.0 < from_range);
@@ -311,7 +315,7 @@ impl LagTracker {
     pub(crate) fn on_measurement_timeout(&mut self, deps: &mut Deps<'_>, number: u64) {
         let mut measurement = self.measurements.remove(&number).expect("its timer ends with it");
         if measurement.pending_watermarks > 0 {
-            measurement.rows = rows_of(deps.ctx, deps.writer, deps.reader, &measurement.key);
+            measurement.rows = rows_of(deps.ctx, deps.writer, deps.reader, &measurement);
             measurement.timed_out = true;
         }
         self.finish_lag_measurement(deps.ctx, number, measurement);
@@ -343,11 +347,10 @@ fn range_lag(
     let prorate = |commit_rate: u64| u128::from(commit_rate) * u128::from(records) / u128::from(total.max(1));
     let commit_rate = commit_rate.map(|commit_rate| u64::try_from(prorate(commit_rate)).unwrap_or(u64::MAX));
     let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
-    let segments: Vec<_> =
-        ctx.meta.state_for(key.topic).segments_of(id).map(|(_, segment)| segment).collect();
     let bounds = ctx.meta.retention_bounds(&ctx.rt.config, key.topic);
     let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.bytes_max };
-    let headroom = || retention_headroom_ms(segments.iter().copied(), consumer, retention, ctx.rt.wall);
+    let headroom =
+        || retention_headroom_ms(ctx.meta.state_for(key.topic), id, consumer, retention, ctx.rt.wall);
     RangeLag {
         range: row.backlog.range.0,
         records,
@@ -357,7 +360,8 @@ fn range_lag(
     }
 }
 
-fn rows_of(ctx: &Context, writer: &Writer, reader: &Reader, key: &GroupKey) -> Vec<RangeRow> {
-    let positions = ctx.meta.committed_positions(&key.group, key.topic);
-    backlog_of(ctx, writer, reader, key.topic, &positions).into_iter().map(RangeRow::new).collect()
+fn rows_of(ctx: &Context, writer: &Writer, reader: &Reader, measurement: &Measurement) -> Vec<RangeRow> {
+    let key = &measurement.key;
+    let positions = ctx.meta.committed_positions(key).unwrap_or(&measurement.positions);
+    backlog_of(ctx, writer, reader, key.topic, positions).into_iter().map(RangeRow::new).collect()
 }

@@ -3,11 +3,14 @@
 //! For each unread segment, compares the time at which the age or size limit will delete it with the time at
 //! which the consumer will finish it. Assumes that the recent write and commit rates continue.
 
-use metadata::vnode::{Segment, SegmentState};
-use types::{Offset, WallTime};
+use metadata::vnode::{Segment, SegmentState, Vnode};
+use types::{Offset, RangeId, WallTime};
 
 /// Number of recent sealed segments used to estimate a range's growth rate.
 const GROWTH_SAMPLE_SEGMENTS: usize = 8;
+/// Segments examined per topic, shared among its ranges. A range with more than its share is sampled.
+const SEGMENTS_PER_TOPIC: usize = 4096;
+const SEGMENTS_PER_RANGE_MIN: usize = 8;
 
 /// A topic's effective retention settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,22 +32,65 @@ pub(super) struct Consumer {
     pub(super) commit_rate: Option<u64>,
 }
 
-/// Milliseconds until retention first deletes an unread record, or `None` if that is not expected. `segments`
-/// must be all segments of the range, oldest first.
-pub(super) fn retention_headroom_ms<'a>(
-    segments: impl DoubleEndedIterator<Item = &'a Segment> + Clone,
+/// Milliseconds until retention first deletes an unread record, or `None` if that is not expected.
+pub(super) fn retention_headroom_ms(
+    vnode: &Vnode,
+    range: RangeId,
     consumer: Consumer,
     retention: RetentionLimits,
     now: WallTime,
 ) -> Option<u64> {
-    let growth = growth_rate(segments.clone());
-    let total_bytes: u64 = segments.clone().map(Segment::sealed_bytes).sum();
-    let (mut older_bytes, mut deleted_in) = (0, 0);
-    for segment in segments {
+    let segments = || vnode.segments_of(range).map(|(_, segment)| segment);
+    let ((count, bytes), growth) = (vnode.range_totals(range), growth_rate(segments()));
+    let share = (SEGMENTS_PER_TOPIC / vnode.leaf_count_of(range.topic).max(1)).max(SEGMENTS_PER_RANGE_MIN);
+    if count <= share {
+        return forecast(with_sizes(segments(), bytes), growth, consumer, retention, now);
+    }
+    let sealed = segments().next()?.start..segments().rev().find_map(Segment::end)?;
+    let segment_at = |offset| Some(vnode.segment_at(range, offset)?.1);
+    forecast(sample(segment_at, sealed, bytes, consumer, share as u64), growth, consumer, retention, now)
+}
+
+/// Pairs each segment with the size of itself and all newer ones.
+fn with_sizes<'a>(
+    segments: impl Iterator<Item = &'a Segment>,
+    bytes: u64,
+) -> impl Iterator<Item = (&'a Segment, u64)> {
+    segments.scan(bytes, |left, segment| {
+        Some((segment, std::mem::replace(left, left.saturating_sub(segment.sealed_bytes()))))
+    })
+}
+
+/// Like [`with_sizes`], for `count` evenly spaced unread offsets. Assumes records of equal size.
+fn sample<'a>(
+    segment_at: impl Fn(Offset) -> Option<&'a Segment>,
+    sealed: std::ops::Range<Offset>,
+    bytes: u64,
+    consumer: Consumer,
+    count: u64,
+) -> impl Iterator<Item = (&'a Segment, u64)> {
+    let scale = |value: u64, part: u64, whole: u64| {
+        u64::try_from(u128::from(value) * u128::from(part) / u128::from(whole.max(1))).unwrap_or(u64::MAX)
+    };
+    let (unread, records) = (consumer.end.0.saturating_sub(consumer.next.0), sealed.end.since(sealed.start));
+    (0..count).filter_map(move |n| {
+        let segment = segment_at(Offset(consumer.next.0 + scale(unread, n, count)))?;
+        Some((segment, scale(bytes, sealed.end.0.saturating_sub(segment.start.0), records)))
+    })
+}
+
+fn forecast<'a>(
+    segments: impl Iterator<Item = (&'a Segment, u64)>,
+    growth: Option<u64>,
+    consumer: Consumer,
+    retention: RetentionLimits,
+    now: WallTime,
+) -> Option<u64> {
+    let mut deleted_in = 0;
+    for (segment, bytes) in segments {
         // The size limit deletes a segment only when it and all newer ones together exceed the limit.
-        let spare_bytes = retention.bytes_max.map(|limit| limit.saturating_sub(total_bytes - older_bytes));
-        let is_over = retention.bytes_max.is_some_and(|limit| total_bytes - older_bytes > limit);
-        older_bytes += segment.sealed_bytes();
+        let spare_bytes = retention.bytes_max.map(|limit| limit.saturating_sub(bytes));
+        let is_over = retention.bytes_max.is_some_and(|limit| bytes > limit);
         let end = segment.end().unwrap_or(consumer.end);
         let by_size = match spare_bytes {
             Some(_) if is_over && !segment.is_active() => Some(0),
@@ -116,8 +162,9 @@ mod tests {
 
     fn headroom(next: u64, commit_rate: Option<u64>, retention: RetentionLimits, now: u64) -> Option<u64> {
         let segments = segments(4);
-        retention_headroom_ms(
-            segments.iter(),
+        forecast(
+            with_sizes(segments.iter(), 4000),
+            growth_rate(segments.iter()),
             Consumer { next: Offset(next), end: Offset(45), commit_rate },
             retention,
             WallTime(now),
@@ -156,6 +203,15 @@ mod tests {
             "two older segments are deleted first"
         );
         assert_eq!(headroom(0, Some(1_000_000), retention(6000), 5000), None);
+    }
+
+    #[test]
+    fn samples_start_at_the_consumer_and_have_the_sizes_of_a_full_walk() {
+        let segments = segments(1000);
+        let consumer = Consumer { next: Offset(2005), end: Offset(10_005), commit_rate: None };
+        let segment_at = |offset: Offset| segments.iter().rfind(|segment| segment.start <= offset);
+        let samples = sample(segment_at, Offset(0)..Offset(10_000), 1_000_000, consumer, 8);
+        assert!(samples.eq(with_sizes(segments.iter(), 1_000_000).skip(200).step_by(100).take(8)));
     }
 
     #[test]

@@ -125,7 +125,7 @@ impl LagTracker {
         coordinator: &Coordinator,
     ) {
         // The scan misses groups that have members but have never committed.
-        let has_no_commit = |key: &GroupKey| ctx.meta.committed_positions(&key.group, key.topic).is_empty();
+        let has_no_commit = |key: &GroupKey| ctx.meta.committed_positions(key) == Some(&[]);
         let uncommitted: Vec<GroupKey> =
             coordinator.with_members().filter(has_no_commit).take(GROUPS_PER_STEP).collect();
         for key in uncommitted {
@@ -140,7 +140,9 @@ impl LagTracker {
 
     fn measure_next_lagging_group(&mut self, deps: &mut Deps<'_>) {
         while let Some((_, key)) = self.sweep.top.pop_last() {
-            if deps.ctx.meta.state_for(key.topic).topic(key.topic).is_none() {
+            if deps.ctx.meta.state_for(key.topic).topic(key.topic).is_none()
+                || !deps.ctx.meta.holds_positions(key.topic)
+            {
                 continue;
             }
             if self.measure_lag(deps, key, LagRequester::Sweep, None).is_ok() {

@@ -11,7 +11,7 @@ use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::groups::Deps;
 use crate::groups::commit::{Committer, Error, Origin, StreamCommit};
-use crate::groups::members::{Members, positions_of};
+use crate::groups::members::{Members, has_positions, positions_of};
 use crate::read::positions;
 
 impl Streams {
@@ -62,6 +62,9 @@ impl Streams {
             return Ok(());
         };
         if cursor.is_some() {
+            if !deps.ctx.meta.holds_positions(key.topic) && !has_positions(deps.ctx, key) {
+                members.proxy.positions.refresh(deps.ctx, key);
+            }
             commits.admit_group(deps.ctx, &stream.session, key)?;
         }
         if let Some(member) = &stream.member {

@@ -26,6 +26,7 @@ use super::commit::Committer;
 use super::consumer_slots::ConsumerSlots;
 use super::coordinator::first_key;
 use super::members::{MemberAssignment, Members, has_positions};
+use super::position_queries::Resume;
 use super::remote_members::Waiter;
 use super::reset_guard::is_fenced;
 use crate::api::action::Action;
@@ -56,6 +57,8 @@ struct Stream {
     in_flight: u32,
     /// `None` until the topic exists and the stream has started.
     progress: Option<StreamProgress>,
+    /// The topic on which the group's positions were fetched for this stream.
+    fetched: Option<TopicId>,
     state: StreamState,
     /// When `state` last changed.
     since: Instant,
@@ -168,6 +171,10 @@ impl Streams {
         self.by_group.range((key, RequestId { connection: ConnectionId(0), number: 0 })..)
     }
 
+    pub(super) fn has_topic(&self, topic: TopicId) -> bool {
+        self.iter_from(first_key(topic)).next().is_some_and(|(key, _)| key.topic == topic)
+    }
+
     fn ids_of(&self, key: &GroupKey) -> impl Iterator<Item = RequestId> {
         self.iter_from(key.clone()).take_while(move |(other, _)| other == key).map(|(_, id)| *id)
     }
@@ -211,6 +218,9 @@ impl Streams {
             };
         };
         let key = GroupKey { topic, group: stream.group.clone() };
+        if !deps.ctx.meta.holds_positions(topic) && stream.fetched != Some(topic) {
+            return members.proxy.positions.wait(deps.ctx, &key, id, Resume::Stream);
+        }
         if stream.notifier.is_some() && !has_positions(deps.ctx, &key) {
             deps.reader.count_skips_at_start(deps.ctx, topic, Some(key.group.clone()));
         }
@@ -230,6 +240,17 @@ impl Streams {
             Ok(()) => self.continue_stream(deps, members, id),
             Err(reason) => self.end_stream(deps, members, id, reason),
         }
+    }
+
+    pub(super) fn on_positions_fetched(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        id: RequestId,
+        topic: Option<TopicId>,
+    ) {
+        self.streams.entry(id).and_modify(|stream| stream.fetched = topic);
+        self.start_stream(deps, members, id);
     }
 
     /// Reads as many records as the credit allows. No read or push may be in progress.
@@ -497,6 +518,7 @@ fn open_stream(
         frame_bytes: bytes_max.min(ctx.rt.config.frame_bytes_max),
         in_flight: 0,
         progress: None,
+        fetched: None,
         state: StreamState::Reading,
         since: ctx.rt.now,
         pushed_at: None,
@@ -518,13 +540,19 @@ fn assign(
 ) -> Result<(), Reason> {
     let (topic, all) = (key.topic, deps.ctx.meta.state_for(key.topic).full_span_of(key.topic));
     let spans = share.map_or(all.as_slice(), |share| &share.spans);
-    let mut start = deps.ctx.meta.committed_positions(&key.group, topic);
+    let committed = deps.ctx.meta.committed_positions(&key);
+    let is_unknown = committed.is_none() && !spans.is_empty();
+    let mut start = committed.unwrap_or_default().to_vec();
     if stream.notifier.is_some() {
         start = positions::resolve(&start, &earliest_positions(deps.ctx, topic), spans);
     }
     let member = share.map(|share| share.cursor.clone());
     stream.progress =
         Some(StreamProgress { key, positions: positions::resolve(kept, &start, spans), member });
+    // Only now, because ending the stream needs its progress.
+    if is_unknown {
+        return Err(Reason::Unavailable);
+    }
     let Some(notifier) = &mut stream.notifier else { return Ok(()) };
     notifier.ticket = deps.reader.next_ticket();
     notifier.note_assignment(deps.ctx, topic, share, is_reset)

@@ -48,6 +48,7 @@ const RANGE_COUNT_TTL: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(super) struct AutoSplitter {
     reported_at: Instant,
+    report: report::Report,
     scan: Scan<(VnodeId, RangeId)>,
     scan_started_at: Instant,
     /// Changes proposed by the current scan.
@@ -177,7 +178,7 @@ impl AutoSplitter {
         match self.cluster_range_count {
             Some((at, count)) if now.since(at) < RANGE_COUNT_TTL => count,
             _ => {
-                let count = ctx.meta.vnodes().map(Vnode::leaf_count).sum();
+                let count = ctx.meta.cluster_leaf_count();
                 self.cluster_range_count = Some((now, count));
                 count
             }
@@ -269,7 +270,7 @@ fn leaves_of(vnode: &Vnode, topic: TopicId) -> Vec<Leaf> {
     });
     let mut leaves: Vec<Leaf> = leaves.collect();
     for (id, range) in vnode.ranges_of(topic) {
-        let bytes: u64 = vnode.segments_of(id).map(|(_, segment)| segment.sealed_bytes()).sum();
+        let (_, bytes) = vnode.range_totals(id);
         if bytes == 0 {
             continue;
         }

@@ -9,12 +9,13 @@ use std::time::Duration;
 use metadata::vnode::RangeState;
 use peer::Message;
 use peer::message::load::Load;
-use types::{Instant, NodeId, Position, RangeSeq, limits};
+use types::{Instant, NodeId, Position, RangeId, RangeSeq, limits};
 
 use super::decide::load_of;
 use super::{AutoSplitter, is_enabled_for, is_in_use};
 use crate::api::action::Action;
 use crate::context::Context;
+use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::MaintenanceTimer;
 use crate::write::{Rate, Writer};
 
@@ -24,6 +25,15 @@ const REPORT_TTL: Duration = Duration::from_secs(30);
 const EVICT_AFTER: Duration = Duration::from_secs(120);
 /// Key samples are omitted below this load, in thousandths of the per-range limit.
 const KEY_SAMPLES_LOAD_MIN: u64 = 100;
+
+/// The report that this primary is collecting.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    scan: Scan<RangeId>,
+    /// The time between the start of the previous report and of this one.
+    elapsed: Duration,
+    by_leader: BTreeMap<NodeId, Vec<Load>>,
+}
 
 /// The latest report for a range.
 #[derive(Debug)]
@@ -48,11 +58,19 @@ impl AutoSplitter {
     /// Reports the load of this primary's ranges.
     pub(crate) fn report_loads(&mut self, ctx: &mut Context, writer: &mut Writer) {
         ctx.rt.after(ctx.rt.config.auto_split.report_interval, MaintenanceTimer::LoadReport);
-        if !is_in_use(ctx) {
+        let is_first_step = self.report.scan.last().is_none();
+        if is_first_step && !is_in_use(ctx) {
             return;
         }
-        let last = std::mem::replace(&mut self.reported_at, ctx.rt.now);
-        for (leader, loads) in loads_since(ctx, writer, last) {
+        if is_first_step {
+            self.report.elapsed = ctx.rt.now.since(std::mem::replace(&mut self.reported_at, ctx.rt.now));
+        }
+        if !collect_loads(ctx, writer, &mut self.report) {
+            return ctx.rt.after(STEP_PAUSE, MaintenanceTimer::LoadReport);
+        }
+        for (leader, mut loads) in std::mem::take(&mut self.report.by_leader) {
+            // Truncation then drops the quietest ranges, which is safe because unknown ranges are not merged.
+            loads.sort_by_key(|load| std::cmp::Reverse((load.records, load.bytes)));
             if leader == ctx.rt.config.node {
                 self.on_load_report(ctx, loads);
                 continue;
@@ -78,14 +96,14 @@ impl AutoSplitter {
     }
 }
 
-/// Range loads grouped by vnode leader, highest first.
-fn loads_since(ctx: &Context, writer: &mut Writer, last: Instant) -> BTreeMap<NodeId, Vec<Load>> {
+/// Adds the loads of the next ranges. Returns whether the report is complete.
+fn collect_loads(ctx: &Context, writer: &mut Writer, report: &mut Report) -> bool {
     let (meta, config) = (&ctx.meta, &ctx.rt.config.auto_split);
-    let elapsed = ctx.rt.now.since(last);
-    let mut loads: BTreeMap<NodeId, Vec<Load>> = BTreeMap::new();
-    for (id, meter) in writer.open_meters() {
+    let (ids, is_finished) = writer.next_range_ids(ctx, &mut report.scan);
+    for id in ids {
+        let Some(meter) = writer.open_meter_mut(id) else { continue };
         let before = std::mem::take(&mut meter.rate);
-        let rate = meter.finish_interval(elapsed);
+        let rate = meter.finish_interval(report.elapsed);
         let is_quiet = before == Rate::default() && rate == before;
         // An active root range has no sibling, so the metadata lookup can be skipped.
         if is_quiet
@@ -98,7 +116,7 @@ fn loads_since(ctx: &Context, writer: &mut Writer, last: Instant) -> BTreeMap<No
         }
         let Some(leader) = meta.owner_of(id.topic).and_then(|vnode| meta.leader(vnode)) else { continue };
         let include_keys = load_of(config, rate) >= KEY_SAMPLES_LOAD_MIN;
-        loads.entry(leader).or_default().push(Load {
+        report.by_leader.entry(leader).or_default().push(Load {
             range: id,
             records: rate.records,
             bytes: rate.bytes,
@@ -106,9 +124,5 @@ fn loads_since(ctx: &Context, writer: &mut Writer, last: Instant) -> BTreeMap<No
             keys: if include_keys { meter.keys() } else { Vec::new() },
         });
     }
-    for loads in loads.values_mut() {
-        // Truncation then drops the quietest ranges, which is safe because unknown ranges are not merged.
-        loads.sort_by_key(|load| std::cmp::Reverse((load.records, load.bytes)));
-    }
-    loads
+    is_finished
 }

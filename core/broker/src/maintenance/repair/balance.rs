@@ -1,10 +1,12 @@
 //! Plans moves of sealed replicas to nodes that store much less than the others.
 //!
-//! Every vnode leader computes the same plan from the metadata of all vnodes and executes only its own moves,
-//! so together they do not overshoot. A move runs as a rate-limited repair: copy, verify, commit the new
-//! replica set, and only then delete the old replica.
+//! The nodes' loads come from the vnodes' summaries. Each vnode leader plans with its own segments as if it
+//! were alone, and executes its share of that plan, so together they overshoot by about a segment each. A
+//! move runs as a rate-limited repair: copy, verify, commit the new replica set, and only then delete the old
+//! replica.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use metadata::vnode::Segment;
 use placement::balance::{Balance, Move};
@@ -17,40 +19,48 @@ use crate::write::placement::eligible_nodes;
 const MOVES_MAX: usize = 64;
 /// An imbalance of up to this many full segments is left for new writes to even out.
 const SLACK_SEGMENTS: u64 = 4;
-
-/// Bytes of sealed replicas on each eligible node.
-#[derive(Debug)]
-pub(super) struct NodeLoads(BTreeMap<NodeId, u64>);
-
-impl NodeLoads {
-    /// `None` if balancing is off or the cluster is not stable. Repairs take priority then, and would undo
-    /// the moves.
-    pub(super) fn new(ctx: &Context) -> Option<Self> {
-        let may_balance = ctx.rt.config.balance_replicas && ctx.meta.node_view(&ctx.rt).is_stable();
-        may_balance.then(|| Self(eligible_nodes(ctx).into_iter().map(|node| (node, 0)).collect()))
-    }
-
-    pub(super) fn add(&mut self, entry: &Segment) {
-        for node in &entry.replicas {
-            self.0.entry(*node).and_modify(|bytes| *bytes += entry.sealed_bytes());
-        }
-    }
-
-    /// Call after adding every segment.
-    pub(super) fn into_plan(self, ctx: &Context) -> Plan {
-        let balance = Balance::new(self.0, ctx.rt.config.segment_bytes.saturating_mul(SLACK_SEGMENTS));
-        Plan { balance, moves: BTreeMap::new() }
-    }
-}
+/// Older summaries may lack the moves of other leaders.
+pub(super) const SUMMARY_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The moves of one pass.
 #[derive(Debug)]
 pub(super) struct Plan {
     balance: Balance,
-    pub(super) moves: BTreeMap<SegmentId, Move>,
+    moves: BTreeMap<SegmentId, Move>,
+    /// The bytes in the vnodes that this node leads, and in all.
+    share: (u128, u128),
+    is_stale: bool,
 }
 
 impl Plan {
+    /// `None` if balancing is off or the cluster is not stable. Repairs take priority then, and would undo
+    /// the moves.
+    pub(super) fn new(ctx: &Context) -> Option<Self> {
+        let (meta, config) = (&ctx.meta, &ctx.rt.config);
+        if !config.balance_replicas || !meta.node_view(&ctx.rt).is_stable() {
+            return None;
+        }
+        let (all, nodes) = (meta.node_totals(|_| true), eligible_nodes(ctx));
+        // Peers report these, and `Balance` adds them up.
+        let bytes_max = u64::MAX / 2 / nodes.len().max(1) as u64;
+        let load = |node| (node, all.get(&node).map_or(0, |(_, bytes)| bytes_max.min(*bytes)));
+        let slack = config.segment_bytes.saturating_mul(SLACK_SEGMENTS);
+        let sum = |totals: &BTreeMap<NodeId, (u64, u64)>| totals.values().map(|it| u128::from(it.1)).sum();
+        let is_stale = |at: Option<_>| at.is_none_or(|at| ctx.rt.now.since(at) > SUMMARY_AGE_MAX);
+        Some(Self {
+            balance: Balance::new(nodes.into_iter().map(load).collect(), slack),
+            moves: BTreeMap::new(),
+            share: (sum(&meta.node_totals(|vnode| meta.is_ready_leader(vnode))), sum(&all)),
+            is_stale: meta.summarized_vnodes().any(|(_, at)| is_stale(at)),
+        })
+    }
+
+    /// This leader's share of the moves, or `None` if they rest on old summaries.
+    pub(super) fn into_moves(self) -> Option<BTreeMap<SegmentId, Move>> {
+        let count = (self.moves.len() as u128 * self.share.0).div_ceil(self.share.1.max(1)) as usize;
+        (count == 0 || !self.is_stale).then(|| self.moves.into_iter().take(count).collect())
+    }
+
     /// Whether the plan is full or the nodes are balanced.
     pub(super) fn is_complete(&self) -> bool {
         self.balance.is_balanced() || self.moves.len() == MOVES_MAX

@@ -25,15 +25,16 @@ mod survey;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metadata::vnode::{Command, Segment};
+use metadata::vnode::{Command, Segment, Vnode};
 use storage::store;
-use types::{Instant, NodeId, SegmentId};
+use types::{Instant, NodeId, RangeId, SegmentId, VnodeId};
 
 use self::sealed_segment::Progress;
 use super::Deps;
 use super::scrub::Scrubber;
 use crate::api::action::{LogEvent, SealCause};
 use crate::context::Context;
+use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{MaintenanceIo, RepairIo, RepairTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -65,6 +66,10 @@ pub(crate) struct Repair {
     /// When each disconnected peer was lost.
     disconnected: BTreeMap<NodeId, Instant>,
     serving_since: Option<Instant>,
+    local_ranges: Scan<RangeId>,
+    active_segments: Scan<(VnodeId, SegmentId)>,
+    /// A primary may have been lost since the scan of active segments began.
+    must_rescan: bool,
 }
 
 impl Repair {
@@ -110,7 +115,7 @@ impl Repair {
             InternalEvent::PeerConnection { node, is_up: true } => {
                 self.disconnected.remove(&node);
                 self.failover.expedite_retries(ctx);
-                self.queue.recheck_replicas_on(ctx, node);
+                self.queue.recheck_replicas_on(node);
             }
             InternalEvent::PeerConnection { node, is_up: false } => {
                 self.disconnected.entry(node).or_insert(now);
@@ -157,6 +162,9 @@ impl Repair {
                 self.patches.resume_throttled(ctx, &self.limits.reads);
             }
             RepairTimer::Pass => self.run_pass(ctx, writer, scrubber),
+            RepairTimer::LostPrimariesStep => self.step_lost_primaries(ctx, writer),
+            RepairTimer::LocalRanges => self.step_local_ranges(ctx, writer),
+            RepairTimer::Prune => self.queue.step_prune(ctx),
             RepairTimer::Survey => self.survey.step(ctx, &mut self.queue),
         }
     }
@@ -228,7 +236,7 @@ impl Repair {
         true
     }
 
-    /// Takes time linear in the number of active segments. The survey covers the sealed ones incrementally.
+    /// Starts the periodic scans, each of which continues on its own timer.
     fn run_pass(&mut self, ctx: &mut Context, writer: &mut Writer, scrubber: &Scrubber) {
         ctx.rt.after(PASS_INTERVAL, RepairTimer::Pass);
         let has_other_nodes = ctx.meta.has_other_nodes(&ctx.rt);
@@ -237,24 +245,48 @@ impl Repair {
             self.fail_over_lost_primaries(ctx, writer);
         }
         if has_other_nodes {
-            roll_segments_on_draining_nodes(ctx, writer);
             quarantine_scrub_failures(ctx, scrubber);
-            writer.seal_quarantined_segments(ctx);
+            self.step_local_ranges(ctx, writer);
             self.queue.prune(ctx);
             self.survey.start(ctx, &mut self.queue);
         }
     }
 
+    fn step_local_ranges(&mut self, ctx: &mut Context, writer: &mut Writer) {
+        let (ids, is_finished) = writer.next_range_ids(ctx, &mut self.local_ranges);
+        roll_segments_on_draining_nodes(ctx, writer, &ids);
+        writer.seal_quarantined_segments(ctx, &ids);
+        if !is_finished {
+            ctx.rt.after(STEP_PAUSE, RepairTimer::LocalRanges);
+        }
+    }
+
     /// Starts failover for every active segment whose primary is lost.
     fn fail_over_lost_primaries(&mut self, ctx: &mut Context, writer: &Writer) {
+        self.must_rescan = self.active_segments.last().is_some();
+        if !self.must_rescan {
+            self.step_lost_primaries(ctx, writer);
+        }
+    }
+
+    fn step_lost_primaries(&mut self, ctx: &mut Context, writer: &Writer) {
+        let (mut scan, mut budget) =
+            (std::mem::take(&mut self.active_segments), ctx.rt.config.scan_batch_max);
         let (meta, mut lost) = (&ctx.meta, Vec::new());
         let is_lost =
             |segment: &Segment| segment.replicas.first().is_some_and(|node| self.is_primary_lost(ctx, *node));
-        for vnode in meta.led_groups() {
-            let active = meta.vnode_state(vnode).active_segments();
-            let ids = active.filter(|(_, segment)| is_lost(segment)).map(|(id, _)| id);
+        let active =
+            |after| meta.rows_after(after, |vnode| meta.is_ready_leader(vnode), Vnode::active_segments_after);
+        let is_finished = scan.step(&mut budget, active, |(vnode, id), segment| {
             // A migrating topic may appear in two vnodes.
-            lost.extend(ids.filter(|id| meta.owner_of(id.range.topic) == Some(vnode)));
+            if is_lost(segment) && meta.owner_of(id.range.topic) == Some(vnode) {
+                lost.push(id);
+            }
+            Visit::Cost(1)
+        });
+        self.active_segments = scan;
+        if !is_finished || std::mem::take(&mut self.must_rescan) {
+            ctx.rt.after(STEP_PAUSE, RepairTimer::LostPrimariesStep);
         }
         for segment in lost {
             self.failover.start(ctx, writer, segment, SealCause::PrimaryLost);
@@ -280,7 +312,7 @@ impl Repair {
 /// Seals this primary's segments that have a replica on a draining or removed node, so that their
 /// successors are placed elsewhere. The same goes for segments with too few replicas for a cluster that has
 /// grown: their acknowledgements would keep depending on one disk.
-fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer) {
+fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: &[RangeId]) {
     let local = ctx.rt.config.node;
     let view = ctx.meta.node_view(&ctx.rt);
     // A node that has not registered yet is not draining.
@@ -301,7 +333,7 @@ fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer) {
             && (is_too_small(id, segment)
                 || segment.replicas.iter().chain(next).any(|node| !view.members.contains(node)))
     };
-    let active = writer.range_ids().filter_map(|range| ctx.meta.state_for(range.topic).active_segment(range));
+    let active = ids.iter().filter_map(|&range| ctx.meta.state_for(range.topic).active_segment(range));
     let to_roll: Vec<SegmentId> =
         active.filter(|(id, entry)| must_roll(*id, entry)).map(|(id, _)| id).collect();
     for segment in to_roll {

@@ -1,7 +1,6 @@
 //! Runs the repair jobs of sealed segments, a few at a time, and remembers what they found.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
+use std::collections::{BTreeMap, VecDeque};
 
 use placement::balance::Move;
 use types::{Instant, NodeId, SegmentId, VnodeId};
@@ -10,21 +9,30 @@ use super::rate_limit::RateLimit;
 use super::sealed_segment::{Progress, RepairJob};
 use super::{PASS_BATCH_MAX, REPAIR_QUEUE_MAX, REPAIRS_MAX};
 use crate::context::Context;
+use crate::runtime::scan::{STEP_PAUSE, Scan};
+use crate::runtime::tags::maintenance::RepairTimer;
 
 #[derive(Debug, Default)]
 pub(super) struct RepairQueue {
     jobs: BTreeMap<SegmentId, RepairJob>,
     waiting: VecDeque<SegmentId>,
-    /// Segments of locally led vnodes whose reachable replicas were all found complete.
-    healthy: BTreeSet<SegmentId>,
+    /// Segments of locally led vnodes whose reachable replicas were all found complete, with the value of
+    /// `connections` at that time.
+    healthy: BTreeMap<SegmentId, u64>,
+    /// The number of peer connections so far.
+    connections: u64,
+    /// The number of each peer's latest connection.
+    connected_at: BTreeMap<NodeId, u64>,
+    /// The running scans of `healthy` and `under_replicated` for obsolete findings.
+    pruning: [Option<Scan<SegmentId>>; 2],
     /// The ring version and locally led vnodes at the last pass. `None` during a ring change.
     led_vnodes: Option<(u64, Vec<VnodeId>)>,
     /// Segments that had too few complete replicas at their last check, and since when.
     under_replicated: BTreeMap<SegmentId, Instant>,
     /// Replica moves to emptier nodes, planned by the last pass.
     moves: BTreeMap<SegmentId, Move>,
-    /// The last healthy segment that was picked for a periodic recheck.
-    recheck_cursor: Option<SegmentId>,
+    /// Picks healthy segments for a periodic recheck.
+    rechecks: Scan<SegmentId>,
 }
 
 impl RepairQueue {
@@ -40,8 +48,9 @@ impl RepairQueue {
         !self.waiting.is_empty()
     }
 
-    pub(super) fn is_healthy(&self, segment: SegmentId) -> bool {
-        self.healthy.contains(&segment)
+    pub(super) fn is_healthy(&self, segment: SegmentId, replicas: &[NodeId]) -> bool {
+        let checked_at = self.healthy.get(&segment);
+        checked_at.is_some() && replicas.iter().all(|node| self.connected_at.get(node) <= checked_at)
     }
 
     #[cfg(any(test, feature = "test-hooks"))]
@@ -97,7 +106,7 @@ impl RepairQueue {
         self.jobs.remove(&segment);
         self.start_jobs(ctx);
         if progress == Progress::Healthy {
-            self.healthy.insert(segment);
+            self.healthy.insert(segment, self.connections);
         } else if progress == Progress::Changed {
             self.check(ctx, segment);
         }
@@ -115,33 +124,55 @@ impl RepairQueue {
     }
 
     /// A peer that reconnects may have lost data.
-    pub(super) fn recheck_replicas_on(&mut self, ctx: &Context, node: NodeId) {
-        self.healthy.retain(|id| ctx.meta.segment(*id).is_none_or(|entry| !entry.replicas.contains(&node)));
+    pub(super) fn recheck_replicas_on(&mut self, node: NodeId) {
+        self.connections += 1;
+        self.connected_at.insert(node, self.connections);
     }
 
     /// Drops findings about segments whose vnode this node no longer leads.
-    pub(super) fn prune(&mut self, ctx: &Context) {
+    pub(super) fn prune(&mut self, ctx: &mut Context) {
+        if self.pruning.iter().any(Option::is_some) {
+            return;
+        }
         let meta = &ctx.meta;
         // The set is large, so filter it only when leadership or the ring has changed.
         let ring = meta.cluster().topology().filter(|ring| ring.pending.is_none());
         let led = ring.map(|ring| (ring.version, meta.led_groups().collect()));
-        if led.is_none() || led != self.led_vnodes {
-            self.healthy.retain(|segment| is_led(ctx, *segment));
-        }
+        self.pruning = [(led.is_none() || led != self.led_vnodes).then(Scan::default), Some(Scan::default())];
         self.led_vnodes = led;
-        self.under_replicated.retain(|segment, _| is_led(ctx, *segment) && meta.contains_segment(*segment));
+        self.step_prune(ctx);
+    }
+
+    pub(super) fn step_prune(&mut self, ctx: &mut Context) {
+        prune_next(ctx, &mut self.healthy, &mut self.pruning[0]);
+        prune_next(ctx, &mut self.under_replicated, &mut self.pruning[1]);
+        if self.pruning.iter().any(Option::is_some) {
+            ctx.rt.after(STEP_PAUSE, RepairTimer::Prune);
+        }
     }
 
     /// Unmarks the next batch of healthy segments, so that all are eventually checked again.
     pub(super) fn schedule_rechecks(&mut self) {
-        let from = self.recheck_cursor.map_or(Bound::Unbounded, Bound::Excluded);
-        let next: Vec<SegmentId> =
-            self.healthy.range((from, Bound::Unbounded)).take(PASS_BATCH_MAX).copied().collect();
-        self.recheck_cursor = next.last().copied().filter(|_| next.len() == PASS_BATCH_MAX);
+        let (next, _) =
+            self.rechecks.next_keys(PASS_BATCH_MAX, |rest| self.healthy.range(rest).map(|(id, _)| *id));
         for segment in &next {
             self.healthy.remove(segment);
         }
     }
+}
+
+fn prune_next<T>(
+    ctx: &Context,
+    findings: &mut BTreeMap<SegmentId, T>,
+    running: &mut Option<Scan<SegmentId>>,
+) {
+    let Some(scan) = running else { return };
+    let (ids, is_finished) =
+        scan.next_keys(ctx.rt.config.scan_batch_max, |rest| findings.range(rest).map(|(id, _)| *id));
+    for id in ids.into_iter().filter(|id| !is_led(ctx, *id) || !ctx.meta.contains_segment(*id)) {
+        findings.remove(&id);
+    }
+    running.take_if(|_| is_finished);
 }
 
 /// Whether this node is the fully caught-up leader of the segment's vnode.

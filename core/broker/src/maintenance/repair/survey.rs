@@ -1,11 +1,12 @@
-//! Scans all sealed segments for repair and balancing work.
+//! Scans the sealed segments of the vnodes that this node leads for repair and balancing work.
 //!
 //! The scan runs in small steps, because a cluster can have millions of segments and appends wait while the
 //! core thread is busy.
 //!
 //! ```text
-//! Measuring ─▶ Planning ─▶ Collecting ─▶ repair queue
-//! └──── all vnodes ───┘    └ vnodes led by this node
+//! Planning ─▶ Collecting ─▶ repair queue
+//!    ▲ ▼ once, if there are moves and the summaries are old
+//! Refreshing
 //! ```
 //!
 //! The metadata can change between steps. The next pass finds anything missed, and a false positive only
@@ -18,15 +19,17 @@ use placement::rank::Item;
 use types::{SegmentId, VnodeId};
 
 use super::REPAIR_QUEUE_MAX;
-use super::balance::{NodeLoads, Plan};
+use super::balance::{Plan, SUMMARY_AGE_MAX};
 use super::queue::RepairQueue;
 use crate::context::Context;
+use crate::runtime::InternalEvent;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::RepairTimer;
 
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     stage: Option<Stage>,
+    has_refreshed: bool,
     scan: Scan<(VnodeId, SegmentId)>,
     /// The last segment that the previous scan could queue.
     last_queued: Option<SegmentId>,
@@ -34,7 +37,7 @@ pub(super) struct Survey {
 
 #[derive(Debug)]
 enum Stage {
-    Measuring(NodeLoads),
+    Refreshing,
     Planning(Plan),
     /// Segments to check. The flag marks those that the previous scan already reached, which sort last.
     Collecting(BTreeSet<(bool, SegmentId)>),
@@ -46,7 +49,7 @@ impl Survey {
         if self.stage.is_none() {
             queue.schedule_rechecks();
             queue.set_moves(BTreeMap::new());
-            self.stage = NodeLoads::new(ctx).map(Stage::Measuring).or_else(|| collecting(queue));
+            (self.stage, self.has_refreshed) = (planning(ctx, queue), false);
             self.step(ctx, queue);
         }
     }
@@ -59,9 +62,15 @@ impl Survey {
                 return ctx.rt.after(STEP_PAUSE, RepairTimer::Survey);
             }
             match stage {
-                Stage::Measuring(loads) => self.stage = Some(Stage::Planning(loads.into_plan(ctx))),
+                Stage::Refreshing => self.stage = planning(ctx, queue),
                 Stage::Planning(plan) => {
-                    queue.set_moves(plan.moves);
+                    let moves = plan.into_moves();
+                    if moves.is_none() && !self.has_refreshed {
+                        (self.stage, self.has_refreshed) = (Some(Stage::Refreshing), true);
+                        ctx.emit(InternalEvent::SummariesWanted);
+                        return ctx.rt.after(SUMMARY_AGE_MAX / 2, RepairTimer::Survey);
+                    }
+                    queue.set_moves(moves.unwrap_or_default());
                     self.stage = collecting(queue);
                 }
                 Stage::Collecting(candidates) => {
@@ -91,14 +100,13 @@ impl Survey {
                     || policy.has_constraints()
                         && rules.improve(Item::Segment(id), set, &view.eligible).is_some()
             };
-            !entry.is_active() && (is_under_replicated || !queue.is_healthy(id) || is_misplaced())
+            !entry.is_active() && (is_under_replicated || !queue.is_healthy(id, set) || is_misplaced())
         };
-        let led_only = matches!(stage, Stage::Collecting(_));
-        let include = |vnode| !led_only || meta.is_ready_leader(vnode);
+        let include = |vnode| meta.is_ready_leader(vnode);
         let segments = |after| meta.segments_after(after, include);
         self.scan.step(budget, segments, |(vnode, id), entry| {
             match stage {
-                Stage::Measuring(loads) => loads.add(entry),
+                Stage::Refreshing => return Visit::Finish,
                 Stage::Planning(plan) if plan.is_complete() => return Visit::Finish,
                 Stage::Planning(plan) => plan.offer(ctx, id, entry),
                 // A migrating topic may appear in two vnodes.
@@ -115,6 +123,10 @@ impl Survey {
             Visit::Cost(1)
         })
     }
+}
+
+fn planning(ctx: &Context, queue: &RepairQueue) -> Option<Stage> {
+    Plan::new(ctx).map(Stage::Planning).or_else(|| collecting(queue))
 }
 
 /// Skips collection while the repair queue is not empty.

@@ -58,6 +58,10 @@ pub(super) struct Collector {
 }
 
 impl Collector {
+    pub(super) fn topics(&self) -> impl Iterator<Item = types::TopicId> {
+        self.running.values().map(|read| read.id)
+    }
+
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
             running: BTreeMap::new(),
@@ -204,7 +208,9 @@ impl Collector {
             self.budget.reserve(&mut read, ctx.rt.config.frame_bytes_max);
             start_replica_read(ctx, segment, from, limits::READ_WINDOW_BYTES);
         }
-        self.prefetch_ranges(ctx, writer, &read, extra_ranges);
+        if !prefetch::is_likely_end(ctx, segment, from) {
+            self.prefetch_ranges(ctx, writer, &read, extra_ranges);
+        }
         self.running.insert(id, read);
     }
 
@@ -247,6 +253,9 @@ impl Collector {
         let location =
             read.current().map(|(range, position)| self.watermarks.locate(ctx, writer, range, position.next));
         let filter = read.current().and_then(|(range, position)| key_filter(ctx, range, position));
+        if matches!(location, Some(Location::Segment { known: false, .. })) {
+            ctx.emit(InternalEvent::StaleSegmentRead);
+        }
         let may_read = |next: Offset| {
             matches!(location, Some(Location::Segment { segment: found, end, .. })
                 if found == segment && end.is_none_or(|end| next < end))

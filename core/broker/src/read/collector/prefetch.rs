@@ -1,6 +1,7 @@
 //! Starts reads for the ranges that a reader will visit next. The results go to the readahead cache.
 
 use storage::format::batch::Batch;
+use storage::store::Status;
 use types::{KeySpan, Offset, RangeId, SegmentId, limits};
 
 use super::fallback::start_replica_read;
@@ -35,6 +36,8 @@ impl Collector {
                     continue;
                 }
                 match self.watermarks.locate(ctx, writer, range, offset) {
+                    Location::Segment { segment, from, known: false, .. }
+                        if is_likely_end(ctx, segment, from) => {}
                     Location::Segment { segment, from, .. } => {
                         remaining -= 1;
                         self.prefetch(ctx, segment, from, limits::READ_AHEAD_BYTES);
@@ -123,4 +126,10 @@ impl Collector {
             start_replica_read(ctx, segment, from, bytes_max);
         }
     }
+}
+
+/// Whether a read at `from` will probably confirm the end of the local replica, without disk I/O. This is
+/// only a hint: until a replica has been recovered, its status shows the last checkpoint.
+pub(super) fn is_likely_end(ctx: &Context, segment: SegmentId, from: Offset) -> bool {
+    matches!(ctx.replicas.local(segment), Some(Status::Present(it)) if it.end == from && from > it.base)
 }

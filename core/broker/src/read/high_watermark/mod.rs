@@ -190,6 +190,10 @@ impl Watermarks {
         })
     }
 
+    pub(super) fn ranges_of(&self, topic: types::TopicId) -> Vec<RangeId> {
+        self.ranges.range(crate::write::topic_ranges(topic)).map(|(id, _)| *id).collect()
+    }
+
     /// Discards the cached watermark if the range's active segment has changed.
     pub(super) fn on_active_segment_changed(&mut self, ctx: &Context, range: RangeId) -> Release {
         let active = remote_active_segment(ctx, range).map(|(segment, _)| segment);

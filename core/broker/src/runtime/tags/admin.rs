@@ -1,4 +1,4 @@
-//! What `admin` waits for, always on behalf of one client request.
+//! What `admin` waits for.
 
 use std::sync::Arc;
 
@@ -8,8 +8,17 @@ use wire::response::NodeChanged;
 
 use crate::api::event::RequestId;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AdminTimer {
+    CensusStep,
+    Summaries,
+    PolicyPurge,
+    Violations,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AdminRpc {
+    Census(u64),
     Explain(RequestId),
     RaftStatus(RequestId),
     /// A request that only the leader of the cluster Raft group accepts.

@@ -22,6 +22,8 @@ pub(crate) enum GroupsTimer {
     HandOver(GroupKey),
     NotifyProxies(GroupKey),
     CoordinatorRetry(RequestId),
+    /// Retries a query for committed positions.
+    Positions(GroupKey),
     /// Commits or assignments have waited too long for the local metadata.
     CatchUp,
     Heartbeats,
@@ -40,6 +42,7 @@ pub(crate) enum GroupsRpc {
     Coordinator(RequestId),
     /// A query for consumers without a member name.
     Readers(RequestId),
+    Positions(GroupKey),
 }
 
 #[derive(Debug)]

@@ -12,6 +12,8 @@ pub(crate) enum MaintenanceTimer {
     ScrubRead,
     OrphanScan,
     RetryRemovals,
+    /// Queues the next replicas of deleted topics for removal.
+    DeletedTopics,
     Repair(RepairTimer),
     LoadReport,
     AutoSplitScan,
@@ -40,9 +42,12 @@ pub(crate) enum RepairTimer {
     RetrySeal(SegmentId),
     /// Checks for segments whose primary is disconnected.
     LostPrimaries,
+    LostPrimariesStep,
     /// The repair rate limit allows the next read.
     Read,
     Pass,
+    LocalRanges,
+    Prune,
     Survey,
 }
 

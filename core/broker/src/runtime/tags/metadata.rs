@@ -1,6 +1,6 @@
 //! What `metadata` waits for.
 
-use types::{RaftIndex, VnodeId};
+use types::{RaftIndex, TopicId, VnodeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MetadataTimer {
@@ -20,6 +20,9 @@ pub(crate) enum MetadataRpc {
     Propose(VnodeId, u64),
     /// An observer's poll for the entries from this index on.
     Observe(VnodeId, RaftIndex),
+    /// A partial view's poll.
+    Follow(VnodeId),
+    TopicName(TopicId),
     /// The read index for read barriers.
     ReadIndex(VnodeId),
     /// The read index for the startup barrier.

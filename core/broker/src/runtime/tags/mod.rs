@@ -39,6 +39,11 @@ by_owner! {
         Groups(groups::GroupsTimer),
         Maintenance(maintenance::MaintenanceTimer),
         Control,
+        /// Releases the requests that waited for a topic to load.
+        Gate,
+        EvictTopics,
+        RestrictVnode,
+        Admin(admin::AdminTimer),
     }
 
     #[derive(Debug)]
@@ -91,8 +96,8 @@ pub(crate) enum Barrier {
     Retention,
     /// Local replicas are about to be compared with the metadata.
     OrphanGc,
-    /// Deleted policies are about to be checked for remaining bindings.
-    PolicyPurge,
+    /// This job is about to answer a census.
+    Census(u64),
     /// Stale metadata could answer the reader's deferred requests wrongly. The next two are alike.
     DeferredRead(Scope),
     DeferredGroups(Scope),

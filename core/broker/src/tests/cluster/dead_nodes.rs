@@ -71,6 +71,7 @@ fn dead_member_is_replaced_after_a_timeout() {
     });
     let other = (dead + 1) % 5;
     assert_eq!(cluster.call(other, create("t")), Reply::DONE);
+    cluster.use_topics(&["t"]);
     cluster.wait_until("it observes the vnode", |cluster| cluster.has_topic(dead, "t"));
     assert_eq!(cluster.call(dead, create("u")), Reply::DONE);
 }

@@ -66,6 +66,7 @@ impl Cluster {
 pub(super) fn with_record(backend: Backend, count: usize) -> (Cluster, Vec<usize>) {
     let mut cluster = Cluster::with_nodes_on(backend, count);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    cluster.use_topics(&["t"]);
     cluster.wait_until("every node has the topic", |cluster| {
         (0..count).all(|node| cluster.has_topic(node, "t"))
     });

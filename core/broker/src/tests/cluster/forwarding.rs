@@ -21,6 +21,7 @@ fn primaries(cluster: &Cluster, node: usize, topic: &str) -> Vec<(SegmentId, usi
 /// The primary of a topic's only range, once all nodes have its segment.
 pub(super) fn primary(cluster: &mut Cluster, topic: &str) -> usize {
     let nodes = cluster.nodes.len();
+    cluster.use_topics(&[topic]);
     cluster.wait_until("every node has the segment", |cluster| {
         (0..nodes).all(|node| primaries(cluster, node, topic).len() == 1)
     });

@@ -6,6 +6,7 @@ use wire::request::ResetGroup;
 use wire::response::Assignment;
 
 use super::members::{as_member, cluster_with_four_ranges, coordinator, fetch_page, produce_numbered};
+use super::remote_positions::{OUTSIDER, cluster_with_outsider};
 use super::*;
 
 /// A member's stream, and what it has been told.
@@ -86,13 +87,16 @@ fn rewind(cluster: &mut Cluster, node: usize, force: bool) -> Reply {
     cluster.call(node, wire::Request::ResetGroup(reset))
 }
 
-/// Runs `test` on a topic of 40 records, once with each node as the first of two.
+/// Runs `test` on a topic of 40 records, once with each node as the first of two, and with a non-member
+/// of the vnode on either side.
 fn on_every_node(test: impl Fn(&mut Cluster, usize, usize)) {
     for node in 0..3 {
         let mut cluster = cluster_with_four_ranges(InMemory);
         produce_numbered(&mut cluster, 0, 0..40);
         test(&mut cluster, node, (node + 1) % 3);
     }
+    test(&mut cluster_with_outsider(), OUTSIDER, 1);
+    test(&mut cluster_with_outsider(), 1, OUTSIDER);
 }
 
 #[test]

@@ -21,7 +21,7 @@ impl Cluster {
     }
 
     /// Runs `action` directly on a node's context and performs the resulting actions.
-    fn with_context(&mut self, node: usize, action: impl FnOnce(&mut crate::context::Context)) {
+    pub(super) fn with_context(&mut self, node: usize, action: impl FnOnce(&mut crate::context::Context)) {
         let broker = &mut self.nodes[node];
         action(&mut broker.node.ctx);
         let actions = std::mem::take(&mut broker.node.ctx.rt.out);
@@ -49,6 +49,8 @@ fn command_from_a_stale_term_has_no_effect() {
     let stale_term = cluster.transfer_leadership(FIRST_VNODE);
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let observer = (0..5).find(|node| !cluster.nodes[*node].node.ctx.meta.hosts_group(FIRST_VNODE)).unwrap();
+    (0..5).filter(|node| *node != observer).for_each(|node| cluster.keep_complete_views(node));
+    cluster.use_topics(&["late", "later", "timely"]);
     for (via, (number, name)) in [(leader, (1, "late")), (observer, (2, "later"))] {
         let command = create_topic_command(number, name).encode();
         cluster.with_context(via, |core| {
@@ -70,6 +72,7 @@ fn command_from_a_stale_term_has_no_effect() {
     });
     cluster.advance(Duration::from_secs(12));
     assert!((0..5).all(|node| !cluster.has_topic(node, "late") && !cluster.has_topic(node, "later")));
+    cluster.keep_complete_views(observer);
     let hash = |node: usize| cluster.nodes[node].node.ctx.meta.vnode_state(FIRST_VNODE).state_hash();
     assert!((1..5).all(|node| hash(node) == hash(0)), "members and observers agree");
 }

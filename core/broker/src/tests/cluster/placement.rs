@@ -138,6 +138,7 @@ fn soft_domain_violations_are_counted_once() {
         node.node.ctx.rt.config.placement.min_domains = None;
         node.step(Event::Timer);
     }
+    racked.cluster.advance(Duration::from_secs(1));
     assert_eq!(domain_violations(&racked), (0, 0));
 }
 
@@ -368,4 +369,14 @@ fn feature_flag_requires_support_on_every_node() {
         panic!("{:?}", cluster.nodes[1].stop)
     };
     assert_eq!(flag, "wide");
+}
+
+#[test]
+fn segments_of_a_range_stay_on_five_nodes() {
+    let mut cluster = RackedCluster::new(&["a"; 7], |config| config.segment_replicas = 3).cluster;
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let (ctx, range) = (&cluster.nodes[0].node.ctx, cluster.nodes[0].root_range());
+    let segments = (0..100).map(|seq| types::SegmentId { range, seq: types::SegmentSeq(seq) });
+    let nodes = segments.flat_map(|segment| crate::write::placement::choose_replicas(ctx, segment).unwrap());
+    assert_eq!(nodes.collect::<BTreeSet<_>>().len(), 5);
 }

@@ -160,6 +160,7 @@ fn barrier_on_a_topics_former_vnode_does_not_invalidate_a_cursor() {
 #[test]
 fn topic_whose_deletion_is_seen_before_its_departure_is_forgotten() {
     let (mut cluster, observer) = with_observer();
+    cluster.keep_complete_views(observer);
     cluster.unobservable = Some(FIRST_VNODE);
     cluster.advance(6 * SECOND);
     cluster.reshard(2);
@@ -382,6 +383,7 @@ fn stale_state_of_a_removed_vnode_does_not_abort_a_start() {
 fn observed_entries_that_arrive_after_the_node_became_a_member_are_not_skipped() {
     for leaves_again in [false, true] {
         let (mut cluster, node) = with_observer();
+        cluster.keep_complete_views(node);
         cluster.advance(15 * SECOND);
         let leader = cluster.leader(FIRST_VNODE).unwrap();
         cluster.hold(|_, _, message| matches!(message, Message::Observe(poll) if poll.vnode == FIRST_VNODE));

@@ -8,7 +8,6 @@ use wire::request::NodeChange;
 use super::operator::change_node;
 use super::*;
 use crate::JoinCheck;
-use crate::admin::cluster::segments_at_risk;
 use crate::metadata::recovery::LocalReplica;
 use crate::metadata::salvage::Catalog;
 
@@ -192,7 +191,7 @@ fn each_node_can_be_destroyed_as_soon_as_the_last_replacement_is_ready() {
         for old in 0..nodes {
             cluster.isolate(old);
             cluster.advance(Duration::from_secs(3));
-            assert_eq!(segments_at_risk(&cluster.nodes[old + 1].node.ctx, id(old)), 0);
+            assert_eq!(cluster.node_fact(old + 1, old, "segments_at_risk").unwrap(), "0");
             let removed = cluster.call(old + 1, change_node(old, NodeChange::ForceRemove, false));
             assert!(matches!(removed, Reply::Ok(Payload::NodeChanged(_))), "{removed:?}");
             cluster.advance(Duration::from_secs(pause));
@@ -224,7 +223,7 @@ fn vnode_without_a_quorum_does_not_keep_a_new_node_unready() {
     cluster.isolate(0);
     cluster.isolate(1);
     cluster.advance(Duration::from_secs(3));
-    assert!(segments_at_risk(&cluster.nodes[4].node.ctx, id(0)) > 0);
+    assert_ne!(cluster.node_fact(4, 0, "segments_at_risk").unwrap(), "0");
     assert!(matches!(
         cluster.call(4, change_node(0, NodeChange::ForceRemove, false)),
         Reply::Ok(Payload::NodeChanged(_))

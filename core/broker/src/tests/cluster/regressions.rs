@@ -126,6 +126,7 @@ fn proposal_for_a_removed_vnode_follows_its_topic() {
 #[test]
 fn committed_proposal_does_not_await_the_entry_of_a_removed_vnode() {
     let (mut cluster, observer) = with_observer();
+    cluster.use_topics(&TOPICS);
     let ring = cluster.nodes[observer].node.ctx.meta.cluster().topology().unwrap();
     cluster.unobservable = ring.placements.keys().copied().find(|vnode| *vnode != FIRST_VNODE);
     let mut requests = Vec::from(TOPICS.map(|topic| cluster.nodes[observer].send(create(topic))));

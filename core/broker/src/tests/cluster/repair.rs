@@ -357,6 +357,7 @@ fn drained_node_has_no_replicas_and_can_be_removed() {
 /// A removed node must not become primary even when it avoids all other nodes, because no reader would look
 /// there.
 fn assert_opens_no_segment(cluster: &mut Cluster, removed: usize, other: usize) {
+    cluster.use_topics(&["later"]);
     assert_eq!(cluster.call(other, create("later")), Reply::DONE);
     cluster.wait_until("the removed node applies both changes", |cluster| {
         let core = &cluster.nodes[removed].node.ctx;

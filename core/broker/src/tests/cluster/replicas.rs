@@ -34,6 +34,7 @@ impl Cluster {
 /// A cluster of `count` nodes with the record `first` in topic `t`. Also returns the primary.
 fn with_primary(backend: Backend, count: usize) -> (Cluster, usize) {
     let mut cluster = Cluster::with_nodes_on(backend, count);
+    cluster.use_topics(&["t"]);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| {
         (0..count).all(|node| cluster.has_topic(node, "t"))

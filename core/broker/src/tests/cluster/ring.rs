@@ -343,6 +343,7 @@ fn stale_vnode_state_does_not_roll_back_a_moved_topic() {
     cluster.reshard(2);
     let late = cluster.join();
     cluster.wait_until("the node is ready", |cluster| cluster.nodes[late].ready);
+    cluster.use_topics(&TOPICS);
     for topic in TOPICS {
         assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
     }

@@ -133,6 +133,12 @@ impl Queued {
 const ORDER_ORIGIN: u64 = u64::MAX / 2;
 
 impl Forwarders {
+    pub(super) fn has_records_of(&self, topic: types::TopicId) -> bool {
+        self.ranges
+            .range(super::topic_ranges(topic))
+            .any(|(_, it)| !it.queue.is_empty() || !it.sent.is_empty())
+    }
+
     /// Milliseconds by which this node's clock was recently found to be ahead of a primary's.
     pub(super) fn clock_ahead(&self, now: Instant) -> u64 {
         let ttl = Duration::from_millis(limits::CLOCK_CORRECTION_TTL_MS);

@@ -32,6 +32,7 @@ use crate::api::stats::{DedupStats, Gauges, QuorumStats};
 use crate::api::trace::{Requester, TraceEvent};
 use crate::context::Context;
 use crate::metadata::MetadataError;
+use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 
@@ -48,6 +49,10 @@ const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Limit on concurrent seals of segments left by a previous process, so that startup does not flood the
 /// store.
 const RECOVERY_SEALS_MAX: usize = 64;
+/// How long those seals pause after a read of such a segment, which would otherwise wait for their fsyncs.
+const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
+/// Readers can extend the pause to this length, once per process.
+const RECOVERY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The node that accepts writes for a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +69,12 @@ pub(crate) enum PrimaryLocation {
 pub(super) struct Ranges {
     writers: BTreeMap<RangeId, RangeWriter>,
     shared: Shared,
+    /// The position of each periodic pass over `writers`.
+    passes: BTreeMap<WriteTimer, Scan<RangeId>>,
+    /// Ranges that the current placement pass has moved.
+    moved: usize,
+    /// Requests in the producer tables that the current expiry pass has visited.
+    producer_requests: usize,
 }
 
 /// Node-wide indexes, counters and output queues, which any range may update.
@@ -75,6 +86,7 @@ struct Shared {
     stale: BTreeSet<RangeId>,
     /// Ranges whose seal counts against [`RECOVERY_SEALS_MAX`].
     recovering: BTreeSet<RangeId>,
+    recovery_paused_at: Option<Instant>,
     /// Ranges whose segment has followers.
     replicated: BTreeSet<RangeId>,
     /// No segment is opened before this instant, because the volume was recently full.
@@ -157,6 +169,14 @@ impl Ranges {
             E::PeerConnection { node, is_up } => {
                 self.update_all(ctx, |range, env| range.on_follower_connection(env, node, is_up));
             }
+            // Other nodes cannot read or write a range until its stale segment is sealed.
+            E::StaleSegmentRead if !ctx.meta.has_other_nodes(&ctx.rt) => {
+                if ctx.rt.now.since(*self.shared.recovery_paused_at.get_or_insert(ctx.rt.now))
+                    < RECOVERY_PAUSE_MAX
+                {
+                    ctx.rt.after(RECOVERY_PAUSE, WriteTimer::ResumeRecovery);
+                }
+            }
             E::ReadFailed(segment) => {
                 ctx.rt.timers.set(WriteTimer::SealIfQuarantined(segment.range), ctx.rt.now)
             }
@@ -173,6 +193,10 @@ impl Ranges {
             }
             E::SegmentRegistered(segment) => self.recover_stale_segment(ctx, segment.range),
             E::SegmentSealed(segment) => self.on_segment_sealed(ctx, segment),
+            E::TopicLoaded(topic) if ctx.serves_topic(topic) => {
+                let ids: Vec<_> = ctx.meta.state_for(topic).ranges_of(topic).map(|(id, _)| id).collect();
+                ids.into_iter().for_each(|id| self.recover_stale_segment(ctx, id));
+            }
             E::TopicMigrated(topic) => self.reconcile(ctx, self.ids_of(topic)),
             E::SnapshotInstalled(vnode) => {
                 let ids = self.writers.keys().filter(|id| ctx.meta.owner_of(id.topic) == Some(vnode));
@@ -187,14 +211,15 @@ impl Ranges {
     pub(super) fn on_timer(&mut self, ctx: &mut Context, timer: WriteTimer) {
         match timer {
             WriteTimer::CheckAges => {
-                ctx.rt.after(AGE_CHECK_INTERVAL, timer);
-                self.update_all(ctx, RangeWriter::roll_if_aged);
-                self.expire_producers(ctx);
+                let (ids, is_last) = self.step_pass(ctx, timer, AGE_CHECK_INTERVAL);
+                ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::roll_if_aged));
+                self.expire_producers(ctx, &ids, is_last);
             }
             WriteTimer::CheckFollowers => self.check_followers(ctx),
             WriteTimer::ImprovePlacement => self.improve_placement(ctx),
+            WriteTimer::ResumeRecovery => {}
             WriteTimer::RetrySeal(id) => self.update(ctx, id, RangeWriter::retry_seal),
-            WriteTimer::SealIfQuarantined(id) => self.update(ctx, id, RangeWriter::seal_if_quarantined),
+            WriteTimer::SealIfQuarantined(id) => self.update(ctx, id, RangeWriter::on_read_failed),
             WriteTimer::Forward => unreachable!("the forwarder handles its own timer"),
         }
         self.run_follow_ups(ctx);
@@ -237,8 +262,8 @@ impl Ranges {
         self.run_follow_ups(ctx);
     }
 
-    pub(super) fn seal_quarantined(&mut self, ctx: &mut Context) {
-        self.update_all(ctx, RangeWriter::seal_if_quarantined);
+    pub(super) fn seal_quarantined(&mut self, ctx: &mut Context, ids: &[RangeId]) {
+        ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::seal_if_quarantined));
         self.run_follow_ups(ctx);
     }
 
@@ -301,11 +326,16 @@ impl Ranges {
                         }
                     }
                 }
-                None if self.shared.recovering.len() >= RECOVERY_SEALS_MAX => return,
-                None => match self.shared.stale.pop_first() {
-                    Some(id) => self.update(ctx, id, RangeWriter::seal_stale_segment),
-                    None => return,
-                },
+                None if self.shared.stale.is_empty()
+                    || self.shared.recovering.len() >= RECOVERY_SEALS_MAX
+                    || ctx.rt.timers.deadline(WriteTimer::ResumeRecovery).is_some() =>
+                {
+                    return;
+                }
+                None => {
+                    let id = self.shared.stale.pop_first().expect("the set is not empty");
+                    self.update(ctx, id, RangeWriter::seal_stale_segment);
+                }
             }
         }
     }
@@ -390,7 +420,7 @@ impl Ranges {
         }
     }
 
-    fn ids_of(&self, topic: TopicId) -> Vec<RangeId> {
+    pub(super) fn ids_of(&self, topic: TopicId) -> Vec<RangeId> {
         self.writers.range(topic_ranges(topic)).map(|(id, _)| *id).collect()
     }
 
@@ -406,11 +436,26 @@ impl Ranges {
         self.writers.iter().map(|(id, range)| (*id, range))
     }
 
-    pub(super) fn open_meters(&mut self) -> impl Iterator<Item = (RangeId, &mut Meter)> {
-        self.writers
-            .values_mut()
-            .filter(|range| range.open().is_some())
-            .map(|range| (range.id, &mut range.meter))
+    pub(super) fn next_ids(&self, ctx: &Context, scan: &mut Scan<RangeId>) -> (Vec<RangeId>, bool) {
+        scan.next_keys(ctx.rt.config.scan_batch_max, |rest| self.writers.range(rest).map(|(id, _)| *id))
+    }
+
+    /// The next ranges of a periodic pass, and whether they are its last. Sets the timer for what follows.
+    fn step_pass(
+        &mut self,
+        ctx: &mut Context,
+        timer: WriteTimer,
+        interval: Duration,
+    ) -> (Vec<RangeId>, bool) {
+        let mut scan = self.passes.remove(&timer).unwrap_or_default();
+        let (ids, is_last) = self.next_ids(ctx, &mut scan);
+        self.passes.insert(timer, scan);
+        ctx.rt.after(if is_last { interval } else { STEP_PAUSE }, timer);
+        (ids, is_last)
+    }
+
+    pub(super) fn open_meter_mut(&mut self, id: RangeId) -> Option<&mut Meter> {
+        self.writers.get_mut(&id).filter(|range| range.open().is_some()).map(|range| &mut range.meter)
     }
 
     /// The primary of an active range's current segment or, if it has none, the node that should open the

@@ -337,11 +337,12 @@ impl RangeWriter {
 
 impl Ranges {
     pub(super) fn check_followers(&mut self, ctx: &mut Context) {
-        if !self.shared.replicated.is_empty() {
-            ctx.rt.after(CHECK_INTERVAL, WriteTimer::CheckFollowers);
+        if self.shared.replicated.is_empty() {
+            return;
         }
+        let (ids, _) = self.step_pass(ctx, WriteTimer::CheckFollowers, CHECK_INTERVAL);
         // Skip idle ranges. They are the majority on a large node, and this runs ten times a second.
-        let busy = self.shared.replicated.iter().filter(|id| !self.writers[id].is_idle());
+        let busy = ids.iter().filter(|id| !self.writers[id].is_idle() && self.shared.replicated.contains(id));
         for id in busy.copied().collect::<Vec<RangeId>>() {
             self.update(ctx, id, |range, env| {
                 let set = range.replica_set.as_mut().expect("the index of replicated ranges is exact");
@@ -360,8 +361,12 @@ impl Ranges {
             return;
         }
         let eligible = placement::eligible_nodes(ctx);
-        let moves = self.iter().filter_map(|(id, range)| Some((id, range.needs_move(ctx, &eligible)?)));
-        for (id, mut lagging) in moves.take(MOVES_PER_CHECK).collect::<Vec<_>>() {
+        let (ids, is_last) = self.step_pass(ctx, WriteTimer::ImprovePlacement, PLACEMENT_CHECK_INTERVAL);
+        let moves =
+            ids.into_iter().filter_map(|id| Some((id, self.writers[&id].needs_move(ctx, &eligible)?)));
+        let moves: Vec<_> = moves.take(MOVES_PER_CHECK - self.moved).collect();
+        self.moved = if is_last { 0 } else { self.moved + moves.len() };
+        for (id, mut lagging) in moves {
             // Placement already skips unreachable nodes.
             lagging.retain(|node| ctx.rt.liveness.is_usable(*node));
             lagging.into_iter().for_each(|node| placement::avoid(ctx, node));

@@ -160,6 +160,14 @@ impl RangeWriter {
         }
     }
 
+    /// A stale segment does not wait for its turn, because its replica may be missing or corrupt.
+    pub(super) fn on_read_failed(&mut self, env: &mut Env<'_>) {
+        match self.state {
+            WriterState::Stale { .. } => self.seal_stale_segment(env),
+            _ => self.seal_if_quarantined(env),
+        }
+    }
+
     /// Readers get past corruption only once its segment is sealed.
     pub(super) fn seal_if_quarantined(&mut self, env: &mut Env<'_>) {
         if self.open().is_some_and(|open| env.ctx.replicas.is_quarantined(open.segment)) {

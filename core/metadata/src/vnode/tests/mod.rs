@@ -158,7 +158,7 @@ fn recreated_topic_starts_empty() {
     run(&mut vnode, &register(0, 0));
     run(&mut vnode, &commit("g", vec![span_position(0, 16, 7)]));
     let replicas = vec![NodeId(1), NodeId(2)];
-    let segments = vec![Removed { segment: segment(0), replicas }];
+    let segments = vec![Removed { segment: segment(0), replicas }].into();
     assert_eq!(run(&mut vnode, &Command::DeleteTopic { topic: TOPIC }), Reply::TopicDeleted { segments });
     assert_refused(&mut vnode, &Command::DeleteTopic { topic: TOPIC }, Refusal::NoSuchTopic);
     assert!(vnode.segments().next().is_none());

@@ -232,7 +232,7 @@ impl Model {
             }
         }
         self.topics.retain(|topic| topic.id != id);
-        Ok(Reply::TopicDeleted { segments })
+        Ok(Reply::TopicDeleted { segments: segments.into() })
     }
 
     /// The span of an active range.

@@ -73,6 +73,6 @@ fn prepare_checks_its_preconditions() {
     let Reply::TopicDeleted { segments } = run(&mut vnode, &Command::DeleteTopic { topic: TOPIC }) else {
         panic!("the topic must exist")
     };
-    let ids: Vec<SegmentId> = segments.iter().map(|removed| removed.segment).collect();
+    let ids: Vec<SegmentId> = segments.map(|removed| removed.segment).collect();
     assert_eq!(ids, [segment(0), segment(1)], "the prepared segment is deleted too");
 }

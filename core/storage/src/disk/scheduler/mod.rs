@@ -96,7 +96,9 @@ impl Batch {
     pub fn take(queued: &mut VecDeque<Job>, limit: usize) -> Self {
         let (count, mode) = match flush::job_count(queued.range(..limit)) {
             0 => match Parallel::new(queued.range(..limit)) {
-                parallel if parallel.job_count() > 1 => (parallel.job_count(), Mode::Parallel(parallel)),
+                parallel if parallel.overlaps_syncs(&queued[0]) => {
+                    (parallel.job_count(), Mode::Parallel(parallel))
+                }
                 _ => (1, Mode::Alone),
             },
             count => (count, Mode::Flush(Flush::default())),

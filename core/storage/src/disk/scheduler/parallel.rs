@@ -60,6 +60,12 @@ impl Parallel {
         self.conflict_sets.len()
     }
 
+    /// Whether any fsyncs can run concurrently: those of several jobs, or consecutive ones of the `first`.
+    pub(super) fn overlaps_syncs(&self, first: &Job) -> bool {
+        let are_syncs = |pair: &[_]| pair.iter().all(|step| Target::of(step).is_some());
+        self.job_count() > 1 || self.job_count() == 1 && first.steps.windows(2).any(are_syncs)
+    }
+
     pub(super) fn step(
         &mut self,
         fs: &mut impl FileSystem,

@@ -109,6 +109,10 @@ impl Replica {
             }
         }
         steps.extend(self.meta_steps(shared));
+        if task.stage == CreateStage::All && task.recycled.is_none() {
+            // Startup removes an empty log that has no `copy.meta`, so the two can share a directory fsync.
+            steps.pop_if(|step| matches!(step, Step::SyncDir(_)));
+        }
         match &task.recycled {
             Some(name) => {
                 let from = shared.recycle_path(name.clone());

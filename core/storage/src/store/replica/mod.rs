@@ -262,6 +262,7 @@ impl Replica {
             | Request::Rebuilt { .. }
             | Request::Inspect { .. } => !known,
             Request::Seal { .. } => self.meta.sealed_at.is_none() && !open,
+            Request::Read { from, .. } if self.log.is_some() && *from >= self.extent().end => false,
             Request::Read { .. }
             | Request::SeekTime { .. }
             | Request::Verify { .. }

@@ -263,10 +263,8 @@ impl Replica {
         }
         if log.has_file() {
             let file = log.file(shared, segment);
-            shared.submit(
-                JobOwner::BestEffort,
-                vec![Step::Truncate { file, len: boundary.position }, Step::Sync(file)],
-            );
+            // An fsync here would delay the first append to the next segment.
+            shared.submit(JobOwner::BestEffort, vec![Step::Truncate { file, len: boundary.position }]);
         }
         self.log = Some(log);
     }

@@ -1,8 +1,7 @@
 //! Cleans up after previous processes: recycled files, and directories of partly created or deleted replicas.
 //!
-//! Creation makes `copy.meta` durable before it creates the log, and deletion removes `copy.meta` only after
-//! the log is durably gone. A crash during either leaves at most `copy.meta.tmp`, an index or, if the disk
-//! reordered directory updates, an empty log.
+//! Creation makes `copy.meta` durable before the log has content, and deletion removes `copy.meta` only after
+//! the log is durably gone. A crash during either leaves at most `copy.meta.tmp`, an index or an empty log.
 //!
 //! Such a directory holds no acknowledged data and is safe to remove. A directory with any other content is
 //! foreign.

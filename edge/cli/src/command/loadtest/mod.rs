@@ -8,7 +8,6 @@
 
 mod baseline;
 mod connection;
-mod pacer;
 mod report;
 mod stats;
 mod stream;
@@ -26,11 +25,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use client::{Client, Options, Payload, Request};
+use load::{Latencies, Ledger, Tag, pacer};
 use tokio::task::JoinSet;
 
 use self::report::Report;
-use self::stats::{Latencies, Tally};
-use self::tag::{Ledger, RecordShape};
+use self::stats::Tally;
+use self::tag::RecordShape;
 use self::worker::Worker;
 use self::workload::Workload;
 use crate::connect::{self, ConnectArgs};
@@ -217,7 +217,8 @@ impl Run {
     fn topic_index(&self, connection: u32, first: u64) -> usize {
         let turn = match connection {
             topics::PREPOPULATE_CONNECTION => first,
-            _ => u64::from(connection) + first / u64::from(self.args.batch),
+            // A corrupt record can carry any sequence number.
+            _ => u64::from(connection).wrapping_add(first / u64::from(self.args.batch)),
         };
         (turn % self.topics.len() as u64) as usize
     }
@@ -250,10 +251,10 @@ impl Run {
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    if args.scenario == Scenario::Tail && args.record_size < tag::BYTES {
+    if args.scenario == Scenario::Tail && args.record_size < Tag::BYTES {
         anyhow::bail!(failure::usage(format!(
             "--scenario tail needs a --record-size of {} or more",
-            tag::BYTES
+            Tag::BYTES
         )));
     }
     anyhow::ensure!(
@@ -283,11 +284,17 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         ))
     );
     let mut progress = print::Progress::start(!args.json);
-    let baseline = match &args.baseline_dir {
+    let baseline = match args.baseline_dir.clone() {
         None => None,
         Some(dir) => {
             progress.show_status(&"measuring the hardware baseline");
-            Some(baseline::measure(dir, args.block_bytes(), args.connections).await?)
+            let (block_bytes, connections) = (args.block_bytes(), args.connections);
+            let measure = move || baseline::measure(&dir, block_bytes, connections);
+            Some(
+                tokio::task::spawn_blocking(measure)
+                    .await?
+                    .context("cannot measure the hardware baseline")?,
+            )
         }
     };
     progress.finish();
@@ -368,10 +375,11 @@ async fn run_phase(
 ) -> anyhow::Result<(Vec<Worker>, Tally)> {
     let start = Instant::now();
     let deadline = start + duration;
-    let schedules = pacer::schedules(run, &workers, start);
-    let paced = schedules.iter().flatten().cloned().collect();
-    let mut tasks = JoinSet::new();
-    for (worker, schedule) in workers.into_iter().zip(schedules) {
+    let senders = workers.iter().filter(|worker| !worker.workload.is_subscriber()).count();
+    let paced = pacer::schedules(run.args.rate, senders, start);
+    let (mut tasks, mut schedules) = (JoinSet::new(), paced.iter().cloned());
+    for worker in workers {
+        let schedule = if worker.workload.is_subscriber() { None } else { schedules.next() };
         tasks.spawn(worker.run(Arc::clone(run), schedule, deadline));
     }
     // Spawned, so that the pacer runs on the same worker threads as the connections.

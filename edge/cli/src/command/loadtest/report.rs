@@ -2,11 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
+use load::{Summary, ms};
 use serde_json::{Value, json};
 
 use super::baseline::Baseline;
-use super::stats::{Summary, Tally};
-use super::verify::Verification;
+use super::stats::Tally;
+use super::verify::ReadBack;
 use super::{Run, Scenario};
 use crate::failure::{self, Code};
 use crate::print;
@@ -14,7 +15,7 @@ use crate::print;
 pub(super) struct Report<'a> {
     pub(super) run: &'a Run,
     pub(super) tally: Tally,
-    pub(super) verification: Option<Verification>,
+    pub(super) verification: Option<ReadBack>,
     pub(super) baseline: Option<Baseline>,
 }
 
@@ -148,7 +149,7 @@ impl Report<'_> {
         }
         let latency = self.run.latencies.summary();
         if latency.count > 0 {
-            print::line(&format_args!("  latency      {}", format_percentiles(&latency)))?;
+            print::line(&format_args!("  latency      {latency}"))?;
         }
         if let Some(verification) = &self.verification {
             print_verification(verification)?;
@@ -163,7 +164,7 @@ impl Report<'_> {
         let Baseline { block_bytes, sync, loopback, loopback_per_s, .. } = baseline;
         let megabytes = |bytes: u64| bytes as f64 / 1e6;
         print::line(&format_args!("hardware baseline ({block_bytes}-byte blocks)"))?;
-        print::line(&format_args!("  disk fsync   {}", format_percentiles(sync)))?;
+        print::line(&format_args!("  disk fsync   {sync}"))?;
         print::line(&format_args!(
             "  disk         {:.1} MB/s with fsync per MiB ({:.1} MB/s on a growing file), {:.1} MB/s \
              without fsync",
@@ -175,7 +176,7 @@ impl Report<'_> {
             "  memory       {:.1} MB/s copied",
             megabytes(baseline.memcpy_bytes_per_s)
         ))?;
-        print::line(&format_args!("  loopback     {}  ({loopback_per_s}/s)", format_percentiles(loopback)))?;
+        print::line(&format_args!("  loopback     {loopback}  ({loopback_per_s}/s)"))?;
         let utilization = self.utilization(baseline);
         for (resource, fraction) in utilization.fractions() {
             print::line(&format_args!("  utilization  {:.1} % of {resource}", fraction * 100.0))?;
@@ -233,11 +234,6 @@ impl Utilization {
     }
 }
 
-fn ms(nanos: u64) -> f64 {
-    // Round to microseconds. More digits would be false precision.
-    (nanos as f64 / 1e3).round() / 1e3
-}
-
 fn milliseconds(summary: &Summary) -> Value {
     json!({
         "min": ms(summary.min),
@@ -252,39 +248,29 @@ fn milliseconds(summary: &Summary) -> Value {
     })
 }
 
-fn format_percentiles(summary: &Summary) -> String {
-    let Summary { p50, p90, p99, p999, max, .. } = *summary;
-    let [p50, p90, p99, p999, max] = [p50, p90, p99, p999, max].map(ms);
-    format!("p50 {p50:.3}  p90 {p90:.3}  p99 {p99:.3}  p99.9 {p999:.3}  max {max:.3} ms")
-}
-
-fn verification_json(verification: &Verification) -> Value {
+fn verification_json(verification: &ReadBack) -> Value {
     json!({
         "ok": verification.passed(),
-        "acknowledged": verification.acknowledged,
-        "found": verification.found,
-        "missing": verification.missing,
-        "corrupt": verification.corrupt,
-        "duplicates": verification.duplicates,
-        "out_of_order": verification.out_of_order,
-        "unacknowledged": verification.unacknowledged,
+        "acknowledged": verification.records.acknowledged,
+        "found": verification.records.found,
+        "missing": verification.records.missing,
+        "corrupt": verification.records.corrupt,
+        "duplicates": verification.records.duplicates,
+        "out_of_order": verification.records.out_of_order,
+        "unacknowledged": verification.records.unacknowledged,
         "aborted": verification.aborted,
         "elapsed_ms": u64::try_from(verification.elapsed.as_millis()).unwrap_or(u64::MAX),
         "mb_per_s": verification.bytes as f64 / 1e6 / verification.elapsed.as_secs_f64(),
     })
 }
 
-fn print_verification(verification: &Verification) -> std::io::Result<()> {
-    let Verification { acknowledged, found, missing, corrupt, duplicates, out_of_order, .. } = verification;
+fn print_verification(verification: &ReadBack) -> std::io::Result<()> {
     let verdict = if verification.passed() {
         print::Style::Success.on_stdout("passed")
     } else {
         print::Style::Failure.on_stdout("FAILED")
     };
-    print::line(&format_args!(
-        "  verification {verdict}: {acknowledged} acknowledged, {found} found, {missing} missing, \
-         {corrupt} corrupt, {duplicates} duplicates, {out_of_order} out of order"
-    ))?;
+    print::line(&format_args!("  verification {verdict}: {}", verification.records))?;
     let per_s = verification.bytes as f64 / 1e6 / verification.elapsed.as_secs_f64();
     print::line(&format_args!("               at {per_s:.1} MB/s"))
 }

@@ -4,10 +4,10 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use client::{Client, Error, Subscription};
+use load::{Recorder, Tag};
 use types::record::RecordScanner;
 
-use super::stats::{Recorder, Tally};
-use super::tag::RecordTag;
+use super::stats::Tally;
 use super::{Run, Scenario};
 
 /// Receives until `deadline`. The stream scenario restarts with a new group after reading all prepopulated
@@ -90,7 +90,7 @@ fn record_end_to_end_latency(
     for slice in records {
         for span in RecordScanner::new(slice).flatten() {
             let value = span.start + span.key.map_or(1, |key| 5 + key.len()) + 4;
-            let Some(tag) = RecordTag::read(&slice[value..value + span.value_bytes]) else { continue };
+            let Some(tag) = Tag::read(&slice[value..value + span.value_bytes]) else { continue };
             if tag.run == run.id && Duration::from_nanos(tag.nanos) >= open_at {
                 recorder.add(now.saturating_sub(Duration::from_nanos(tag.nanos)));
             }

@@ -2,9 +2,9 @@
 
 use bytes::BytesMut;
 use client::{Batch, Client, Error, Reason, Record};
+use load::{Ledger, Tag};
 use types::codec::Reader;
 
-use super::tag::{Ledger, RecordTag};
 use super::{Args, Run};
 use crate::input::batcher::now;
 
@@ -52,8 +52,8 @@ pub(super) async fn prepopulate(run: &Run, client: &Client) -> Result<Ledger, Er
         let mut producer = client.producer(topic, 4);
         let mut batch = Batch::default();
         for sequence in (first..ledger.sent).step_by(run.topics.len()) {
-            RecordTag { run: run.id, connection: PREPOPULATE_CONNECTION, sequence, nanos: 0 }
-                .put_record(run.shape, &mut encoded);
+            let tag = Tag { run: run.id, connection: PREPOPULATE_CONNECTION, sequence, nanos: 0 };
+            run.shape.put_record(tag, &mut encoded);
             let record = Record::decode(&mut Reader::new(encoded.split().freeze()));
             batch.push(&record.map_err(|_| Error::Refused(Reason::FrameTooLarge))?);
             // Marking the record early is safe, because any produce error aborts the run.

@@ -1,35 +1,21 @@
 //! Reads the topics back and checks that every acknowledged record is present, intact, unique and in order.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use client::{Client, Fetch};
+use load::{Ledger, Tag, Verification, Verifier};
 use types::record::RecordScanner;
 
-use super::Run;
-use super::tag::{self, Ledger, RecordTag};
+use super::{Run, tag};
 use crate::failure;
 
 /// Retry timeout and retry interval for transient fetch errors.
 const RETRY_TIMING: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(200));
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Verification {
-    /// Records the broker acknowledged.
-    pub(super) acknowledged: u64,
-    /// Distinct records of this run that were read.
-    pub(super) found: u64,
-    /// Records that were acknowledged but not found.
-    pub(super) missing: u64,
-    /// Records with unexpected bytes, or in the wrong topic.
-    pub(super) corrupt: u64,
-    /// Extra occurrences of records already found.
-    pub(super) duplicates: u64,
-    /// Records found after a later record with the same connection and key.
-    pub(super) out_of_order: u64,
-    /// Records found although their request failed, which is allowed.
-    pub(super) unacknowledged: u64,
+pub(super) struct ReadBack {
+    pub(super) records: Verification,
     /// Total size of the values read.
     pub(super) bytes: u64,
     /// Duration of the verification.
@@ -38,51 +24,45 @@ pub(super) struct Verification {
     pub(super) aborted: bool,
 }
 
-impl Verification {
+impl ReadBack {
     pub(super) fn passed(&self) -> bool {
-        !self.aborted && self.missing + self.corrupt + self.duplicates + self.out_of_order == 0
+        !self.aborted && self.records.passed()
     }
 }
 
 /// Reads all topics from the beginning and compares them with the ledgers.
-pub(super) async fn read_back(run: &Run, client: &Client, ledgers: Vec<Ledger>) -> Verification {
+pub(super) async fn read_back(run: &Run, client: &Client, ledgers: Vec<Ledger>) -> ReadBack {
     let start = Instant::now();
-    let mut verifier = Verifier {
+    let mut reader = Reader {
         run,
-        ledgers: ledgers.into_iter().map(|ledger| (ledger.connection, ledger)).collect(),
-        last: BTreeMap::new(),
+        verifier: Verifier::new(ledgers),
         topic: 0,
         expected: BytesMut::new(),
-        result: Verification::default(),
+        result: ReadBack::default(),
     };
     for (number, topic) in run.topics.iter().enumerate() {
-        verifier.topic = number;
-        // Per-key order holds only within a topic.
-        verifier.last.clear();
-        if let Err(error) = verifier.read_all(client, topic).await {
+        reader.topic = number;
+        reader.verifier.start_topic();
+        if let Err(error) = reader.read_all(client, topic).await {
             failure::report(&error.context(format!("cannot read {topic} back")));
-            verifier.result.aborted = true;
+            reader.result.aborted = true;
             break;
         }
     }
-    let mut result = verifier.finish();
-    result.elapsed = start.elapsed();
-    result
+    ReadBack { records: reader.verifier.finish(), elapsed: start.elapsed(), ..reader.result }
 }
 
-struct Verifier<'a> {
+struct Reader<'a> {
     run: &'a Run,
-    ledgers: BTreeMap<u32, Ledger>,
-    /// Sequence seen last, by connection and key.
-    last: BTreeMap<(u32, u64), u64>,
+    verifier: Verifier,
     /// Index of the topic being read.
     topic: usize,
     /// Scratch buffer for the regenerated record.
     expected: BytesMut,
-    result: Verification,
+    result: ReadBack,
 }
 
-impl Verifier<'_> {
+impl Reader<'_> {
     async fn read_all(&mut self, client: &Client, topic: &str) -> anyhow::Result<()> {
         let mut fetch = Fetch {
             topic: Some(topic.to_owned().into()),
@@ -123,41 +103,15 @@ impl Verifier<'_> {
     fn check_record(&mut self, record: &[u8], value: &[u8], timestamp: u64) {
         self.result.bytes += value.len() as u64;
         let tag = match self.run.shape.value_bytes {
-            tag::BYTES.. => RecordTag::read(value).filter(|tag| tag.run == self.run.id),
-            _ => RecordTag::read_compact(timestamp, self.run.id),
+            Tag::BYTES.. => Tag::read(value).filter(|tag| tag.run == self.run.id),
+            _ => tag::read_compact(timestamp, self.run.id),
         };
         let Some(tag) = tag else { return };
-        let Some(ledger) = self.ledgers.get_mut(&tag.connection).filter(|ledger| tag.sequence < ledger.sent)
-        else {
-            // The tag has this run's id, but no connection sent that record.
-            self.result.corrupt += 1;
-            return;
-        };
-        let in_right_topic = self.run.topic_index(tag.connection, tag.sequence) == self.topic;
         self.expected.clear();
-        tag.put_record(self.run.shape, &mut self.expected);
-        if !in_right_topic || self.expected != record {
-            self.result.corrupt += 1;
-            return;
-        }
-        if !ledger.mark_seen(tag.sequence) {
-            self.result.duplicates += 1;
-            return;
-        }
-        self.result.found += 1;
-        if !ledger.is_acknowledged(tag.sequence) {
-            self.result.unacknowledged += 1;
-        }
-        let key = (tag.connection, tag.sequence % u64::from(self.run.args.keys));
-        if self.last.insert(key, tag.sequence).is_some_and(|last| last > tag.sequence) {
-            self.result.out_of_order += 1;
-        }
-    }
-
-    fn finish(self) -> Verification {
-        let mut result = self.result;
-        result.acknowledged = self.ledgers.values().map(|ledger| ledger.acknowledged).sum();
-        result.missing = self.ledgers.values().map(Ledger::missing).sum();
-        result
+        self.run.shape.put_record(tag, &mut self.expected);
+        let is_intact =
+            self.expected == record && self.run.topic_index(tag.connection, tag.sequence) == self.topic;
+        let key = tag.sequence % u64::from(self.run.args.keys);
+        self.verifier.observe(tag.connection, tag.sequence, key, is_intact);
     }
 }

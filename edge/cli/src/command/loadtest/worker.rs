@@ -6,11 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use client::Error;
+use load::Recorder;
+use load::pacer::Schedule;
 use tokio::time::{sleep, sleep_until};
 
 use super::connection::RawConnection;
-use super::pacer::Schedule;
-use super::stats::{Recorder, Tally};
+use super::stats::Tally;
 use super::workload::{Ticket, Workload};
 use super::{Run, stream};
 

@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use client::{Fetch, Payload, Produce, ProduceIdempotent, Request, Response, batch_codec};
+use load::{Ledger, Tag};
 use types::record::RecordScanner;
 use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime};
 
 use super::Run;
 use super::stats::Tally;
-use super::tag::{Ledger, RecordTag};
 
 pub(super) struct Workload {
     run: Arc<Run>,
@@ -106,8 +106,8 @@ impl Workload {
             u64::try_from(sent_at.saturating_duration_since(self.run.epoch).as_nanos()).unwrap_or(u64::MAX);
         let mut records = BytesMut::with_capacity(self.run.shape.bytes().saturating_mul(args.batch as usize));
         for sequence in first..first + u64::from(args.batch) {
-            RecordTag { run: self.run.id, connection: self.connection, sequence, nanos }
-                .put_record(self.run.shape, &mut records);
+            let tag = Tag { run: self.run.id, connection: self.connection, sequence, nanos };
+            self.run.shape.put_record(tag, &mut records);
         }
         let topic = Some(Bytes::copy_from_slice(self.run.topic_of(self.connection, first).as_bytes()));
         let produce = Produce { topic, records: records.freeze(), count: args.batch };

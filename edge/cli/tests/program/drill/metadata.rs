@@ -19,10 +19,16 @@ type States = BTreeMap<String, State>;
 fn unsettled_group(nodes: &[States]) -> Option<String> {
     let mut unsettled = None;
     for (group, state) in nodes.iter().flatten() {
-        for node in nodes {
-            match node.get(group).filter(|other| other.applied == state.applied) {
-                Some(other) => assert_eq!(other, state, "{group} has diverged"),
-                None => unsettled = Some(format!("{group} is at different indexes: {nodes:?}")),
+        // Every node has the cluster Raft group, and only its three members have a vnode.
+        let others: Vec<&State> = nodes.iter().filter_map(|node| node.get(group)).collect();
+        if others.len() < if group == "cluster" { nodes.len() } else { nodes.len().min(3) } {
+            unsettled = Some(format!("too few nodes have {group}: {nodes:?}"));
+        }
+        for other in others {
+            if other.applied == state.applied {
+                assert_eq!(other, state, "{group} has diverged");
+            } else {
+                unsettled = Some(format!("{group} is at different indexes: {nodes:?}"));
             }
         }
     }
@@ -39,7 +45,7 @@ pub(crate) fn assert_equal(nodes: &[Node]) -> usize {
         let Some(states) = nodes.iter().map(read).collect::<Option<Vec<_>>>() else {
             return Some("a node did not report its state".to_owned());
         };
-        groups = states[0].len();
+        groups = states.iter().flatten().collect::<BTreeMap<_, _>>().len();
         unsettled_group(&states)
     });
     settled.unwrap_or_else(|problem| panic!("{problem}"));

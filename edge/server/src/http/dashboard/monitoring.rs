@@ -67,7 +67,7 @@ pub(super) async fn rate_limits(
     Ok((NO_CACHE, Json(api::rate_limits::report(&shared))).into_response())
 }
 
-/// Hashing pauses the core thread, so this needs more than the viewer role.
+/// Hashing encodes all metadata, so this needs more than the viewer role.
 pub(super) async fn state_hashes(
     State(shared): State<Shared>,
     visitor: Visitor,
@@ -76,6 +76,9 @@ pub(super) async fn state_hashes(
         super::Caller::admit(visitor, Some(super::Role::Operator)).await?;
     }
     let groups = shared.core.inspect(broker::Node::state_hashes).await.ok_or(wire::Reason::Unavailable)?;
+    let groups = tokio::task::spawn_blocking(|| Vec::from_iter(groups))
+        .await
+        .map_err(|_| wire::Reason::Unavailable)?;
     let groups = groups.into_iter().map(|(name, applied, hash)| {
         (name, serde_json::json!({ "applied": applied.0, "hash": format!("{hash:016x}") }))
     });
@@ -95,10 +98,7 @@ pub(super) async fn topic(
     Query(query): Query<TopicQuery>,
 ) -> Result<Response, ApiError> {
     admit_reader(visitor).await?;
-    let name = query.name.clone();
-    let ranges =
-        shared.core.inspect(move |node| node.topic_outline(&name)).await.ok_or(Reason::Unavailable)??;
-    let ranges = ranges.ok_or_else(ApiError::not_found)?;
+    let ranges = shared.core.topic_outline(&query.name).await?.ok_or_else(ApiError::not_found)?;
     // Counting ancestors is quadratic in a long history of splits and merges.
     let describe = move || ranges.iter().map(|range| range_json(range, &ranges)).collect::<Value>();
     let ranges = tokio::task::spawn_blocking(describe).await.map_err(|_| Reason::ServerShutdown)?;

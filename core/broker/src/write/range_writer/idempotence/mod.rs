@@ -262,13 +262,18 @@ fn records_outside(
 }
 
 impl Ranges {
-    /// Drops idle producers, and evicts more if the node-wide limit is exceeded.
-    pub(super) fn expire_producers(&mut self, ctx: &Context) {
-        let mut requests = 0;
-        for range in self.writers.values_mut() {
+    /// Drops the idle producers of these ranges. The last step evicts more if the node exceeds its limit.
+    pub(super) fn expire_producers(&mut self, ctx: &Context, ids: &[RangeId], is_last: bool) {
+        let mut requests = std::mem::take(&mut self.producer_requests);
+        for id in ids {
+            let range = self.writers.get_mut(id).expect("the range was listed in this step");
             let idle_cutoff = range.appended_at.max(ctx.rt.wall).0.saturating_sub(limits::PRODUCER_IDLE_MS);
             range.producers.table.evict_until(WallTime(idle_cutoff));
             requests += range.producers.len().1;
+        }
+        if !is_last {
+            self.producer_requests = requests;
+            return;
         }
         while requests > ctx.rt.config.budget.producer_requests {
             // Evict from the largest tables, so that a flood of producer ids hurts only its own topics.

@@ -1,0 +1,214 @@
+//! The requests and background tasks that need a [`Census`](super::census::Census): what each asks, and what
+//! it does with the answer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use types::{Instant, TopicName, VnodeId, limits};
+use wire::backup::{Request as Step, Response};
+use wire::request::{NodeChange, Subject};
+use wire::response::TopicSummaries;
+use wire::{Payload, Reason, Request as R, Str};
+
+use super::census::{Barriers, Question, Tally, sources};
+use super::raft_status::PartialReply;
+use super::{Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, ready, ring, upgrade};
+use crate::api::event::RequestId;
+use crate::api::session::Session;
+use crate::context::Context;
+use crate::runtime::tags::admin::AdminTimer;
+
+/// A node asks one peer for summaries at this interval, so its traffic does not grow with the cluster.
+pub(super) const SUMMARY_INTERVAL: Duration = Duration::from_secs(5);
+const SUMMARY_AGE_MIN: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(super) enum Waiter {
+    Client(RequestId, Box<Call>),
+    PolicyPurge,
+    Summaries,
+}
+
+#[derive(Debug)]
+pub(super) struct Call {
+    session: Session,
+    request: R,
+    /// The earlier pages of a backup's list of topics.
+    names: Vec<Bytes>,
+}
+
+/// When each vnode was last asked for its summary.
+pub(super) type SummariesAsked = BTreeMap<VnodeId, Instant>;
+
+/// The arguments of a census.
+type Inquiry = (Question, Barriers, Option<Vec<VnodeId>>);
+
+/// The census that a request needs, if any.
+pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Result<Option<Inquiry>, Reason> {
+    let of_ring = |question, barriers| Some((question, barriers, None));
+    // Only a vnode's members have its committed positions.
+    let mut of_topic = |name: &Str, barriers, question: &dyn Fn(_) -> Question| {
+        let topic = inspect::accessible_topic(ctx, session, name)?;
+        let by_name = TopicName::new(name.as_deref().unwrap_or_default()).map_err(|_| Reason::NoSuchTopic)?;
+        let vnode = ctx.meta.owner_of(topic).unwrap_or_else(|| ctx.meta.vnode_for_name(&by_name));
+        Ok((!ctx.meta.holds_positions(topic)).then(|| (question(topic), barriers, Some(vec![vnode]))))
+    };
+    Ok(match request {
+        R::ListTopics { prefix, after, max } => {
+            let (session, prefix, after) = (session.clone(), shorten(prefix), shorten(after));
+            of_ring(Question::Topics { session, prefix, after, max: *max }, Barriers::Peers)
+        }
+        R::Backup(Step::Topics) => Some(backup_page(session, None)),
+        R::DeletePolicy { name, force: false } => {
+            policies::bindable_policy(ctx, name.as_deref().unwrap_or_default())?;
+            of_ring(Question::Policies, Barriers::Peers)
+        }
+        R::ChangeNode { node, change: NodeChange::Remove, .. } => {
+            of_ring(Question::Usage { node: *node }, Barriers::Peers)
+        }
+        R::ChangeNode { node, .. } | R::Explain(Subject::Node { node }) => {
+            of_ring(Question::Usage { node: *node }, Barriers::None)
+        }
+        R::UpgradeStatus { stop: Some(node) } => {
+            ctx.meta.cluster().node(*node).ok_or(Reason::NoSuchNode)?;
+            of_ring(Question::Stop { node: *node }, Barriers::Peers)
+        }
+        R::DescribeRing { .. } => {
+            let vnodes = ctx.meta.summarized_vnodes().map(|(vnode, _)| vnode).collect();
+            Some((Question::Summary, Barriers::None, Some(vnodes)))
+        }
+        R::DescribeTopic { topic, .. } => {
+            return of_topic(topic, Barriers::None, &|topic| Question::Topic { topic });
+        }
+        R::ListGroups { topic, after, max } => {
+            let question = |topic| Question::Groups {
+                session: session.clone(),
+                topic,
+                after: shorten(after),
+                max: *max,
+            };
+            return of_topic(topic, Barriers::Peers, &question);
+        }
+        R::Backup(Step::Export { topic }) => {
+            return of_topic(&Some(topic.clone()), Barriers::All, &|topic| Question::Export { topic });
+        }
+        _ => None,
+    })
+}
+
+/// Drops the bytes that cannot affect a comparison with a valid name.
+fn shorten(text: &Str) -> Str {
+    let max = limits::TOPIC_NAME_BYTES_MAX.max(limits::GROUP_NAME_BYTES_MAX) + 1;
+    text.as_ref().map(|text| Bytes::copy_from_slice(&text[..text.len().min(max)]))
+}
+
+fn backup_page(session: &Session, after: Str) -> Inquiry {
+    let (session, max) = (session.clone(), limits::LIST_ITEMS_MAX);
+    (Question::Topics { session, prefix: None, after, max }, Barriers::All, None)
+}
+
+impl Call {
+    pub(super) fn new(session: &Session, request: R) -> Self {
+        Self { session: session.clone(), request, names: Vec::new() }
+    }
+}
+
+impl Admin {
+    pub(super) fn ask(&mut self, ctx: &mut Context, id: RequestId, call: Call, inquiry: Inquiry) -> Outcome {
+        let (question, barriers, vnodes) = inquiry;
+        self.census.start(ctx, Waiter::Client(id, Box::new(call)), question, barriers, vnodes);
+        PENDING
+    }
+
+    /// Hands every finished census to its waiter.
+    pub(super) fn drain_census(&mut self, deps: &mut Deps<'_>) {
+        while let Some((waiter, tally)) = self.census.next_finished(deps.ctx) {
+            match waiter {
+                Waiter::Client(id, call) => {
+                    let outcome = self.resume(deps, id, *call, tally);
+                    finish(deps.ctx, id, outcome);
+                }
+                Waiter::PolicyPurge => self.policy_purge.on_tally(deps.ctx, tally),
+                Waiter::Summaries => {}
+            }
+        }
+    }
+
+    fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, mut call: Call, tally: Tally) -> Outcome {
+        let (ctx, session) = (&mut *deps.ctx, &call.session);
+        super::requirements::authorize(ctx, session, &call.request.clone().into())?;
+        match call.request {
+            R::ListTopics { max, .. } => {
+                let (topics, more) = page::take(tally.complete()?.topics.into_values(), max);
+                ready(Payload::Topics(TopicSummaries { topics, more }))
+            }
+            R::Backup(Step::Topics) => {
+                let (names, more) = page::take(tally.complete()?.topics.into_keys(), limits::LIST_ITEMS_MAX);
+                call.names.extend(names);
+                if !more {
+                    return ready(Payload::Backup(Response::Topics(call.names)));
+                }
+                let next = backup_page(session, call.names.last().cloned());
+                self.ask(ctx, id, call, next)
+            }
+            R::DeletePolicy { name, .. } => {
+                let name = name.unwrap_or_default();
+                if tally.found.names.contains(&name) {
+                    return Err(Reason::PolicyInUse);
+                }
+                tally.complete().and_then(|_| policies::delete(ctx, id, name))
+            }
+            R::ChangeNode { node, change, dry_run } => {
+                cluster::change_node(ctx, id, node, change, dry_run, &tally)
+            }
+            R::Explain(subject) => {
+                self.explainer.start(deps, &mut self.inspections, id, subject, Some(tally))
+            }
+            R::UpgradeStatus { stop: Some(_) } => upgrade::report(ctx, tally.complete()?.usage.at_risk),
+            // A vnode that did not answer keeps its last known count. Its status shows the outage.
+            R::DescribeRing { from_token, max } => {
+                let page = ring::ring_page(ctx, from_token, max)?;
+                self.raft_queries.start(ctx, deps.health, id, PartialReply::Ring(page))
+            }
+            R::DescribeTopic { topic, from_range, max } => {
+                inspect::accessible_topic(ctx, session, &topic)?;
+                let groups = tally.complete()?.topics.pop_first().map(|(_, summary)| summary.groups);
+                inspect::describe_topic(deps, session, &topic, (from_range, max), groups)
+            }
+            R::ListGroups { topic, max, .. } => {
+                inspect::accessible_topic(ctx, session, &topic)?;
+                inspect::group_page(tally.complete()?.names, max)
+            }
+            R::Backup(Step::Export { .. }) => {
+                ready(Payload::Backup(Response::Export(tally.complete()?.export.ok_or(Reason::Unavailable)?)))
+            }
+            other => unreachable!("{:?} needs no census", other.api_key()),
+        }
+    }
+
+    /// Asks a member of the vnode that has waited longest about all that member's vnodes.
+    pub(super) fn refresh_oldest_summaries(&mut self, ctx: &mut Context) {
+        if ctx.meta.may_be_stale() {
+            ctx.rt.after(SUMMARY_INTERVAL, AdminTimer::Summaries);
+        }
+        self.summaries_asked.retain(|vnode, _| !ctx.meta.is_removed(*vnode));
+        let source = |(vnode, _)| Some((vnode, sources(ctx, vnode).pop()?));
+        let vnodes: BTreeMap<_, _> = ctx.meta.summarized_vnodes().filter_map(source).collect();
+        // Nodes start at different vnodes, so that they do not all ask the same peer.
+        let salt = ctx.rt.config.node.0 as u64;
+        let oldest = vnodes.iter().min_by_key(|(vnode, _)| (self.summaries_asked.get(vnode), vnode.0 ^ salt));
+        let peer = oldest.map(|(_, node)| node);
+        self.refresh_summaries(ctx, |vnode| peer.is_some() && vnodes.get(&vnode) == peer);
+    }
+
+    pub(super) fn refresh_summaries(&mut self, ctx: &mut Context, include: impl Fn(VnodeId) -> bool) {
+        let now = ctx.rt.now;
+        let is_due =
+            |vnode| self.summaries_asked.get(&vnode).is_none_or(|at| now.since(*at) >= SUMMARY_AGE_MIN);
+        let vnodes = ctx.meta.summarized_vnodes().map(|(vnode, _)| vnode);
+        let vnodes: Vec<VnodeId> = vnodes.filter(|vnode| include(*vnode) && is_due(*vnode)).collect();
+        self.summaries_asked.extend(vnodes.iter().map(|vnode| (*vnode, now)));
+        self.census.start(ctx, Waiter::Summaries, Question::Summary, Barriers::None, Some(vnodes));
+    }
+}

@@ -1,0 +1,71 @@
+//! Computations whose time grows with the metadata. The driver runs them off the core thread.
+//!
+//! A task owns its input and has no effects, so tasks may finish late and in any order.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use metadata::vnode::Vnode;
+use raft::SnapshotMark;
+use types::VnodeId;
+
+/// See [`Action::Compute`](crate::Action::Compute).
+#[derive(Clone)]
+pub struct Task(Arc<dyn Fn() -> Output + Send + Sync>);
+
+/// See [`Event::Computed`](crate::Event::Computed).
+#[derive(Clone)]
+pub struct TaskOutput(pub(crate) Box<Output>);
+
+#[derive(Clone)]
+pub(crate) enum Output {
+    Nothing,
+    EncodedForObservers {
+        vnode: VnodeId,
+        snapshot: (types::RaftIndex, Bytes),
+    },
+    /// A snapshot that this node has fetched as an observer.
+    Observed {
+        vnode: VnodeId,
+        snapshot: (types::RaftIndex, Bytes),
+        state: Option<Box<Vnode>>,
+    },
+    /// A snapshot of the local replica, to save.
+    Encoded {
+        vnode: VnodeId,
+        mark: SnapshotMark,
+        image: Bytes,
+    },
+    /// A leader's snapshot, to install. `state` is `None` if it cannot be decoded.
+    Decoded {
+        vnode: VnodeId,
+        incarnation: u64,
+        bytes: Bytes,
+        state: Option<Box<Vnode>>,
+    },
+}
+
+impl Task {
+    pub(crate) fn new(work: impl Fn() -> Output + Send + Sync + 'static) -> Self {
+        Self(Arc::new(work))
+    }
+
+    /// Computes the output and frees the input. May take seconds.
+    #[must_use]
+    pub fn run(self) -> TaskOutput {
+        TaskOutput(Box::new(self.0()))
+    }
+}
+
+impl fmt::Debug for Task {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Task")
+    }
+}
+
+impl fmt::Debug for TaskOutput {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TaskOutput")
+    }
+}

@@ -1,0 +1,314 @@
+//! Fetches a consumer group's committed positions on a node that is not a member of the topic's vnode.
+//!
+//! Any member answers, after a read barrier. Requests for one group share a query.
+//!
+//! Invariants:
+//! - A read starts at positions from a query that began after the request arrived, or fails.
+//! - An answer is used only once the local metadata has every range that it names.
+//! - The commits of a group resume in arrival order.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use peer::Message;
+use peer::message::group::{Committed, GroupKey};
+use types::{GroupName, Instant, NodeId, TopicId, VnodeId, limits};
+use wire::Reason;
+use wire::request::{Commit, ResetGroup};
+
+use super::admission::is_valid_name;
+use super::commit::PEER_CONNECTION;
+use super::coordinator::first_key;
+use super::fetch::resume_group_fetch;
+use super::members::has_positions;
+use super::offset_reset::GroupOperation;
+use super::{DeferredRequest, Deps, Groups};
+use crate::api::event::{CallId, ConnectionId, RequestId};
+use crate::api::request::{Fetch, Request};
+use crate::api::session::Session;
+use crate::auth;
+use crate::context::Context;
+use crate::metadata::positions::Answer;
+use crate::runtime::tags::groups::{GroupsRpc, GroupsTimer};
+
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Outlasts the election of a new leader.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+/// How long an answer is kept if the group has no local stream or member.
+const ANSWER_TTL: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Default)]
+pub(super) struct PositionQueries {
+    /// Each has either an RPC in flight or a retry timer.
+    queries: BTreeMap<GroupKey, Query>,
+    next_ticket: u64,
+    waiter_count: usize,
+    /// Selects the peer to ask, so that later queries avoid one that failed.
+    misses: BTreeMap<VnodeId, usize>,
+    /// Requests that found no room.
+    pub(super) refused: VecDeque<(RequestId, Resume)>,
+}
+
+#[derive(Debug)]
+struct Query {
+    ticket: u64,
+    deadline: Instant,
+    waiting: Vec<(RequestId, Resume)>,
+    /// Requests that need the next query.
+    queued: Vec<(RequestId, Resume)>,
+}
+
+/// What waits for a group's positions.
+#[derive(Debug)]
+pub(super) enum Resume {
+    /// A fetch, with its long-poll deadline.
+    Fetch(Box<Fetch>, Instant),
+    Stream,
+    Operation(GroupKey, GroupOperation),
+    /// A request that has not started, and another group that it needs.
+    Request(Session, Box<Request>, Option<GroupKey>),
+}
+
+impl Resume {
+    fn is_commit(&self) -> bool {
+        let Self::Request(_, request, _) = self else { return false };
+        matches!(**request, Request::Wire(wire::Request::Commit(_)))
+    }
+}
+
+impl PositionQueries {
+    /// Every query that starts from now on has at least this ticket.
+    pub(super) fn next_ticket(&self) -> u64 {
+        self.next_ticket
+    }
+
+    /// Starts a query unless the group has one. Returns whether it did.
+    pub(super) fn refresh(&mut self, ctx: &mut Context, key: &GroupKey) -> bool {
+        if self.queries.contains_key(key) {
+            return false;
+        }
+        let (ticket, deadline) = (self.next_ticket, ctx.rt.now.plus(QUERY_TIMEOUT));
+        self.next_ticket += 1;
+        self.queries.insert(key.clone(), Query { ticket, deadline, waiting: Vec::new(), queued: Vec::new() });
+        self.send(ctx, key);
+        true
+    }
+
+    pub(super) fn wait(&mut self, ctx: &mut Context, key: &GroupKey, id: RequestId, resume: Resume) {
+        if self.waiter_count.max(self.queries.len()) >= limits::GROUP_RPCS_MAX {
+            return self.refused.push_back((id, resume));
+        }
+        self.waiter_count += 1;
+        // A commit only needs to know whether its group is new, which any answer tells.
+        let can_share = self.refresh(ctx, key) || resume.is_commit();
+        let query = self.queries.get_mut(key).expect("it has just been started");
+        if can_share { query.waiting.push((id, resume)) } else { query.queued.push((id, resume)) }
+    }
+
+    fn send(&self, ctx: &mut Context, key: &GroupKey) {
+        let target = ctx.meta.owner_of(key.topic).and_then(|vnode| {
+            let (peers, misses) = (ctx.meta.candidates(vnode), self.misses.get(&vnode).unwrap_or(&0));
+            Some(peers[misses.checked_rem(peers.len())?])
+        });
+        let Some(to) = target else {
+            return ctx.rt.after(RETRY_BACKOFF, GroupsTimer::Positions(key.clone()));
+        };
+        ctx.rt.call(to, GroupsRpc::Positions(key.clone()), Message::Positions(key.clone()), RPC_TIMEOUT);
+    }
+
+    /// Learns from `node`'s reply whom to ask next.
+    fn choose_peer(&mut self, ctx: &mut Context, vnode: VnodeId, node: NodeId, reply: Option<&Committed>) {
+        let (peers, misses) = (ctx.meta.candidates(vnode), self.misses.entry(vnode).or_default());
+        match reply.map(|reply| reply.leader) {
+            Some(Some(leader)) => {
+                ctx.meta.note_leader(vnode, leader);
+                self.misses.remove(&vnode);
+            }
+            // Concurrent failures of one peer count once.
+            None if misses.checked_rem(peers.len()).is_some_and(|at| peers[at] == node) => *misses += 1,
+            _ => {}
+        }
+    }
+
+    fn holds_commit(&self, key: &GroupKey) -> bool {
+        self.queries.get(key).is_some_and(|query| query.waiting.iter().any(|(_, resume)| resume.is_commit()))
+    }
+
+    pub(super) fn has_topic(&self, topic: TopicId) -> bool {
+        self.queries.range(first_key(topic)..).next().is_some_and(|(key, _)| key.topic == topic)
+    }
+
+    /// Drops the requests of a closed connection.
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
+        for list in self.queries.values_mut().flat_map(|query| [&mut query.waiting, &mut query.queued]) {
+            self.waiter_count -= list.extract_if(.., |(id, _)| id.connection == connection).count();
+        }
+    }
+}
+
+impl Groups {
+    /// The group that must be fetched before the request can be checked, and the source group of a reset.
+    pub(super) fn groups_to_fetch(
+        &self,
+        ctx: &mut Context,
+        session: &Session,
+        request: &Request,
+    ) -> Option<(GroupKey, Option<GroupKey>)> {
+        use wire::Request as R;
+        let (name, group, source) = match request {
+            Request::Fetch(fetch) => (&fetch.topic, &fetch.group, &None),
+            Request::Subscribe(stream) | Request::OpenStream(stream) => {
+                (&stream.consumer.topic, &stream.consumer.group, &None)
+            }
+            Request::Wire(R::Commit(Commit { topic, group, .. }) | R::DeleteGroup { topic, group, .. }) => {
+                (topic, group, &None)
+            }
+            Request::Wire(R::CreateGroup(reset) | R::ResetGroup(reset)) => {
+                let ResetGroup { topic, group, source_group, .. } = reset;
+                (topic, group, source_group)
+            }
+            _ => return None,
+        };
+        let (name, group) = (name.as_ref()?, group.as_deref()?);
+        let (topic, queries) = (ctx.meta.topic(name)?, &self.members.proxy.positions);
+        let is_remote = !ctx.meta.holds_positions(topic);
+        if !is_remote && !queries.has_topic(topic) {
+            return None;
+        }
+        let key_of = |group: &[u8]| Some(GroupKey { topic, group: GroupName::new(group).ok()? });
+        let key = key_of(group)?;
+        let may_be_new = is_remote && !has_positions(ctx, &key);
+        let must_wait = match request {
+            Request::Wire(R::Commit(_)) => may_be_new || queries.holds_commit(&key),
+            Request::Wire(_) => is_remote,
+            // A read fetches its positions later, but only an existing group may have an invalid name.
+            _ => may_be_new && !is_valid_name(group),
+        };
+        let is_allowed = || {
+            auth::can_consume(ctx, session, name, Some(group))
+                || auth::can_manage_group(ctx, session, name, group)
+        };
+        (must_wait && is_allowed()).then(|| (key, source.as_deref().and_then(key_of)))
+    }
+
+    pub(super) fn on_positions_reply(
+        &mut self,
+        deps: &mut Deps<'_>,
+        node: NodeId,
+        key: GroupKey,
+        response: Option<Message>,
+    ) {
+        let (ctx, queries) = (&mut *deps.ctx, &mut self.members.proxy.positions);
+        let reply = if let Some(Message::PositionsReply(reply)) = response { reply } else { None };
+        if let Some(vnode) = ctx.meta.owner_of(key.topic) {
+            queries.choose_peer(ctx, vnode, node, reply.as_ref());
+        }
+        let Some(committed) = reply.filter(|reply| ctx.meta.knows_positions(key.topic, &reply.positions))
+        else {
+            return ctx.rt.after(RETRY_BACKOFF, GroupsTimer::Positions(key));
+        };
+        let answer = Answer { committed, ticket: queries.queries[&key].ticket, received_at: ctx.rt.now };
+        ctx.meta.fetched_positions.insert(key.clone(), answer);
+        self.finish_query(deps, &key, Ok(()));
+        self.members.proxy.activate_staged_assignments_of(deps.ctx, &key);
+        if deps.ctx.meta.fetched_positions.len() > limits::GROUPS_COORDINATED_MAX && !self.has_consumers(&key)
+        {
+            deps.ctx.meta.fetched_positions.remove(&key);
+        }
+    }
+
+    pub(super) fn retry_position_query(&mut self, deps: &mut Deps<'_>, key: &GroupKey) {
+        let (meta, queries) = (&deps.ctx.meta, &mut self.members.proxy.positions);
+        let vnode = meta.owner_of(key.topic);
+        if meta.state_for(key.topic).topic(key.topic).is_none() {
+            self.finish_query(deps, key, Err(Reason::NoSuchTopic));
+        } else if queries.queries[key].deadline <= deps.ctx.rt.now
+            || vnode.is_some_and(|vnode| meta.is_cut_off_from(vnode))
+        {
+            queries.misses.retain(|other, _| Some(*other) != vnode);
+            self.finish_query(deps, key, Err(Reason::Unavailable));
+        } else {
+            queries.send(deps.ctx, key);
+        }
+    }
+
+    fn finish_query(&mut self, deps: &mut Deps<'_>, key: &GroupKey, result: Result<(), Reason>) {
+        let queries = &mut self.members.proxy.positions;
+        let Query { mut waiting, queued, .. } = queries.queries.remove(key).expect("a query ends once");
+        if result.is_ok() && !queued.is_empty() {
+            queries.refresh(deps.ctx, key);
+            queries.queries.entry(key.clone()).and_modify(|next| next.waiting = queued);
+        } else {
+            waiting.extend(queued);
+        }
+        queries.waiter_count -= waiting.len();
+        for (id, resume) in waiting {
+            self.resume(deps, id, resume, result.map(|()| key.topic));
+        }
+    }
+
+    /// `fetched` is the topic whose positions have arrived.
+    pub(super) fn resume(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        resume: Resume,
+        fetched: Result<TopicId, Reason>,
+    ) {
+        let members = &mut self.members;
+        match (resume, fetched) {
+            // Reads look the name up again, and may wait for a new topic.
+            (Resume::Fetch(request, deadline), Ok(_) | Err(Reason::NoSuchTopic)) => {
+                resume_group_fetch(deps, members, id, *request, deadline, fetched.ok())
+            }
+            (Resume::Stream, Ok(_) | Err(Reason::NoSuchTopic)) => {
+                self.streams.on_positions_fetched(deps, members, id, fetched.ok())
+            }
+            (Resume::Stream, Err(reason)) => self.streams.end_stream(deps, members, id, reason),
+            (_, Err(reason)) => deps.ctx.reply(id, Err(reason)),
+            (Resume::Operation(key, operation), _) => self.start_group_operation(deps, id, key, operation),
+            (Resume::Request(session, request, Some(next)), _) => {
+                members.proxy.positions.wait(deps.ctx, &next, id, Resume::Request(session, request, None))
+            }
+            (Resume::Request(session, request, None), _) => self.run_request(deps, id, &session, *request),
+        }
+    }
+
+    fn has_consumers(&self, key: &GroupKey) -> bool {
+        self.members.proxy.has_group(key) || self.streams.of_group(key).next().is_some()
+    }
+
+    pub(super) fn evict_fetched_positions(&self, ctx: &mut Context) {
+        let mut answers = std::mem::take(&mut ctx.meta.fetched_positions);
+        answers.retain(|key, answer| {
+            !ctx.meta.holds_positions(key.topic)
+                && (ctx.rt.now.since(answer.received_at) < ANSWER_TTL || self.has_consumers(key))
+        });
+        ctx.meta.fetched_positions = answers;
+    }
+
+    /// Holds a peer's query until a read barrier has passed.
+    pub(super) fn on_position_query(&mut self, ctx: &mut Context, node: NodeId, call: CallId, key: GroupKey) {
+        let name = ctx.meta.topic_name(key.topic).filter(|_| ctx.meta.holds_positions(key.topic));
+        let id = RequestId { connection: PEER_CONNECTION, number: 0 };
+        let query = DeferredRequest::Positions(node, call, key);
+        if name.is_none() || !ctx.rt.is_serving() || self.defer(ctx, id, name.as_deref(), query).is_err() {
+            ctx.rt.respond(node, call, Message::PositionsReply(None));
+        }
+    }
+}
+
+/// What this node stores of the group. `None` if it does not store the topic's positions.
+pub(super) fn stored_positions(ctx: &Context, key: &GroupKey) -> Option<Committed> {
+    let meta = &ctx.meta;
+    meta.state_for(key.topic).topic(key.topic).filter(|_| meta.holds_positions(key.topic))?;
+    let (topic_groups, charged_bytes) = meta.position_load(key)?;
+    Some(Committed {
+        positions: meta.committed_positions(key)?.to_vec(),
+        at: meta.committed_at(key),
+        topic_groups,
+        charged_bytes,
+        leader: meta.leader(meta.owner_of(key.topic)?),
+    })
+}

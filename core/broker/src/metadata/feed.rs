@@ -1,0 +1,191 @@
+//! A member's side of partial views: answers each non-member's `Follow` with the changes to its topics.
+//!
+//! Each vnode has a short journal of the entries that succeeded and changed more than positions. A node that
+//! is further behind gets the rows of its topics again. A reply always ends at the member's applied index.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use metadata::vnode::{Audience, Vnode};
+use peer::Message;
+use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
+use raft::Entry;
+use types::{Instant, NodeId, RaftIndex, TopicId, VnodeId};
+
+use super::Metadata;
+use super::rpc_handlers::Caller;
+use crate::api::action::Action;
+use crate::api::event::CallId;
+use crate::runtime::Runtime;
+
+const JOURNAL_BYTES_MAX: usize = 128 * 1024;
+/// Ranges and segments in one reply, which is encoded on the core thread.
+const ROWS_MAX: usize = 16_384;
+
+#[derive(Debug, Default)]
+pub(super) struct Feeds {
+    vnodes: BTreeMap<VnodeId, Feed>,
+    /// Peers whose polls were dropped. One that only seemed down does not know it, and must be told.
+    dropped: BTreeSet<NodeId>,
+}
+
+#[derive(Debug, Default)]
+struct Feed {
+    /// The journal lacks no change after this index.
+    start: RaftIndex,
+    journal: VecDeque<(Entry, Audience)>,
+    bytes: usize,
+    polls: BTreeMap<NodeId, Poll>,
+}
+
+#[derive(Debug)]
+struct Poll {
+    call: CallId,
+    request: Follow,
+    /// The loaded topics did not change between `request.after` and this index.
+    checked: RaftIndex,
+    deadline: Instant,
+}
+
+impl Feeds {
+    pub(super) fn record(&mut self, vnode: VnodeId, entry: &Entry, audience: Audience) {
+        if entry.data.len() > JOURNAL_BYTES_MAX {
+            return self.restart(vnode, entry.index);
+        }
+        let feed = self.vnodes.entry(vnode).or_default();
+        feed.bytes += entry.data.len();
+        // Copy the entry so that it does not pin a receive buffer.
+        feed.journal.push_back((Entry { data: Bytes::copy_from_slice(&entry.data), ..*entry }, audience));
+        while feed.bytes > JOURNAL_BYTES_MAX
+            && let Some((oldest, _)) = feed.journal.pop_front()
+        {
+            feed.bytes -= oldest.data.len();
+            feed.start = oldest.index;
+        }
+    }
+
+    /// Empties the journal, because it lacks entries up to `index`.
+    pub(super) fn restart(&mut self, vnode: VnodeId, index: RaftIndex) {
+        let feed = self.vnodes.entry(vnode).or_default();
+        (feed.start, feed.journal, feed.bytes) = (index, VecDeque::new(), 0);
+    }
+
+    pub(super) fn on_peer_connection(&mut self, rt: &mut Runtime, node: NodeId, is_up: bool) {
+        for feed in self.vnodes.values_mut() {
+            self.dropped.extend(feed.polls.remove(&node).map(|_| node));
+        }
+        if is_up && self.dropped.remove(&node) {
+            rt.out.push(Action::Send { to: node, message: Message::FollowDropped });
+        }
+    }
+}
+
+impl Metadata {
+    pub(super) fn handle_follow(&mut self, (node, call): Caller, request: Follow) {
+        let vnode = request.vnode;
+        let refused = if self.can_feed(vnode) {
+            let deadline = self.now.plus(Duration::from_millis(request.wait_ms.into()));
+            let poll = Poll { call, checked: request.after, request, deadline };
+            self.advanced_groups.insert(vnode);
+            self.feeds.vnodes.entry(vnode).or_default().polls.insert(node, poll).map(|old| old.call)
+        } else {
+            Some(call)
+        };
+        let reply = Message::FollowReply(FollowReply::NotServed { hint: self.leader_hint(vnode) });
+        self.replies.extend(refused.map(|call| ((node, call), reply)));
+    }
+
+    fn can_feed(&self, vnode: VnodeId) -> bool {
+        self.host.group(vnode).is_some_and(|group| group.role() != raft::Role::Stopped)
+            && self.shards.contains_key(&vnode)
+            && !self.is_partial(vnode)
+            && self.left_behind.is_none()
+    }
+
+    /// Has all polls checked for their timeout, and forgets removed vnodes. Called on every tick.
+    pub(super) fn tick_feeds(&mut self) {
+        self.feeds.vnodes.retain(|vnode, feed| !feed.polls.is_empty() || self.shards.contains_key(vnode));
+        let polled = self.feeds.vnodes.iter().filter(|(_, feed)| !feed.polls.is_empty());
+        self.advanced_groups.extend(polled.map(|(vnode, _)| *vnode));
+    }
+
+    /// Answers the polls on `vnode` that need not wait any longer.
+    pub(super) fn wake_feed(&mut self, vnode: VnodeId) {
+        let Some(feed) = self.feeds.vnodes.get_mut(&vnode) else { return };
+        let (mut polls, mut replies) = (std::mem::take(&mut feed.polls), Vec::new());
+        let applied = self.can_feed(vnode).then(|| self.applied_index(vnode));
+        let (feed, state) = (&self.feeds.vnodes[&vnode], self.vnode_state(vnode));
+        polls.retain(|node, poll| {
+            let is_expired = poll.deadline <= self.now;
+            let reply = match applied {
+                Some(applied) if applied >= poll.checked => {
+                    if !is_expired && !feed.has_news(poll, applied) {
+                        poll.checked = applied;
+                        return true;
+                    }
+                    feed.reply(state, *node, poll, applied)
+                }
+                Some(_) if !is_expired => return true,
+                _ => FollowReply::NotServed { hint: self.leader_hint(vnode) },
+            };
+            replies.push(((*node, poll.call), Message::FollowReply(reply)));
+            false
+        });
+        self.replies.extend(replies);
+        self.feeds.vnodes.entry(vnode).or_default().polls = polls;
+    }
+}
+
+impl Feed {
+    fn has_news(&self, poll: &Poll, applied: RaftIndex) -> bool {
+        let Follow { after, until, missing, .. } = &poll.request;
+        !missing.is_empty()
+            || (after < until && *until <= applied)
+            || poll.checked < self.start
+            || self.entries_for(poll).next().is_some()
+    }
+
+    fn entries_for(&self, poll: &Poll) -> impl Iterator<Item = &Entry> {
+        let first = self.journal.partition_point(|(entry, _)| entry.index <= poll.checked);
+        let selected = self.journal.range(first..).filter(|(_, audience)| match audience {
+            Audience::All => true,
+            Audience::Topic(id, name) => selects(&poll.request.loaded, *id, name),
+        });
+        selected.map(|(entry, _)| entry)
+    }
+
+    fn reply(&self, state: &Vnode, node: NodeId, poll: &Poll, through: RaftIndex) -> FollowReply {
+        let (request, is_reset) = (&poll.request, poll.checked < self.start);
+        let id_of = |key: &TopicKey| match key {
+            TopicKey::Name(name) => state.topic_by_name(name).map(|(id, _)| id),
+            TopicKey::Id(id) => Some(*id),
+        };
+        let mut topics: BTreeSet<TopicId> = request.missing.iter().filter_map(id_of).collect();
+        let mut entries = Vec::new();
+        if request.is_starting {
+            // Each topic has a range, so a list that is cut short still exceeds the limit below.
+            topics.extend(state.topics_on(node, ROWS_MAX + request.loaded.len() + 1));
+        }
+        if !is_reset {
+            topics.retain(|id| state.topic(*id).is_none_or(|row| !selects(&request.loaded, *id, &row.name)));
+            entries.extend(self.entries_for(poll).map(|entry| (entry.index, entry.term, entry.data.clone())));
+        } else if !request.loaded.is_empty() {
+            topics.extend(request.loaded.iter().filter_map(id_of).chain(state.deleted_after(poll.checked)));
+        }
+        let ranges = topics.iter().flat_map(|topic| state.ranges_of(*topic));
+        if ranges
+            .flat_map(|(range, _)| state.segments_of(range).map(drop).chain([()]))
+            .nth(ROWS_MAX)
+            .is_some()
+        {
+            return FollowReply::TooLarge;
+        }
+        let rows = state.restricted_to(topics).encode_snapshot();
+        FollowReply::Changes(Changes { through, entries, is_reset, rows })
+    }
+}
+
+fn selects(keys: &BTreeSet<TopicKey>, id: TopicId, name: &types::TopicName) -> bool {
+    keys.contains(&TopicKey::Name(name.clone())) || keys.contains(&TopicKey::Id(id))
+}

@@ -1,0 +1,145 @@
+//! Holds client and peer requests until their topic's metadata is loaded, so that no owner has to.
+//!
+//! The requests of one topic leave in arrival order, and all together. If the topic cannot be loaded, they
+//! leave anyway and are refused like those for an unavailable vnode.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use peer::Message;
+use peer::message::follow::TopicKey;
+use types::{Instant, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, limits};
+
+use crate::admin;
+use crate::api::event::{CallId, RequestId};
+use crate::api::request::Request;
+use crate::api::session::Session;
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::metadata::interest::Load;
+use crate::read::Reader;
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::Timer;
+use crate::write::Writer;
+
+const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// A topic waits longer while it moves between vnodes, as its commands do.
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(super) enum Inbound {
+    Client(RequestId, Session, Request),
+    Peer(NodeId, CallId, Message),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Gate {
+    queues: BTreeMap<TopicKey, Queue>,
+    /// The number of requests. The senders' in-flight limits bound their bytes.
+    count: usize,
+}
+
+#[derive(Debug)]
+struct Queue {
+    requests: Vec<Inbound>,
+    deadline: Instant,
+}
+
+impl Inbound {
+    fn topic(&self) -> Option<TopicKey> {
+        let range = match self {
+            Self::Client(_, _, request) => return admin::topic_of(request),
+            Self::Peer(_, _, Message::Forward(forward)) => return admin::topic_of_forward(forward),
+            Self::Peer(_, _, Message::Replica(request)) => request.segment.range,
+            Self::Peer(_, _, Message::Append(append)) => append.range,
+            Self::Peer(_, _, Message::Watermark(request)) => request.segment.range,
+            Self::Peer(..) => return None,
+        };
+        Some(TopicKey::Id(range.topic))
+    }
+
+    fn must_wait(&self, ctx: &mut Context, topic: &TopicKey) -> bool {
+        let peer = if let Self::Peer(node, ..) = self { Some(*node) } else { None };
+        ctx.rt.is_serving() && ctx.meta.load(&mut ctx.rt, topic, peer) == Load::Pending
+    }
+}
+
+impl Gate {
+    /// Returns the request unless it has to wait.
+    pub(super) fn admit(&mut self, ctx: &mut Context, request: Inbound) -> Option<Inbound> {
+        if !ctx.meta.tracks_interest() && self.queues.is_empty() {
+            return Some(request);
+        }
+        let Some(topic) = request.topic() else { return Some(request) };
+        let is_probe = matches!(&request, Inbound::Peer(_, _, Message::Replica(message))
+            if ctx.replicas.is_probe_of_nothing(&ctx.meta, message));
+        if !self.queues.contains_key(&topic) && (is_probe || !request.must_wait(ctx, &topic)) {
+            return Some(request);
+        }
+        let is_moving = ctx.meta.cluster().topology().is_some_and(|ring| ring.pending.is_some());
+        let deadline = ctx.rt.now.plus(if is_moving { MIGRATION_TIMEOUT } else { LOAD_TIMEOUT });
+        let queue = self.queues.entry(topic).or_insert(Queue { requests: Vec::new(), deadline });
+        queue.requests.push(request);
+        self.count += 1;
+        if self.count > limits::PENDING_FETCHES_MAX {
+            queue.deadline = ctx.rt.now;
+            ctx.rt.timers.set(Timer::Gate, ctx.rt.now);
+        } else if ctx.rt.timers.deadline(Timer::Gate).is_none() {
+            ctx.rt.after(TIMEOUT_CHECK_INTERVAL, Timer::Gate);
+        }
+        None
+    }
+
+    /// Removes the requests that have waited long enough.
+    pub(super) fn release(&mut self, ctx: &mut Context) -> Vec<Inbound> {
+        let mut released = Vec::new();
+        self.queues.retain(|topic, Queue { requests, deadline }| {
+            if !requests.first().is_some_and(|first| first.must_wait(ctx, topic)) || *deadline <= ctx.rt.now {
+                released.append(requests);
+            }
+            !requests.is_empty()
+        });
+        self.count -= released.len();
+        if !self.queues.is_empty() {
+            ctx.rt.after(TIMEOUT_CHECK_INTERVAL, Timer::Gate);
+        }
+        released
+    }
+
+    pub(super) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        match *event {
+            _ if self.queues.is_empty() => {}
+            InternalEvent::MetadataAdvanced => ctx.rt.timers.set(Timer::Gate, ctx.rt.now),
+            InternalEvent::ClientDisconnected(closed) => {
+                self.forget(|it| matches!(it, Inbound::Client(id, ..) if id.connection == closed));
+            }
+            _ => {}
+        }
+    }
+
+    fn forget(&mut self, is_gone: impl Fn(&Inbound) -> bool) {
+        for queue in self.queues.values_mut() {
+            self.count -= queue.requests.extract_if(.., |request| is_gone(request)).count();
+        }
+    }
+}
+
+/// Runs `Timer::EvictTopics` or `Timer::RestrictVnode`, which must spare the topics that the owners use.
+pub(super) fn evict(ctx: &mut Context, writer: &Writer, reader: &Reader, groups: &Groups, timer: &Timer) {
+    reader.want_topics(ctx);
+    let store = ctx.replicas.store();
+    let missing: BTreeSet<_> = store.missing_replicas().map(|segment| segment.range.topic).collect();
+    let is_in_use = |topic| {
+        let first = SegmentId { range: RangeId { topic, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
+        store.status(first).is_some()
+            || store.replicas_after(Some(first)).next().is_some_and(|(id, _)| id.range.topic == topic)
+            || missing.contains(&topic)
+            || writer.uses_topic(topic)
+            || groups.uses_topic(topic)
+    };
+    match timer {
+        Timer::RestrictVnode => ctx.meta.restrict_next_vnode(&mut ctx.rt, is_in_use),
+        _ => ctx.meta.evict_idle_topics(&mut ctx.rt, is_in_use),
+    }
+}

@@ -1,0 +1,158 @@
+//! Consumer groups on a node that is not a member of the topic's vnode, and so stores no positions.
+
+use peer::Message;
+use wire::request::ResetGroup;
+
+use super::members::{as_member, cluster_with_four_ranges, coordinator, fetch_page, produce_numbered};
+use super::*;
+
+pub(super) const OUTSIDER: usize = 3;
+
+/// Three members with 40 records in `t`, and [`OUTSIDER`].
+pub(super) fn cluster_with_outsider() -> Cluster {
+    let mut cluster = cluster_with_four_ranges(InMemory);
+    produce_numbered(&mut cluster, 0, 0..40);
+    cluster.join();
+    cluster.wait_until("the new node is ready with a partial state", |cluster| {
+        cluster.nodes[OUTSIDER].ready && cluster.nodes[OUTSIDER].node.ctx.meta.is_partial(FIRST_VNODE)
+    });
+    cluster
+}
+
+fn as_group(group: &'static str) -> Fetch {
+    Fetch { group: name(group), max: 1000, ..fetch("t") }
+}
+
+fn cursor_after(cluster: &mut Cluster, max: u32) -> Bytes {
+    fetch_page(cluster, 0, &Fetch { max, ..fetch("t") }).cursor
+}
+
+fn commit_first(cluster: &mut Cluster, count: u32) {
+    let cursor = cursor_after(cluster, count);
+    assert_eq!(cluster.call(coordinator(cluster), commit("t", "g", &cursor)), Reply::DONE);
+}
+
+#[test]
+fn every_fetch_starts_at_the_latest_commit_and_leaves_nothing_behind() {
+    for request in [as_group("g"), as_member("a")] {
+        let mut cluster = cluster_with_outsider();
+        for count in [10, 30, 5] {
+            commit_first(&mut cluster, count);
+            assert_eq!(fetch_page(&mut cluster, OUTSIDER, &request).values.len(), 40 - count as usize);
+        }
+        assert_eq!(cluster.nodes[OUTSIDER].node.ctx.meta.position_bytes(), 0);
+        cluster.wait_until("the answer is evicted", |cluster| {
+            cluster.nodes[OUTSIDER].node.ctx.meta.fetched_positions.is_empty()
+        });
+    }
+}
+
+#[test]
+fn fetch_does_not_use_an_answer_that_predates_it() {
+    let mut cluster = cluster_with_outsider();
+    commit_first(&mut cluster, 30);
+    fetch_page(&mut cluster, OUTSIDER, &fetch("t"));
+    cluster.hold(|_, _, message| matches!(message, Message::PositionsReply(_)));
+    cluster.nodes[OUTSIDER].send(wire::Request::DescribeGroup { topic: name("t"), group: name("g") });
+    cluster.wait_until("a member answers", |cluster| !cluster.held.is_empty());
+    commit_first(&mut cluster, 5);
+    cluster.release();
+    assert_eq!(fetch_page(&mut cluster, OUTSIDER, &as_group("g")).values.len(), 35);
+}
+
+#[test]
+fn fetch_fails_rather_than_start_at_unconfirmed_positions() {
+    let mut cluster = cluster_with_outsider();
+    commit_first(&mut cluster, 30);
+    assert_eq!(fetch_page(&mut cluster, OUTSIDER, &as_group("g")).values.len(), 10);
+    let stale = (coordinator(&cluster) + 1) % 3;
+    let rewound = cursor_after(&mut cluster, 5);
+    for other in (0..3).filter(|node| *node != stale) {
+        cluster.disconnect(other, stale);
+        cluster.disconnect(other, OUTSIDER);
+    }
+    assert_eq!(cluster.call(coordinator(&cluster), commit("t", "g", &rewound)), Reply::DONE);
+    assert_eq!(cluster.call(OUTSIDER, Request::Fetch(as_group("g"))), failed(Reason::Unavailable));
+    cluster.reconnect(OUTSIDER);
+    assert_eq!(fetch_page(&mut cluster, OUTSIDER, &as_group("g")).values.len(), 35);
+}
+
+#[test]
+fn pipelined_commits_of_a_new_group_keep_their_order() {
+    let mut cluster = cluster_with_outsider();
+    let [first, second, last] =
+        [30, 20, 10].map(|count| commit("t", "g", &cursor_after(&mut cluster, count)));
+    let earlier = [first, second].map(|request| cluster.nodes[OUTSIDER].send(request));
+    assert_eq!(cluster.call(OUTSIDER, last), Reply::DONE);
+    assert!(earlier.iter().all(|id| cluster.nodes[OUTSIDER].reply(*id) == Some(Reply::DONE)));
+    assert_eq!(fetch_page(&mut cluster, 0, &as_group("g")).values.len(), 30);
+}
+
+#[test]
+fn new_groups_count_against_the_members_memory() {
+    let mut cluster = cluster_with_outsider();
+    commit_first(&mut cluster, 10);
+    cluster.nodes.iter_mut().for_each(|broker| broker.node.ctx.rt.config.position_bytes_max = 100);
+    let cursor = cursor_after(&mut cluster, 20);
+    assert_eq!(cluster.call(OUTSIDER, commit("t", "new", &cursor)), failed(Reason::TooManyGroups));
+    assert_eq!(cluster.call(OUTSIDER, commit("t", "g", &cursor)), Reply::DONE);
+}
+
+#[test]
+fn group_is_copied_measured_and_deleted() {
+    use wire::Request as R;
+    let mut cluster = cluster_with_outsider();
+    commit_first(&mut cluster, 10);
+    let (topic, group) = (|| name("t"), || name("copy"));
+    let copy = ResetGroup {
+        topic: topic(),
+        group: group(),
+        cursor: None,
+        source_group: name("g"),
+        force: false,
+        dry_run: false,
+    };
+    assert!(matches!(cluster.call(OUTSIDER, R::CreateGroup(copy.clone())), Reply::Ok(_)));
+    assert_eq!(cluster.call(OUTSIDER, R::CreateGroup(copy)), failed(Reason::AlreadyExists));
+    let reply =
+        cluster.call(OUTSIDER, R::GroupLag { topic: topic(), group: group(), from_range: 0, max: 10 });
+    assert!(matches!(&reply, Reply::Ok(Payload::GroupLag(lag)) if lag.records == 30), "{reply:?}");
+    assert_eq!(
+        cluster.call(OUTSIDER, R::DeleteGroup { topic: topic(), group: group(), force: false }),
+        Reply::DONE
+    );
+    assert_eq!(
+        cluster.call(OUTSIDER, R::DescribeGroup { topic: topic(), group: group() }),
+        failed(Reason::NoSuchGroup)
+    );
+}
+
+#[test]
+fn topic_in_transit_is_neither_deleted_nor_without_commits() {
+    let mut cluster = cluster_with_outsider();
+    let topics = ["t0", "t1", "t2", "t3", "t4", "t5"].map(|name| {
+        assert_eq!(cluster.call(OUTSIDER, create(name)), Reply::DONE);
+        assert_eq!(cluster.call(0, produce(name, &["a", "b", "c"])), produced(3));
+        let cursor = fetch_page(&mut cluster, 0, &Fetch { max: 2, ..fetch(name) }).cursor;
+        assert_eq!(cluster.call(0, commit(name, "g", &cursor)), Reply::DONE);
+        (name, cluster.nodes[OUTSIDER].node.ctx.meta.topic(&name.into()).unwrap())
+    });
+    // The node sees topics leave, but nothing of the new vnode.
+    cluster.hold(|from, to, message| match message {
+        Message::Follow(follow) => from == OUTSIDER && follow.vnode != FIRST_VNODE,
+        Message::Observe(observe) => from == OUTSIDER && observe.vnode != CLUSTER,
+        Message::Raft(_) | Message::RaftBulk(_) => to == OUTSIDER,
+        _ => false,
+    });
+    cluster.reshard(2);
+    let meta = &cluster.nodes[OUTSIDER].node.ctx.meta;
+    let (moved, topic) = topics.into_iter().find(|(_, topic)| meta.owner_of(*topic).is_none()).unwrap();
+    assert!(cluster.has_topic(OUTSIDER, moved));
+    let waiting = cluster.nodes[OUTSIDER].send(Request::Fetch(Fetch { topic: name(moved), ..as_group("g") }));
+    let key = crate::groups::GroupKey { topic, group: types::GroupName::new(b"g").unwrap() };
+    assert_eq!(cluster.nodes[OUTSIDER].node.ctx.meta.committed_positions(&key), None);
+    cluster.release();
+    cluster.advance(Duration::from_secs(4));
+    let reply = cluster.nodes[OUTSIDER].reply(waiting);
+    assert!(matches!(&reply, Some(Reply::Fetched(fetched)) if fetched.count == 1), "{reply:?}");
+}

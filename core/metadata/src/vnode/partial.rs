@@ -1,0 +1,127 @@
+//! Partial states: what a non-member keeps of a vnode.
+//!
+//! A partial state has all ranges and segments of some topics, and no positions. A command that succeeded on
+//! the complete state has the same effect on a partial state that selects its topic. A refused one might not
+//! be refused again, so it must not be applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use types::{NodeId, RaftIndex, TopicId, TopicName};
+
+use super::command::Kind;
+use super::tables::Tables;
+use super::{Command, TOMBSTONES_MAX, Vnode};
+use crate::machine::Envelope;
+
+/// The partial states that need an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Audience {
+    All,
+    /// Those that select this id or this name.
+    Topic(TopicId, TopicName),
+}
+
+impl Vnode {
+    /// Whether topics may be missing from this state, and all positions are.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    /// The partial state with the rows or tombstones of `topics`.
+    #[must_use]
+    pub fn restricted_to(&self, topics: impl IntoIterator<Item = TopicId>) -> Self {
+        let (migrating, tables, tombstones) = (BTreeMap::new(), Tables::default(), BTreeMap::new());
+        let mut partial = Self { is_partial: true, migrating, tables, tombstones, ..*self };
+        for topic in topics {
+            partial.copy_rows(self, topic);
+            partial.tombstones.extend(self.tombstones.get_key_value(&topic));
+        }
+        partial
+    }
+
+    /// Adds the topics and tombstones of `rows`, and moves to its index. The other topics must not have
+    /// changed up to there.
+    pub fn merge(&mut self, rows: &Self) {
+        (self.version, self.applied) = (rows.version, rows.applied);
+        (self.ring_view, self.lease) = (rows.ring_view, rows.lease);
+        rows.topics().for_each(|(topic, _)| self.copy_rows(rows, topic));
+        self.tombstones.extend(&rows.tombstones);
+        while self.tombstones.len() > TOMBSTONES_MAX {
+            self.tombstones.pop_first();
+        }
+    }
+
+    fn copy_rows(&mut self, from: &Self, topic: TopicId) {
+        let Some(row) = from.topic(topic) else { return };
+        self.tables.topics.id_of(&row.name).into_iter().chain([topic]).for_each(|old| self.evict(old));
+        self.add_tables(from.tables.copy_topic(topic));
+        self.migrating.extend(from.migrating.get_key_value(&topic));
+    }
+
+    /// Adds the rows of new topics. A partial state leaves out their positions.
+    pub(super) fn add_tables(&mut self, mut tables: Tables) {
+        if self.is_partial {
+            tables.positions = Default::default();
+        }
+        self.tables.extend(tables);
+    }
+
+    /// Drops a topic from a partial state, without a tombstone.
+    pub fn evict(&mut self, topic: TopicId) {
+        assert!(self.is_partial, "only commands change a complete state");
+        self.migrating.remove(&topic);
+        self.tables.remove_topic(topic);
+    }
+
+    /// Up to `max` of the topics that list `node` in the replica set of a registered or prepared segment.
+    #[must_use]
+    pub fn topics_on(&self, node: NodeId, max: usize) -> BTreeSet<TopicId> {
+        let prepared = self.tables.ranges.prepared_on(node).map(|range| range.topic);
+        let (mut all, mut topics) = (self.tables.segments.topics_on(node).chain(prepared), BTreeSet::new());
+        while topics.len() < max
+            && let Some(topic) = all.next()
+        {
+            topics.insert(topic);
+        }
+        topics
+    }
+
+    /// The topics that are known to have been deleted after `index`.
+    pub fn deleted_after(&self, index: RaftIndex) -> impl Iterator<Item = TopicId> {
+        self.tombstones.iter().filter(move |(_, at)| **at > index).map(|(topic, _)| *topic)
+    }
+
+    /// Who needs `entry` if it is applied next and succeeds. `None` if it can change only positions.
+    #[must_use]
+    pub fn audience_of(&self, entry: &Bytes) -> Option<Audience> {
+        if Envelope::decode(entry).ok()?.kind == Kind::CommitPositions.number() {
+            return None;
+        }
+        let topic = match Command::read(entry)? {
+            Command::CommitPositions { .. } | Command::ExpireGroup(_) => return None,
+            Command::SetOwnership(_) | Command::Upgrade { .. } => return Some(Audience::All),
+            Command::CreateTopic(create) => {
+                return Some(Audience::Topic(create.id, TopicName::new(&create.name).ok()?));
+            }
+            Command::InsertTopic { export, .. } | Command::RestoreTopic(export) => {
+                return Some(Audience::Topic(export.topic().0, export.topic().1.name.clone()));
+            }
+            Command::BeginMigration(it) | Command::EndMigration(it) | Command::ExtractTopic(it) => it.topic,
+            Command::SealTopic { topic }
+            | Command::DeleteTopic { topic }
+            | Command::BindTopicPolicy { topic, .. } => topic,
+            Command::SplitRange { range }
+            | Command::SplitByLoad { range }
+            | Command::MergeRanges { a: range, .. }
+            | Command::MergeByLoad { a: range, .. } => range.topic,
+            Command::RegisterSegment(it) => it.segment.range.topic,
+            Command::PrepareSegment(it) => it.segment.range.topic,
+            Command::SealSegment(it) => it.segment.range.topic,
+            Command::SetSegmentReplicas(it) => it.segment.range.topic,
+            Command::DeleteSegment { segment } => segment.range.topic,
+        };
+        Some(Audience::Topic(topic, self.topic(topic)?.name.clone()))
+    }
+}
