@@ -31,9 +31,7 @@ const IN_B: usize = 100;
 fn corruption_found_by_a_remote_reader_is_repaired() {
     let (mut cluster, replica_nodes) = with_sealed_segment();
     let reader = cluster.join();
-    cluster.wait_until("the reader has the topic", |cluster| {
-        cluster.nodes[reader].ready && cluster.has_topic(reader, "t")
-    });
+    cluster.wait_until("the reader is ready", |cluster| cluster.nodes[reader].ready);
     cluster.nodes[replica_nodes[0]].log.flip(".log", IN_B);
     assert_eq!(cluster.read_all(reader, "t"), ["a", "b"]);
     cluster.wait_until("the replica is repaired", |cluster| {
