@@ -59,7 +59,7 @@ type job struct {
 }
 
 func main() {
-	// Keeps the collector from taking processor time from the servers.
+	// Keeps the collector from taking CPU time from the servers.
 	debug.SetGCPercent(800)
 	rand.New(rand.NewSource(1)).Read(pool)
 	build, _ := debug.ReadBuildInfo()

@@ -40,9 +40,9 @@ pub(crate) enum Metric {
     RecordsPerSecond,
     P50Ms,
     P99Ms,
-    /// Processor time per record, of all nodes together.
+    /// CPU time per record, of all nodes together.
     ServerMicros,
-    /// Processor time per record, of the driver.
+    /// CPU time per record, of the driver.
     ClientMicros,
     /// The share of both that JIT compilers used, which shows how warm the JVMs were.
     JitPercent,

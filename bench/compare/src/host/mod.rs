@@ -96,7 +96,7 @@ impl Drop for Deployment {
     }
 }
 
-/// The processor time of a JVM's compiler threads, or 0 for any other process.
+/// The CPU time of a JVM's compiler threads, or 0 for any other process.
 pub(crate) fn jit_seconds(process: Process) -> f64 {
     let threads = std::fs::read_dir(format!("/proc/{}/task", process.0)).into_iter().flatten().flatten();
     let ticks = threads.filter_map(|thread| {

@@ -24,7 +24,7 @@ pub(super) fn ring_page(ctx: &Context, from_token: u32, max: u32) -> Result<Ring
         token: token_range.upto,
         hash_slots: token_range.slot_count(),
         members: topology.placements.get(&vnode).cloned().unwrap_or_default(),
-        leader: meta.leader(vnode),
+        leader: meta.leader_hint(vnode),
         topics: count(meta.vnode_topic_count(vnode)),
         group: RaftGroupStatus::default(),
     });

@@ -39,7 +39,7 @@ pub(super) struct Interest {
     /// Whether this node is, or could soon be, a non-member of some vnode.
     is_tracking: bool,
     /// Vnodes of which this node uses too many topics for a partial view. Reconsidered after each sweep.
-    crowded: BTreeSet<VnodeId>,
+    over_limit: BTreeSet<VnodeId>,
     /// The next vnode whose complete state can be made partial.
     to_restrict: Option<(VnodeId, Tokens)>,
     sweep: Scan<TopicKey>,
@@ -104,7 +104,7 @@ impl Metadata {
             _ if is_full => {}
             // Made-up names can make a view complete, but must not use up the limit.
             (TopicKey::Name(name), _)
-                if self.interest.crowded.contains(&self.vnode_for_name(&name))
+                if self.interest.over_limit.contains(&self.vnode_for_name(&name))
                     && is_loaded
                     && self.topic_by_name(&name).is_none() => {}
             (TopicKey::Id(_), _) if is_loaded => {}
@@ -206,6 +206,7 @@ impl Metadata {
         }
         self.interest.is_tracking = !self.views.is_empty()
             || self.interest.to_restrict.is_some()
+            || current.keys().any(|vnode| !self.placement(*vnode).contains(&self.node))
             || self.cluster().nodes().count() > rt.config.vnode_replicas;
         if (self.interest.is_tracking || !self.interest.wanted.is_empty())
             && rt.timers.deadline(Timer::EvictTopics).is_none()
@@ -218,7 +219,7 @@ impl Metadata {
         !self.hosts_group(vnode)
             && !self.is_catching_up(vnode)
             && !self.placement(vnode).contains(&self.node)
-            && !self.interest.crowded.contains(&vnode)
+            && !self.interest.over_limit.contains(&vnode)
     }
 
     /// Whether the local states show every ring change as finished.
@@ -248,7 +249,7 @@ impl Metadata {
         view.loaded = keys.take(Follow::KEYS_MAX).cloned().collect();
         // The margin keeps a vnode near the limit from switching back and forth.
         if view.loaded.len() > Follow::KEYS_MAX / 4 * 3 {
-            self.interest.crowded.insert(vnode);
+            self.interest.over_limit.insert(vnode);
             return;
         }
         let partial = state.restricted_to(view.loaded.iter().filter_map(|key| match key {
@@ -277,7 +278,7 @@ impl Metadata {
         if !rt.is_serving() || !self.is_ring_settled() {
             return;
         }
-        let Interest { wanted, sweep, names, crowded, .. } = &mut self.interest;
+        let Interest { wanted, sweep, names, over_limit, .. } = &mut self.interest;
         let (mut budget, mut idle) = (rt.config.scan_batch_max, Vec::new());
         let keys =
             wanted.range_mut((sweep.last().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
@@ -288,7 +289,7 @@ impl Metadata {
         });
         if is_finished {
             names.clear();
-            crowded.clear();
+            over_limit.clear();
         } else {
             rt.after(STEP_PAUSE, Timer::EvictTopics);
         }

@@ -82,7 +82,7 @@ use split_merge::Trigger;
 /// Deleted topics that one vnode remembers.
 const TOMBSTONES_MAX: usize = 16_384;
 
-/// The replicated state of one vnode. Clones share the tables and copy only what they change.
+/// The replicated state of one vnode. Cloning is cheap, because its maps are copy-on-write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vnode {
     version: Version,

@@ -43,6 +43,21 @@ fn topic_is_loaded_on_demand_and_evicted_when_idle() {
 }
 
 #[test]
+fn member_that_is_leaving_a_small_cluster_keeps_the_topics_that_it_is_asked_for() {
+    let mut cluster = Cluster::with_nodes(3);
+    let leader = cluster.leader(CLUSTER).unwrap();
+    let leaving = (leader + 1) % 3;
+    regressions::drain(&mut cluster, leader, leaving);
+    cluster.wait_until("it tracks requests while it is still a member", |cluster| {
+        let meta = &cluster.nodes[leaving].node.ctx.meta;
+        meta.tracks_interest() && meta.hosts_group(FIRST_VNODE)
+    });
+    assert_eq!(cluster.call(leaving, create("t")), Reply::DONE);
+    cluster.wait_until("it has left", |cluster| cluster.nodes[leaving].node.ctx.meta.is_partial(FIRST_VNODE));
+    assert!(cluster.has_topic(leaving, "t"));
+}
+
+#[test]
 fn held_produces_keep_their_order() {
     let (mut cluster, leader, outsider) = with_non_member();
     assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
