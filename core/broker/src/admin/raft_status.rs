@@ -94,13 +94,20 @@ impl Queries {
 impl Query {
     fn complete(self, ctx: &Context) -> Payload {
         let state = |group| merged_group_state(ctx, group, &self.reports);
+        let leader = |group| reported_leader(ctx, group, &self.reports);
         match self.partial {
             PartialReply::Status(mut status) => {
                 status.group = state(CLUSTER);
+                if let Some((term, leader)) = leader(CLUSTER) {
+                    (status.term, status.leader) = (term, Some(leader));
+                }
                 Payload::ClusterStatus(status)
             }
             PartialReply::Ring(mut page) => {
-                page.vnodes.iter_mut().for_each(|vnode| vnode.group = state(vnode.vnode));
+                for vnode in &mut page.vnodes {
+                    vnode.group = state(vnode.vnode);
+                    vnode.leader = leader(vnode.vnode).map(|(_, node)| node).or(vnode.leader);
+                }
                 Payload::Ring(page)
             }
         }
@@ -150,6 +157,20 @@ fn leader_group_state(ctx: &Context, health: &Health, group: &raft::Group) -> Ra
         RaftMemberInfo { node: local, voter: true, state: RaftMemberState::InSync, match_index: commit };
     let members = std::iter::once(leader).chain(others).collect();
     RaftGroupStatus { reported_by: Some(local), commit, members }
+}
+
+/// The highest term that a leader reported, and that leader, unless the local replica knows a later term.
+/// A non-member has no term of its own, and its leader hint may be missing or stale.
+fn reported_leader(
+    ctx: &Context,
+    vnode: VnodeId,
+    reports: &[(NodeId, RaftGroupReport)],
+) -> Option<(u64, NodeId)> {
+    let local_term = ctx.meta.group(vnode).map_or(0, |group| group.term().0);
+    let leaders = reports
+        .iter()
+        .filter(|(_, report)| report.vnode == vnode && matches!(report.reported, ReportedStatus::Leader(_)));
+    leaders.map(|(from, report)| (report.term, *from)).max().filter(|(term, _)| *term >= local_term)
 }
 
 fn merged_group_state(

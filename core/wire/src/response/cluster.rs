@@ -13,7 +13,7 @@ use crate::formats::NonNull;
 pub struct ClusterStatus {
     /// The node that produced this response.
     pub responder: NodeId,
-    /// Term of the cluster Raft group; 0 if the responder has no replica of it.
+    /// Term of the cluster Raft group; 0 if the responder has no replica of it and no leader answered.
     pub term: u64,
     /// Leader of the cluster Raft group, if the responder knows one.
     pub leader: Option<NodeId>,

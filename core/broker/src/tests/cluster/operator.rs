@@ -6,6 +6,7 @@ use wire::response::{
     ClusterStatus, NodeChanged, NodeState, RaftGroupStatus, RaftMemberState, Resharding, RingPage, RingStep,
 };
 
+use super::remote_positions::{OUTSIDER, cluster_with_outsider};
 use super::*;
 
 fn status(after: Option<NodeId>, max: u32) -> Request {
@@ -500,4 +501,28 @@ fn registration_conflicts_are_logged_once() {
     cluster.advance(Duration::from_secs(10));
     assert_eq!(unlisted_events(&cluster, 1), [RegistrationConflict::Removed]);
     assert!(unlisted_events(&cluster, 0).is_empty());
+}
+
+#[test]
+fn non_member_reports_the_current_leader_of_a_vnode() {
+    let mut cluster = cluster_with_outsider();
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    // The disconnect erases the leader hint.
+    cluster.disconnect(OUTSIDER, leader);
+    cluster.connect(OUTSIDER, leader);
+    cluster.deliver_all();
+    assert_eq!(as_ring(cluster.call(OUTSIDER, ring(0, 0))).vnodes[0].leader, Some(id(leader)));
+    cluster.nodes[OUTSIDER].node.ctx.meta.note_leader(FIRST_VNODE, id((leader + 1) % 3));
+    assert_eq!(as_ring(cluster.call(OUTSIDER, ring(0, 0))).vnodes[0].leader, Some(id(leader)));
+}
+
+#[test]
+fn non_member_reports_the_term_of_the_cluster_raft_group() {
+    let mut cluster = cluster_with_outsider();
+    assert!(!cluster.nodes[OUTSIDER].node.has_group(CLUSTER));
+    let leader = cluster.leader(CLUSTER).unwrap();
+    let term = cluster.nodes[leader].node.raft_replica(CLUSTER).unwrap().term();
+    cluster.nodes[OUTSIDER].node.ctx.meta.note_leader(CLUSTER, id((leader + 1) % 3));
+    let status = cluster.status_at(OUTSIDER);
+    assert_eq!((status.term, status.leader), (term.0, Some(id(leader))));
 }
