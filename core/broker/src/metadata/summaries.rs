@@ -13,10 +13,10 @@ use super::Metadata;
 /// The totals of one vnode.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub(crate) struct Summary {
-    topics: u32,
-    leaf_ranges: u32,
+    pub(crate) topics: u32,
+    pub(crate) leaf_ranges: u32,
     /// Each node's segment replicas, and the bytes of the sealed ones.
-    nodes: Vec<(NodeId, u64, u64)>,
+    pub(crate) nodes: Vec<(NodeId, u64, u64)>,
 }
 
 impl From<&Vnode> for Summary {

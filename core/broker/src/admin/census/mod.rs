@@ -9,6 +9,8 @@
 
 mod jobs;
 mod question;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
