@@ -28,6 +28,8 @@ use crate::runtime::{InternalEvent, Runtime};
 /// From this cluster version on, every node answers `Follow`.
 const PARTIAL_VIEWS: Version = Version(2);
 const NAME_TIMEOUT: Duration = Duration::from_secs(1);
+/// With this many wanted keys, a name is no longer added if a complete state shows that it has no topic.
+pub(crate) const UNKNOWN_NAMES_MAX: usize = 16 * Follow::KEYS_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Interest {
@@ -104,7 +106,7 @@ impl Metadata {
             _ if is_full => {}
             // Made-up names can make a view complete, but must not use up the limit.
             (TopicKey::Name(name), _)
-                if self.interest.over_limit.contains(&self.vnode_for_name(&name))
+                if self.ignores_unknown_names(self.vnode_for_name(&name))
                     && is_loaded
                     && self.topic_by_name(&name).is_none() => {}
             (TopicKey::Id(_), _) if is_loaded => {}
@@ -125,6 +127,16 @@ impl Metadata {
         };
         let can_load = !is_full && name.is_none_or(|name| is_reachable(self.vnode_for_name(&name)));
         if can_load { Load::Pending } else { Load::Unavailable }
+    }
+
+    fn ignores_unknown_names(&self, vnode: VnodeId) -> bool {
+        self.interest.over_limit.contains(&vnode)
+            || !self.is_partial(vnode) && self.interest.wanted.len() >= UNKNOWN_NAMES_MAX
+    }
+
+    #[cfg(test)]
+    pub(crate) fn wanted_count(&self) -> usize {
+        self.interest.wanted.len()
     }
 
     pub(super) fn poll_views(&mut self, rt: &mut Runtime) {

@@ -255,7 +255,8 @@ impl Metadata {
         if !self.is_partial(vnode) || self.vnode_state(vnode).is_partial() {
             return;
         }
-        self.views.remove(&vnode);
+        // The state may become partial again before it reaches the awaited index.
+        self.interest.awaited.extend(self.views.remove(&vnode).map(|view| (vnode, view.until)));
         self.feeds.restart(vnode, self.vnode_state(vnode).applied());
         let topics = self.vnode_state(vnode).topics().map(|(topic, _)| topic);
         for topic in topics.filter(|topic| self.owner_of(*topic) != Some(vnode)).collect::<Vec<_>>() {

@@ -1,9 +1,15 @@
 //! A non-member of a vnode loads, follows and evicts single topics.
 
 use peer::Message;
-use peer::message::follow::{Follow, FollowReply};
+use peer::message::follow::{Follow, FollowReply, TopicKey};
+use peer::message::replica::{self, ReplicaRequest};
+use peer::message::{Observe, ObserveReply};
+use types::{RaftIndex, SegmentId, SegmentSeq};
+use wire::response::RingStep;
 
+use super::operator::{as_resharding, reshard};
 use super::*;
+use crate::metadata::interest::{Load, UNKNOWN_NAMES_MAX};
 
 const IDLE: Duration = Duration::from_secs(1);
 
@@ -26,6 +32,16 @@ fn values(reply: Reply) -> Vec<String> {
 
 fn read(cluster: &mut Cluster, node: usize) -> Vec<String> {
     values(cluster.call(node, Request::Fetch(fetch("t"))))
+}
+
+/// Returns the response that `node` gives to a peer without hearing from any other node.
+fn ask(node: &mut TestBroker, from: usize, message: Message) -> Message {
+    node.step(Event::Peer(id(from), PeerEvent::Request { call: CallId(0), message }));
+    node.run_to_idle();
+    let is_response = |action: &mut Action| matches!(action, Action::SendResponse { call: CallId(0), .. });
+    let response = node.outgoing.extract_if(.., is_response).next();
+    let Some(Action::SendResponse { message, .. }) = response else { panic!("the request is held") };
+    message
 }
 
 #[test]
@@ -185,4 +201,118 @@ fn loaded_name_follows_a_recreated_topic() {
     cluster.deliver_all();
     assert_eq!(id_on(&mut cluster, outsider), id_on(&mut cluster, leader));
     assert!(cluster.nodes[outsider].node.ctx.meta.has_tombstone(old));
+}
+
+#[test]
+fn observer_is_not_sent_a_cached_snapshot_that_it_would_reject() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    let snapshot_index = |cluster: &mut Cluster, from, resumed| {
+        let request = Observe { vnode: FIRST_VNODE, from, snapshot_progress: Some((resumed, 0)), wait_ms: 0 };
+        match ask(&mut cluster.nodes[leader], outsider, Message::Observe(request)) {
+            Message::ObserveReply(ObserveReply::SnapshotChunk { index, .. }) => index,
+            reply => panic!("{reply:?}"),
+        }
+    };
+    let cached = snapshot_index(&mut cluster, RaftIndex(1), RaftIndex::ZERO);
+    assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
+    assert_eq!(snapshot_index(&mut cluster, cached, cached), cached);
+    assert!(snapshot_index(&mut cluster, cached.next(), cached) > cached);
+}
+
+#[test]
+fn stale_ring_does_not_hide_a_topic_of_the_new_owner() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.reshard(2);
+    let outsider = cluster.join();
+    cluster.wait_until("the node is ready", |cluster| cluster.nodes[outsider].ready);
+    let leader = cluster.leader(CLUSTER).unwrap();
+    let plan = as_resharding(cluster.call(leader, reshard(1, true)));
+    let [RingStep::Merge { vnode: donor, into }] = plan.steps[..] else { panic!("{plan:?}") };
+    let meta = &cluster.nodes[outsider].node.ctx.meta;
+    let names = ["a", "b", "c", "d", "e", "f"].map(|it| (it, TopicName::new(it.as_bytes()).unwrap()));
+    let (topic, name) = names.into_iter().find(|(_, name)| meta.vnode_for_name(name) == donor).unwrap();
+    cluster.use_topics(&[topic]);
+
+    // The node sees the recipient take over the name, but neither the new ring nor the donor's part.
+    cluster.hold(move |from, _, message| match message {
+        Message::Observe(_) => from == outsider,
+        Message::Follow(follow) => from == outsider && (follow.vnode == donor || !follow.missing.is_empty()),
+        _ => false,
+    });
+    // The polls that are already at a member expire.
+    cluster.advance(Duration::from_secs(11));
+    as_resharding(cluster.call(leader, reshard(1, false)));
+    cluster.wait_until("the donor is gone", |cluster| cluster.nodes[leader].node.ctx.meta.is_removed(donor));
+    assert_eq!(cluster.call(leader, create(topic)), Reply::DONE);
+    let created = cluster.nodes[leader].node.ctx.meta.topic(&topic.into()).unwrap();
+    cluster.with_context(outsider, |ctx| {
+        assert_eq!(ctx.meta.load(&mut ctx.rt, &TopicKey::Id(created), Some(id(leader))), Load::Pending);
+    });
+    cluster.deliver_all();
+    assert!(cluster.nodes[outsider].node.ctx.meta.is_authoritative_for(donor, &name));
+    assert!(!cluster.nodes[outsider].node.denies_topic(into, created, &name));
+    cluster.release();
+    cluster.wait_until("the topic is loaded", |cluster| cluster.has_topic(outsider, topic));
+}
+
+#[test]
+fn probe_for_a_stray_replica_does_not_load_its_topic() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
+    let segment = SegmentId { range: cluster.nodes[leader].root_range(), seq: SegmentSeq(0) };
+    let probe = Message::Replica(ReplicaRequest { segment, bulk: false, request: replica::Request::Inspect });
+    let with_topic = ask(&mut cluster.nodes[leader], outsider, probe.clone());
+    assert_eq!(ask(&mut cluster.nodes[outsider], leader, probe), with_topic);
+    cluster.advance(IDLE / 2);
+    assert!(!cluster.has_topic(outsider, "t"));
+}
+
+/// A view does not receive the refused `create`, so it must ask for that index or wait out an idle poll.
+fn assert_refused_once_partial(cluster: &mut Cluster, node: usize, create: RequestId) {
+    cluster.deliver_all();
+    assert!(!cluster.nodes[node].node.ctx.meta.is_partial(FIRST_VNODE));
+    assert_eq!(cluster.nodes[node].reply(create), None);
+    cluster.nodes[node].node.ctx.rt.config.retention.node_bytes_max = None;
+    cluster.advance(IDLE / 2);
+    assert_eq!(cluster.nodes[node].reply(create), Some(failed(Reason::AlreadyExists)));
+}
+
+#[test]
+fn new_view_reaches_the_index_that_the_complete_state_waited_for() {
+    let (mut cluster, _, outsider) = with_non_member();
+    cluster.keep_complete_views(outsider);
+    assert_eq!(cluster.call(outsider, create("t")), Reply::DONE);
+    cluster.hold(|_, _, message| matches!(message, Message::ObserveReply(_)));
+    let request = cluster.nodes[outsider].send(create("t"));
+    assert_refused_once_partial(&mut cluster, outsider, request);
+}
+
+#[test]
+fn new_view_reaches_the_index_that_the_previous_view_waited_for() {
+    let (mut cluster, _, outsider) = with_non_member();
+    assert_eq!(cluster.call(outsider, create("t")), Reply::DONE);
+    cluster
+        .hold(|_, _, message| matches!(message, Message::ObserveReply(ObserveReply::SnapshotChunk { .. })));
+    cluster.nodes[outsider].node.ctx.rt.config.retention.node_bytes_max = Some(1 << 60);
+    cluster.wait_until("a snapshot is in flight", |cluster| !cluster.held.is_empty());
+    let request = cluster.nodes[outsider].send(create("t"));
+    cluster.deliver_all();
+    cluster.release();
+    cluster.hold(|_, _, message| matches!(message, Message::ObserveReply(_)));
+    assert_refused_once_partial(&mut cluster, outsider, request);
+}
+
+/// At the limit on wanted keys, the node could load no topic of any other vnode.
+#[test]
+fn member_tracks_a_bounded_number_of_unknown_names() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    assert_eq!(cluster.call(outsider, create("t")), Reply::DONE);
+    for number in 0..UNKNOWN_NAMES_MAX {
+        let name = TopicName::new(number.to_string().as_bytes()).unwrap();
+        cluster.nodes[leader].node.ctx.meta.want_name(&name);
+    }
+    assert_eq!(cluster.call(leader, produce("u", &["a"])), failed(Reason::NoSuchTopic));
+    assert_eq!(cluster.nodes[leader].node.ctx.meta.wanted_count(), UNKNOWN_NAMES_MAX);
+    assert!(read(&mut cluster, leader).is_empty());
+    assert_eq!(cluster.nodes[leader].node.ctx.meta.wanted_count(), UNKNOWN_NAMES_MAX + 1);
 }

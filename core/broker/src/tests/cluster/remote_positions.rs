@@ -156,3 +156,34 @@ fn topic_in_transit_is_neither_deleted_nor_without_commits() {
     let reply = cluster.nodes[OUTSIDER].reply(waiting);
     assert!(matches!(&reply, Some(Reply::Fetched(fetched)) if fetched.count == 1), "{reply:?}");
 }
+
+/// Returns a member's cursor. Its node, [`OUTSIDER`], takes a node without the topic for the coordinator.
+fn with_stale_leader_hint() -> (Cluster, Bytes) {
+    let mut cluster = cluster_with_outsider();
+    let stale = cluster.join();
+    cluster.wait_until("the node is ready", |cluster| cluster.nodes[stale].ready);
+    commit_first(&mut cluster, 10);
+    let cursor = fetch_page(&mut cluster, OUTSIDER, &as_member("a")).cursor;
+    cluster.advance(Duration::from_secs(1));
+    assert!(!cluster.has_topic(stale, "t"));
+    cluster.nodes[OUTSIDER].node.ctx.meta.note_leader(FIRST_VNODE, id(stale));
+    (cluster, cursor)
+}
+
+#[test]
+fn commit_is_not_retried_at_a_node_that_knows_no_coordinator() {
+    let (mut cluster, cursor) = with_stale_leader_hint();
+    assert_eq!(cluster.call(OUTSIDER, commit("t", "g", &cursor)), Reply::DONE);
+}
+
+#[test]
+fn heartbeat_drops_the_hint_to_a_node_that_knows_no_coordinator() {
+    let (mut cluster, _) = with_stale_leader_hint();
+    let stale = cluster.nodes[OUTSIDER].node.ctx.meta.leader(FIRST_VNODE);
+    // These replies would correct the hint too.
+    cluster.hold(|_, to, message| {
+        to == OUTSIDER && matches!(message, Message::PositionsReply(_) | Message::ReadIndexReply(_))
+    });
+    cluster.advance(Duration::from_secs(4));
+    assert_ne!(cluster.nodes[OUTSIDER].node.ctx.meta.leader(FIRST_VNODE), stale);
+}
