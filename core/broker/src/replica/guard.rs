@@ -5,22 +5,29 @@
 //! that no reader will find. The metadata never forgets a seal, so it stands in for the fence:
 //!
 //! - A primary may not create a replica of a segment that the local metadata shows as sealed.
+//! - Nor may it create one of a deleted topic, whose name may belong to a new topic by now.
 //! - A peer may not delete a replica until the local metadata shows its segment as sealed.
 //!
 //! A node that has deleted a replica therefore always knows not to recreate it.
 
 use peer::message::replica::{Error, Reply};
 use storage::store::Request;
-use types::SegmentId;
+use types::{SegmentId, TopicId};
 
 use super::EPOCH_FIRST;
 use crate::metadata::Metadata;
 
-/// Refuses a peer's request that would break either rule.
+/// Refuses a peer's request that would break these rules.
 pub(super) fn check(meta: &Metadata, request: &Request) -> Result<(), Reply> {
     match *request {
         Request::Create { segment, epoch: EPOCH_FIRST, .. } if is_sealed_or_deleted(meta, segment) => {
             Err(Reply::Failed(Error::Fenced { epoch: EPOCH_FIRST.next() }))
+        }
+        // The primary retries until it learns of the deletion, or this node of the topic.
+        Request::Create { segment, epoch: EPOCH_FIRST, rebuilding, .. }
+            if may_be_deleted(meta, segment.range.topic, rebuilding) =>
+        {
+            Err(Reply::NotServed)
         }
         // The peer retries, or orphan GC deletes the replica later.
         Request::Delete { segment } if !is_sealed_or_deleted(meta, segment) => Err(Reply::NotServed),
@@ -36,4 +43,11 @@ fn is_sealed_or_deleted(meta: &Metadata, segment: SegmentId) -> bool {
         return vnode.segment(segment).is_some_and(|entry| !entry.is_active());
     }
     vnode.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
+}
+
+/// Whether the topic is unlisted, although this node has known it. A restart can lose the route and the
+/// tombstone, so a former replica counts too. Any other unlisted topic is taken to be new.
+fn may_be_deleted(meta: &Metadata, topic: TopicId, had_replica: bool) -> bool {
+    meta.state_for(topic).topic(topic).is_none()
+        && (had_replica || meta.owner_of(topic).is_some() || meta.has_tombstone(topic))
 }

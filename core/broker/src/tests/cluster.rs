@@ -537,6 +537,38 @@ fn topic_deleted_via_another_node_leaves_no_state() {
     assert_eq!(cluster.call(0, produce("t", &["c"])), produced(1));
 }
 
+#[test]
+fn stale_primary_does_not_acknowledge_into_a_deleted_topic() {
+    for restarts_followers in [false, true] {
+        let mut cluster = Cluster::with_nodes(3);
+        assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+        assert_eq!(cluster.call(0, produce("t", &["old"])), produced(1));
+        let stale = forwarding::primary(&mut cluster, "t");
+        let others = [(stale + 1) % 3, (stale + 2) % 3];
+        // The primary still reaches its followers, but gets no metadata.
+        cluster.hold(move |from, to, message| {
+            (from == stale || to == stale)
+                && !matches!(message, peer::Message::Replica(_) | peer::Message::ReplicaReply(_))
+        });
+        cluster.advance(Duration::from_secs(5));
+        assert_eq!(cluster.call(others[0], wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
+        assert_eq!(cluster.call(others[0], create("t")), Reply::DONE);
+        let are_empty = |cluster: &Cluster| {
+            others
+                .iter()
+                .all(|node| cluster.nodes[*node].node.ctx.replicas.store().replicas().next().is_none())
+        };
+        cluster.wait_until("the followers have deleted their replicas", are_empty);
+        if restarts_followers {
+            others.into_iter().for_each(|node| cluster.restart(node));
+        }
+        let request = cluster.nodes[stale].send(produce("t", &["new"]));
+        cluster.advance(Duration::from_secs(5));
+        assert_ne!(cluster.nodes[stale].reply(request), Some(produced(1)));
+        assert!(are_empty(&cluster));
+    }
+}
+
 /// A node that installs a snapshot never applies the entries it missed.
 #[test]
 fn snapshot_install_reconciles_local_segments() {

@@ -217,6 +217,39 @@ pub fn stale_primary_of_empty_segment(seed: u64, options: Options) -> Outcome {
     })
 }
 
+/// A topic is deleted while its primary is paused. When the primary resumes with a new write, the followers
+/// must not let it recreate their replicas.
+pub fn stale_primary_of_deleted_topic(seed: u64, options: Options) -> Outcome {
+    let mut world = three_node_world(seed, options);
+    world.run_script(|world| {
+        let ((kept, nodes), topic) = (world.setup_segment()?, || "t0".to_owned());
+        for op in [Op::Create(topic()), Op::Produce(topic())] {
+            world.request(nodes[0], op)?;
+            world.wait_until("a reply", |world| world.clients.is_idle())?;
+        }
+        let replicas = world.latest_state_of("t0").and_then(|state| {
+            let (_, listed) = state.active_segments().find(|(id, _)| id.range != kept.range)?;
+            <[NodeId; 3]>::try_from(listed.replicas.clone()).ok()
+        });
+        let [primary, followers @ ..] =
+            replicas.ok_or_else(|| Violation::new("SCENARIO", "the topic has no replicated segment"))?;
+        let resumes_at = world.clock.now + 8_000_000;
+        world.node(primary).paused_until = resumes_at;
+        world.run_until(resumes_at - 3_000_000)?;
+        world.request(followers[0], Op::Delete(topic()))?;
+        world.run_until(resumes_at)?;
+        world.clients.completed = Some(Vec::new());
+        world.request(primary, Op::Produce(topic()))?;
+        world.wait_until("a reply", |world| world.clients.is_idle())?;
+        let replies = world.clients.completed.take().unwrap_or_default();
+        let is_recreated = followers.iter().any(|id| world.has_replica_of_unknown_topic(*id));
+        ensure(matches!(replies[..], [(_, _, Some(_))]) && !is_recreated, "OUTCOME", || {
+            format!("a deleted topic was written to: {replies:?}")
+        })?;
+        world.heal()
+    })
+}
+
 /// A node that receives no metadata updates is asked to create replicas for new topics. It is then isolated
 /// for longer than orphan collection takes. It must not delete those replicas based on its stale metadata.
 pub fn replica_of_unknown_topic(seed: u64, options: Options) -> Outcome {
