@@ -100,6 +100,7 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
     }
     let options = disk::Options {
         direct_io: storage.direct_io,
+        backlog_read_percent: storage.backlog_read_percent,
         headroom_bytes: types::limits::HEADROOM_BYTES,
         ..disk::Options::default()
     };

@@ -192,6 +192,7 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
         adopt_orphaned_log_dir: values.flag("ADOPT_ORPHANED_LOG_DIR"),
         balance_replicas: values.flag("SEGMENT_BALANCE"),
         direct_io: values.flag("DIRECT_IO"),
+        backlog_read_percent: values.number("BACKLOG_READ_PERCENT") as u32,
         flush_interval: interval(values),
         in_flight_records_max: values.optional_number("GROUP_COMMIT_MAX_INFLIGHT"),
         segment_age: values.millis("SEGMENT_MAX_AGE_MS"),

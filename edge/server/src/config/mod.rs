@@ -174,6 +174,8 @@ pub(crate) struct Storage {
     pub(crate) balance_replicas: bool,
     /// Whether appends bypass the page cache.
     pub(crate) direct_io: bool,
+    /// The share of a reader thread's time for large reads while producers write.
+    pub(crate) backlog_read_percent: u32,
     /// Minimum time between flushes, if any.
     pub(crate) flush_interval: Option<storage::store::Interval>,
     /// Unacknowledged records above which produce requests are rejected; `None` is unlimited.

@@ -83,6 +83,10 @@ impl Counters {
         add(&self.flushed_bytes, bytes);
     }
 
+    pub(super) fn written_bytes(&self) -> u64 {
+        get(&self.flushed_bytes)
+    }
+
     pub(super) fn record_sync(&self, elapsed: Duration) {
         self.syncs.0.observe(elapsed.as_secs_f64());
     }
@@ -110,7 +114,7 @@ impl Counters {
         Snapshot {
             flushes: get(&self.flushes),
             flushed_jobs: get(&self.flushed_jobs),
-            written_bytes: get(&self.flushed_bytes),
+            written_bytes: self.written_bytes(),
             write_calls: get(&self.write_calls),
             syncs: sync_durations.get_sample_count(),
             sync_durations,

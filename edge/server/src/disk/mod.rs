@@ -24,6 +24,7 @@ mod headroom;
 pub mod health;
 mod links;
 mod queue;
+mod read_pacer;
 pub(crate) mod root;
 mod sync_pool;
 #[cfg(test)]
@@ -36,14 +37,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 use storage::disk::scheduler::RunningJob;
-use storage::disk::{Completion, Job};
+use storage::disk::{Completion, Job, Output};
 
 pub use channel::ChannelDisk;
 pub use counters::{DURATION_BOUNDS, Snapshot};
 
 use queue::Queue;
+use read_pacer::ReadPacer;
 use volume::{Shared, Volume};
 use writer::{MetadataIo, Writer};
 
@@ -52,6 +55,8 @@ use writer::{MetadataIo, Writer};
 pub struct Options {
     /// Number of reader threads; at least one is started.
     pub readers: usize,
+    /// The share of a reader thread's time for large reads while the volume is being written, from 1 to 100.
+    pub backlog_read_percent: u32,
     /// Helper threads that fsync in parallel when one flush covers several files.
     pub sync_helpers: usize,
     /// Fsync helper threads for metadata jobs. Bounds how many of their fsyncs an append can queue behind at
@@ -65,7 +70,14 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { readers: 4, sync_helpers: 15, metadata_sync_helpers: 7, direct_io: true, headroom_bytes: 0 }
+        Self {
+            readers: 4,
+            backlog_read_percent: 100,
+            sync_helpers: 15,
+            metadata_sync_helpers: 7,
+            direct_io: true,
+            headroom_bytes: 0,
+        }
     }
 }
 
@@ -107,8 +119,9 @@ impl RealDisk {
         let (jobs, reads) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
         let mut disk = Self { jobs, reads, shared, threads: Vec::new(), stop_probe: None };
         disk.spawn_storage(options, on_complete.clone())?;
+        let pacer = Arc::new(ReadPacer::new(options.backlog_read_percent));
         for number in 0..options.readers.max(1) {
-            disk.spawn_reader(number, on_complete.clone())?;
+            disk.spawn_reader(number, pacer.clone(), on_complete.clone())?;
         }
         Ok(disk)
     }
@@ -173,15 +186,26 @@ impl RealDisk {
         Ok(())
     }
 
-    fn spawn_reader(&mut self, number: usize, on_complete: CompletionCallback) -> io::Result<()> {
+    fn spawn_reader(
+        &mut self,
+        number: usize,
+        pacer: Arc<ReadPacer>,
+        on_complete: CompletionCallback,
+    ) -> io::Result<()> {
         let (reads, mut volume) = (self.reads.clone(), Volume::new(self.shared.clone(), 0));
         self.spawn(format!("reader-{number}"), move || {
             while let Some(job) = reads.take_one() {
-                let mut job = RunningJob::new(job);
+                let (mut job, started) = (RunningJob::new(job), Instant::now());
                 while !job.is_finished() {
                     job.step(&mut volume);
                 }
-                on_complete(job.into_completion());
+                let completion = job.into_completion();
+                if let Ok(Output::Data(data)) = &completion.result {
+                    let (written, now) = (volume.shared.counters.written_bytes(), Instant::now());
+                    // Pause before completing, or another thread would take the consumer's next read at once.
+                    std::thread::sleep(pacer.pause(data.len(), now - started, written, now));
+                }
+                on_complete(completion);
             }
         })
     }
