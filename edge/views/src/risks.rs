@@ -43,6 +43,9 @@ async fn of_forced_removal(source: &mut impl Source, status: &ClusterStatus, nod
         )),
         None => warnings.push("cannot check whether the node holds the last replica of a segment".to_owned()),
     }
+    if let Some((_, reason)) = facts.iter().find(|(name, _)| name == "not_counted") {
+        warnings.push(format!("more segments may be at risk: {}", lossy(reason)));
+    }
     warnings
 }
 

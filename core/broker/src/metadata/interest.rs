@@ -275,7 +275,7 @@ impl Metadata {
         self.observer.remove(vnode);
         self.feeds.restart(vnode, complete.applied());
         self.select_by_name(vnode, &[]);
-        for (topic, _) in complete.topics() {
+        for topic in complete.topic_ids() {
             if self.vnode_state(vnode).topic(topic).is_none() {
                 self.on_evicted(vnode, topic);
             }

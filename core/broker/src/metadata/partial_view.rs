@@ -258,11 +258,10 @@ impl Metadata {
         // The state may become partial again before it reaches the awaited index.
         self.interest.awaited.extend(self.views.remove(&vnode).map(|view| (vnode, view.until)));
         self.feeds.restart(vnode, self.vnode_state(vnode).applied());
-        let topics = self.vnode_state(vnode).topics().map(|(topic, _)| topic);
-        for topic in topics.filter(|topic| self.owner_of(*topic) != Some(vnode)).collect::<Vec<_>>() {
-            self.on_topic_seen(topic, vnode);
-            self.announce_loaded(vnode, topic);
-        }
+        let topics = self.vnode_state(vnode).topic_ids();
+        let added: Vec<TopicId> = topics.filter(|topic| self.owner_of(*topic) != Some(vnode)).collect();
+        self.index_topics(vnode);
+        added.into_iter().for_each(|topic| self.announce_loaded(vnode, topic));
         self.prune_in_transit();
         self.announce_next_step();
     }

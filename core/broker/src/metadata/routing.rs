@@ -230,9 +230,12 @@ impl Metadata {
 
     /// Adds all topics of `vnode` to the topic-to-vnode map.
     pub(super) fn index_topics(&mut self, vnode: VnodeId) {
-        let topics: Vec<TopicId> = self.vnode_state(vnode).topics().map(|(topic, _)| topic).collect();
+        let topics: Vec<TopicId> = self.vnode_state(vnode).topic_ids().collect();
         for topic in topics {
-            self.on_topic_seen(topic, vnode);
+            // Only a topic that has moved needs the slower comparison of its two states.
+            if self.in_transit.contains_key(&topic) || *self.topics.entry(topic).or_insert(vnode) != vnode {
+                self.on_topic_seen(topic, vnode);
+            }
         }
     }
 
@@ -243,9 +246,8 @@ impl Metadata {
         self.index_topics(vnode);
         let current = self.vnode_state(vnode);
         let missing = before
-            .topics()
-            .map(|(topic, _)| topic)
-            .filter(|topic| self.owner_of(*topic) == Some(vnode) && current.topic(*topic).is_none());
+            .topic_ids()
+            .filter(|topic| current.topic(*topic).is_none() && self.owner_of(*topic) == Some(vnode));
         let (deleted, migrated): (Vec<_>, Vec<_>) =
             missing.partition(|topic| before.topic(*topic).is_some_and(|row| current.owns(&row.name)));
         deleted.into_iter().for_each(|topic| self.on_topic_vanished(topic));

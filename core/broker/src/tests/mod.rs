@@ -53,6 +53,10 @@ use crate::{
 use disk::Backend::{self, InMemory, OnDisk};
 use disk::{Disk, LogDisk};
 
+/// With the libc allocator, the cluster tests spend half of their time in page faults.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// A node, its disks and its recorded outputs.
 struct TestBroker {
     node: Node,

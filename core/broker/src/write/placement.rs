@@ -17,9 +17,9 @@ const AVOID_DURATION: Duration = Duration::from_secs(60);
 /// How long placement avoids a node that said that it is not serving.
 const NOT_SERVING_AVOID_DURATION: Duration = Duration::from_secs(1);
 
-/// A range's segments draw each follower from this many nodes. Every node with a replica keeps the topic's
-/// metadata, so drawing from all nodes would give all of them every long-lived topic.
-const CANDIDATES_PER_FOLLOWER: usize = 2;
+/// A range's segments draw their followers from this many more nodes than they need. Every node with a
+/// replica keeps the topic's metadata, so drawing from all nodes would give them every long-lived topic.
+const SPARE_FOLLOWERS: usize = 1;
 
 /// Temporarily prefers other nodes over one whose replica failed or lagged.
 pub(crate) fn avoid(ctx: &mut Context, node: NodeId) {
@@ -97,7 +97,7 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     let is_follower = |node: &NodeId| *node != local && rules.allows(*node);
     let mut nodes = rank(range_item(segment.range), &eligible_nodes(ctx));
     nodes.retain(is_follower);
-    let pool = nodes.len().min(CANDIDATES_PER_FOLLOWER * factor.saturating_sub(1));
+    let pool = nodes.len().min(factor.saturating_sub(1) + SPARE_FOLLOWERS);
     let rotated = rank(Item::Segment(segment), &nodes[..pool]);
     nodes[..pool].copy_from_slice(&rotated);
     nodes.insert(0, local);

@@ -44,6 +44,11 @@ impl Vnode {
         self.tables.topics.by_name()
     }
 
+    /// All topic ids, in ascending order. Faster than [`Vnode::topics`].
+    pub fn topic_ids(&self) -> impl Iterator<Item = TopicId> {
+        self.tables.topics.iter().map(|(id, _)| id)
+    }
+
     /// The topics whose name is at least `first`, sorted bytewise. Seeks instead of scanning.
     pub fn topics_from(&self, first: &str) -> impl Iterator<Item = (TopicId, &Topic)> + use<'_> {
         self.tables.topics.by_name_from(first)

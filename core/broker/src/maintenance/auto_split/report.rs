@@ -114,15 +114,19 @@ fn collect_loads(ctx: &Context, writer: &mut Writer, report: &mut Report) -> boo
         if !is_enabled_for(ctx, id.topic) {
             continue;
         }
-        let Some(leader) = meta.owner_of(id.topic).and_then(|vnode| meta.leader(vnode)) else { continue };
+        let Some(vnode) = meta.owner_of(id.topic) else { continue };
         let include_keys = load_of(config, rate) >= KEY_SAMPLES_LOAD_MIN;
-        report.by_leader.entry(leader).or_default().push(Load {
+        let load = Load {
             range: id,
             records: rate.records,
             bytes: rate.bytes,
             keyless: meter.keyless(),
             keys: if include_keys { meter.keys() } else { Vec::new() },
-        });
+        };
+        // A non-member does not hear of elections, and a report has no reply that could correct it.
+        let leaders =
+            if meta.hosts_group(vnode) { Vec::from_iter(meta.leader(vnode)) } else { meta.placement(vnode) };
+        leaders.into_iter().for_each(|leader| report.by_leader.entry(leader).or_default().push(load.clone()));
     }
     is_finished
 }

@@ -372,11 +372,11 @@ fn feature_flag_requires_support_on_every_node() {
 }
 
 #[test]
-fn segments_of_a_range_stay_on_five_nodes() {
+fn segments_of_a_range_stay_on_four_nodes() {
     let mut cluster = RackedCluster::new(&["a"; 7], |config| config.segment_replicas = 3).cluster;
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     let (ctx, range) = (&cluster.nodes[0].node.ctx, cluster.nodes[0].root_range());
     let segments = (0..100).map(|seq| types::SegmentId { range, seq: types::SegmentSeq(seq) });
     let nodes = segments.flat_map(|segment| crate::write::placement::choose_replicas(ctx, segment).unwrap());
-    assert_eq!(nodes.collect::<BTreeSet<_>>().len(), 5);
+    assert_eq!(nodes.collect::<BTreeSet<_>>().len(), 4);
 }

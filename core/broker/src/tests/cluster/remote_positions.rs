@@ -187,3 +187,22 @@ fn heartbeat_drops_the_hint_to_a_node_that_knows_no_coordinator() {
     cluster.advance(Duration::from_secs(4));
     assert_ne!(cluster.nodes[OUTSIDER].node.ctx.meta.leader(FIRST_VNODE), stale);
 }
+
+#[test]
+fn load_report_reaches_the_leader_despite_a_stale_hint() {
+    let mut cluster = cluster_with_outsider();
+    assert_eq!(cluster.call(OUTSIDER, create("u")), Reply::DONE);
+    // Makes the outsider the primary.
+    (0..3).for_each(|node| avoid(&mut cluster.nodes[OUTSIDER].node.ctx, id(node)));
+    assert_eq!(cluster.call(OUTSIDER, produce("u", &["a"])), produced(1));
+    let (leader, is_reported) = (coordinator(&cluster), std::rc::Rc::new(std::cell::Cell::new(false)));
+    cluster.nodes[OUTSIDER].node.ctx.meta.note_leader(FIRST_VNODE, id((leader + 1) % 3));
+    let flag = is_reported.clone();
+    cluster.hold(move |from, to, message| {
+        flag.update(|seen| seen || (from, to) == (OUTSIDER, leader) && matches!(message, Message::Loads(_)));
+        // This reply would correct the hint.
+        to == OUTSIDER && matches!(message, Message::ReadIndexReply(_))
+    });
+    cluster.advance(Duration::from_secs(6));
+    assert!(is_reported.get());
+}
