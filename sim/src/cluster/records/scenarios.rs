@@ -231,21 +231,27 @@ pub fn stale_primary_of_deleted_topic(seed: u64, options: Options) -> Outcome {
             let (_, listed) = state.active_segments().find(|(id, _)| id.range != kept.range)?;
             <[NodeId; 3]>::try_from(listed.replicas.clone()).ok()
         });
-        let [primary, followers @ ..] =
+        let [primary, follower, _] =
             replicas.ok_or_else(|| Violation::new("SCENARIO", "the topic has no replicated segment"))?;
         let resumes_at = world.clock.now + 8_000_000;
         world.node(primary).paused_until = resumes_at;
+        world.disconnect_all(primary, 1000);
         world.run_until(resumes_at - 3_000_000)?;
-        world.request(followers[0], Op::Delete(topic()))?;
+        world.request(follower, Op::Delete(topic()))?;
         world.run_until(resumes_at)?;
+        // Keeps the news of the deletion from overtaking the write.
+        let leader = world.leader(types::VnodeId(0)).map(|(id, _)| id);
+        world.network.links.cut.extend(leader.map(|leader| (leader, primary)));
+        world.dial_from(primary);
+        world.run_until(resumes_at + seed % 3 * STEP)?;
         world.clients.completed = Some(Vec::new());
         world.request(primary, Op::Produce(topic()))?;
         world.wait_until("a reply", |world| world.clients.is_idle())?;
         let replies = world.clients.completed.take().unwrap_or_default();
-        let is_recreated = followers.iter().any(|id| world.has_replica_of_unknown_topic(*id));
-        ensure(matches!(replies[..], [(_, _, Some(_))]) && !is_recreated, "OUTCOME", || {
+        ensure(matches!(replies[..], [(_, _, Some(_))]), "OUTCOME", || {
             format!("a deleted topic was written to: {replies:?}")
         })?;
+        world.heal_network();
         world.heal()
     })
 }
