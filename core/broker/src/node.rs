@@ -326,6 +326,7 @@ impl Node {
             Timer::Metadata(tag) => ctx.meta.on_timer(&mut ctx.rt, tag),
             Timer::Replica(tag) => ctx.replicas.on_timer(&mut ctx.rt, &ctx.meta, tag),
             Timer::Auth => self.auth.on_timer(ctx),
+            Timer::SeedUsers => self.auth.seeder.propose_missing(ctx),
             Timer::Write(tag) => self.writer.on_timer(ctx, tag),
             Timer::Read(tag) => self.reader.on_timer(ctx, &self.writer, tag),
             Timer::Health => self
@@ -447,7 +448,7 @@ impl Node {
     fn try_start_serving(&mut self) -> Option<Completion> {
         let ctx = &mut self.ctx;
         if !matches!(ctx.rt.phase, Phase::Recovering { replicas: Some(_), metadata: true })
-            || !self.auth.is_seeded(ctx)
+            || !self.auth.seeder.may_serve(ctx)
         {
             return None;
         }

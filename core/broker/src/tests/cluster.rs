@@ -5,6 +5,7 @@ mod constraints;
 mod corruption;
 mod dead_nodes;
 mod dead_vnode;
+mod default_users;
 mod explain;
 mod explain_outages;
 mod false_end;
@@ -220,6 +221,19 @@ impl Cluster {
         for (from, action) in std::mem::take(&mut self.held) {
             self.route(from, action);
         }
+    }
+
+    /// Answers the last held proposal in place of the leader.
+    fn answer_proposal(&mut self, reply: peer::message::ProposeReply) {
+        let Some(&(node, Action::SendRequest { to, rpc, .. })) = self.held.last() else {
+            panic!("no proposal is held")
+        };
+        self.in_flight.push_back((
+            node,
+            to,
+            PeerEvent::Response { rpc, message: peer::Message::ProposeReply(reply) },
+        ));
+        self.deliver_all();
     }
 
     fn route(&mut self, from: usize, action: Action) {

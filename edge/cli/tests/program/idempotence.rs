@@ -38,7 +38,12 @@ fn records_are_stored_exactly_once_across_node_crashes() {
             wait_converged(&[a, b, c]);
         }
         if n == BATCHES / 3 {
-            runtime.block_on(async { nodes[2].admin().await.split_range("t", 0).await }).unwrap();
+            // The node that was just killed may have led the vnode.
+            let admin = runtime.block_on(c.admin());
+            wait_for("the split", || match runtime.block_on(admin.split_range("t", 0)) {
+                Ok(_) => true,
+                Err(error) => error.reason() == Some(wire::Reason::Sealed),
+            });
         }
         let mut batch = Batch::default();
         for record in 0..RECORDS {

@@ -124,6 +124,11 @@ fn requests_in_flight_keep_their_order_while_ranges_split_and_merge() {
     create_topic(a, "t", &runtime);
     wait_for_topic(b, "t", &runtime);
     let (client, operator) = runtime.block_on(async { (a.admin().await, b.admin().await) });
+    // A leadership transfer would fail the split or merge that is in flight.
+    wait_for("the vnode's preferred leader to take over", || {
+        let ring = runtime.block_on(operator.ring()).unwrap();
+        ring.vnodes.iter().all(|vnode| vnode.leader == vnode.members.first().copied())
+    });
     let changes = runtime.spawn(async move {
         let mut range = 0;
         for _ in 0..20 {

@@ -33,6 +33,7 @@ by_owner! {
         Metadata(metadata::MetadataTimer),
         Replica(replica::ReplicaTimer),
         Auth,
+        SeedUsers,
         Write(write::WriteTimer),
         Read(read::ReadTimer),
         Health,

@@ -137,3 +137,40 @@ fn committed_proposal_does_not_await_the_entry_of_a_removed_vnode() {
     cluster.advance(SECOND);
     assert!(requests.iter().all(|id| cluster.nodes[observer].reply(*id).is_some()));
 }
+
+#[test]
+fn seal_proposal_that_is_lost_in_a_leader_change_fails_no_produce() {
+    for (replicas, commits_late) in [(1, false), (1, true), (3, false), (3, true)] {
+        let mut cluster = Cluster::with_nodes(3);
+        for node in &mut cluster.nodes {
+            let config = &mut node.node.ctx.rt.config;
+            (config.segment_replicas, config.segment_bytes, config.prepare_segments) =
+                (replicas, 2_000, false);
+        }
+        cluster.advance(Duration::from_secs(2));
+        let on_follower = ["a", "b", "c", "d", "e", "f"].into_iter().find_map(|topic| {
+            assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
+            assert_eq!(cluster.call(0, produce(topic, &["first"])), produced(1));
+            let primary = super::forwarding::primary(&mut cluster, topic);
+            (cluster.leader(FIRST_VNODE) != Some(primary)).then_some((topic, primary))
+        });
+        let (topic, primary) = on_follower.unwrap();
+        cluster.hold(move |from, _, message| from == primary && matches!(message, peer::Message::Propose(_)));
+        let filler = "x".repeat(2_000);
+        let requests = [filler.as_str(), "last"].map(|it| cluster.nodes[primary].send(produce(topic, &[it])));
+        cluster.wait_until("the primary proposes the seal", |cluster| !cluster.held.is_empty());
+        cluster.answer_proposal(peer::message::ProposeReply::Unknown);
+        cluster.hold = None;
+        for (from, action) in cluster.held.split_off(usize::from(!commits_late)) {
+            cluster.route(from, action);
+        }
+        cluster.advance(Duration::from_secs(2));
+        let node = &mut cluster.nodes[primary];
+        assert_eq!(requests.map(|request| node.reply(request)), [Some(produced(1)), Some(produced(1))]);
+        assert!(!node.log_events.iter().any(|event| matches!(event, LogEvent::SegmentStuck { .. })));
+        let Reply::Fetched(fetched) = cluster.call(primary, Request::Fetch(fetch(topic))) else {
+            panic!("no page")
+        };
+        assert_eq!(Page::decode(fetched).values, ["first", &filler, "last"]);
+    }
+}

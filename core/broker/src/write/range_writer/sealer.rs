@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use metadata::vnode::{Command, RangeState, SealSegment, Segment};
 use storage::store::{self, Extent};
-use types::{Epoch, Offset, RangeId, SegmentId};
+use types::{Epoch, Instant, Offset, RangeId, SegmentId};
 
 use super::prepared_segment::{PreparedSegment, discard_prepared_replica};
 use super::{
@@ -47,6 +47,8 @@ use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep, WriteTimer}
 /// How long produce requests wait for a delegated seal.
 const FAILOVER_WAIT_MAX: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
+/// A proposal that is lost this quickly points to a leader change, and not to an outage of the vnode.
+const LEADER_CHANGE_MAX: Duration = Duration::from_secs(3);
 
 /// The state of a segment that is being sealed.
 #[derive(Debug)]
@@ -69,6 +71,8 @@ pub(crate) struct Sealer {
     epoch: Epoch,
     /// Number of failed attempts.
     failures: u32,
+    /// When the seal was last proposed.
+    proposed_at: Instant,
 }
 
 /// The current step of a [`Sealer`].
@@ -107,6 +111,7 @@ impl Sealer {
             lost: None,
             epoch: EPOCH_FIRST.next(),
             failures: 0,
+            proposed_at: Instant::default(),
         }
     }
 
@@ -361,6 +366,7 @@ impl RangeWriter {
     pub(super) fn propose_seal(&mut self, env: &mut Env<'_>, end: Offset, byte_size: u64) {
         let sealer = self.state.expect_sealing();
         (sealer.step, sealer.committed_end) = (SealStep::Committing(end), Some(end));
+        sealer.proposed_at = env.ctx.rt.now;
         self.appended_at = self.appended_at.max(env.ctx.rt.wall);
         let (segment, length, lost) =
             (sealer.segment, end.since(sealer.base), sealer.lost.unwrap_or_default());
@@ -373,10 +379,19 @@ impl RangeWriter {
     }
 
     pub(super) fn on_seal_rejected(&mut self, env: &mut Env<'_>, segment: SegmentId, error: MetadataError) {
-        if self.sealer().is_some_and(|it| it.segment == segment && matches!(it.step, SealStep::Committing(_)))
-        {
-            self.on_seal_failed(env, error.to_string());
+        let WriterState::Sealing(sealer) = &mut self.state else { return };
+        if sealer.segment != segment || !matches!(sealer.step, SealStep::Committing(_)) {
+            return;
         }
+        let is_leader_change = matches!(error, MetadataError::Unknown | MetadataError::Unavailable)
+            && env.ctx.rt.now.since(sealer.proposed_at) < LEADER_CHANGE_MAX
+            && env.ctx.meta.has_other_nodes(&env.ctx.rt);
+        if sealer.failures > 0 || !is_leader_change {
+            return self.on_seal_failed(env, error.to_string());
+        }
+        // Nothing is wrong with the storage, so producers keep waiting for one immediate retry.
+        (sealer.step, sealer.failures) = (SealStep::Backoff, 1);
+        self.retry_seal(env);
     }
 
     /// Moves on to the next segment if the metadata shows the current one as sealed, whichever node sealed
