@@ -73,17 +73,21 @@ pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Res
     })
 }
 
-pub(super) fn change_node(
-    ctx: &mut Context,
-    id: RequestId,
-    node: NodeId,
-    change: NodeChange,
-    dry_run: bool,
-    tally: &Tally,
-) -> Outcome {
-    let usage = node_usage(ctx, node, tally);
-    // A vnode that did not answer may have segments on the node.
-    let failure = tally.failure.filter(|_| change == NodeChange::Remove);
+/// A drain or removal, with what the node hosts.
+#[derive(Debug)]
+pub(super) struct NodeChangeRequest {
+    pub(super) node: NodeId,
+    pub(super) change: NodeChange,
+    pub(super) dry_run: bool,
+    pub(super) usage: NodeChanged,
+    /// Why `usage` may be incomplete.
+    pub(super) failure: Option<Reason>,
+}
+
+pub(super) fn change_node(ctx: &mut Context, id: RequestId, request: NodeChangeRequest) -> Outcome {
+    let NodeChangeRequest { node, change, dry_run, usage, failure } = request;
+    // A Raft group that did not answer may still depend on the node.
+    let failure = failure.filter(|_| change == NodeChange::Remove);
     let command = checked_command(ctx, node, change, &usage).and_then(|it| failure.map_or(Ok(it), Err));
     if dry_run {
         return ready(Payload::NodeChanged(NodeChanged { refusal: refusal(command.err(), true)?, ..usage }));

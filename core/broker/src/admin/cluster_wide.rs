@@ -17,6 +17,7 @@ use super::{Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, polic
 use crate::api::event::RequestId;
 use crate::api::session::Session;
 use crate::context::Context;
+use crate::metadata::CLUSTER;
 use crate::runtime::tags::admin::AdminTimer;
 
 /// A node asks one peer for summaries at this interval, so its traffic does not grow with the cluster.
@@ -160,7 +161,13 @@ impl Admin {
                 tally.complete().and_then(|_| policies::delete(ctx, id, name))
             }
             R::ChangeNode { node, change, dry_run } => {
-                cluster::change_node(ctx, id, node, change, dry_run, &tally)
+                let (usage, failure) = (cluster::node_usage(ctx, node, &tally), tally.failure);
+                let request = cluster::NodeChangeRequest { node, change, dry_run, usage, failure };
+                // Only the members of the cluster Raft group know who else is one.
+                if ctx.meta.group(CLUSTER).is_some() {
+                    return cluster::change_node(ctx, id, request);
+                }
+                self.raft_queries.start(ctx, deps.health, id, PartialReply::NodeChange(request))
             }
             R::Explain(subject) => {
                 self.explainer.start(deps, &mut self.inspections, id, subject, Some(tally))

@@ -57,7 +57,7 @@ use raft_status::PartialReply;
 pub(crate) use explain::raft_group_names;
 pub use inspect::RangeOutline;
 pub(crate) use inspect::topic_outline;
-pub(crate) use requirements::{needs_unavailable_vnode, topic_of, topic_of_forward};
+pub(crate) use requirements::{may_load, needs_unavailable_vnode, topic_of, topic_of_forward};
 pub(crate) use routes::other_brokers;
 pub(crate) use topics::on_proposal;
 

@@ -1,4 +1,4 @@
-//! Collects the status of Raft group members for `cluster status` and `ring`.
+//! Collects the status of Raft group members for `cluster status`, `ring` and node changes.
 //!
 //! Only a leader knows its members' replication progress, and only a member knows that it has stopped or lost
 //! its data, so both are queried and their reports merged. Leaders report the same view that
@@ -13,13 +13,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::{MemberRole, Role};
 use types::{NodeId, VnodeId};
-use wire::Payload;
 use wire::response::{
     ClusterStatus, RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus,
     RingPage,
 };
+use wire::{Payload, Reason};
 
-use super::{Outcome, PENDING, forward, ready};
+use super::cluster::{NodeChangeRequest, change_node};
+use super::{Outcome, PENDING, finish, forward, ready};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::context::Context;
 use crate::health::Health;
@@ -37,6 +38,8 @@ pub(super) enum PartialReply {
     Status(Box<ClusterStatus>),
     /// Needs the state of each vnode on the page.
     Ring(RingPage),
+    /// Needs the members of the cluster Raft group.
+    NodeChange(NodeChangeRequest),
 }
 
 #[derive(Debug, Default)]
@@ -58,14 +61,14 @@ impl Queries {
         partial: PartialReply,
     ) -> Outcome {
         let groups = match &partial {
-            PartialReply::Status(_) => vec![CLUSTER],
+            PartialReply::Status(_) | PartialReply::NodeChange(_) => vec![CLUSTER],
             PartialReply::Ring(page) => page.vnodes.iter().map(|vnode| vnode.vnode).collect(),
         };
         let (local, others) = (ctx.rt.config.node, ctx.meta.raft_status_sources(&ctx.rt, &groups));
         let reports = local_reports(ctx, health, &groups).into_iter().map(|report| (local, report)).collect();
         let query = Query { partial, waiting: others.len(), reports };
         if others.is_empty() || self.0.len() >= QUERIES_MAX {
-            return ready(query.complete(ctx));
+            return query.complete(ctx, id);
         }
         self.0.insert(id, query);
         let body = RaftGroupReport::encode_query(&groups);
@@ -82,7 +85,8 @@ impl Queries {
         query.reports.extend(received.into_iter().flatten().map(|report| (from, report)));
         query.waiting -= 1;
         if query.waiting == 0 {
-            ctx.reply(id, entry.remove().complete(ctx));
+            let outcome = entry.remove().complete(ctx, id);
+            finish(ctx, id, outcome);
         }
     }
 
@@ -92,7 +96,7 @@ impl Queries {
 }
 
 impl Query {
-    fn complete(self, ctx: &Context) -> Payload {
+    fn complete(self, ctx: &mut Context, id: RequestId) -> Outcome {
         let state = |group| merged_group_state(ctx, group, &self.reports);
         let leader = |group| reported_leader(ctx, group, &self.reports);
         match self.partial {
@@ -101,14 +105,22 @@ impl Query {
                 if let Some((term, leader)) = leader(CLUSTER) {
                     (status.term, status.leader) = (term, Some(leader));
                 }
-                Payload::ClusterStatus(status)
+                ready(Payload::ClusterStatus(status))
             }
             PartialReply::Ring(mut page) => {
                 for vnode in &mut page.vnodes {
                     vnode.group = state(vnode.vnode);
                     vnode.leader = leader(vnode.vnode).map(|(_, node)| node).or(vnode.leader);
                 }
-                Payload::Ring(page)
+                ready(Payload::Ring(page))
+            }
+            PartialReply::NodeChange(mut request) => {
+                let group = state(CLUSTER);
+                request.usage.in_cluster_group = group.members.iter().any(|it| it.node == request.node);
+                if group.reported_by.is_none() {
+                    request.failure = Some(Reason::Unavailable);
+                }
+                change_node(ctx, id, request)
             }
         }
     }

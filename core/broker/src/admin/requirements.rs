@@ -96,7 +96,7 @@ pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request:
     let meta = &ctx.meta;
     // Explanations describe the outage instead.
     if meta.has_partial_views() && !matches!(request, Request::Wire(R::Explain(_))) {
-        match topic_of(request) {
+        match topic_of(request).filter(|topic| may_load(ctx, session, topic)) {
             Some(TopicKey::Name(name)) if !meta.is_name_loaded(&name) => return true,
             Some(TopicKey::Id(topic)) if !meta.is_topic_loaded(topic) => return true,
             _ => {}
@@ -114,10 +114,10 @@ pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request:
     let topic = topic.as_deref().unwrap_or_default();
     let Ok(name) = TopicName::new(topic) else { return false };
     // This node may have missed the vnode's last entries, so it cannot say that a topic does not exist.
-    !meta.is_name_loaded(&name)
+    let is_unavailable = !meta.is_name_loaded(&name)
         || meta.lacks_quorum(meta.vnode_for_name(&name))
-            && (needs_leader || meta.topic_by_name(&name).is_none())
-            && auth::can_access_topic(ctx, session, topic)
+            && (needs_leader || meta.topic_by_name(&name).is_none());
+    is_unavailable && auth::can_access_topic(ctx, session, topic)
 }
 
 /// The topic that must be loaded before the request runs.
@@ -137,6 +137,14 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
         _ => return None,
     };
     TopicName::new(name).ok().map(TopicKey::Name)
+}
+
+/// Whether the session may make this node load the topic. Otherwise its request is denied without it.
+pub(crate) fn may_load(ctx: &Context, session: &Session, topic: &TopicKey) -> bool {
+    match topic {
+        TopicKey::Name(name) => auth::can_access_topic(ctx, session, name.as_str().as_bytes()),
+        TopicKey::Id(_) => auth::has_role(ctx, session, Role::Admin),
+    }
 }
 
 /// The topic that a peer wants explained, if any.

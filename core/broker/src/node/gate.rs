@@ -72,6 +72,9 @@ impl Gate {
             return Some(request);
         }
         let Some(topic) = request.topic() else { return Some(request) };
+        if matches!(&request, Inbound::Client(_, session, _) if !admin::may_load(ctx, session, &topic)) {
+            return Some(request);
+        }
         let is_probe = matches!(&request, Inbound::Peer(_, _, Message::Replica(message))
             if ctx.replicas.is_probe_of_nothing(&ctx.meta, message));
         if !self.queues.contains_key(&topic) && (is_probe || !request.must_wait(ctx, &topic)) {

@@ -32,7 +32,7 @@ pub(super) struct Report {
     scan: Scan<RangeId>,
     /// The time between the start of the previous report and of this one.
     elapsed: Duration,
-    by_leader: BTreeMap<NodeId, Vec<Load>>,
+    by_recipient: BTreeMap<NodeId, Vec<Load>>,
 }
 
 /// The latest report for a range.
@@ -68,15 +68,15 @@ impl AutoSplitter {
         if !collect_loads(ctx, writer, &mut self.report) {
             return ctx.rt.after(STEP_PAUSE, MaintenanceTimer::LoadReport);
         }
-        for (leader, mut loads) in std::mem::take(&mut self.report.by_leader) {
+        for (to, mut loads) in std::mem::take(&mut self.report.by_recipient) {
             // Truncation then drops the quietest ranges, which is safe because unknown ranges are not merged.
             loads.sort_by_key(|load| std::cmp::Reverse((load.records, load.bytes)));
-            if leader == ctx.rt.config.node {
+            if to == ctx.rt.config.node {
                 self.on_load_report(ctx, loads);
                 continue;
             }
             for loads in loads.chunks(limits::LOADS_PER_MESSAGE_MAX).take(limits::LOADS_MESSAGES_MAX) {
-                ctx.rt.out.push(Action::Send { to: leader, message: Message::Loads(loads.to_vec()) });
+                ctx.rt.out.push(Action::Send { to, message: Message::Loads(loads.to_vec()) });
             }
         }
     }
@@ -124,9 +124,9 @@ fn collect_loads(ctx: &Context, writer: &mut Writer, report: &mut Report) -> boo
             keys: if include_keys { meter.keys() } else { Vec::new() },
         };
         // A non-member does not hear of elections, and a report has no reply that could correct it.
-        let leaders =
+        let recipients =
             if meta.hosts_group(vnode) { Vec::from_iter(meta.leader(vnode)) } else { meta.placement(vnode) };
-        leaders.into_iter().for_each(|leader| report.by_leader.entry(leader).or_default().push(load.clone()));
+        recipients.into_iter().for_each(|to| report.by_recipient.entry(to).or_default().push(load.clone()));
     }
     is_finished
 }

@@ -357,6 +357,36 @@ fn a_node_is_drained_and_removed() {
 }
 
 #[test]
+fn every_node_knows_whether_another_is_in_the_cluster_raft_group() {
+    let mut cluster = Cluster::with_nodes(4);
+    let is_member = [0, 1, 2, 3].map(|node| cluster.nodes[node].node.ctx.meta.group(CLUSTER).is_some());
+    assert!(is_member.contains(&false));
+    for via in 0..4 {
+        let ask = |node| as_changed(cluster.call(via, change_node(node, NodeChange::Drain, true)));
+        assert_eq!([0, 1, 2, 3].map(ask).map(|usage| usage.in_cluster_group), is_member, "via {via}");
+    }
+}
+
+#[test]
+fn non_member_removes_a_node_only_after_the_cluster_leader_has_reported() {
+    let mut cluster = Cluster::with_nodes(4);
+    let via = (0..4).find(|node| cluster.nodes[*node].node.ctx.meta.group(CLUSTER).is_none()).unwrap();
+    as_changed(cluster.call(via, change_node(via, NodeChange::Drain, false)));
+    cluster.wait_until_drained(via, via);
+    let query = wire::response::RaftGroupReport::encode_query(&[CLUSTER]);
+    cluster.hold(move |_, _, message| matches!(message, peer::Message::Forward(it) if it.body == query));
+    let request = cluster.nodes[via].send(change_node(via, NodeChange::Remove, false));
+    cluster.wait_until("the node asks for the members", |cluster| !cluster.held.is_empty());
+    cluster.isolate(via);
+    cluster.deliver_all();
+    assert_eq!(cluster.nodes[via].reply(request), Some(failed(Reason::Unavailable)));
+    cluster.release();
+    cluster.reconnect(via);
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(refusal(&as_changed(cluster.call(via, change_node(via, NodeChange::Remove, true)))), None);
+}
+
+#[test]
 fn drain_can_be_undone() {
     let mut cluster = Cluster::with_nodes(2);
     as_changed(cluster.call(0, change_node(1, NodeChange::Drain, false)));

@@ -316,3 +316,29 @@ fn member_tracks_a_bounded_number_of_unknown_names() {
     assert!(read(&mut cluster, leader).is_empty());
     assert_eq!(cluster.nodes[leader].node.ctx.meta.wanted_count(), UNKNOWN_NAMES_MAX + 1);
 }
+
+#[test]
+fn user_without_access_is_denied_and_loads_nothing() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
+    let node = &mut cluster.nodes[outsider];
+    let session = node.session(&user_with(Permissions::default()));
+    for topic in ["t", "missing"] {
+        let requests = [
+            create(topic),
+            produce(topic, &["a"]),
+            Request::Fetch(fetch(topic)),
+            Request::Fetch(Fetch { group: name("g"), ..fetch(topic) }),
+            wire::Request::NewProducer { topic: name(topic) }.into(),
+            wire::Request::Routes { topic: name(topic) }.into(),
+            wire::Request::DescribeLayout { topic: name(topic) }.into(),
+            wire::Request::DescribeGroup { topic: name(topic), group: name("g") }.into(),
+            wire::Request::DeleteTopic { topic: name(topic) }.into(),
+        ];
+        for request in requests {
+            let shown = format!("{request:?}");
+            assert_eq!(node.call_in_session(&session, request), failed(Reason::PermissionDenied), "{shown}");
+            assert_eq!(node.node.ctx.meta.wanted_count(), 0, "{shown}");
+        }
+    }
+}
