@@ -19,12 +19,15 @@ use crate::workload::{Arm, Cell, System};
 /// Unmeasured load at the start of a measurement.
 const RAMP_MICROS: u64 = 500_000;
 const TOPICS_RAMP_MICROS: u64 = 4_000_000;
+/// Kafka's rate on new replicated topics keeps rising for about this long, even in a warm JVM.
+const REPLICATED_TOPICS_RAMP_MICROS: u64 = 30_000_000;
 const BACKLOG_RECORDS: usize = 256_000;
 /// Idle time before memory is measured.
 const REST: Duration = Duration::from_secs(2);
 const KILL_AFTER: Duration = Duration::from_secs(1);
 
 /// An arm and its cluster. Kafka's two arms share one, and so are equally warm.
+#[derive(Clone)]
 pub(crate) struct Contender {
     pub(crate) arm: Arm,
     pub(crate) tunings: BTreeMap<Cell, &'static str>,
@@ -60,6 +63,9 @@ impl Trial<'_> {
         let figures = match cell {
             Cell::CatchUp => vec![self.catch_up(&mut job).await?],
             Cell::Fsyncs => vec![self.fsyncs(&mut job).await?],
+            Cell::Topics if self.servers.processes().count() > 1 => {
+                self.load(&mut job, REPLICATED_TOPICS_RAMP_MICROS, rounds).await?
+            }
             Cell::Topics => self.load(&mut job, TOPICS_RAMP_MICROS, rounds).await?,
             _ => self.load(&mut job, RAMP_MICROS, rounds).await?,
         };

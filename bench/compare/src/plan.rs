@@ -71,6 +71,9 @@ impl Plan<'_> {
         }
         // A thousand idle topics would disturb the other arms, so each deployment ends with this cell.
         running.retain(|contender| wanted(contender.arm, Cell::Topics));
+        if let Some(kafka) = running.iter().find(|contender| contender.arm.system() == System::Kafka) {
+            self.warm_up_many_topics(kafka, nodes).await;
+        }
         for contender in shuffled(running, seed()) {
             let figures = self.measure(&contender, Cell::Topics, cli.seconds, cli.rounds.into()).await;
             self.record(Cell::Topics, nodes, contender.arm, 0, figures)?;
@@ -112,6 +115,16 @@ impl Plan<'_> {
             }
         }
         Ok(Contender { arm, ..contender })
+    }
+
+    /// Many partitions run code that the other loads leave cold. Several passes limit the disk space in use.
+    async fn warm_up_many_topics(&mut self, kafka: &Contender, nodes: usize) {
+        let contender = Contender { arm: Arm::Kafka, ..kafka.clone() };
+        for _ in 0..3 {
+            let seconds = self.cli.jvm_warm_up_seconds * nodes as f64 / 9.0;
+            let figures = self.measure(&contender, Cell::Topics, seconds, 1).await;
+            self.log("warm-up, Topics", nodes, contender.arm, &figures);
+        }
     }
 
     async fn tuned(&mut self, arm: Arm, nodes: usize, running: &[Contender]) -> Result<Contender> {
