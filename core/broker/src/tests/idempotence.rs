@@ -368,3 +368,21 @@ fn sequence_numbers_of_a_deleted_topic_do_not_apply_to_its_successor() {
     }
     assert_eq!(all_values(&mut broker), ["new"]);
 }
+
+#[test]
+fn request_waits_with_its_predecessor_for_producer_state_recovery() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["old"])), produced(1));
+    broker.restart();
+    let producer = Producer::new(&mut broker);
+    // These are dated after the new segment, so they need no recovery themselves.
+    let first_sent_at = WallTime(producer.sequence.first_sent_at.0 + 10);
+    let after =
+        |it| Producer { sequence: ProducerSequence { after: Some(it), first_sent_at, ..producer.sequence } };
+    let requests = [producer.send(0, &["a"]), after(0).send(1, &["b"]), after(2).send(3, &["after a gap"])];
+    let requests = requests.map(|request| broker.send(request));
+    broker.run_to_idle();
+    let expected = [produced(1), produced(1), failed(Reason::OutOfOrder)];
+    assert_eq!(requests.map(|request| broker.reply(request)), expected.map(Some));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["old", "a", "b"]);
+}

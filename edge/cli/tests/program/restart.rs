@@ -3,21 +3,43 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use crate::process::Fixture;
 use bytes::Bytes;
-use client::{Batch, Client, Fetch, Options};
+use client::{Batch, Client, Fetch, Producer};
 
 async fn connect(fixture: &Fixture, user: &str, password: &str) -> Client {
-    // Give up quickly once the broker has been killed.
-    let delivery_timeout = Duration::from_secs(1);
-    let options = Options { delivery_timeout, ..Options::new(fixture.address(), user, password) };
-    Client::connect_with(options).await.unwrap()
+    Client::connect(&fixture.address(), user, password).await.unwrap()
 }
 
 async fn admin(fixture: &Fixture) -> Client {
     connect(fixture, "admin", "admin123").await
+}
+
+/// Produces batches of `size` records from number `next` on, until a request fails. Calls `stop` once `count`
+/// records are acknowledged. Returns how many were acknowledged in all.
+async fn produce_until_stopped(
+    mut producer: Producer,
+    mut next: u64,
+    size: u64,
+    count: u64,
+    stop: impl FnOnce(),
+) -> u64 {
+    let mut batch = || {
+        next += size;
+        numbered(next - size..next)
+    };
+    while producer.progress().stored_prefix < count {
+        producer.send(batch()).await.unwrap();
+    }
+    let (retrying, mut retries) = tokio::sync::watch::channel(());
+    producer.on_retry(move |_| retrying.send_replace(()));
+    stop();
+    tokio::select! {
+        _ = retries.changed() => {}
+        () = async { while producer.send(batch()).await.is_ok() {} } => {}
+    }
+    producer.progress().stored_prefix
 }
 
 /// Reads to the end of the topic. Returns the values and the final cursor.
@@ -66,25 +88,9 @@ fn acknowledged_records_survive_a_crash_during_produce() {
         let mut running = broker.take().unwrap_or_else(|| fixture.start());
         running.allow_log("segment replica is missing; sealed the segment as empty");
         let acknowledged = runtime.block_on(async {
-            let mut producer = admin(&fixture).await.producer("t", 64);
-            let start = written;
-            let mut next = start;
-            let kill_at = 700 * round;
-            let mut running = Some(running);
-            loop {
-                let sent = producer.send(numbered(next..next + BATCH)).await;
-                next += BATCH;
-                if producer.progress().stored_prefix >= kill_at
-                    && let Some(running) = running.take()
-                {
-                    running.kill();
-                }
-                if sent.is_err() {
-                    return start + producer.progress().stored_prefix;
-                }
-            }
+            let producer = admin(&fixture).await.producer("t", 64);
+            written + produce_until_stopped(producer, written, BATCH, 700 * round, || running.kill()).await
         });
-        assert!(acknowledged >= written + 700 * round, "round {round}");
         let mut running = fixture.start();
         running.allow_log("segment replica is missing; sealed the segment as empty");
         let (values, _) = runtime.block_on(async { read_all(&admin(&fixture).await, topic("t")).await });
@@ -142,20 +148,10 @@ fn graceful_shutdown_keeps_acknowledged_records_and_exits_0() {
         // A long poll must not delay the shutdown.
         let poll =
             tokio::spawn(async move { poller.fetch(Fetch { wait_ms: 30_000, ..topic("none") }).await });
-        let mut producer = admin(&fixture).await.producer("t", 64);
-        let (mut next, mut terminated) = (0, false);
-        loop {
-            let sent = producer.send(numbered(next..next + 1)).await;
-            next += 1;
-            if producer.progress().stored_prefix >= 100 && !terminated {
-                terminated = true;
-                broker.terminate();
-            }
-            if sent.is_err() {
-                assert!(poll.await.unwrap().is_err());
-                return producer.progress().stored_prefix;
-            }
-        }
+        let producer = admin(&fixture).await.producer("t", 64);
+        let acknowledged = produce_until_stopped(producer, 0, 1, 100, || broker.terminate()).await;
+        assert!(poll.await.unwrap().is_err());
+        acknowledged
     });
     assert_eq!(broker.wait().code(), Some(0));
     let _broker = fixture.start();

@@ -132,6 +132,11 @@ impl RangeWriter {
             RequestStatus::New | RequestStatus::PartlyStored(_)
                 if self.producers.table.is_out_of_order(&sequence) =>
             {
+                // The predecessor may be waiting for that read. A refusal would make the producer resend its
+                // whole window, one request at a time.
+                if recovery.is_reading() {
+                    return Some(request);
+                }
                 env.complete(&request, Err(Error::OutOfOrder));
             }
             RequestStatus::New => self.append_batch(env, request, None),

@@ -107,6 +107,11 @@ impl StateRecovery {
         has_budget && self.latest().is_some_and(|index| self.frontiers[index].bound == self.bound())
     }
 
+    /// Whether a chunk is being read. The range's queued requests are checked again when it ends.
+    pub(super) fn is_reading(&self) -> bool {
+        self.pending.is_some()
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.failed
     }
