@@ -4,10 +4,12 @@ define HELP
 make run            Start a development broker and its web console, with its data in ./data
 make check          Quick check: formatting, clippy and the unit tests of changed crates
 make test           Everything that CI runs. Lists the tests that this machine cannot run as skipped
+                    Or only some stages: STAGES=name,name
 make test-console   All browser tests of the web console; make test runs a short form
 make test-python    Only the Python package's checks and tests: ARGS="-k name"
 make screenshots    Capture every page of the console in both themes, into console/screenshots
-make verify         make test, plus rustdoc and hours of simulation: SEEDS=n
+make certify        Fresh seeds in every world, the mutants, all drills and rustdoc (needs root and minio):
+                    SIM_SECONDS=n DRILL_SECONDS=n. Continue a run: RESUME=1, or STAGES=name,name
 make fix            Apply clippy's fixes and format the code
 make dist           Build a stripped binary and a separate symbols file
 make check-deploy   Run the image and the Helm chart (needs root, Podman and Kubernetes binaries): BINARY=path
@@ -26,38 +28,27 @@ make fuzz           Run the coverage-guided fuzz targets (needs a C++ compiler):
                     Replay a failure: ONLY=name INPUT=file
 make proptest       Run the decoders' property tests with many more cases: CASES=n
 make fuzz-http      Run Schemathesis against a real broker (needs Python 3): CASES=n
-make compare        Install Kafka, NATS, Redis and RabbitMQ, and compare (needs Maven, a JDK and Go):
+make compare        Install Kafka and NATS, and compare with them (needs Maven, a JDK, Go and perf):
                     ROUNDS=n SECONDS_EACH=n ARGS=--help
-make bench          Run a benchmark:
-                      NAME=storage        the storage engine (default): ARGS=...
-                      NAME=speed          throughput and latency: ROUNDS=n SECONDS_EACH=n ONLY=name
-                      NAME=costs          the cost of idle topics, groups and connections: SCALE=divisor ONLY=name
-                      NAME=scale          many ranges, topics and connections: SCALE=divisor
-                      NAME=restart        recovery time after a kill: SEGMENTS=n
-                      NAME=groups         consumer groups: GROUPS_SECONDS=n GROUPS_SCALE=divisor
-                      NAME=replication    throughput with three replicas: SECONDS_EACH=n
-                      NAME=slow-follower  one follower with a slow disk (needs strace): SLOW_MS=n ROUNDS=n
-                      NAME=failover       producer pause when a primary is killed: ROUNDS=n
-                      NAME=rolling-restart  worst delivery delay while each node restarts: ROUNDS=n
-                      NAME=backup         backup and restore, against copying the files: MIB=n
-                      NAME=python         the Python package against the Rust client: RECORDS=n ROUNDS=n
-                      NAME=metadata       metadata throughput: SECONDS_EACH=n VNODES=n
-                      NAME=console        console pages at scale, and their cost: ROUNDS=n SECONDS_EACH=n SCALE=divisor
+make bench          Run a benchmark, built with the dist profile:
+                      NAME=speed     throughput and latency (default): ROUNDS=n SECONDS_EACH=n ONLY=name
+                      NAME=failover  producer pause when a primary is killed: ROUNDS=n
+                      NAME=restart   recovery time after a kill: SEGMENTS=n
+                      NAME=scale     many ranges, topics and connections: SCALE=divisor
+                      NAME=costs     the cost of idle topics, groups and connections: SCALE=divisor ONLY=name
 endef
 
 CARGO ?= cargo
-NAME = storage
-SEEDS ?= 12000
-export SEEDS
+NAME = speed
 
-.PHONY: help run check check-deploy test test-console screenshots verify fix dist sim mutants
+.PHONY: help run check check-deploy test test-console screenshots certify fix dist sim mutants
 .PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
 .PHONY: compare test-python drill-restore drill-config drill-upgrade
 
 help:
 	@:$(info $(HELP))
 
-run check test test-console screenshots verify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
+run check test test-console screenshots certify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
 	@$(CARGO) xtask $@
 
 proptest audit drill-overload drill-restore drill-config drill-upgrade:
@@ -78,7 +69,7 @@ bench:
 compare:
 	@$(MAKE) --no-print-directory bench NAME=compare
 
-SIM = $(CARGO) run --release --locked --quiet --package malachi-sim --
+SIM = $(CARGO) run --profile sim --locked --quiet --package malachi-sim --
 flag = $(if $($2),--$1 $($2))
 
 sim:

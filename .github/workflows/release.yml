@@ -29,40 +29,26 @@ jobs:
           grep -Fx "appVersion: $version" deploy/helm/malachi/Chart.yaml
           grep -Fx "## $version" CHANGELOG.md
 
-  verify:
+  test:
+    needs: version
+    uses: ./.github/workflows/test.yml
+
+  certify:
+    needs: version
+    uses: ./.github/workflows/certify.yml
+
+  audit:
     needs: version
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    strategy:
-      fail-fast: false
-      matrix:
-        command:
-          - .ci/run
-          - make audit
-          - make drill-chaos
-          - make drill-storage
-          - make drill-disks
-          - make drill-config
-          - make drill-upgrade
-          - make drill-overload
-          - make drill-restore
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
-        with:
-          # The upgrade drill builds the previous release.
-          fetch-depth: 0
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
-      - if: matrix.command == 'make audit'
-        run: cargo install --locked cargo-deny
-      - if: matrix.command == 'make drill-restore'
-        run: |
-          conda create --yes --prefix "$RUNNER_TEMP/minio" --override-channels -c conda-forge minio-server
-          echo "$RUNNER_TEMP/minio/bin" >> "$GITHUB_PATH"
-      - name: Run as root, for network namespaces and loop devices
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ${{ matrix.command }}
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo install --locked cargo-deny
+      - run: make audit
 
   build:
-    needs: verify
+    needs: [test, certify, audit]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     strategy:
@@ -106,7 +92,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: PyO3/maturin-action@v1
         with:
-          args: --release --locked --manifest-path edge/python/Cargo.toml --out wheels
+          args: --profile dist --locked --manifest-path edge/python/Cargo.toml --out wheels
           manylinux: "2_28"
           rust-toolchain: ${{ env.RUSTUP_TOOLCHAIN }}
       - uses: actions/setup-python@v6

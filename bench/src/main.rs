@@ -1,93 +1,71 @@
-//! `malachi-bench`: measures the storage engine on this machine and verifies what it wrote.
+//! Benchmarks that run real broker processes. Each has a module, and its results in `docs/performance`.
 //!
-//! Exits with 0 on success, 1 on a verification or I/O failure, and 2 on a usage error. A missed goal does
-//! not affect the exit status, because the machine may be busy.
+//! `broker` and `cluster` start the processes, `probe` reports their resource usage, and `loadtest` runs
+//! `malachi loadtest`. Written records are read back, and a benchmark fails if any are missing.
 
-use std::io::{self, Write as _};
-use std::path::PathBuf;
-use std::process::ExitCode;
+mod broker;
+mod cluster;
+mod costs;
+mod failover;
+mod interference;
+mod loadtest;
+mod probe;
+mod restart;
+mod scale;
+mod speed;
 
-use bench::step::Cost;
-use bench::{Case, Plan};
-use clap::Parser;
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
 
-/// The same allocator as the broker.
+use clap::{Parser, ValueEnum};
+
+/// The allocator that the CLI uses. The libc allocator would map fresh memory for every large fetch response.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Benchmark the storage engine against raw system calls and verify everything written.
-#[derive(Debug, Parser)]
-#[command(name = "malachi-bench", version)]
-struct Cli {
-    /// Directory to run in. Temporary files are removed afterwards.
-    #[arg(long, default_value = ".")]
-    dir: PathBuf,
-    /// Run a short smoke test. Its results are not meaningful.
-    #[arg(long)]
-    quick: bool,
-    /// Print JSON instead of a table.
-    #[arg(long)]
-    json: bool,
-    /// Number of rounds per measurement.
-    #[arg(long, default_value_t = 7)]
-    rounds: usize,
-    /// Run only this case. May be repeated.
-    #[arg(long = "case", value_parser = parse_case)]
-    cases: Vec<Case>,
-    /// Measure the core thread's time per produce request instead of storage.
-    #[arg(long, conflicts_with_all = ["cases", "json", "rounds"])]
-    core: bool,
-    /// Compare the core thread's longest step with a thousand segments and with this many.
-    #[arg(long, value_name = "SEGMENTS", conflicts_with_all = ["cases", "json", "rounds", "core"])]
-    longest_step: Option<u64>,
+/// Benchmarks real broker processes.
+#[derive(Parser)]
+struct Arguments {
+    /// Path to the `malachi` binary under test.
+    program: String,
+    /// The benchmark to run.
+    benchmark: Benchmark,
 }
 
-fn parse_case(text: &str) -> Result<Case, String> {
-    Case::ALL.into_iter().find(|case| case.name() == text).ok_or_else(|| {
-        let names = Case::ALL.map(Case::name).join(", ");
-        format!("expected one of {names}")
-    })
+#[derive(Clone, Copy, ValueEnum)]
+enum Benchmark {
+    Speed,
+    Costs,
+    Scale,
+    Restart,
+    Failover,
 }
 
-fn main() -> ExitCode {
-    let cli = Cli::parse();
-    match run(&cli) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            log(&format!("Error: {error:#}"));
-            ExitCode::FAILURE
+/// Reads a numeric environment variable, which is how `make` passes its variables.
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
+}
+
+/// Repeats `attempt` every 10 ms until it succeeds. Panics with its last error after five minutes.
+async fn retry<T, E: Debug>(goal: &str, mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(300);
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "timed out waiting for {goal}: {error:?}"),
         }
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-fn run(cli: &Cli) -> anyhow::Result<()> {
-    if let Some(segments) = cli.longest_step {
-        return bench::longest_step::compare(&cli.dir, segments, cli.quick, &mut io::stdout());
+#[tokio::main]
+async fn main() -> Result<(), client::Error> {
+    let Arguments { program, benchmark } = Arguments::parse();
+    match benchmark {
+        Benchmark::Speed => speed::run(&program).await,
+        Benchmark::Costs => costs::run(&program).await,
+        Benchmark::Scale => scale::run(&program).await,
+        Benchmark::Restart => restart::run(&program).await,
+        Benchmark::Failover => failover::run(&program).await,
     }
-    if cli.core {
-        let Cost { core, checksum } = bench::step::measure(&cli.dir, if cli.quick { 3 } else { 1000 })?;
-        let ratio = core / checksum;
-        let line = format!(
-            "core: {core:.2} µs per request of 100 records, {ratio:.2} times the cost of their \
-             checksum; all records verified"
-        );
-        return Ok(writeln!(io::stdout(), "{line}")?);
-    }
-    let cases = if cli.cases.is_empty() { Case::ALL.to_vec() } else { cli.cases.clone() };
-    let rounds = if cli.quick { cli.rounds.min(2) } else { cli.rounds };
-    let plan = Plan { dir: cli.dir.clone(), quick: cli.quick, rounds, cases };
-    let report = bench::run(&plan, &mut |case| log(&format!("measuring {case}")))?;
-    let mut out = io::stdout().lock();
-    if cli.json {
-        serde_json::to_writer_pretty(&mut out, &report)?;
-        writeln!(out)?;
-    } else {
-        write!(out, "{report}")?;
-    }
-    Ok(())
-}
-
-/// Prints a line to stderr, ignoring write errors.
-fn log(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
 }

@@ -17,9 +17,3 @@ pub mod store;
 mod worlds;
 
 pub use worlds::{SCENARIOS, WORLDS, World};
-
-/// The build that a seed's nodes start on. The first half of each thousand stays at machine version 1, like a
-/// cluster whose upgrade is not finalized.
-fn build_for_seed(seed: u64) -> ::broker::Build {
-    if seed % 1000 < 500 { ::broker::Build::FIRST } else { ::broker::Build::CURRENT }
-}

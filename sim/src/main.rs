@@ -10,20 +10,28 @@
 mod measurements;
 
 use std::process::ExitCode;
-use std::time::Instant;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::time::{Duration, Instant};
 
 use clap::Parser;
 use malachi_sim::harness::shrink::{FaultKind, RunScope, shrink};
 use malachi_sim::harness::{Options, Report};
-use malachi_sim::{WORLDS, World};
+use malachi_sim::{SCENARIOS, WORLDS, World};
 
 /// Simulated disks allocate and free megabytes at a time, which costs a system call each time with the libc
 /// allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// With two threads, `--world all` then takes about ten minutes.
-const SECONDS_PER_WORLD: u64 = 85;
+/// How long `--world all` takes unless `--seconds` is given.
+const SECONDS_FOR_ALL: u64 = 600;
+/// The distance between the seeds of `--world all`. Consecutive seeds of the fault sweep differ by one step of
+/// one scenario, so a short run of them would see little. This stride is coprime with the sweep's length.
+const STRIDE: usize = 101;
+
+/// An endless loop within one step passes no virtual time, so only a real clock can detect it.
+const SEED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs the deterministic simulator.
 #[derive(Clone, Debug, Parser)]
@@ -37,10 +45,10 @@ struct Arguments {
     /// First seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Number of seeds to run.
-    #[arg(long, default_value_t = 1000)]
-    seeds: u64,
-    /// Stop after this many seconds, even if seeds remain.
+    /// Number of seeds to run in each world. Default: 1000, or no limit with `--seconds` or `--world all`.
+    #[arg(long)]
+    seeds: Option<u64>,
+    /// Stop after this many seconds, even if seeds remain. With `--world all`, the worlds share the time.
     #[arg(long)]
     seconds: Option<u64>,
     /// Continue with the next seed after a failure.
@@ -55,6 +63,18 @@ struct Arguments {
     /// Cluster worlds: shrink a failing seed to a smaller run that violates the same invariant.
     #[arg(long)]
     shrink: bool,
+    /// Print how often each code probe was reached.
+    #[arg(long)]
+    probes: bool,
+    /// Print the code probes, and fail if one was never reached.
+    #[arg(long)]
+    require_probes: bool,
+}
+
+impl Arguments {
+    fn seeds(&self) -> u64 {
+        self.seeds.unwrap_or(1000)
+    }
 }
 
 fn main() -> ExitCode {
@@ -64,38 +84,114 @@ fn main() -> ExitCode {
         "consensus-idle" => measurements::idle(&arguments),
         "membership-loss" => measurements::membership_loss(&arguments),
         "scale" => passed = measurements::scale(&arguments),
-        "all" => passed = run_all(arguments),
+        "all" => passed = run_all(&arguments),
         name => {
             let world = World::named(name).inspect_err(|error| println!("{error}"));
-            passed = world.is_ok_and(|world| run_seeds(world, &arguments));
+            let limit = arguments.seconds.map(Duration::from_secs);
+            passed = world.is_ok_and(|world| run_seeds(world, &arguments, limit, 1).failures == 0);
         }
+    }
+    if arguments.probes || arguments.require_probes {
+        passed &= print_probes() || !arguments.require_probes;
     }
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn run_all(mut arguments: Arguments) -> bool {
-    arguments.seconds.get_or_insert(SECONDS_PER_WORLD);
-    let failures =
-        |first| WORLDS.iter().skip(first).step_by(2).filter(|it| !run_seeds(**it, &arguments)).count();
-    std::thread::scope(|scope| {
-        let other = scope.spawn(|| failures(1));
-        failures(0) + other.join().expect("a simulator thread panicked") == 0
-    })
+/// A world's part of the time of `--world all`. The worlds with rare code probes and slow seeds get the most.
+fn share(world: World) -> u32 {
+    match world.0 {
+        "records" | "groups" | "pipelines" | "reads" => 25,
+        "cluster" | "loss" | "broker" | "fault-sweep" => 12,
+        name if WORLDS.iter().any(|world| world.0 == name) => 5,
+        _ => 1,
+    }
 }
 
-/// Returns whether all seeds passed.
-fn run_seeds(world @ World(name, run): World, arguments: &Arguments) -> bool {
+/// Runs every world and scenario, on all processors. Returns whether all seeds passed.
+fn run_all(arguments: &Arguments) -> bool {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let worlds: Vec<World> = WORLDS.iter().chain(SCENARIOS).copied().collect();
+    let per_share = Duration::from_secs(arguments.seconds.unwrap_or(SECONDS_FOR_ALL)).mul_f64(threads as f64)
+        / worlds.iter().copied().map(share).sum();
+    // Longest first, so that the threads finish together.
+    let mut queue = worlds;
+    queue.sort_by_key(|world| std::cmp::Reverse(share(*world)));
+    let next = AtomicUsize::new(0);
+    let worker = || {
+        let worlds = std::iter::from_fn(|| queue.get(next.fetch_add(1, Ordering::Relaxed)));
+        let limit = |world| Some(per_share * share(world));
+        worlds.map(|world| run_seeds(*world, arguments, limit(*world), STRIDE)).collect::<Vec<_>>()
+    };
+    let tallies: Vec<Tally> = std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().expect("a simulator thread panicked")).collect()
+    });
+    let (runs, failures) = tallies.iter().fold((0, 0), |sum, it| (sum.0 + it.runs, sum.1 + it.failures));
+    let probes = broker::probe::counts();
+    println!(
+        "summary: {runs} seeds from {} in {} worlds and scenarios, {failures} failed; {} of {} probes reached",
+        arguments.from,
+        tallies.len(),
+        probes.iter().filter(|(_, count)| *count > 0).count(),
+        probes.len()
+    );
+    failures == 0
+}
+
+/// Prints the code probes, the rarest last. Returns whether all were reached.
+fn print_probes() -> bool {
+    let mut probes = broker::probe::counts();
+    probes.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    for (name, count) in &probes {
+        println!("probe {count:9} {name}{}", if *count == 0 { " (NEVER REACHED)" } else { "" });
+    }
+    probes.last().is_some_and(|(_, count)| *count > 0)
+}
+
+/// Ends the process if the seed that was sent last is still running after `timeout`.
+fn start_watchdog(world: &'static str, timeout: Duration) -> Sender<u64> {
+    let (sender, seeds) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut current = 0;
+        loop {
+            match seeds.recv_timeout(timeout) {
+                Ok(seed) => current = seed,
+                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {
+                    println!(
+                        "HANG: no result after {timeout:?}; replay: make sim WORLD={world} SEED={current}"
+                    );
+                    std::process::exit(1);
+                }
+            }
+        }
+    });
+    sender
+}
+
+struct Tally {
+    runs: u64,
+    failures: u64,
+}
+
+fn run_seeds(world: World, arguments: &Arguments, limit: Option<Duration>, stride: usize) -> Tally {
+    let World(name, run) = world;
     let mut scope = arguments.without.iter().copied().fold(RunScope::default(), RunScope::without);
     scope.until = arguments.until.map(|ms| ms.saturating_mul(1000));
     let options = Options { verbose: arguments.seed.is_some() && !arguments.shrink, scope };
-    let (first, count) = arguments.seed.map_or((arguments.from, arguments.seeds), |seed| (seed, 1));
+    let count = if limit.is_some() { arguments.seeds.unwrap_or(u64::MAX) } else { arguments.seeds() };
+    let (first, count) = arguments.seed.map_or((arguments.from, count), |seed| (seed, 1));
     let (started, mut total, mut runs, mut failures) = (Instant::now(), Report::default(), 0, 0);
-    for seed in first..first.saturating_add(count) {
-        let is_late = arguments.seconds.is_some_and(|limit| started.elapsed().as_secs() >= limit);
-        if is_late || failures > 0 && !arguments.keep_going {
+    // Tracing and shrinking take much longer, and have a person watching.
+    let heartbeat =
+        start_watchdog(name, if options.verbose || arguments.shrink { Duration::MAX } else { SEED_TIMEOUT });
+    for seed in (first..=u64::MAX).step_by(stride) {
+        let is_late = runs > 0 && limit.is_some_and(|limit| started.elapsed() >= limit);
+        if runs == count || is_late || failures > 0 && !arguments.keep_going {
             break;
         }
         runs += 1;
+        heartbeat.send(seed).expect("the watchdog outlives its sender");
         if let Err(message) = world.run(seed, options).map(|report| total.add(report)) {
             failures += 1;
             println!("{message}");
@@ -106,6 +202,8 @@ fn run_seeds(world @ World(name, run): World, arguments: &Arguments) -> bool {
             }
         }
     }
-    println!("{name}: {runs} seeds, {failures} failures, {:.1} s; {total}", started.elapsed().as_secs_f64());
-    failures == 0
+    let seconds = started.elapsed().as_secs_f64();
+    let rate = runs as f64 / seconds;
+    println!("{name}: {runs} seeds, {failures} failures, {seconds:.1} s, {rate:.1} seeds/s; {total}");
+    Tally { runs, failures }
 }

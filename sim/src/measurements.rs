@@ -9,7 +9,7 @@ use crate::Arguments;
 /// Measures the CPU and network cost of idle Raft groups. `--seeds` sets the number of groups.
 pub(crate) fn idle(arguments: &Arguments) {
     const TICKS: u64 = 300;
-    let mut idle = consensus::idle::IdleCluster::new(arguments.seeds);
+    let mut idle = consensus::idle::IdleCluster::new(arguments.seeds());
     idle.run_ticks(100);
     let (envelopes, bytes) = (idle.envelopes, idle.bytes);
     let started = Instant::now();
@@ -19,7 +19,7 @@ pub(crate) fn idle(arguments: &Arguments) {
     println!(
         "consensus-idle: {} groups on 3 nodes, 100 ms tick: {:.2} % of a core, {:.0} messages/s and \
          {:.0} bytes/s per node",
-        arguments.seeds,
+        arguments.seeds(),
         100.0 * seconds / virtual_seconds / 3.0,
         (idle.envelopes - envelopes) as f64 / virtual_seconds / 3.0,
         (idle.bytes - bytes) as f64 / virtual_seconds / 3.0,
@@ -66,7 +66,7 @@ pub(crate) fn scale(arguments: &Arguments) -> bool {
 /// Measures failure detection among 50 members under packet loss.
 pub(crate) fn membership_loss(arguments: &Arguments) {
     let mut runs_with_false_deaths = 0;
-    let runs = arguments.seeds;
+    let runs = arguments.seeds();
     for seed in (arguments.from..).take(runs as usize) {
         let stats = membership::loss::measure(seed, membership::loss::Setup::standard());
         runs_with_false_deaths += u64::from(stats.false_deaths > 0);

@@ -20,7 +20,9 @@ pub const WORLDS: &[World] = &[
     World("maintenance", maintenance::run),
     World("cluster", cluster::run),
     World("records", records::run),
+    World("pipelines", records::pipelines::run),
     World("groups", records::run_groups),
+    World("reads", records::reads::run),
     World("loss", records::run_loss),
     World("fault-sweep", records::fault_sweep::run),
 ];

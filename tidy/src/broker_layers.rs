@@ -5,7 +5,7 @@ use crate::tree::{files, strip_comments_and_strings};
 const ROOT: &str = "core/broker/src/";
 /// Lowest first. Modules of one layer do not import each other. ARCHITECTURE.md draws the same order.
 const LAYERS: &[&[&str]] = &[
-    &["budget", "cluster_clock"],
+    &["budget", "cluster_clock", "probe"],
     &["api"],
     &["runtime"],
     &["metadata"],

@@ -3,16 +3,21 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::shell::{Result, cargo, command, json_path, output, run};
-use crate::test::{SIM_TESTS, TESTS};
+use crate::harness::{self, SIMULATOR, WORKSPACE};
+use crate::shell::{Result, cargo, command, output, run};
+use crate::stage::processors;
 
-pub(crate) fn format_and_lint() -> Result {
-    run(&mut cargo("fmt --all -- --check"))?;
+pub(crate) fn format() -> Result {
+    run(&mut cargo("fmt --all -- --check"))
+}
+
+pub(crate) fn lint() -> Result {
     run(&mut cargo("clippy --locked --workspace --all-targets -- -D warnings"))
 }
 
 pub(crate) fn changed_crates() -> Result {
-    format_and_lint()?;
+    format()?;
+    lint()?;
     let root = std::env::current_dir()?;
     let files = changed_files()?;
     let affects_all = files.lines().any(|file| matches!(file, "Cargo.toml" | "Cargo.lock"));
@@ -20,17 +25,14 @@ pub(crate) fn changed_crates() -> Result {
         files.lines().chain(["tidy"]).filter_map(|file| crate_dir(&root.join(file))).collect();
     // Selecting crates with `-p` would resolve different features and rebuild their dependencies. Reuse the
     // build of `make test` instead, and pick from its test binaries.
-    let build = ["--lib", "--bins", "--no-run", "--message-format=json-render-diagnostics"];
-    for artifact in output(cargo(TESTS).args(build))?.lines() {
-        if let Some(tests) = json_path(artifact, "executable")
-            && let Some(dir) = json_path(artifact, "manifest_path").and_then(|path| Path::new(path).parent())
-            && (affects_all || changed.contains(dir))
-        {
-            run(command(tests, "--quiet").current_dir(dir))?;
+    let messages = harness::build(&mut cargo(&format!("test --no-run --lib --bins {WORKSPACE}")))?;
+    for binary in harness::binaries(&messages) {
+        if affects_all || changed.contains(&binary.dir) {
+            binary.run(processors())?;
         }
     }
     if changed.contains(&root.join("sim")) {
-        run(cargo(SIM_TESTS).arg("--lib"))?;
+        run(&mut cargo(&format!("test --quiet --lib {SIMULATOR}")))?;
     }
     Ok(())
 }

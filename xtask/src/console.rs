@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::shell::{Result, cargo, command, output, run, variable};
+use crate::harness::{self, skip_reason};
+use crate::shell::{Result, command, output, run, variable};
 use crate::target_dir;
-use crate::test::skip_reason;
 
 const BUNDLE: &str = "console/dist/index.html";
 const SOURCES: &str =
@@ -42,26 +42,25 @@ pub(crate) fn format() -> Result {
     if has_node()? { npm_run("format") } else { Ok(()) }
 }
 
-/// Runs the checks and the short browser test, and returns a line for each part that was skipped. The browser
+/// Runs the checks and the short browser test, and prints a line for each part that was skipped. The browser
 /// test starts the `malachi` binary that the Rust tests have built.
-pub(crate) fn test() -> Result<Vec<String>> {
-    let mut skipped = Vec::new();
+pub(crate) fn test() -> Result {
     for (name, needs, scripts) in [
         ("console::checks", "needs node", &["format:check", "typecheck", "test"][..]),
         ("console::browser", "needs node, chromium", &["e2e:short"]),
     ] {
         match skip_reason(name, needs)? {
-            Some(reason) => skipped.push(format!("SKIPPED {name}: {reason}")),
+            Some(reason) => println!("SKIPPED {name}: {reason}"),
             None => scripts.iter().try_for_each(|script| npm_run(script))?,
         }
     }
-    Ok(skipped)
+    Ok(())
 }
 
 /// Builds the bundle and a debug broker, and runs a Playwright script against them.
 pub(crate) fn in_browser(script: &str) -> Result {
     build()?;
-    run(&mut cargo("build --locked -p malachi-cli"))?;
+    harness::build_workspace()?;
     npm_run(script)
 }
 
@@ -79,7 +78,8 @@ fn npm_run(script: &str) -> Result {
 
 fn npm(arguments: &str) -> Command {
     let mut npm = command("npm", arguments);
-    npm.current_dir("console");
+    // `make test` reads the totals from the output.
+    npm.current_dir("console").env("NO_COLOR", "1");
     npm
 }
 

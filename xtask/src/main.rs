@@ -3,12 +3,16 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "command-line output")]
 
 mod capabilities;
+mod certify;
 mod check;
 mod console;
+mod drill;
 mod fuzz;
+mod harness;
 mod mutants;
 mod python;
 mod shell;
+mod stage;
 mod test;
 mod upgrade_drill;
 
@@ -33,20 +37,22 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["run"] => run_broker(),
         ["check"] => check::changed_crates(),
         ["test"] => test::all(),
+        ["test", stage] => test::stage(stage),
         ["test-console"] => console::in_browser("e2e"),
-        ["test-python", arguments @ ..] => python::test(arguments),
+        ["test-python", arguments @ ..] => harness::build_workspace().and_then(|_| python::test(arguments)),
         ["screenshots"] => console::in_browser("screenshots"),
-        ["verify"] => verify(),
+        ["certify"] => certify::all(),
+        ["certify", stage] => certify::stage(stage),
         ["mutants"] => mutants::check_all(target_dir()?.as_ref()),
         ["fix"] => fix(),
         ["dist"] => dist(),
-        ["drill-chaos"] => test::drill("process_and_network_faults"),
-        ["drill-storage"] => test::drill("storage_faults"),
-        ["drill-overload"] => test::drill_overload(),
-        ["drill-config"] => test::drill("configuration_changes"),
+        ["drill-chaos"] => drill::under("process_and_network_faults", &[]),
+        ["drill-storage"] => drill::under("storage_faults", &[]),
+        ["drill-overload"] => drill::overload(),
+        ["drill-config"] => drill::under("configuration_changes", &[]),
         ["drill-upgrade"] => upgrade_drill::build_and_run(),
-        ["drill-restore"] => test::drill("backup_and_restore"),
-        ["drill-disks"] => test::drill("power_cuts_and_disk_failures"),
+        ["drill-restore"] => drill::under("backup_and_restore", &[]),
+        ["drill-disks"] => drill::under("power_cuts_and_disk_failures", &[]),
         ["fuzz"] => fuzz::targets(),
         ["proptest"] => proptest(),
         ["audit"] => audit(),
@@ -82,21 +88,6 @@ Starting a broker on port 4040 with its data in ./data. Ctrl-C stops it. In anot
     );
     let settings = [("MALACHI_LOG_DATA_DIR", "data/log"), ("MALACHI_RAFT_DATA_DIR", "data/raft")];
     Err(command(&malachi, "server --dev").envs(settings).exec().into())
-}
-
-fn verify() -> Result {
-    test::all()?;
-    run(cargo("doc --locked --workspace --no-deps --document-private-items")
-        .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links"))?;
-    let seeds = variable("SEEDS").unwrap_or_else(|| "12000".to_owned());
-    let sim = format!("run --release --locked --quiet -p malachi-sim -- --seeds {seeds} --world");
-    for world in ["store", "raft-log", "raft", "consensus", "membership", "bootstrap", "broker", "cluster"] {
-        run(cargo(&sim).arg(world))?;
-    }
-    for world in ["maintenance", "records", "groups", "loss", "fault-sweep"] {
-        run(cargo(&sim).args([world, "--seconds", "1800"]))?;
-    }
-    Ok(())
 }
 
 fn fix() -> Result {
@@ -150,15 +141,14 @@ fn fuzz_http() -> Result {
         .args(variable("CASES").map(|cases| format!("--max-examples={cases}"))))
 }
 
+/// Builds with the `dist` profile, so that published figures describe the binary that is shipped.
 fn bench(name: &str, arguments: &[&str]) -> Result {
-    if name == "storage" {
-        return run(cargo("run --release --locked -p malachi-bench --").args(arguments));
-    }
-    let package = if name == "compare" { "malachi-compare" } else { "malachi-probe" };
-    run(cargo("build --release --locked -p malachi-cli -p").arg(package))?;
+    let program = if name == "compare" { "malachi-compare" } else { "malachi-bench" };
+    run(cargo("build --profile dist --locked -p malachi-cli -p malachi-bench --bin malachi --bin")
+        .arg(program))?;
     let target = target_dir()?;
-    let malachi = format!("{target}/release/malachi");
-    let mut benchmark = Command::new(format!("{target}/release/{package}"));
+    let malachi = format!("{target}/dist/malachi");
+    let mut benchmark = Command::new(format!("{target}/dist/{program}"));
     if name == "compare" {
         let tools = format!("{target}/compare");
         run(Command::new("bench/compare/install").arg(&tools))?;
@@ -167,9 +157,6 @@ fn bench(name: &str, arguments: &[&str]) -> Result {
         benchmark.args(variable("SECONDS_EACH").map(|seconds| format!("--seconds={seconds}")));
     } else {
         benchmark.args([&malachi, name]);
-    }
-    if name == "python" {
-        benchmark.env("PYTHON", python::install()?);
     }
     // Keeps the developer's connection profile from redirecting the load.
     run(benchmark.args(arguments).env("MALACHI_PROFILE", "none"))

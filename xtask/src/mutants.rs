@@ -1,4 +1,5 @@
-//! `make mutants`: shows that the simulator detects each deliberate bug in `sim/mutants`.
+//! `make mutants`: shows that the simulator, or a named test of the broker, detects each deliberate bug in
+//! `sim/mutants`.
 //!
 //! All patches go into one copy of the tree. The variable `MUTANT` enables one of them at run time.
 
@@ -6,9 +7,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::harness::{self, Binary, SIMULATOR};
 use crate::shell::{Result, cargo, command, output, run, variable};
+use crate::stage::{in_parallel, processors};
 
 const PATCHES: &str = "sim/mutants";
+
+/// What is built from the patched tree.
+struct Programs {
+    simulator: PathBuf,
+    broker_tests: Binary,
+}
 
 pub(crate) fn check_all(target: &Path) -> Result {
     let mut patches = Vec::new();
@@ -16,7 +25,7 @@ pub(crate) fn check_all(target: &Path) -> Result {
         patches.push(entry?.path());
     }
     patches.sort();
-    let simulator = build(&target.join("mutants"), &patches)?;
+    let programs = build(&target.join("mutants"), &patches)?;
     let only = variable("ONLY");
     let names: Vec<&str> = match &only {
         Some(names) => names.split(',').collect(),
@@ -24,17 +33,18 @@ pub(crate) fn check_all(target: &Path) -> Result {
             patches.iter().filter_map(|it| it.file_stem()?.to_str()).filter(|it| *it != "switch").collect()
         }
     };
-    let mut caught = 0;
-    for name in &names {
-        let result = check(&simulator, name).inspect(|_| caught += 1);
-        println!("{name:26} {}", result.unwrap_or_else(|error| format!("FAILED: {error}")));
-    }
-    println!("{caught} of {} mutants caught", names.len());
+    let is_caught = |name: &&str| {
+        let (started, result) = (std::time::Instant::now(), check(&programs, name));
+        let text = result.as_ref().map_or_else(|error| format!("FAILED: {error}"), String::clone);
+        println!("{name:36} {:3} s  {text}", started.elapsed().as_secs());
+        result.is_ok()
+    };
+    let caught = in_parallel(&names, processors(), is_caught).into_iter().filter(|caught| *caught).count();
+    println!("summary: {caught} of {} mutants caught", names.len());
     if caught == names.len() { Ok(()) } else { Err("not every mutant was caught".into()) }
 }
 
-/// Returns the path of the patched simulator.
-fn build(dir: &Path, patches: &[PathBuf]) -> Result<PathBuf> {
+fn build(dir: &Path, patches: &[PathBuf]) -> Result<Programs> {
     let (staging, tree) = (dir.join("staging"), dir.join("tree"));
     let listing = output(&mut command("git", "ls-files -z --cached --others --exclude-standard"))?;
     let files: Vec<&Path> = listing.split('\0').map(Path::new).filter(|file| file.is_file()).collect();
@@ -44,8 +54,15 @@ fn build(dir: &Path, patches: &[PathBuf]) -> Result<PathBuf> {
     output(apply.args(patches).current_dir(&staging).env("GIT_CEILING_DIRECTORIES", dir))?;
     // Patching in place would touch every patched crate, and cargo would rebuild all of them on each run.
     copy_changed(&files, &staging, &tree)?;
-    run(cargo("build --locked --profile sim -p malachi-sim --target-dir").arg(dir).current_dir(tree))?;
-    Ok(dir.join("sim/malachi-sim"))
+    let in_tree = |arguments: &str| {
+        let mut cargo = cargo(arguments);
+        cargo.arg("--target-dir").arg(dir).current_dir(&tree);
+        cargo
+    };
+    run(&mut in_tree(&format!("build {SIMULATOR}")))?;
+    let messages = harness::build(&mut in_tree("test --no-run --locked --lib -p malachi-broker"))?;
+    let broker_tests = harness::binaries(&messages).pop().ok_or("cargo built no tests of the broker")?;
+    Ok(Programs { simulator: dir.join("sim/malachi-sim"), broker_tests })
 }
 
 fn copy_changed(files: &[&Path], from: &Path, to: &Path) -> Result {
@@ -59,17 +76,38 @@ fn copy_changed(files: &[&Path], from: &Path, to: &Path) -> Result {
     Ok(())
 }
 
-/// Finds the first seed that fails with the mutant, which must pass without it.
-fn check(simulator: &Path, name: &str) -> Result<String> {
+fn check(programs: &Programs, name: &str) -> Result<String> {
     let patch = fs::read_to_string(format!("{PATCHES}/{name}.patch"))?;
     let header =
         |key| patch.lines().find_map(|line| line.strip_prefix(key)).ok_or(format!("no `{key}` line"));
-    let (world, seeds) = (header("World: ")?, header("Seeds: ")?);
+    match header("Test: ") {
+        Ok(test) => check_test(&programs.broker_tests, name, test),
+        Err(_) => check_world(&programs.simulator, name, header("World: ")?, header("Seeds: ")?),
+    }
+}
+
+/// Checks that the test fails with the mutant, and passes without it.
+fn check_test(tests: &Binary, name: &str, test: &str) -> Result<String> {
+    let reports = |mutant, totals| {
+        let run = tests.command().args(["--exact", test]).env("MUTANT", mutant).output();
+        run.map(|run| String::from_utf8_lossy(&run.stdout).contains(totals))
+    };
+    if !reports("", "ok. 1 passed")? {
+        return Err(format!("{test} does not exist, or fails without it").into());
+    }
+    if !reports(name, "0 passed; 1 failed")? {
+        return Err(format!("it survives {test}").into());
+    }
+    Ok(format!("{:12} {test}", "test"))
+}
+
+/// Finds the first seed that fails with the mutant, which must pass without it.
+fn check_world(simulator: &Path, name: &str, world: &str, seeds: &str) -> Result<String> {
     let simulate = |mutant, from, seeds| {
         let arguments = ["--world", world, "--from", from, "--seeds", seeds];
         Command::new(simulator).args(arguments).env("MUTANT", mutant).output()
     };
-    let mutated = simulate(name, header("From: ").unwrap_or("0"), seeds)?;
+    let mutated = simulate(name, "0", seeds)?;
     if mutated.status.success() {
         return Err(format!("it survives {seeds} seeds of {world}").into());
     }

@@ -3,26 +3,24 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::shell::{Result, cargo, command, run};
+use crate::harness::skip_reason;
+use crate::shell::{Result, command, run};
 use crate::target_dir;
-use crate::test::skip_reason;
 
 const REQUIREMENTS: &str = "edge/python/tests/requirements.txt";
-const PROGRAMS: &str = "examples bench/probe/python.py";
+const PROGRAMS: &str = "examples";
 const RUFF: &str = "--no-cache --config edge/python/pyproject.toml edge/python";
 
-/// Runs the checks and the tests, or returns the line that says why they were skipped.
-pub(crate) fn test_if_possible() -> Result<Option<String>> {
-    match skip_reason("python::package", "needs python")? {
-        Some(reason) => Ok(Some(format!("SKIPPED python::package: {reason}"))),
-        None => test(&[]).map(|()| None),
-    }
+/// Runs the checks and the tests, or prints why they were skipped.
+pub(crate) fn test_if_possible() -> Result {
+    let Some(reason) = skip_reason("python::package", "needs python")? else { return test(&[]) };
+    println!("SKIPPED python::package: {reason}");
+    Ok(())
 }
 
+/// Takes the native module from the build of the Rust tests. maturin would resolve other features and compile
+/// every dependency again.
 pub(crate) fn test(pytest_arguments: &[&str]) -> Result {
-    // maturin would resolve other features and compile every dependency again. This selection shares the build
-    // of the Rust tests, and adds only the native module.
-    run(&mut cargo("build --locked --quiet --workspace --exclude malachi-sim --lib --tests"))?;
     let target = target_dir()?;
     let package = format!("{target}/python/site/malachi");
     run(command("rm", "-rf").arg(&package))?;
@@ -43,11 +41,6 @@ pub(crate) fn format() -> Result {
         return Ok(());
     }
     run(&mut tools()?(&format!("ruff format {RUFF} {PROGRAMS}")))
-}
-
-/// Installs an optimized build as a user would, and returns its interpreter.
-pub(crate) fn install() -> Result<String> {
-    environment("release", "./edge/python")
 }
 
 /// Installs the test tools, and returns a function that builds the command for one of them.

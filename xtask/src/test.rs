@@ -1,155 +1,155 @@
-//! `make test` and the drills.
+//! `make test`: its stages, and how they overlap.
 //!
-//! A test that needs privileges or special tools is marked `#[ignore = "needs ..."]`. The first pass collects
-//! these tests from the harness output. A second pass runs those whose [`capabilities`] work on this machine,
-//! and the rest are reported as skipped.
+//! The process, Python and browser tests mostly wait. They therefore run while clippy and the simulator compile.
 
-use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::fs;
 
-use crate::shell::{Result, cargo, check_status, command, run, variable};
-use crate::{capabilities, check, console, python};
+use crate::harness::{self, SIMULATOR, WORKSPACE};
+use crate::shell::{Result, cargo, run};
+use crate::stage::{self, Outcome, Stage, in_parallel, processors};
+use crate::{check, console, python, target_dir};
 
-/// Every task selects the same packages, so that all of them share one build.
-pub(crate) const TESTS: &str = "test --locked --quiet --no-fail-fast --workspace --exclude malachi-sim";
-pub(crate) const SIM_TESTS: &str = "test --locked --quiet --no-fail-fast --profile sim -p malachi-sim";
+const FORMAT: Stage = Stage::new("format", "test format");
+const BUILD: Stage = Stage::new("build", "test build");
+/// Has its own build directory, so it needs no other stage, and uses whatever processor time they leave.
+const SIMULATION: Stage = Stage::new("simulator", "test simulator").in_background();
+/// The sequences of stages that start together after `BUILD`.
+const AFTER_BUILD: [&[Stage]; 3] = [
+    &[Stage::new("processes", "test processes")],
+    &[Stage::new("python", "test python"), Stage::new("console", "test console")],
+    &[
+        Stage::new("unit", "test unit").in_background(),
+        Stage::new("doctests", "test doctests").in_background(),
+        Stage::new("clippy", "test clippy").in_background(),
+    ],
+];
+/// A process test uses about a fifth of a processor.
+const PROCESS_TESTS_PER_PROCESSOR: usize = 4;
+/// More at once would make the tests compete for the disk.
+const PROCESS_TESTS_MAX: usize = 24;
 
 pub(crate) fn all() -> Result {
-    console::build()?;
-    check::format_and_lint()?;
-    // The sans-I/O client and the client-only CLI.
-    for package in ["malachi-client", "malachi-cli"] {
-        run(&mut cargo(&format!("clippy --locked -p {package} --no-default-features -- -D warnings")))?;
-    }
-    println!("Building and running the unit and integration tests");
-    let first_pass = run_tests(cargo(TESTS).arg("--"))?;
-    let (mut runnable, mut skipped) = (Vec::new(), Vec::new());
-    for (name, needs) in &first_pass.ignored {
-        match skip_reason(name, needs)? {
-            None => runnable.push(name.as_str()),
-            Some(reason) => skipped.push(format!("SKIPPED {name}: {reason}")),
+    let dir = log_dir()?;
+    fs::create_dir_all(&dir)?;
+    let named = stage::selected([FORMAT, BUILD, SIMULATION].iter().chain(AFTER_BUILD.into_iter().flatten()))?;
+    let is_selected = |stage: &&Stage| named.contains(&stage.name);
+    let run =
+        |stages: &&[Stage]| stages.iter().filter(is_selected).map(|it| it.run(&dir)).collect::<Vec<_>>();
+
+    println!("The output of each stage goes to {dir}. The first run compiles for about ten minutes.");
+    let started = std::time::Instant::now();
+    let mut outcomes = run(&&[FORMAT][..]);
+    std::thread::scope(|scope| {
+        let simulation = scope.spawn(|| run(&&[SIMULATION][..]));
+        if AFTER_BUILD.into_iter().flatten().chain([&BUILD]).any(|stage| is_selected(&stage)) {
+            let build = BUILD.run(&dir);
+            let lanes = if build.passed { &AFTER_BUILD[..] } else { &[] };
+            outcomes.push(build);
+            outcomes.extend(in_parallel(lanes, lanes.len(), run).into_iter().flatten());
         }
-    }
-    // With a duration of zero, a drill injects each kind of fault once.
-    run_ignored(cargo(TESTS).env("DRILL_SECONDS", "0").env_remove("RECORD"), &runnable)?;
-    skipped.extend(python::test_if_possible()?);
-    skipped.extend(console::test()?);
-    println!("Building and running the simulator's tests");
-    let passed = first_pass.passed + runnable.len() + run_tests(cargo(SIM_TESTS).arg("--"))?.passed;
-    skipped.iter().for_each(|line| println!("{line}"));
-    println!("{passed} tests passed, {} skipped", skipped.len());
-    Ok(())
-}
-
-/// Runs one drill at full length. It fails if the machine lacks the privileges.
-pub(crate) fn drill(faults: &str) -> Result {
-    drill_with(faults, &[])
-}
-
-pub(crate) fn drill_with(faults: &str, environment: &[(&str, &str)]) -> Result {
-    let name = format!("drills::nothing_acknowledged_is_lost_under_{faults}");
-    run_ignored(
-        cargo(TESTS)
-            .envs(environment.iter().copied())
-            .envs(variable("SEED").map(|seed| ("DRILL_SEED", seed))),
-        &[&name],
-    )
-}
-
-/// Runs the overload drill, by default for five minutes.
-pub(crate) fn drill_overload() -> Result {
-    let binary = variable("DRILL_BINARY").map(std::path::absolute).transpose()?;
-    run(cargo(TESTS)
-        .env("DRILL_SECONDS", variable("DRILL_SECONDS").as_deref().unwrap_or("300"))
-        .envs(binary.map(|path| ("DRILL_BINARY", path)))
-        .args(["--test", "program", "drills::a_well_behaved_client_is_served_under_overload"]))
-}
-
-/// Says why an ignored test will not run: a capability is missing, or the test's name contains one of the
-/// words in `SKIP_TESTS`.
-pub(crate) fn skip_reason(name: &str, needs: &str) -> Result<Option<String>> {
-    let required = capabilities::required(needs).ok_or(format!("{name}: unknown ignore reason {needs:?}"))?;
-    if variable("SKIP_TESTS").is_some_and(|words| words.split_whitespace().any(|word| name.contains(word))) {
-        return Ok(Some("excluded by SKIP_TESTS".to_owned()));
-    }
-    for (capability, script) in required {
-        let probe = command("sh", "-ec").arg(script).output()?;
-        if !probe.status.success() {
-            let error = String::from_utf8_lossy(&probe.stderr);
-            return Ok(Some(format!(
-                "needs {capability} ({})",
-                error.lines().next().unwrap_or("unavailable")
-            )));
-        }
-    }
-    Ok(None)
-}
-
-/// Runs the named ignored tests one at a time, because some measure latency.
-fn run_ignored(cargo: &mut Command, names: &[&str]) -> Result {
-    if names.is_empty() {
+        outcomes.extend(simulation.join().expect("the simulator's stage panicked"));
+    });
+    if summarize(&outcomes, started.elapsed().as_secs()) {
         return Ok(());
     }
-    names.iter().for_each(|name| println!("Running {name}"));
-    let report =
-        run_tests(cargo.args(["--tests", "--", "--ignored", "--exact", "--test-threads=1"]).args(names))?;
-    if report.passed != names.len() {
-        return Err(format!("expected {} tests to run, but {} did", names.len(), report.passed).into());
-    }
-    Ok(())
+    // An error message would follow the totals, which must be the last line.
+    std::process::exit(1)
 }
 
-/// Runs a `cargo test ... --` command, and prints its failures and totals.
-fn run_tests(cargo: &mut Command) -> Result<Report> {
-    let mut child = cargo.arg("--format=pretty").stdout(Stdio::piped()).spawn()?;
-    let mut report = Report::default();
-    for line in BufReader::new(child.stdout.take().ok_or("cargo has no stdout")?).split(b'\n') {
-        let line = String::from_utf8_lossy(&line?).into_owned();
-        report.read(&line);
-        let is_noise = line.is_empty()
-            || line.ends_with(" ... ok")
-            || line == "running 0 tests"
-            || line.starts_with("test result: ok. 0 passed");
-        if !is_noise {
-            println!("{line}");
+/// Runs the work of one stage in this process.
+pub(crate) fn stage(name: &str) -> Result {
+    // Asking cargo again would wait for clippy's build lock.
+    let messages_file = format!("{}/build.json", log_dir()?);
+    let built = || fs::read_to_string(&messages_file).map(|messages| harness::binaries(&messages));
+    match name {
+        "format" => check::format(),
+        "build" => {
+            console::build()?;
+            Ok(fs::write(&messages_file, harness::build_workspace()?)?)
         }
-    }
-    check_status(cargo, child.wait()?)?;
-    if report.ignored.len() != report.ignored_total {
-        return Err("the test output does not give a name and reason for every ignored test".into());
-    }
-    Ok(report)
-}
-
-/// The results of all test binaries in one run.
-#[derive(Default)]
-struct Report {
-    passed: usize,
-    /// The name and reason of each ignored test.
-    ignored: Vec<(String, String)>,
-    /// The harness's own count, to detect an ignored test that the parser missed.
-    ignored_total: usize,
-}
-
-impl Report {
-    fn read(&mut self, line: &str) {
-        let Some(line) = line.strip_prefix("test ") else { return };
-        if let Some(totals) = line.strip_prefix("result: ok. ") {
-            let count = |label| totals.split("; ").find_map(|part| part.strip_suffix(label)?.parse().ok());
-            self.passed += count(" passed").unwrap_or(0);
-            self.ignored_total += count(" ignored").unwrap_or(0);
-        } else if let Some((name, reason)) = line.split_once(" ... ignored, ") {
-            self.ignored.push((name.to_owned(), reason.to_owned()));
+        "simulator" => {
+            let messages = harness::build(&mut cargo(&format!("test --no-run {SIMULATOR}")))?;
+            run_all(harness::binaries(&messages).iter(), processors())
         }
+        "processes" => {
+            let threads = (processors() * PROCESS_TESTS_PER_PROCESSOR).min(PROCESS_TESTS_MAX);
+            run_all(built()?.iter().filter(|binary| binary.is_program()), threads)
+        }
+        "python" => python::test_if_possible(),
+        "console" => console::test(),
+        "unit" => run_all(built()?.iter().filter(|binary| !binary.is_program()), processors()),
+        "doctests" => harness::run_quietly(&mut cargo(&format!("test --doc --no-fail-fast {WORKSPACE}"))),
+        "clippy" => {
+            check::lint()?;
+            // The sans-I/O client and the client-only CLI.
+            ["client", "cli"].iter().try_for_each(|package| {
+                let arguments = format!("clippy --locked -p malachi-{package} --no-default-features");
+                run(cargo(&arguments).args(["--", "-D", "warnings"]))
+            })
+        }
+        _ => Err("unknown stage".into()),
     }
+}
+
+fn log_dir() -> Result<String> {
+    Ok(format!("{}/test", target_dir()?))
+}
+
+/// Runs every binary, also after a failure.
+fn run_all<'a>(binaries: impl Iterator<Item = &'a harness::Binary>, threads: usize) -> Result {
+    let results: Vec<Result> = binaries.map(|binary| binary.run(threads)).collect();
+    if results.is_empty() {
+        return Err("cargo reported no test binary".into());
+    }
+    results.into_iter().collect()
+}
+
+/// Prints the skipped tests, a table of the stages and the totals. Returns whether all stages passed.
+fn summarize(outcomes: &[Outcome], seconds: u64) -> bool {
+    println!();
+    let lines = outcomes.iter().flat_map(|outcome| outcome.output.lines());
+    lines.filter(|line| line.starts_with("SKIPPED ")).for_each(|line| println!("{line}"));
+    println!("\n{:10} {:>7} {:>7} {:>7} {:>7}", "stage", "seconds", "passed", "failed", "skipped");
+    let mut totals = [0; 3];
+    for outcome in outcomes {
+        let counts @ [passed, failed, skipped] = count_tests(outcome);
+        println!("{:10} {:7} {passed:7} {failed:7} {skipped:7}", outcome.name, outcome.seconds);
+        totals.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
+    }
+    let [passed, failed, skipped] = totals;
+    println!("{:10} {seconds:7}\n\n{passed} passed, {failed} failed, {skipped} skipped", "overall");
+    failed == 0
+}
+
+/// The passed, failed and skipped tests in the output of a stage. A stage that fails outside its tests, as on a
+/// compile error, counts as one failed test.
+fn count_tests(outcome: &Outcome) -> [usize; 3] {
+    // libtest, Vitest, and then pytest and Playwright, whose totals start with a number.
+    let is_total = |line: &&str| {
+        line.starts_with("test result: ")
+            || line.starts_with("Tests ")
+            || line.starts_with(|c: char| c.is_ascii_digit())
+    };
+    let lines = || outcome.output.lines().map(str::trim_start);
+    let count = |label: &str| -> usize {
+        let in_line = |line: &str| line.split_once(label)?.0.rsplit(' ').next()?.parse::<usize>().ok();
+        lines().filter(is_total).filter_map(in_line).sum()
+    };
+    let failed = if outcome.passed { 0 } else { count(" failed").max(1) };
+    [count(" passed"), failed, lines().filter(|line| line.starts_with("SKIPPED ")).count()]
 }
 
 #[test]
-fn report_collects_totals_and_ignored_tests() {
-    let mut report = Report::default();
-    report.read("test a::b ... ok");
-    report.read("test a::c ... ignored, needs netns, tmpfs");
-    report.read("test result: ok. 7 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out");
-    assert_eq!((report.passed, report.ignored_total), (7, 1));
-    assert_eq!(report.ignored, [("a::c".to_owned(), "needs netns, tmpfs".to_owned())]);
+fn totals_of_every_test_runner_are_counted() {
+    let count =
+        |passed, output: &str| count_tests(&Outcome { name: "", passed, seconds: 0, output: output.into() });
+    let libtest = "SKIPPED a::b: needs netns\ntest result: ok. 7 passed; 0 failed; 0 ignored\n\
+        test result: FAILED. 20 passed; 2 failed; 0 ignored\n";
+    assert_eq!(count(false, libtest), [27, 2, 1]);
+    assert_eq!(count(false, "3 failed, 46 passed in 60.1s"), [46, 3, 0]);
+    assert_eq!(
+        count(true, " Test Files  4 passed (4)\n      Tests  18 passed (18)\n  2 passed (30s)"),
+        [20, 0, 0]
+    );
+    assert_eq!(count(false, "error: could not compile"), [0, 1, 0]);
 }

@@ -1,21 +1,40 @@
-//! `make drill-upgrade`: builds an earlier commit and this tree with the canary, and runs the drill on them.
+//! `make drill-upgrade`: builds the previous release and the canary, and runs the tests that need them.
 
 use std::path::Path;
 
+use crate::harness::{TARGETS, WORKSPACE};
 use crate::shell::{Result, cargo, command, output, run, variable};
-use crate::{target_dir, test};
+use crate::{drill, target_dir};
 
 /// The last commit of the previous release.
-const PREVIOUS_RELEASE: &str = "52e4717";
+const PREVIOUS_RELEASE: &str = "64e6eab";
 
 pub(crate) fn build_and_run() -> Result {
     let target = target_dir()?;
     let dir = format!("{target}/upgrade-drill");
-    let from = variable("FROM").unwrap_or_else(|| PREVIOUS_RELEASE.to_owned());
+    std::fs::create_dir_all(&dir)?;
+    let old = match variable("DRILL_OLD_BINARY") {
+        // The tests run in another directory.
+        Some(path) => std::path::absolute(path)?.to_string_lossy().into_owned(),
+        None => build_commit(&dir, &variable("FROM").unwrap_or_else(|| PREVIOUS_RELEASE.to_owned()))?,
+    };
+    // The same packages as the tests, so that only the top crate is built again.
+    run(&mut cargo(&format!("build {WORKSPACE} {TARGETS} --features canary")))?;
+    let new = format!("{dir}/malachi-canary");
+    std::fs::copy(format!("{target}/debug/malachi"), &new)?;
+    // Each of these first builds the workspace again, which puts back the binary without the canary.
+    let environment = [("DRILL_OLD_BINARY", old.as_str()), ("DRILL_NEW_BINARY", &new)];
+    drill::run_test("upgrade::data_of_the_previous_release_is_served_once_it_is_finalized", &environment)?;
+    drill::run_test("upgrade::version_rises_only_when_the_operator_asks", &environment)?;
+    drill::under("an_upgrade", &environment)
+}
+
+/// Returns the path of the commit's binary, which is kept for later runs.
+fn build_commit(dir: &str, from: &str) -> Result<String> {
     let commit = output(command("git", "rev-parse --short --verify").arg(format!("{from}^{{commit}}")))?;
-    let [old, new] = [commit.trim(), "canary"].map(|name| format!("{dir}/malachi-{name}"));
-    if !Path::new(&old).exists() {
-        let source = format!("{old}-source");
+    let binary = format!("{dir}/malachi-{}", commit.trim());
+    if !Path::new(&binary).exists() {
+        let source = format!("{binary}-source");
         std::fs::create_dir_all(&source)?;
         run(command("git", "archive --output").args([&format!("{source}/tree.tar"), commit.trim()]))?;
         run(command("tar", "-xf tree.tar").current_dir(&source))?;
@@ -28,13 +47,8 @@ pub(crate) fn build_and_run() -> Result {
                 &format!("{source}/target"),
             ])
             .current_dir("/"))?;
-        std::fs::rename(format!("{source}/target/debug/malachi"), &old)?;
+        std::fs::rename(format!("{source}/target/debug/malachi"), &binary)?;
         std::fs::remove_dir_all(&source)?;
     }
-    // The same packages as the tests, so that only the top crate is built again.
-    run(&mut cargo(
-        "test --no-run --locked --workspace --exclude malachi-sim --test program --features canary",
-    ))?;
-    std::fs::copy(format!("{target}/debug/malachi"), &new)?;
-    test::drill_with("an_upgrade", &[("DRILL_OLD_BINARY", &old), ("DRILL_NEW_BINARY", &new)])
+    Ok(binary)
 }

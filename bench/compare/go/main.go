@@ -1,4 +1,4 @@
-// Drives NATS, Redis or RabbitMQ. ../src/driver/mod.rs defines the protocol and the load.
+// Drives NATS. ../src/driver/mod.rs defines the protocol and the load.
 package main
 
 import (
@@ -32,27 +32,6 @@ var (
 	ctx  = context.Background()
 )
 
-// A connection is safe for concurrent use.
-type connection interface {
-	create(topic string) error
-	delete(topic string) error
-	leader(topic string) (int, error)
-	// send returns when every value is acknowledged.
-	send(topic string, values [][]byte) error
-	// read passes the topic's first count values to visit.
-	read(topic string, count int, visit func([]byte) error) error
-	close()
-}
-
-var systems = map[string]struct {
-	module string
-	dial   func(j *job, node int) (connection, error)
-}{
-	"nats":     {"github.com/nats-io/nats.go", dialNats},
-	"redis":    {"github.com/redis/go-redis/v9", dialRedis},
-	"rabbitmq": {"github.com/rabbitmq/amqp091-go", dialRabbit},
-}
-
 type job struct {
 	fields map[string]string
 	origin time.Time
@@ -64,7 +43,7 @@ func main() {
 	rand.New(rand.NewSource(1)).Read(pool)
 	build, _ := debug.ReadBuildInfo()
 	for _, module := range build.Deps {
-		if module.Path == systems[os.Args[1]].module {
+		if module.Path == "github.com/nats-io/nats.go" {
 			fmt.Println(strings.Split(module.Path, "/")[2], module.Version)
 		}
 	}
@@ -106,7 +85,7 @@ func each(count, limit int, task func(int) error) error {
 }
 
 func (j *job) run() error {
-	c, err := systems[os.Args[1]].dial(j, 0)
+	c, err := dial(j, 0)
 	if err != nil {
 		return err
 	}
@@ -135,7 +114,7 @@ func (j *job) run() error {
 	return err
 }
 
-func (j *job) verify(c connection, topic, count int, delivered func(sent int64)) error {
+func (j *job) verify(c *connection, topic, count int, delivered func(sent int64)) error {
 	expected, size := make([]uint32, j.number("lanes")), j.number("bytes")
 	return c.read(j.topic(topic), count, func(value []byte) error {
 		if len(value) != size {
@@ -153,7 +132,7 @@ func (j *job) verify(c connection, topic, count int, delivered func(sent int64))
 }
 
 // writer returns a function that sends a lane's next records to one topic, using values as buffers.
-func writer(c connection, lane uint32, topic string, acknowledged *int64) func([][]byte, int64) error {
+func writer(c *connection, lane uint32, topic string, acknowledged *int64) func([][]byte, int64) error {
 	var sequence uint32
 	return func(values [][]byte, sent int64) error {
 		for _, value := range values {
@@ -168,14 +147,14 @@ func writer(c connection, lane uint32, topic string, acknowledged *int64) func([
 	}
 }
 
-func (j *job) produce(control connection) ([]int64, error) {
+func (j *job) produce(control *connection) ([]int64, error) {
 	lanes, batch, batches, size := j.number("lanes"), j.number("batch"), j.number("batches"), j.number("bytes")
 	period, micros := int64(j.number("period")), int64(j.number("micros"))
-	var connections []connection
+	var connections []*connection
 	for n := range j.number("connections") {
 		// A NATS client picks any server, which forwards to the leader. Spare it that hop where possible.
 		leader, _ := control.leader(j.topic(n % j.number("topics")))
-		c, err := systems[os.Args[1]].dial(j, leader)
+		c, err := dial(j, leader)
 		if err != nil {
 			return nil, err
 		}

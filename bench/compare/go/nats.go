@@ -13,7 +13,8 @@ import (
 	"github.com/synadia-io/orbit.go/jetstreamext"
 )
 
-type natsConnection struct {
+// A connection is safe for concurrent use.
+type connection struct {
 	jetstream.JetStream
 	replicas int
 	tuning   string
@@ -21,7 +22,7 @@ type natsConnection struct {
 	faults bool
 }
 
-func dialNats(j *job, node int) (connection, error) {
+func dial(j *job, node int) (*connection, error) {
 	addresses, faults, limit := j.fields["addresses"], j.fields["faults"] == "true", timeout
 	if faults {
 		limit = 250 * time.Millisecond
@@ -34,13 +35,13 @@ func dialNats(j *job, node int) (connection, error) {
 		return nil, err
 	}
 	js, err := jetstream.New(c, jetstream.WithDefaultTimeout(limit), jetstream.WithPublishAsyncTimeout(timeout))
-	return natsConnection{js, len(servers), j.fields["tuning"], faults}, err
+	return &connection{js, len(servers), j.fields["tuning"], faults}, err
 }
 
-func (c natsConnection) delete(topic string) error { return c.DeleteStream(ctx, topic) }
-func (c natsConnection) close()                    { c.Conn().Close() }
+func (c *connection) delete(topic string) error { return c.DeleteStream(ctx, topic) }
+func (c *connection) close()                    { c.Conn().Close() }
 
-func (c natsConnection) create(topic string) error {
+func (c *connection) create(topic string) error {
 	_, err := c.CreateStream(ctx, jetstream.StreamConfig{
 		Name:               topic,
 		Replicas:           c.replicas,
@@ -50,7 +51,7 @@ func (c natsConnection) create(topic string) error {
 	return err
 }
 
-func (c natsConnection) leader(topic string) (int, error) {
+func (c *connection) leader(topic string) (int, error) {
 	if c.replicas == 1 {
 		return 0, nil
 	}
@@ -61,7 +62,8 @@ func (c natsConnection) leader(topic string) (int, error) {
 	return strconv.Atoi(strings.TrimPrefix(stream.CachedInfo().Cluster.Leader, "n"))
 }
 
-func (c natsConnection) send(topic string, values [][]byte) (err error) {
+// send returns when every value is acknowledged.
+func (c *connection) send(topic string, values [][]byte) (err error) {
 	switch {
 	case c.faults:
 		id := jetstream.WithMsgID(hex.EncodeToString(values[0][:headerBytes]))
@@ -86,7 +88,7 @@ func (c natsConnection) send(topic string, values [][]byte) (err error) {
 	return err
 }
 
-func (c natsConnection) sendFast(topic string, values [][]byte) error {
+func (c *connection) sendFast(topic string, values [][]byte) error {
 	publisher, err := jetstreamext.NewFastPublisher(c)
 	for ; err == nil && len(values) > 1; values = values[1:] {
 		_, err = publisher.Add(topic, values[0])
@@ -97,7 +99,7 @@ func (c natsConnection) sendFast(topic string, values [][]byte) error {
 	return err
 }
 
-func (c natsConnection) sendAsync(topic string, values [][]byte) (err error) {
+func (c *connection) sendAsync(topic string, values [][]byte) (err error) {
 	acks := make([]jetstream.PubAckFuture, len(values))
 	for n, value := range values {
 		if acks[n], err = c.PublishAsync(topic, value); err != nil {
@@ -114,7 +116,8 @@ func (c natsConnection) sendAsync(topic string, values [][]byte) (err error) {
 	return nil
 }
 
-func (c natsConnection) read(topic string, count int, visit func([]byte) error) error {
+// read passes the topic's first count values to visit.
+func (c *connection) read(topic string, count int, visit func([]byte) error) error {
 	consumer, err := c.OrderedConsumer(ctx, topic, jetstream.OrderedConsumerConfig{})
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-//! `malachi-compare`: runs the same loads on Malachi and other brokers, and writes the comparison page.
+//! `malachi-compare`: runs the same loads on Malachi, Kafka and NATS, and writes the comparison page.
 //!
 //! Exit status: 0 on success, 1 if a measurement failed, 2 for invalid flags. A failed measurement does not
 //! stop the others, and the page shows it. Losing to another broker is not a failure.
@@ -25,12 +25,12 @@ use crate::plan::Plan;
 use crate::results::Results;
 use crate::workload::{Arm, Cell};
 
-/// Runs the same loads on Malachi and other brokers, and writes the comparison page.
+/// Runs the same loads on Malachi, Kafka and NATS, and writes the comparison page.
 #[derive(Debug, Parser)]
 #[command(name = "malachi-compare", version)]
 struct Cli {
     /// The Malachi binary
-    #[arg(long, default_value = "target/release/malachi")]
+    #[arg(long, default_value = "target/dist/malachi")]
     malachi: PathBuf,
     /// The directory that bench/compare/install filled
     #[arg(long, default_value = "target/compare")]

@@ -36,7 +36,7 @@ pub(crate) struct Plan<'a> {
 impl Plan<'_> {
     pub(crate) async fn run(&mut self, nodes: usize) -> Result<()> {
         let cli = self.cli;
-        let wanted = |arm: Arm, cell| cli.cells.contains(&cell) && arm.runs(cell, nodes);
+        let wanted = |arm: Arm, cell| cli.cells.contains(&cell) && arm.runs(cell);
         self.results
             .entries
             .retain(|old| !(old.nodes == nodes && cli.arms.contains(&old.arm) && wanted(old.arm, old.cell)));

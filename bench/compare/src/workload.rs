@@ -8,8 +8,6 @@ pub(crate) enum System {
     Malachi,
     Kafka,
     Nats,
-    Redis,
-    Rabbitmq,
 }
 
 impl System {
@@ -18,8 +16,6 @@ impl System {
             Self::Malachi => "Malachi",
             Self::Kafka => "Kafka",
             Self::Nats => "NATS",
-            Self::Redis => "Redis",
-            Self::Rabbitmq => "RabbitMQ",
         }
     }
 
@@ -45,8 +41,6 @@ pub(crate) enum Arm {
     Kafka,
     NatsFsync,
     Nats,
-    Redis,
-    Rabbitmq,
 }
 
 impl Arm {
@@ -55,8 +49,6 @@ impl Arm {
             Self::Malachi | Self::MalachiAgain => System::Malachi,
             Self::KafkaFsync | Self::Kafka => System::Kafka,
             Self::NatsFsync | Self::Nats => System::Nats,
-            Self::Redis => System::Redis,
-            Self::Rabbitmq => System::Rabbitmq,
         }
     }
 
@@ -65,14 +57,8 @@ impl Arm {
         !matches!(self, Self::Kafka | Self::Nats)
     }
 
-    pub(crate) fn runs(self, cell: Cell, nodes: usize) -> bool {
-        match self {
-            Self::Malachi | Self::MalachiAgain | Self::Kafka | Self::Nats => true,
-            Self::KafkaFsync | Self::NatsFsync => !matches!(cell, Cell::CatchUp | Cell::Lifecycle),
-            Self::Redis | Self::Rabbitmq => {
-                nodes == 1 && !matches!(cell, Cell::Topics | Cell::CatchUp | Cell::Lifecycle)
-            }
-        }
+    pub(crate) fn runs(self, cell: Cell) -> bool {
+        !matches!((self, cell), (Self::KafkaFsync | Self::NatsFsync, Cell::CatchUp | Cell::Lifecycle))
     }
 }
 

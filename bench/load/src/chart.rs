@@ -13,8 +13,8 @@ const MARGIN: f64 = 20.0;
 const LINE: f64 = 20.0;
 /// A generous average character width, because the reader's font is unknown.
 const CHARACTER: f64 = 6.6;
-/// Blue, orange, green and grey, which colour-blind readers can tell apart.
-const COLOURS: [&str; 4] = ["#2f81f7", "#e69f00", "#009e73", "#8c959f"];
+/// Blue, orange and green, which colour-blind readers can tell apart.
+const COLOURS: [&str; 3] = ["#2f81f7", "#e69f00", "#009e73"];
 const STYLE: &str = "svg{font:12px Helvetica,Arial,sans-serif;color:#1f2328}text{fill:currentColor}\
     path{stroke:currentColor;opacity:.6}.page{fill:#fff}.title{font-size:17px;font-weight:bold}\
     .panel{font-size:13px;font-weight:bold}.note{opacity:.7}.label{text-anchor:end}\

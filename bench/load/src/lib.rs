@@ -20,7 +20,7 @@ mod verify;
 pub use latency::{Latencies, Recorder, Summary, ms};
 pub use machine::{Machine, free_ports};
 pub use payload::{Tag, random_bytes};
-pub use process::{Process, own_cpu_seconds};
+pub use process::Process;
 pub use rounds::{Ratios, Stat, shuffled};
 pub use table::{Table, number};
 pub use verify::{Ledger, Verification, Verifier};

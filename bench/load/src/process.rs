@@ -1,7 +1,5 @@
 //! Reads a process's memory, CPU time and file descriptors from `/proc`.
 
-use rustix::time::{ClockId, clock_gettime};
-
 /// The unit of CPU time in `/proc` (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -10,10 +8,6 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub struct Process(pub u32);
 
 impl Process {
-    pub fn current() -> Self {
-        Self(std::process::id())
-    }
-
     pub fn resident_bytes(self) -> u64 {
         self.status_bytes("VmRSS:")
     }
@@ -28,12 +22,7 @@ impl Process {
 
     /// User and system time so far, in steps of 10 ms.
     pub fn cpu_seconds(self) -> f64 {
-        cpu_times(&self.file("stat"))[0]
-    }
-
-    /// The CPU time of the children that have exited.
-    pub fn children_cpu_seconds(self) -> f64 {
-        cpu_times(&self.file("stat"))[1]
+        cpu_seconds(&self.file("stat"))
     }
 
     fn status_bytes(self, name: &str) -> u64 {
@@ -47,18 +36,11 @@ impl Process {
     }
 }
 
-/// `utime + stime` and `cutime + cstime` in seconds; see `proc_pid_stat(5)`.
-fn cpu_times(stat: &str) -> [f64; 2] {
+/// `utime + stime` in seconds; see `proc_pid_stat(5)`.
+fn cpu_seconds(stat: &str) -> f64 {
     // The program name is in parentheses, and may contain spaces.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks = |first| fields.clone().skip(first).take(2).flat_map(str::parse::<u64>).sum::<u64>();
-    [11, 13].map(|first| ticks(first) as f64 / TICKS_PER_SECOND)
-}
-
-/// The CPU time of this process, for intervals that are too short for [`Process::cpu_seconds`].
-pub fn own_cpu_seconds() -> f64 {
-    let time = clock_gettime(ClockId::ProcessCPUTime);
-    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+    fields.skip(11).take(2).flat_map(str::parse::<u64>).sum::<u64>() as f64 / TICKS_PER_SECOND
 }
 
 #[cfg(test)]
@@ -67,9 +49,9 @@ mod tests {
 
     #[test]
     fn process_usage_is_reported() {
-        assert_eq!(cpu_times("9 (a) b) S 1 9 9 0 -1 4 5 6 7 8 100 50 200 25 20"), [1.5, 2.25]);
-        assert!(own_cpu_seconds() > 0.0);
-        assert!(Process::current().resident_bytes() > 0);
-        assert!(Process::current().descriptors() > 2);
+        assert_eq!(cpu_seconds("9 (a) b) S 1 9 9 0 -1 4 5 6 7 8 100 50 200 25 20"), 1.5);
+        let process = Process(std::process::id());
+        assert!(process.resident_bytes() > 0);
+        assert!(process.descriptors() > 2);
     }
 }

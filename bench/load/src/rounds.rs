@@ -27,11 +27,6 @@ impl Stat {
     pub fn of(values: &[f64]) -> Self {
         values.iter().copied().collect()
     }
-
-    /// The summary of each round's `ours / theirs`.
-    pub fn of_ratios(ours: &[f64], theirs: &[f64]) -> Self {
-        ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect()
-    }
 }
 
 impl FromIterator<f64> for Stat {
@@ -99,7 +94,6 @@ mod tests {
     #[test]
     fn ratios_are_taken_within_each_round() {
         let (ours, raw, mut ratios) = ([2.0, 4.0, 10.0], [1.0, 8.0, 5.0], Ratios::default());
-        assert_eq!(Stat::of_ratios(&ours, &raw).median, 2.0);
         (0..3).for_each(|round| ratios.add("a", ours[round], "raw", raw[round]));
         ratios.add("a", 0.0, "idle", 0.0);
         let rows = "| a | 4.00 (2.00 to 10.0) | raw | 5.00 (1.00 to 8.00) | 2.00 |\n\

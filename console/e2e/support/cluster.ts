@@ -45,7 +45,7 @@ export class Cluster {
     this.brokers.delete(node);
   }
 
-  /** Starts the nodes that are down, and waits until every Raft group has its three voters. */
+  /** Starts the nodes that are down, and waits until every Raft group has its three voters and its final leader. */
   async heal() {
     const down = NODES.filter((node) => !this.brokers.has(node));
     down.forEach((node) => this.brokers.set(node, this.spawn(`n${node}`, ["server"], this.settings(node))));
@@ -60,6 +60,8 @@ export class Cluster {
       for (const { raft_group } of [status, ...ring.items]) {
         expect(raft_group.members).toMatchObject(NODES.map(() => ({ voter: true, state: "in_sync" })));
       }
+      // Leadership is about to move to each vnode's first member, which fails a change that is in flight.
+      for (const { leader, members } of ring.items) expect(leader).toBe(members[0]);
     }).toPass({ timeout: 120_000 });
   }
 
@@ -109,6 +111,8 @@ export class Cluster {
   private settings(node: number): NodeJS.ProcessEnv {
     return {
       MALACHI_CONFIG_ENV: "dev",
+      // The threading mode of a server with many CPUs, however many this machine has.
+      MALACHI_CONNECTION_THREADS: "2",
       MALACHI_NODE_NAME: `n${node}`,
       MALACHI_CLUSTER_SECRET: this.secret,
       MALACHI_SEED_NODES: NODES.map((seed) => `n${seed}@127.0.0.1:${this.port(seed, "peer")}`).join(),

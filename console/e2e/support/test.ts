@@ -94,12 +94,14 @@ export function button(within: Page | Locator, name: string): Locator {
   return within.getByRole("button", { name, exact: true });
 }
 
-/** Submits the open dialog and waits for it to close. Like a person, it tries again during an election. */
+/** Submits the open dialog once and waits for it to close. Fails with the error that it shows instead. */
 export async function confirm(page: Page, name: string) {
   const submit = button(page.getByRole("dialog"), name);
+  const alert = page
+    .getByRole("dialog")
+    .filter({ has: button(page, name) })
+    .getByRole("alert");
   await submit.click();
-  await expect(async () => {
-    if (await page.getByRole("dialog").getByRole("alert").isVisible()) await submit.click();
-    expect(await submit.count()).toBe(0);
-  }).toPass({ timeout: 60_000 });
+  await expect.poll(async () => (await submit.count()) === 0 || (await alert.count()) > 0).toBe(true);
+  expect(await alert.allInnerTexts(), `the error after "${name}"`).toEqual([]);
 }

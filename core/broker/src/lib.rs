@@ -25,6 +25,7 @@
 //! | [`api`] | Events, actions, configuration and statistics. Start here. |
 //! | [`budget`] | Fair shares of memory, and byte-rate quotas. |
 //! | [`cluster_clock`] | The time that a majority of nodes supports, which the server passes to the node. |
+//! | [`probe`] | Counts how often the simulator reaches a rare branch. |
 
 mod admin;
 pub mod api;
@@ -38,6 +39,7 @@ mod health;
 mod maintenance;
 pub mod metadata;
 mod node;
+pub mod probe;
 mod read;
 mod replica;
 mod runtime;

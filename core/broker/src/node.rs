@@ -202,11 +202,6 @@ impl Node {
             Event::VolumeTested(volume, problem) => self.health.volumes_mut().on_tested(volume, problem),
             Event::ForeignCluster(address) => observations.on_foreign_cluster(&ctx.rt, address),
             Event::PeerRelayed(node, is_relayed) => observations.on_peer_relayed(&ctx.rt, node, is_relayed),
-            Event::PeerWithoutHeartbeats(node) => {
-                if let Some(event) = self.health.on_peer_without_heartbeats(ctx, node) {
-                    self.on_peer_event(node, event);
-                }
-            }
             Event::Peer(node, event) => {
                 for event in self.health.screen_peer_event(ctx, node, event).into_iter().flatten() {
                     self.on_peer_event(node, event);

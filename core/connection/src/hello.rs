@@ -11,34 +11,7 @@ pub(crate) fn full(frame_bytes_max: usize) -> Hello {
     let server = concat!("malachi/", env!("CARGO_PKG_VERSION"));
     Hello {
         server: Bytes::from_static(server.as_bytes()),
-        features: features::TOPIC_ADMIN
-            | features::BATCHES
-            | features::SEEK_TIME
-            | features::GROUP_ADMIN
-            | features::ROLES
-            | features::USER_ADMIN
-            | features::CLUSTER_ADMIN
-            | features::EXPLAIN
-            | features::POLICIES
-            | features::IDEMPOTENCE
-            | features::GROUP_RESET
-            | features::PLACEMENT
-            | features::UPGRADES
-            | features::SCANS
-            | features::ROUTES
-            | features::GROUP_LAG
-            | features::COMPRESSION
-            | features::STREAMS
-            | features::ORDERED_PRODUCE
-            | features::LOSS_REPORTING
-            | features::READER_NOTICES
-            | features::GROUP_CREATE
-            | features::CLUSTER_ID
-            | features::KEEPALIVE
-            | features::ACCESS_CONTROL
-            | features::LOGIN_RETRY
-            | features::STORAGE_FULL
-            | features::BROKER_DISCOVERY,
+        features: features::BASELINE,
         cluster_id: None,
         brokers: Vec::new(),
         frame_bytes_max: u32::try_from(frame_bytes_max).unwrap_or(u32::MAX),

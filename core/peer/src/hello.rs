@@ -49,7 +49,8 @@ impl PeerIdentity {
     pub const WANTS_TUNNEL: u64 = 1 << 2;
     /// Feature bit of a dialer: this connection runs through a relay.
     pub const RELAYED: u64 = 1 << 3;
-    /// Feature bit: the node sends and receives gossip on this connection instead of over UDP.
+    /// Feature bit: the node sends and receives gossip on this connection instead of over UDP. All
+    /// nodes with TLS do, but release 0.2.0 checks for it.
     pub const CARRIES_GOSSIP: u64 = 1 << 4;
 
     /// Whether the name is non-empty and all strings are printable and within their limits.

@@ -172,12 +172,7 @@ fn key(topic: u64, group: &[u8]) -> group::GroupKey {
 
 fn member_statuses(selector: u8, as_of: RaftIndex, hint: Option<NodeId>) -> Vec<MemberStatus> {
     let ranges = (0..u64::from(selector)).map(|seq| RangeSeq(seq * 3)).collect();
-    let standing = hint.map(|_| group::Standing {
-        members: 3,
-        pending: 1,
-        must_release: true,
-        reset_after: Generation(2),
-    });
+    let standing = group::Standing { members: 3, pending: 1, must_release: true, reset_after: Generation(2) };
     let assignment = MemberStatus::Assignment { generation: Generation(as_of.0), as_of, ranges, standing };
     let all = [
         assignment,

@@ -299,7 +299,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         generation,
         as_of,
         ranges: vec![RangeSeq(1), RangeSeq(2)],
-        standing: None,
+        standing: group::Standing { members: 3, pending: 4, must_release: true, reset_after: Generation(5) },
     };
     let statuses = vec![
         assignment,
@@ -322,7 +322,14 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         ),
         (
             Message::MemberHeartbeatReply(statuses),
-            format!("0000000600{}{}00000002{}{}01020304{NODE}05", n(7), n(8), n(1), n(2)),
+            format!(
+                "0000000606{}{}00000002{}{}000000030000000401{}01020304{NODE}05",
+                n(7),
+                n(8),
+                n(1),
+                n(2),
+                n(5)
+            ),
         ),
         (
             Message::MemberCommit(MemberCommit { key: key(), cursor: b("cur") }),

@@ -70,5 +70,36 @@ pub const GROUP_CREATE: u64 = 1 << 41;
 /// Reading a part of a topic: `describe_layout` and `fetch_span`.
 pub const SCANS: u64 = 1 << 45;
 
+/// What every broker since release 0.2.0 announces after the login, and so what our clients require. Do not add
+/// to it: a client must check for each later bit.
+pub const BASELINE: u64 = TOPIC_ADMIN
+    | BATCHES
+    | SEEK_TIME
+    | GROUP_ADMIN
+    | ROLES
+    | USER_ADMIN
+    | CLUSTER_ADMIN
+    | EXPLAIN
+    | POLICIES
+    | IDEMPOTENCE
+    | GROUP_RESET
+    | PLACEMENT
+    | UPGRADES
+    | SCANS
+    | ROUTES
+    | GROUP_LAG
+    | COMPRESSION
+    | STREAMS
+    | ORDERED_PRODUCE
+    | LOSS_REPORTING
+    | READER_NOTICES
+    | GROUP_CREATE
+    | CLUSTER_ID
+    | KEEPALIVE
+    | ACCESS_CONTROL
+    | LOGIN_RETRY
+    | STORAGE_FULL
+    | BROKER_DISCOVERY;
+
 /// Time between keepalive frames. Each is an empty success response with correlation id 0.
 pub const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);

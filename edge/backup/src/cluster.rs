@@ -30,8 +30,8 @@ impl Cluster {
         Self { client, options }
     }
 
-    pub(crate) fn id(&self) -> Result<String> {
-        self.client.cluster_id().map(|id| id.to_string()).ok_or_else(Error::bad_response)
+    pub(crate) fn id(&self) -> String {
+        self.client.cluster_id().to_string()
     }
 
     /// Sends a request that is safe to repeat.

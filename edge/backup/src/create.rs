@@ -32,10 +32,10 @@ pub async fn create(
     options: CreateOptions,
     meter: &Meter,
 ) -> Result<(Summary, u64)> {
-    let stored = location.chunks(&cluster.id()?).await?;
+    let stored = location.chunks(&cluster.id()).await?;
     let mut manifest = Manifest {
         id: id_at(SystemTime::now()),
-        cluster: cluster.id()?,
+        cluster: cluster.id(),
         users: access::users(cluster).await?,
         topics: cut::topics(cluster).await?,
         // After the topics, so that each finds the policy that it is bound to.

@@ -39,7 +39,7 @@ async fn topic(cluster: &Cluster, name: &str) -> Result<Option<Topic>> {
     let Some(export) = cluster.export(name).await? else { return Ok(None) };
     let has_active = export.segments().any(|(_, row)| row.is_active());
     let ends = if has_active { committed_ends(cluster, name).await? } else { BTreeMap::new() };
-    let cluster_id = cluster.id()?;
+    let cluster_id = cluster.id();
     let content = |(id, row): (SegmentId, &Segment)| {
         let end = row.end().or_else(|| ends.get(&id).copied())?;
         // A node that is started from an old copy of its directories reuses segment numbers.

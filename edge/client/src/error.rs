@@ -41,7 +41,10 @@ pub enum Error {
     /// Certificate verification failed, or the broker does not use TLS. The request was not sent.
     #[error("TLS: {0}")]
     Tls(Arc<io::Error>),
-    /// The broker did not report the expected cluster id. The request was not sent.
+    /// The broker at this address lacks `hello` or a feature of release 0.2.0. The request was not sent.
+    #[error("the broker at {0} is older than release 0.2.0; upgrade it, or use a client of its release")]
+    BrokerTooOld(String),
+    /// The broker belongs to another cluster. The request was not sent.
     #[error("{0}")]
     WrongCluster(Arc<ClusterMismatch>),
     /// The client has only a development password, and did not send it to this broker.
@@ -77,6 +80,7 @@ impl Error {
             Self::Refused(reason) => reason.effect(),
             Self::ConnectFailed(_)
             | Self::Tls(_)
+            | Self::BrokerTooOld(_)
             | Self::WrongCluster(_)
             | Self::CredentialsRequired
             | Self::InvalidUsage(_)
@@ -185,16 +189,13 @@ pub struct ClusterMismatch {
     pub address: String,
     /// The cluster id that was pinned, or learned on the first connection.
     pub expected: ClusterId,
-    /// The broker's cluster id, or `None` if the broker is too old to report one.
-    pub found: Option<ClusterId>,
+    /// The broker's cluster id.
+    pub found: ClusterId,
 }
 
 impl std::fmt::Display for ClusterMismatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { address, expected, found } = self;
-        match found {
-            Some(found) => write!(f, "{address} belongs to cluster {found}, expected {expected}"),
-            None => write!(f, "{address} is too old to report its cluster id, expected {expected}"),
-        }
+        write!(f, "{address} belongs to cluster {found}, expected {expected}")
     }
 }

@@ -7,13 +7,11 @@
 //! | produce single records | [`BufferedProducer`]: automatic batching, one [`Receipt`] per record |
 //! | produce prepared batches | [`Producer`]: pipelined requests, exact delivery counts |
 //! | consume, alone or in a group | [`StreamConsumer`]: a `Stream` of records and other [`Event`]s |
-//! | control each fetch | [`Consumer`]: no background task, no events |
-//! | follow many topics on one connection | [`Subscription`]: pushed pages, no events |
 //! | read one key, a period or the newest records | [`Scanner`]: reads only what can match |
 //! | manage topics, ranges, groups, users and the cluster | [`Client`] |
 //!
 //! `examples/` has runnable programs. Records, cursors and group names are bytes; topic and user
-//! names are strings.
+//! names are strings. The broker must run release 0.2.0 or later.
 //!
 //! [`Error::effect`] reports whether a failed request may have been applied. After [`Effect::None`], a retry
 //! cannot create duplicates.
@@ -51,22 +49,23 @@ pub use event::{Event, ProducerEvent, Records};
 pub use producer::Progress;
 #[cfg(feature = "tcp")]
 pub use tcp::{
-    BufferOptions, BufferedProducer, Client, Consumer, ConsumerBuilder, Credentials, GroupReset, Options,
-    Producer, Push, Receipt, ResetTarget, RetryState, Scanner, Selection, Start, StreamConsumer,
-    StreamConsumerBuilder, Subscription, SubscriptionBuilder, TokenSource, Transport,
+    BufferOptions, BufferedProducer, Client, Credentials, GroupReset, Options, Producer, Receipt,
+    ResetTarget, Scanner, Selection, Start, StreamConsumer, StreamConsumerBuilder, TokenSource, Transport,
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsConfigError, TlsFiles};
 pub use types::Compression;
 pub use types::record::{Header, Record};
 pub use types::{ControlPlaneId as ClusterId, NodeId, VnodeId};
-pub use wire::request::{Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Subject};
+pub use wire::request::{
+    Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Subject, Subscribe,
+};
 pub use wire::response::{
     BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, FormatFlag, Grant,
     GroupInfo, GroupLag, GroupNames, Hello, MemberInfo, NodeBuild, NodeChanged, NodeHealth, NodeState, Page,
     RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing,
     ReplicaHealth, ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, TopicInfo,
-    TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, User, UserDetails,
-    UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
+    TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage,
+    UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 pub use wire::{Effect, Payload, Reason, Request, Response, Retry, Str, features};

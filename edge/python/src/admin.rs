@@ -110,7 +110,7 @@ impl Admin {
     }
 
     fn delete_group(&self, topic: String, group: String) -> Result<Call> {
-        self.run(|client| async move { Ok(client.delete_group(&topic, group.as_bytes(), false).await?) })
+        self.run(|client| async move { Ok(client.delete_group(&topic, group.as_bytes()).await?) })
     }
 
     fn create_user(&self, user: String, password: String, permissions: Vec<String>) -> Result<Call> {
@@ -150,7 +150,7 @@ impl Admin {
 
     fn describe_cluster(&self) -> Result<Call> {
         self.run(|client| async move {
-            let (status, id) = (client.cluster().await?, client.cluster_id());
+            let (status, id) = (client.cluster().await?, Some(client.cluster_id()));
             Ok(Cluster::gather(&mut Remote(client), &status, id).await?)
         })
     }

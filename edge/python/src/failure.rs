@@ -48,6 +48,7 @@ impl From<Error> for Failure {
             Error::Network(_) | Error::Closed => "connection_lost",
             Error::ConnectFailed(_) => "connect_failed",
             Error::Tls(_) => "tls",
+            Error::BrokerTooOld(_) => "broker_too_old",
             Error::WrongCluster(_) => "wrong_cluster",
             Error::CredentialsRequired => "credentials_required",
             Error::TimedOut => "timeout",

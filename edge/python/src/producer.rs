@@ -13,7 +13,6 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce, mpsc};
-use types::limits;
 
 use crate::call::Call;
 use crate::connect::Notice;
@@ -66,8 +65,7 @@ impl Producer {
     ) -> Result<Self> {
         let _runtime = runtime()?.enter();
         let (queue, queued) = mpsc::unbounded_channel();
-        let frame_bytes =
-            client.server_info().map_or(limits::FRAME_BYTES_MAX, |hello| hello.frame_bytes_max as usize);
+        let frame_bytes = client.server_info().frame_bytes_max as usize;
         let context = format!("topic {topic:?}");
         let shared = Arc::new(Shared {
             context: context.clone(),

@@ -61,6 +61,8 @@ class Broker(ExitStack):
 
     def start(self, **settings):
         settings |= self.ports | {"CONFIG_ENV": "dev", "LOG_DATA_DIR": "log", "RAFT_DATA_DIR": "raft"}
+        # The threading mode of a server with many CPUs, however many this machine has.
+        settings.setdefault("CONNECTION_THREADS", 2)
         environment = {f"MALACHI_{name}": str(value) for name, value in settings.items()}
         self.process = subprocess.Popen([BINARY, "server"], cwd=self.directory, env=environment)
         self.callback(self.kill)

@@ -545,6 +545,10 @@ fn describe_stop(log_dir: &Path, raft_dir: &Path, stop: &StopReason) -> FatalErr
         StopReason::UnknownFlag { .. } => {
             FatalError::UnsafeData(format!("{stop}; upgrade to a release that supports it"))
         }
+        StopReason::NotFinalized { .. } => FatalError::UnsafeData(format!(
+            "{stop}; start release {} on every node, run `malachi upgrade finalize`, and then upgrade",
+            broker::Build::PREVIOUS.release
+        )),
         StopReason::FormatNotRaised { .. } => FatalError::UnsafeData(stop.to_string()),
         StopReason::NewerFormat { .. } => {
             FatalError::UnsafeData(format!("{stop}; run the release that wrote it or a newer one"))
@@ -596,6 +600,7 @@ mod tests {
         let flag = StopReason::UnknownFlag { flag: "later".to_owned(), known: vec!["old".to_owned()] };
         for (stop, parts) in [
             (flag, ["later", "old", "upgrade to a release that supports it"]),
+            (StopReason::NotFinalized { version: 1, needed: 2 }, ["version 1", "0.2.0", "upgrade finalize"]),
             (StopReason::Orphans { replicas: 3 }, ["3", "/nowhere", "restore the matching Raft directory"]),
             (StopReason::Damaged { detail: "d".to_owned() }, ["d", "/nowhere", "malachi restore"]),
         ] {

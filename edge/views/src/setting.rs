@@ -18,6 +18,8 @@ pub struct Setting {
     /// The valid values, in words.
     pub accepts: String,
     pub secret: bool,
+    /// Whether the default suits most deployments.
+    pub advanced: bool,
     /// Its heading in the settings reference.
     pub section: String,
     pub description: String,

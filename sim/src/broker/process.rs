@@ -4,8 +4,9 @@ use broker::test_hooks::TestHooks;
 use broker::{Action, Actions, Event, LogEvent, Node, Reply, Volume};
 use rand::Rng;
 use storage::disk::{Completion, Disk};
+use types::cursor::Cursor;
 use types::{Instant, WallTime, limits};
-use wire::Reason;
+use wire::{Payload, Reason};
 
 use super::audit::AuditTrigger;
 use super::model::BootId;
@@ -368,5 +369,30 @@ fn causes_first(mut actions: Actions) -> Actions {
             actions[at - effects..at + len].rotate_right(len);
         }
     }
+    new_ranges_first(&mut actions);
     actions
+}
+
+/// The model learns of a split or merge from its reply, which likewise follows the pages of the consumers
+/// that it woke. Moves the pages whose cursors name a new range behind that reply.
+fn new_ranges_first(actions: &mut [Action]) {
+    for at in 1..actions.len() {
+        let [Action::Log(LogEvent::RangeReplaced { range }), Action::Reply { reply, .. }] =
+            &actions[at - 1..=at]
+        else {
+            continue;
+        };
+        let Reply::Ok(Payload::Split { left: first, .. } | Payload::Merged(first)) = reply else { continue };
+        let (topic, first) = (range.topic, *first);
+        let names_new_range = |cursor: &bytes::Bytes| {
+            Cursor::decode(cursor).is_ok_and(|cursor| {
+                cursor.topic == topic && cursor.positions.iter().any(|position| position.range.0 >= first)
+            })
+        };
+        actions[..=at].sort_by_key(|action| match action {
+            Action::Reply { reply: Reply::Fetched(page), .. } => names_new_range(&page.cursor),
+            Action::Push { fetched, .. } => names_new_range(&fetched.cursor),
+            _ => false,
+        });
+    }
 }

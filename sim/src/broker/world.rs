@@ -188,7 +188,6 @@ impl World {
 /// Picks limits so small that segments roll, queues overflow and files close constantly.
 fn config(seed: u64, rng: &mut SmallRng) -> broker::Config {
     let mut config = broker::Config::new(NodeId(u128::from(seed) + 1), 0);
-    config.build = crate::build_for_seed(seed);
     config.segment_bytes = [200, 600, 2000, 10_000][rng.random_range(0..4)];
     config.prepare_segments = seed % 4 == 1;
     config.frame_bytes_max = [limits::FRAME_BYTES_MIN, 2500, 20_000][rng.random_range(0..3)];

@@ -245,7 +245,7 @@ impl World {
         request
     }
 
-    fn send_request(&mut self, id: NodeId, op: Op, request: Request) -> Result<(), Violation> {
+    pub(super) fn send_request(&mut self, id: NodeId, op: Op, request: Request) -> Result<(), Violation> {
         let request_id = self.register_request(id, op);
         let session = self.process(id).node.session(ADMIN);
         self.step(id, Event::Request { id: request_id, session, request })

@@ -34,6 +34,29 @@ struct MonotonicState {
     incarnations: BTreeMap<NodeId, Incarnation>,
 }
 
+/// What a node shows of a Raft group. The checks of a follower or observer repeat only when this changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct GroupStatus {
+    /// The applied index, and the number of topics if the state is partial.
+    state: Option<(RaftIndex, Option<usize>)>,
+    replica: Option<ReplicaId>,
+    is_leader: bool,
+}
+
+impl GroupStatus {
+    fn of(node: &broker::Node, group: VnodeId) -> Self {
+        let state = if group == CLUSTER_GROUP {
+            Some((node.cluster_metadata().applied(), None))
+        } else {
+            let state = node.vnode_metadata(group);
+            state.map(|state| (state.applied(), state.is_partial().then(|| state.topic_count())))
+        };
+        let replica = node.raft_replica(group);
+        let is_leader = replica.is_some_and(|replica| replica.role() == Role::Leader);
+        Self { state, replica: replica.map(raft::Group::replica), is_leader }
+    }
+}
+
 #[derive(Debug, Default)]
 struct GroupHistory {
     state_hashes: BTreeMap<RaftIndex, u64>,
@@ -101,6 +124,13 @@ impl World {
         groups.extend(self.consistency.groups.keys());
         groups.sort_unstable();
         groups.dedup();
+        if let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) {
+            // Most events change no Raft group. Only the checks of a leader also depend on the time.
+            groups.retain(|group| {
+                let status = GroupStatus::of(&process.node, *group);
+                process.checked.insert(*group, status) != Some(status) || status.is_leader
+            });
+        }
         for group in groups {
             self.check_state_machine(id, group)?;
             self.check_raft_replica(id, group)?;

@@ -19,7 +19,8 @@ const STEP: u64 = 250_000;
 const RETRY_INTERVAL: u64 = 1_500_000;
 
 impl World {
-    pub(super) fn heal(&mut self) -> Result<(), Violation> {
+    /// Ends all faults, and starts every node that is down.
+    pub(super) fn stop_faults(&mut self) -> Result<(), Violation> {
         self.healing = true;
         self.clock.log(|| "heal phase begins".to_owned());
         self.heal_network();
@@ -35,6 +36,11 @@ impl World {
             self.clear_disk_faults(id);
             self.boot(id)?;
         }
+        Ok(())
+    }
+
+    pub(super) fn heal(&mut self) -> Result<(), Violation> {
+        self.stop_faults()?;
         let started_at = self.clock.now;
         self.wait(|world| world.convergence_blocker())?;
         self.check_nodes_accept_changes()?;

@@ -101,6 +101,10 @@ summary! {
     commits,
     /// Times a member left its group.
     members_left,
+    /// Forced resets of a consumer group.
+    group_resets,
+    /// Runs of the `reads` world in which the exactly-once checks applied until the disturbance.
+    calm_runs,
     /// Error replies to consumers.
     consumer_errors,
     /// Replicas damaged by fault injection.

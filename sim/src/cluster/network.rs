@@ -16,6 +16,8 @@ use crate::raft::links::Links;
 
 /// A frame starts with the length of its body, its stream and its kind.
 const FRAME_HEADER_BYTES: usize = 4 + 4 + 2;
+/// The delay of a slow stream, in microseconds. It is too short to cause an election or a timeout.
+const LAG_MAX: u64 = 200_000;
 
 /// The network's view of a connection. Its ends may outlive it.
 #[derive(Debug)]
@@ -36,6 +38,10 @@ pub(super) struct Network {
     pub(super) muted: Option<types::VnodeId>,
     /// Nodes that a boot scheduled by an earlier fault must not start.
     pub(super) held_down: Vec<NodeId>,
+    /// A node with some slow streams, so that it learns one fact much later than another.
+    lagging: Option<NodeId>,
+    /// The extra delay by sender, receiver and stream, chosen at the stream's first frame.
+    stream_delays: BTreeMap<(NodeId, NodeId, u32), u64>,
     connections: BTreeMap<(NodeId, NodeId), Connection>,
 }
 
@@ -46,8 +52,15 @@ impl Network {
             relayed: None,
             muted: None,
             held_down: Vec::new(),
+            lagging: None,
+            stream_delays: BTreeMap::new(),
             connections: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn set_lagging(&mut self, node: Option<NodeId>) {
+        self.lagging = node;
+        self.stream_delays.clear();
     }
 }
 
@@ -184,6 +197,12 @@ impl World {
             }
             if straggler_delay > 0 && self.fault_rng.random_bool(0.01) {
                 at += self.fault_rng.random_range(0..straggler_delay);
+            }
+            if let Some(lagging) = self.network.lagging.filter(|_| stream != 0) {
+                at += *self.network.stream_delays.entry((node, peer, stream)).or_insert_with(|| {
+                    let is_slow = self.fault_rng.random_bool(if peer == lagging { 0.4 } else { 0.03 });
+                    if is_slow { self.fault_rng.random_range(0..LAG_MAX) } else { 0 }
+                });
             }
             // Nothing overtakes stream 0, which carries the handshake.
             for earlier in [0, stream] {

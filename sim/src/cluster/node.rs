@@ -12,12 +12,13 @@ use rand::Rng;
 use storage::disk::{Completion, Disk};
 use types::{Incarnation, Instant, NodeId, RaftIndex, VnodeId, WallTime};
 
+use super::consistency::GroupStatus;
 use super::failure_detector::{PeerView, first_incarnation};
 use super::peer_link::{PeerLinks, round_trip};
 use super::records::durable_image::ReplicaCache;
 use super::world::{SimEvent, World};
 use crate::disk::{Faults, SimDisk};
-use crate::invariants::{Violation, control, deletion, ensure, resources};
+use crate::invariants::{Violation, control, deletion, delivery, ensure, resources};
 
 /// Wall-clock time at the start of a run, in Unix milliseconds.
 pub(super) const WALL_MS: u64 = 1_700_000_000_000;
@@ -48,6 +49,8 @@ pub(super) struct Process {
     pub(super) peer_views: BTreeMap<NodeId, PeerView>,
     /// The last observed applied index of each Raft group.
     pub(super) last_applied: BTreeMap<VnodeId, RaftIndex>,
+    /// Each Raft group's status when it was last checked.
+    pub(super) checked: BTreeMap<VnodeId, GroupStatus>,
     pub(super) led_groups: BTreeSet<VnodeId>,
     /// Each Raft group's highest acknowledged index when this process started.
     pub(super) acked_at_start: BTreeMap<VnodeId, RaftIndex>,
@@ -182,6 +185,7 @@ impl World {
             links: PeerLinks::default(),
             peer_views: BTreeMap::new(),
             last_applied: BTreeMap::new(),
+            checked: BTreeMap::new(),
             led_groups: BTreeSet::new(),
             acked_at_start: self.consistency.acknowledged(),
             unloaded: Vec::new(),
@@ -324,6 +328,15 @@ impl World {
             Action::StreamEnded { stream, reason } if Self::is_on_socket(stream) => {
                 self.pass_to_socket(stream, ClientEvent::StreamEnded { stream: stream.number, reason })
             }
+            Action::Reply { id, reply } if Self::is_of_read_client(id) => {
+                return self.on_read_reply(id, &reply);
+            }
+            Action::Push { stream, fetched } if Self::is_of_read_client(stream) => {
+                return self.on_read_push(stream, &fetched);
+            }
+            Action::StreamEnded { stream, reason } if Self::is_of_read_client(stream) => {
+                self.on_read_stream_ended(stream, reason)
+            }
             Action::Reply { id: request, reply } => return self.on_reply(id, request, reply),
             Action::Disk(volume, job) => {
                 let volume = usize::from(volume == Volume::Raft);
@@ -369,6 +382,9 @@ impl World {
             }
             Action::SendResponse { to, call, message } => {
                 let message = round_trip(&message)?;
+                if let peer::Message::AppendReply(reply) = &message {
+                    delivery::admits_prefix(&reply.0)?;
+                }
                 return self.send_rpc_reply(id, to, call, message);
             }
             Action::SetPeers(peers) => {

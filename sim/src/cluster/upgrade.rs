@@ -1,7 +1,6 @@
-//! A rolling upgrade under faults. Nodes restart one at a time on the canary build, which adds a feature flag
-//! and a machine version, and one of them is rolled back once. Meanwhile the admin workload prematurely tries
-//! to enable the flag, to finalize, and to use the new version's command.
-//! Seeds that stay at machine version 1 upgrade only the flag.
+//! A rolling upgrade under faults. Nodes restart one at a time on a newer build, which adds a feature flag,
+//! and one of them is rolled back once. The canary adds a machine version too. Meanwhile the admin workload
+//! prematurely tries to enable the flag, to finalize, and to use the new version's command.
 //!
 //! - The flag is never enabled while a registered node runs the old build (C-10), because that node would
 //!   have to stop.
@@ -22,10 +21,17 @@ use super::policies::{Change, FLAG};
 use super::world::{SimEvent, World};
 use crate::invariants::{Violation, control, ensure};
 
+/// The old and the new build of each kind of upgrade.
+const PATHS: [(Build, Build); 3] =
+    [(Build::PREVIOUS, Build::CANARY), (Build::PREVIOUS, Build::CURRENT), (Build::CURRENT, Build::CANARY)];
+
 /// Tracks which build each node has.
 #[derive(Debug, Default)]
 pub(super) struct Upgrade {
     is_enabled: bool,
+    /// Both are the current build unless the upgrade is enabled.
+    old: Build,
+    new: Build,
     has_rolled_back: bool,
     /// Whether any node has applied the new machine version.
     is_finalized: bool,
@@ -40,7 +46,8 @@ impl Upgrade {
     pub(super) fn new(seed: u64, nodes: Vec<NodeId>) -> Self {
         let is_enabled = seed % 9 == 8;
         let old_installed: BTreeSet<NodeId> = nodes.into_iter().filter(|_| is_enabled).collect();
-        Self { is_enabled, old_running: old_installed.clone(), old_installed, ..Self::default() }
+        let (old, new) = if is_enabled { PATHS[(seed / 9 % 3) as usize] } else { Default::default() };
+        Self { is_enabled, old, new, old_running: old_installed.clone(), old_installed, ..Self::default() }
     }
 
     /// Records a boot and returns the feature flags that the node's build supports.
@@ -61,27 +68,26 @@ impl Upgrade {
 impl World {
     /// Whether the upgrade brings a machine version as well as the flag.
     fn mixes_versions(&self) -> bool {
-        self.upgrade.is_enabled && self.build == Build::CURRENT
+        self.upgrade.new.version() > self.upgrade.old.version()
     }
 
     /// The build of the node's last boot.
     pub(super) fn build_of(&self, id: NodeId) -> Build {
-        if self.mixes_versions() && !self.upgrade.runs_old_build(id) { Build::CANARY } else { self.build }
+        if self.upgrade.runs_old_build(id) { self.upgrade.old } else { self.upgrade.new }
     }
 
     /// Upgrades the next node once the previous one has restarted.
     pub(super) fn upgrade_next_node(&mut self) {
         // Two registered old nodes keep a concurrent request from ending the rollback window.
-        let is_guarded = self.mixes_versions()
-            && self.nodes.values().filter_map(|node| node.process.as_ref()).any(|process| {
-                let nodes = process.node.cluster_metadata().nodes();
-                nodes
-                    .filter(|(id, node)| {
-                        node.state == NodeState::Active && self.upgrade.old_installed.contains(id)
-                    })
-                    .count()
-                    >= 2
-            });
+        let is_guarded = self.nodes.values().filter_map(|node| node.process.as_ref()).any(|process| {
+            let nodes = process.node.cluster_metadata().nodes();
+            nodes
+                .filter(|(id, node)| {
+                    node.state == NodeState::Active && self.upgrade.old_installed.contains(id)
+                })
+                .count()
+                >= 2
+        });
         let upgrade = &mut self.upgrade;
         upgrade.old_running.retain(|id| self.nodes.contains_key(id));
         upgrade.old_installed.retain(|id| self.nodes.contains_key(id));
@@ -101,10 +107,12 @@ impl World {
 
     /// Tries to finalize and to use the new version, if node `id` runs the new build.
     pub(super) fn try_new_version(&mut self, id: NodeId) -> Result<(), Violation> {
-        if self.build_of(id) != Build::CANARY {
+        if !self.upgrade.is_enabled || self.upgrade.runs_old_build(id) {
             return Ok(());
         }
-        self.request(id, Op::Administer(Change::CanaryCommand))?;
+        if self.upgrade.new == Build::CANARY {
+            self.request(id, Op::Administer(Change::CanaryCommand))?;
+        }
         self.request(id, Op::Administer(Change::Finalize))
     }
 
@@ -115,7 +123,7 @@ impl World {
         else {
             return Ok(());
         };
-        let (node, old) = (&process.node, Build::CURRENT.version());
+        let (node, old) = (&process.node, self.upgrade.old.version());
         let state = node.cluster_metadata();
         if state.version() > old {
             self.upgrade.is_finalized = true;
@@ -133,7 +141,7 @@ impl World {
 
     /// Whether every node has every Raft group at the new machine version.
     fn runs_new_version(&self) -> bool {
-        let new = Build::CANARY.version();
+        let new = self.upgrade.new.version();
         self.nodes.values().filter_map(|node| node.process.as_ref()).all(|process| {
             let state = process.node.cluster_metadata();
             let mut vnodes = state.topology().into_iter().flat_map(|topology| topology.placements.keys());
@@ -172,7 +180,7 @@ impl World {
         let deadline = self.clock.now + 40_000_000;
         while self.upgrade.is_enabled {
             let leader = self.leader(CLUSTER_GROUP).map(|(id, _)| id);
-            if (!self.mixes_versions() || self.runs_new_version())
+            if self.runs_new_version()
                 && leader.is_some_and(|id| self.process(id).node.cluster_metadata().is_enabled(FLAG))
             {
                 self.summary.upgrades += 1;

@@ -99,8 +99,6 @@ pub(super) struct World {
     pub(super) operator: Operator,
     pub(super) administrators: Administrators,
     pub(super) upgrade: Upgrade,
-    /// The build that the nodes start on.
-    pub(super) build: broker::Build,
     pub(super) probes: Probes,
     pub(super) records: Records,
     pub(super) setup: Setup,
@@ -183,7 +181,6 @@ impl World {
             operator: Operator::default(),
             administrators: Administrators::new(seed),
             upgrade: Upgrade::default(),
-            build: crate::build_for_seed(seed),
             probes: Probes::default(),
             records: Records::default(),
             setup,

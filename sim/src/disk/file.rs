@@ -4,8 +4,12 @@
 //! - Applying `pending` in order to `durable` yields `cached`.
 //! - `cached` and `durable` are equal below `clean_prefix_len`.
 
+use std::cell::OnceCell;
+
 use bytes::Bytes;
 use rand::Rng;
+
+use super::trace::Trace;
 
 /// The device's write unit.
 pub(crate) const SECTOR_BYTES: u64 = 512;
@@ -46,6 +50,8 @@ impl LossMode {
 pub(crate) struct File {
     cached: Vec<u8>,
     durable: Vec<u8>,
+    /// The hash of `durable`, until that changes.
+    durable_digest: OnceCell<u64>,
     pending: Vec<UnsyncedChange>,
     clean_prefix_len: u64,
     diverged: bool,
@@ -62,6 +68,20 @@ impl File {
     /// The contents after a power loss that discards every unsynced change.
     pub(crate) fn durable(&self) -> &[u8] {
         &self.durable
+    }
+
+    pub(crate) fn durable_digest(&self) -> u64 {
+        *self.durable_digest.get_or_init(|| {
+            let mut trace = Trace::default();
+            trace.add_bytes(&self.durable);
+            trace.digest()
+        })
+    }
+
+    /// The only way to change the durable image.
+    fn durable_mut(&mut self) -> &mut Vec<u8> {
+        self.durable_digest.take();
+        &mut self.durable
     }
 
     pub(crate) fn is_dirty(&self) -> bool {
@@ -94,8 +114,8 @@ impl File {
 
     /// Makes every change so far durable.
     pub(crate) fn sync(&mut self) {
-        for change in self.pending.drain(..) {
-            apply(&mut self.durable, &change);
+        for change in std::mem::take(&mut self.pending) {
+            apply(self.durable_mut(), &change);
         }
         debug_assert!(self.diverged || self.cached.len() > 4096 || self.cached == self.durable);
     }
@@ -106,7 +126,7 @@ impl File {
         let changes = std::mem::take(&mut self.pending);
         let mode = LossMode::draw(rng);
         for change in &changes {
-            apply_unsynced(&mut self.durable, change, mode, rng);
+            apply_unsynced(self.durable_mut(), change, mode, rng);
         }
         for change in &changes {
             if rng.random_bool(0.5) {
@@ -144,7 +164,7 @@ impl File {
         }
         let mode = LossMode::draw(rng);
         for change in std::mem::take(&mut self.pending) {
-            apply_unsynced(&mut self.durable, &change, mode, rng);
+            apply_unsynced(self.durable_mut(), &change, mode, rng);
         }
         let clean_len = if self.diverged { 0 } else { index(self.clean_prefix_len) };
         let clean_len = clean_len.min(self.durable.len()).min(self.cached.len());
@@ -160,7 +180,7 @@ impl File {
     pub(crate) fn corrupt(&mut self, at: u64, mask: &[u8]) -> bool {
         let mut changed = false;
         for (offset, bits) in (at..).zip(mask) {
-            let Some(byte) = self.durable.get_mut(index(offset)) else { break };
+            let Some(byte) = self.durable_mut().get_mut(index(offset)) else { break };
             *byte ^= bits;
             changed = true;
             let newer = self.pending.iter().any(|change| {
@@ -179,7 +199,7 @@ impl File {
         self.pending.clear();
         self.diverged = false;
         self.cached.clone_from(&content);
-        self.durable = content;
+        *self.durable_mut() = content;
     }
 
     /// Records that cached bytes from `at` onwards may differ from the durable image.
@@ -351,6 +371,9 @@ mod tests {
                         file.write(at, data.into());
                     }
                 }
+                let mut trace = Trace::default();
+                trace.add_bytes(file.durable());
+                assert_eq!(file.durable_digest(), trace.digest(), "seed {seed}");
                 if !file.diverged {
                     assert_eq!(file.cached(), model, "seed {seed}");
                 }

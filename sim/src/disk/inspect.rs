@@ -40,7 +40,9 @@ impl SimDisk {
     /// that pass `filter`.
     #[must_use]
     pub fn durable_snapshot(&self, filter: impl Fn(&str) -> bool) -> Self {
-        let mut snapshot = Self::new(0, Faults::none());
+        // A snapshot is only inspected, so it needs neither the metadata thread nor a trace.
+        let mut snapshot = Self::new(0, Faults::none()).in_order();
+        snapshot.volume.trace.disable();
         let namespace = self.volume.namespace.durable_snapshot(filter);
         for inode in namespace.durable_files() {
             let file = self.volume.files.get(&inode).expect("a linked file is never freed");
@@ -56,7 +58,7 @@ impl SimDisk {
         let mut trace = Trace::default();
         for (name, inode) in self.volume.namespace.durable_in(dir).filter(|(name, _)| filter(name)) {
             trace.add_bytes(name.as_bytes());
-            trace.add_bytes(self.volume.files[&inode].durable());
+            trace.add(self.volume.files[&inode].durable_digest());
         }
         trace.digest()
     }

@@ -9,11 +9,17 @@ use storage::disk::{Completion, Output, Path, Step};
 pub(crate) struct Trace {
     digest: u64,
     lines: Option<Vec<String>>,
+    is_disabled: bool,
 }
 
 impl Trace {
     pub(crate) fn digest(&self) -> u64 {
         self.digest
+    }
+
+    /// Stops hashing the steps and their data.
+    pub(crate) fn disable(&mut self) {
+        self.is_disabled = true;
     }
 
     pub(crate) fn record_lines(&mut self) {
@@ -52,6 +58,9 @@ impl Trace {
 
     /// Mixes in one step and its result.
     pub(crate) fn add_step(&mut self, step: &Step, result: &Result<Output, Failure>) {
+        if self.is_disabled {
+            return;
+        }
         self.add_operation(step);
         match result {
             Ok(Output::Done) => self.add(0),

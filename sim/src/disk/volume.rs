@@ -1,6 +1,7 @@
 //! The simulated [`FileSystem`]: runs single system calls against the directories and files, applying faults.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::Rng;
@@ -40,7 +41,7 @@ pub struct Counts {
 struct OpenFile {
     inode: FileInode,
     /// The path it was opened with, for error messages and fault matching.
-    path: String,
+    path: Arc<str>,
     poisoned: bool,
     failed_syncs_seen: u64,
     /// The error that cut the last write short.
@@ -326,7 +327,7 @@ impl Volume {
         let failed_syncs_seen = self.files[&inode].failed_syncs;
         let open = OpenFile {
             inode,
-            path,
+            path: path.into(),
             poisoned: false,
             failed_syncs_seen,
             next_write_error: None,

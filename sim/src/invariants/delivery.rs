@@ -12,6 +12,11 @@
 //! INV-10: records of one key are delivered in the order that their acknowledgements imply.
 //! A single node guarantees more: a key's records are stored in request arrival order across splits and
 //! merges. So are all records of a topic that has only ever had one range.
+//! In a cluster, nothing that a connection sent later precedes an acknowledged record, whatever its own
+//! outcome. A request's records of one key are stored together, in order, or not at all.
+//!
+//! PREFIX: a primary admits a prefix of the sub-batches in a forwarded `Append`.
+//! The sender relies on this to retry the refused ones in order.
 //!
 //! INV-41: only committed records are delivered, so no reader receives a record that later disappears.
 //! A record is committed when the node sends its acknowledgement, or when recovery after a failure or restart
@@ -42,6 +47,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use peer::message::primary::{Outcome, Refusal};
 use types::{MemberName, RangeSeq};
 use wire::{Effect, Reason};
 
@@ -52,6 +58,15 @@ pub(crate) fn refused_is_absent(batch: impl Display, refused: Option<Reason>) ->
     let definite_error = refused.filter(|reason| reason.effect() == Effect::None);
     ensure(definite_error.is_none(), "INV-4", || {
         format!("{batch} was refused with {definite_error:?} but was read")
+    })
+}
+
+/// Checks the outcomes of one forwarded `Append`. Other refusals can also follow admission.
+pub(crate) fn admits_prefix(outcomes: &[Outcome]) -> Result<(), Violation> {
+    let is_turned_away =
+        |it: &Outcome| matches!(it, Outcome::NotStored(Refusal::Overloaded | Refusal::NotPrimary { .. }));
+    ensure(outcomes.iter().skip_while(|it| !is_turned_away(it)).all(is_turned_away), "PREFIX", || {
+        format!("a sub-batch was admitted after a refused one: {outcomes:?}")
     })
 }
 

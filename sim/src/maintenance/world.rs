@@ -136,6 +136,8 @@ impl World {
         self.clear_faults();
         self.start()?;
         ensure(self.ready, "START", || "the node is not ready although its disks are healthy".to_owned())?;
+        // After a backward clock step, segments only begin to age once the clock passes their seal times.
+        self.advance(Duration::from_millis(self.checker.wall_max.saturating_sub(self.wall_ms())))?;
         // Outlast every retention age and periodic task, including a scrub of all replicas.
         let replicas = self.checker.listed.len() as u32 + 1;
         self.advance(Duration::from_secs(60) + self.config.scrub.interval.unwrap_or_default() * replicas)?;
@@ -491,7 +493,6 @@ fn millis(time: Duration) -> u64 {
 /// Picks settings under which rolls, retention, orphan collection and scrubbing run constantly.
 fn config(seed: u64, rng: &mut SmallRng) -> broker::Config {
     let mut config = broker::Config::new(NodeId(u128::from(seed) + 1), 0);
-    config.build = crate::build_for_seed(seed);
     config.segment_bytes = [100, 300, 1000][rng.random_range(0..3)];
     config.prepare_segments = seed % 4 == 1;
     config.segment_age = rng.random_bool(0.3).then(|| Duration::from_secs(rng.random_range(1..8)));

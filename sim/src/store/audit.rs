@@ -7,7 +7,7 @@ use storage::segment::layout;
 use storage::store::{DamageClass, Error, Extent, Reply, Request, State};
 use types::{Offset, SegmentId};
 
-use super::model::{Corruption, Exists, Replica};
+use super::model::{Corruption, Exists, Frame, Replica};
 use super::world::{PendingRequest, Stop, World};
 use crate::disk::Layer;
 use crate::invariants::{Violation, ensure, recovery};
@@ -64,6 +64,7 @@ impl World {
             Request::Read { from, .. } => self.check_read_reply(pending, *from, reply)?,
             Request::SeekTime { at, .. } => {
                 if let Reply::OffsetForTime(offset) = reply {
+                    let replica = &self.model[&segment];
                     let first = replica.frames.iter().find(|frame| frame.batch.header.append_time >= *at);
                     let acked_frame = first
                         .filter(|frame| frame.acked && frame.batch.header.end_offset() <= pending.acked_end);
@@ -71,7 +72,11 @@ impl World {
                         Some(frame) => *offset == frame.batch.header.base_offset,
                         None => *offset >= pending.acked_end.min(replica.acked_end()),
                     };
-                    ensure(is_correct || replica.corruption.is_some(), "SEEK", || {
+                    // The store cannot know the time of a lost frame, so it must not seek past one.
+                    let is_early = first.is_none_or(|frame| *offset < frame.batch.header.base_offset);
+                    let is_exempt = replica.corruption.is_some()
+                        || (is_early && self.is_lost_with_journal(segment, *offset));
+                    ensure(is_correct || is_exempt, "SEEK", || {
                         format!("{segment}: seek to time {at} returned the wrong offset {offset}")
                     })?;
                 }
@@ -224,7 +229,8 @@ impl World {
                 self.summary.batches_checked += batches.len() as u64;
             }
             Reply::Failed(Error::Damaged(_)) => {
-                ensure(from >= readable || replica.may_fail, "INV-25", || {
+                let is_lost = from >= readable || self.is_lost_with_journal(segment, from);
+                ensure(is_lost || replica.may_fail, "INV-25", || {
                     format!("{segment}: {from} is intact ({readable}) and was refused as damaged")
                 })?;
             }
@@ -484,30 +490,48 @@ impl World {
     /// Updates the model if startup repaired the corrupt frame, which happens when the journal still held it
     /// or it had never reached the log file.
     fn clear_repaired_corruption(&mut self, segment: SegmentId) {
-        let log = self.log_bytes(segment, Layer::Cached);
-        let meta = self.disk.bytes(&layout::meta(segment).to_string(), Layer::Cached).unwrap_or_default();
-        let meta = Meta::decode(&meta.to_vec().into());
-        let Some(replica) = self.model.get_mut(&segment) else { return };
+        let replica = &self.model[&segment];
         let Some(corruption) = replica.corruption.as_ref().filter(|_| replica.journaled) else { return };
-        let at = usize::try_from(corruption.position).unwrap_or(usize::MAX);
-        let frame = replica
-            .frames_with_positions()
-            .find(|(at, _)| *at == corruption.position)
-            .map(|(_, frame)| &frame.batch);
-        let meta_quarantined = meta.as_ref().is_ok_and(|meta| meta.quarantined.is_some());
-        let Some((frame, identity)) = frame.zip(meta.ok().map(|meta| meta.identity())) else { return };
-        let header = log.get(at..).and_then(<[u8]>::first_chunk::<HEADER_BYTES>);
-        let header = header.and_then(|bytes| Header::decode(bytes, identity).ok()).map(|(header, _)| header);
-        let payload = log.get(at + HEADER_BYTES..).and_then(|rest| rest.get(..frame.payload.len()));
-        if header == Some(frame.header) && payload == Some(&frame.payload[..]) {
+        let frame = replica.frames_with_positions().find(|(at, _)| *at == corruption.position);
+        if frame.is_some_and(|(at, frame)| self.log_holds(segment, at, &frame.batch)) {
             // A quarantined replica stays quarantined even though its data is correct again.
-            let quarantined = meta_quarantined;
+            let quarantined = self.meta(segment).is_some_and(|meta| meta.quarantined.is_some());
+            let replica = self.model.get_mut(&segment).expect("looked up above");
             replica.corruption = replica
                 .corruption
                 .take()
                 .filter(|_| quarantined)
                 .map(|corruption| Corruption { preserved: None, ..corruption });
         }
+    }
+
+    /// Whether the only durable copy of the frame that contains `offset` was in a corrupt journal record.
+    /// Recovery replays the records around it, which leaves a hole in the log.
+    fn is_lost_with_journal(&self, segment: SegmentId, offset: Offset) -> bool {
+        self.model[&segment].frames_with_positions().any(
+            |(at, Frame { batch, journal_record_corrupt, .. })| {
+                *journal_record_corrupt
+                    && (batch.header.base_offset..batch.header.end_offset()).contains(&offset)
+                    && !self.log_holds(segment, at, batch)
+            },
+        )
+    }
+
+    /// Whether the log file has an intact frame of `batch` at byte `position`.
+    fn log_holds(&self, segment: SegmentId, position: u64, batch: &Batch) -> bool {
+        let log = self.log_bytes(segment, Layer::Cached);
+        let frame = usize::try_from(position).ok().and_then(|at| log.get(at..));
+        let frame = frame.and_then(<[u8]>::split_first_chunk::<HEADER_BYTES>);
+        frame.zip(self.meta(segment)).is_some_and(|((header, rest), meta)| {
+            Header::decode(header, meta.identity()).is_ok_and(|(header, _)| header == batch.header)
+                && rest.starts_with(&batch.payload)
+        })
+    }
+
+    /// The replica's `copy.meta`, unless it is missing or corrupt.
+    pub(super) fn meta(&self, segment: SegmentId) -> Option<Meta> {
+        let bytes = self.disk.bytes(&layout::meta(segment).to_string(), Layer::Cached)?;
+        Meta::decode(&bytes.to_vec().into()).ok()
     }
 
     pub(super) fn log_path(&self, segment: SegmentId) -> Path {
@@ -531,8 +555,7 @@ impl World {
     /// The intact frames currently on disk in an unsealed log, in order from its base offset.
     fn frames_on_disk(&self, segment: SegmentId) -> Vec<Batch> {
         let replica = &self.model[&segment];
-        let meta = self.disk.bytes(&layout::meta(segment).to_string(), Layer::Cached).unwrap_or_default();
-        let Ok(meta) = Meta::decode(&meta.to_vec().into()) else { return Vec::new() };
+        let Some(meta) = self.meta(segment) else { return Vec::new() };
         // After a failed fsync, the contents of the reopened file are unpredictable.
         if meta.sealed_at.is_some() || meta.deleting || replica.audited || replica.poisoned {
             return Vec::new();

@@ -116,13 +116,14 @@ impl World {
         let path = ["journal/a.log", "journal/b.log"][file_index];
         let Some(bytes) = self.disk.bytes(path, Layer::Durable).map(<[u8]>::to_vec) else { return };
         let Some(file_header) = FileHeader::decode(&bytes) else { return };
-        let (mut at, mut synced_end) = (RECORDS_AT as usize, 0);
+        let (mut at, mut synced_end, mut records) = (RECORDS_AT as usize, 0, Vec::new());
         while let Some((header, _)) =
             bytes.get(at..).and_then(|rest| Header::decode(rest, file_header, at as u64))
         {
             if header.durable_before.sequence == file_header.sequence {
                 synced_end = header.durable_before.at;
             }
+            records.push((at as u64, header));
             at += HEADER_BYTES + header.payload_len as usize;
         }
         if rng.random_bool(0.2) {
@@ -150,6 +151,20 @@ impl World {
         self.summary.flips += 1;
         for replica in self.model.values_mut() {
             replica.journal_corrupt = true;
+        }
+        if let Some((_, record)) = records.iter().rfind(|(start, _)| *start <= at) {
+            self.mark_journal_record_corrupt(record);
+        }
+    }
+
+    fn mark_journal_record_corrupt(&mut self, record: &Header) {
+        // The record may belong to an earlier replica of the same segment.
+        let is_current = self.meta(record.segment).is_some_and(|meta| meta.nonce == record.nonce);
+        let Some(replica) = self.model.get_mut(&record.segment).filter(|_| is_current) else { return };
+        let (bytes, mut position) = (record.position..record.position + u64::from(record.payload_len), 0);
+        for frame in &mut replica.frames {
+            frame.journal_record_corrupt |= bytes.contains(&position);
+            position += frame.batch.header.frame_len();
         }
     }
 

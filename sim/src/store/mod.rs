@@ -11,6 +11,8 @@
 //! - A bit flip may go undetected only in frames with no later evidence of durability: the last flush of a
 //!   replica that crashed within a second of it (see `storage::recovery`). The model identifies those frames
 //!   from the replies alone.
+//! - A corrupt journal record loses those of its frames that had not reached the log file. Only reads of
+//!   exactly those frames may fail.
 
 mod audit;
 mod faults;

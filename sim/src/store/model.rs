@@ -25,6 +25,8 @@ pub(super) struct Frame {
     /// The log bytes already acknowledged when this frame was submitted. The frame proves that they were
     /// synced.
     pub(super) synced_watermark: u64,
+    /// A bit flipped in the journal record that holds this frame, so only the log file can still have it.
+    pub(super) journal_record_corrupt: bool,
 }
 
 /// A flipped bit in a frame of the log.

@@ -262,7 +262,9 @@ impl World {
         };
         let batch = Batch { header, payload: Bytes::from(payload) };
         let synced_watermark = replica.acked_bytes();
-        replica.frames.push(Frame { batch: batch.clone(), acked: false, synced_watermark });
+        let frame =
+            Frame { batch: batch.clone(), acked: false, synced_watermark, journal_record_corrupt: false };
+        replica.frames.push(frame);
         batch
     }
 }

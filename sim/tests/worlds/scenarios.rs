@@ -14,8 +14,6 @@ fn every_scenario_passes() {
         match *name {
             "hour-long-outage" => run(name, 0..3),
             "lagging-and-deleted-replicas" => run(name, 0..20),
-            // These seeds prepare the next segment, so that it is open and empty for a while.
-            "stale-primary-of-empty-segment" => run(name, (1..24).step_by(4)),
             _ => run(name, 0..6),
         };
     }

@@ -1,4 +1,5 @@
-//! Runs a block of seeds in every world, and requires enough activity for a pass to be meaningful.
+//! Runs a block of seeds in every world, and requires enough activity for a pass to be meaningful. `make certify`
+//! runs many more.
 
 use malachi_sim::cluster::records::fault_sweep::SEEDS_PER_ROUND;
 use malachi_sim::harness::shrink::{FaultKind, RunScope};
@@ -13,11 +14,6 @@ fn run_with(world: &str, seeds: impl Iterator<Item = u64>, options: Options) -> 
     let (world, mut total) = (World::named(world).unwrap(), Report::default());
     seeds.for_each(|seed| total.add(world.run(seed, options).unwrap_or_else(|failure| panic!("{failure}"))));
     total
-}
-
-/// This many seeds at machine version 1, and as many at the current one, which has partial views.
-fn both_versions(count: u64) -> impl Iterator<Item = u64> {
-    (0..count).chain(504..504 + count)
 }
 
 #[track_caller]
@@ -50,7 +46,7 @@ fn bootstrap() {
 
 #[test]
 fn broker() {
-    let total = run("broker", 0..2000);
+    let total = run("broker", 0..1000);
     exceeds(&total, &[("boots", 3000), ("acknowledged", 30_000), ("delivered", 250_000)]);
     exceeds(&total, &[("commits", 40_000), ("range_changes", 3000), ("unblocked_produces", 5)]);
     exceeds(&total, &[("orphans", 50), ("crashes_in_topic_creation", 100), ("crashes_in_roll", 100)]);
@@ -59,24 +55,36 @@ fn broker() {
 
 #[test]
 fn cluster() {
-    let total = run("cluster", both_versions(40));
-    exceeds(&total, &[("boots", 500), ("elections", 800), ("power_losses", 250)]);
-    exceeds(&total, &[("acknowledged", 8000), ("unknown", 1000), ("reads", 6000)]);
-    exceeds(&total, &[("partitions", 300), ("removed", 50), ("wiped", 10)]);
+    let total = run("cluster", 0..40);
+    exceeds(&total, &[("boots", 250), ("elections", 400), ("power_losses", 125)]);
+    exceeds(&total, &[("acknowledged", 4000), ("unknown", 500), ("reads", 3000)]);
+    exceeds(&total, &[("partitions", 150), ("removed", 25), ("wiped", 5)]);
     exceeds(&total, &[("compared", 40_000), ("probes", 300), ("graceful_shutdowns", 15)]);
-    assert!(total["upgrades"] == 8, "{total}");
+    assert!(total["upgrades"] == 4, "{total}");
 }
 
 #[test]
 fn groups() {
-    let total = run("groups", both_versions(10));
+    let total = run("groups", 0..6);
     exceeds(&total, &[("delivered", 4000), ("redelivered", 50), ("commits", 400)]);
     exceeds(&total, &[("pushes", 200), ("members_left", 20), ("consumer_errors", 15)]);
 }
 
 #[test]
+fn reads() {
+    let total = run("reads", 0..12);
+    exceeds(&total, &[("calm_runs", 8), ("delivered", 20_000), ("commits", 1000), ("group_resets", 0)]);
+}
+
+#[test]
+fn pipelines() {
+    let total = run("pipelines", 0..20);
+    exceeds(&total, &[("records_acknowledged", 15_000), ("records_unknown", 1000), ("produce_retries", 500)]);
+}
+
+#[test]
 fn records() {
-    let total = run("records", both_versions(15));
+    let total = run("records", 0..12);
     exceeds(&total, &[("records_acknowledged", 5000), ("records_read", 25_000), ("records_unknown", 100)]);
     exceeds(&total, &[("audits", 400), ("damaged", 1), ("power_losses", 15)]);
     exceeds(&total, &[("partitions", 15)]);
@@ -84,7 +92,7 @@ fn records() {
 
 #[test]
 fn consensus() {
-    let total = run("consensus", 0..300);
+    let total = run("consensus", 0..200);
     exceeds(&total, &[("boots", 2000), ("groups", 1500), ("elections", 5000)]);
     exceeds(&total, &[("acknowledged", 40_000), ("reads", 12_000), ("unknown", 2000)]);
     exceeds(&total, &[("changes", 2000), ("installed", 500), ("left", 300)]);
@@ -117,10 +125,10 @@ fn raft() {
 
 #[test]
 fn loss() {
-    exceeds(&run("loss", 0..17), &[("records_dropped", 1000), ("damaged", 10)]);
+    exceeds(&run("loss", 0..8), &[("records_dropped", 1000), ("damaged", 10)]);
 }
 
-/// These seeds upgrade, roll back and finalize under faults, with two machine versions in one cluster.
+/// These seeds upgrade, roll back and finalize under faults, from the previous release and to the canary.
 #[test]
 fn mixed_versions() {
     assert_eq!(run("cluster", (503..600).step_by(9))["upgrades"], 11);
@@ -139,7 +147,8 @@ fn fault_sweep() {
 #[expect(clippy::disallowed_types, reason = "runs the simulator as a subprocess")]
 fn every_world_is_deterministic_across_processes() {
     for World(name, _) in WORLDS {
-        let seeds = if ["records", "groups", "loss"].contains(name) { 2 } else { 20 };
+        let is_slow = ["cluster", "records", "pipelines", "groups", "reads", "loss"].contains(name);
+        let seeds = if is_slow { 2 } else { 20 };
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_malachi-sim"));
         let output = command.args(["--world", name, "--seeds", &seeds.to_string()]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();

@@ -195,7 +195,7 @@ async fn read(
     let mut fetch = Fetch { topic, max: 1000, wait_ms: 1000, ..Fetch::default() };
     let (mut expected, mut progressed) = (vec![0; job.shape.lanes], Instant::now());
     while count > 0 {
-        let page = client.read(fetch.clone()).await?;
+        let page = client.fetch(fetch.clone()).await?;
         for record in page.decode_records().ok().context("malformed page")? {
             let sent = verify(&record.value, job.shape.bytes, &mut expected);
             delivered(sent.context("a record is corrupt or out of sequence")?);

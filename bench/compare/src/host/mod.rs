@@ -33,7 +33,7 @@ pub(crate) struct Deployment {
     dir: PathBuf,
     /// Each node's ports. The first is for clients.
     ports: Vec<[u16; 3]>,
-    /// One for each node, then any helpers.
+    /// One for each node.
     groups: Vec<ProcessGroup>,
 }
 
@@ -44,7 +44,7 @@ impl Deployment {
         let mut this = Self { launched: Instant::now(), dir, ports, groups: Vec::new() };
         let mut commands = Vec::new();
         for node in 0..nodes {
-            commands.extend(programs.server(arm, &this.ports, node, &this.dir.join(node.to_string()))?);
+            commands.push(programs.server(arm, &this.ports, node, &this.dir.join(node.to_string()))?);
         }
         let log = this.dir.join("output");
         let output = File::create(&log)?;

@@ -8,8 +8,6 @@ use anyhow::{Result, ensure};
 
 use crate::workload::{Arm, System};
 
-/// Debian's wrappers on `PATH` would switch user.
-const RABBITMQ: &str = "/usr/lib/rabbitmq/bin";
 /// The options of Kafka's `kafka-server-start.sh`, without JMX and the GC log.
 const KAFKA_JVM: &str = "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 \
     -XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent -XX:MaxInlineLevel=15";
@@ -35,13 +33,10 @@ fn peers(ports: &[[u16; 3]], prefix: impl Fn(usize) -> String) -> String {
 
 impl Programs {
     pub(crate) fn driver(&self, system: System) -> Result<Command> {
-        let go = |name| command(self.tools.join("go-driver"), name);
         Ok(match system {
             System::Malachi => command(std::env::current_exe()?, "--driver"),
             System::Kafka => self.java("off", "-Xms1G -Xmx1G -XX:+UseParallelGC Driver"),
-            System::Nats => go("nats"),
-            System::Redis => go("redis"),
-            System::Rabbitmq => go("rabbitmq"),
+            System::Nats => Command::new(self.tools.join("go-driver")),
         })
     }
 
@@ -51,35 +46,21 @@ impl Programs {
             System::Kafka => return None,
             System::Malachi => self.malachi.clone(),
             System::Nats => self.tools.join("nats-server"),
-            System::Redis => "redis-server".into(),
-            // `rabbitmqctl` would leave an `epmd` running.
-            System::Rabbitmq => {
-                let release = Path::new(RABBITMQ).with_file_name("lib").read_dir().ok()?.next()?.ok()?;
-                return Some(release.file_name().to_str()?.split_once('-')?.1.to_owned());
-            }
         };
         let text = String::from_utf8(command(program, "--version").output().ok()?.stdout).ok()?;
-        text.split([' ', '\n', '=']).find(|word| word.contains('.')).map(str::to_owned)
+        text.split([' ', '\n']).find(|word| word.contains('.')).map(str::to_owned)
     }
 
-    /// Prepares a node's directory. Returns the node's command, followed by those of its helpers.
-    pub(super) fn server(
-        &self,
-        arm: Arm,
-        ports: &[[u16; 3]],
-        node: usize,
-        dir: &Path,
-    ) -> Result<Vec<Command>> {
+    /// Prepares a node's directory. Returns the node's command.
+    pub(super) fn server(&self, arm: Arm, ports: &[[u16; 3]], node: usize, dir: &Path) -> Result<Command> {
         fs::create_dir_all(dir)?;
         let mut command = match arm.system() {
             System::Malachi => self.malachi(ports, node, dir),
             System::Kafka => self.kafka(ports, node, dir)?,
             System::Nats => self.nats(arm, ports, node, dir)?,
-            System::Redis => redis(ports[node][0], dir)?,
-            System::Rabbitmq => return rabbitmq(ports[node], dir),
         };
         command.current_dir(dir);
-        Ok(vec![command])
+        Ok(command)
     }
 
     fn malachi(&self, ports: &[[u16; 3]], node: usize, dir: &Path) -> Command {
@@ -156,33 +137,4 @@ impl Programs {
         fs::write(dir.join("settings"), settings)?;
         Ok(command(self.tools.join("nats-server"), "-c settings"))
     }
-}
-
-fn redis(port: u16, dir: &Path) -> Result<Command> {
-    let settings =
-        "bind 127.0.0.1\nsave ''\nappendonly yes\nappendfsync always\nauto-aof-rewrite-percentage 0\n";
-    fs::write(dir.join("settings"), settings)?;
-    Ok(command("redis-server", &format!("./settings --port {port}")))
-}
-
-/// Adds a private `epmd`, because RabbitMQ would leave its own running.
-fn rabbitmq([client, epmd, distribution]: [u16; 3], dir: &Path) -> Result<Vec<Command>> {
-    fs::write(dir.join("rabbitmq.conf"), format!("listeners.tcp.1 = 127.0.0.1:{client}\n"))?;
-    fs::write(dir.join("plugins"), "[].\n")?;
-    let mut server = command(Path::new(RABBITMQ).join("rabbitmq-server"), "-noinput");
-    server
-        .env("HOME", dir)
-        .env("LANG", "C.UTF-8")
-        .env("ERL_EPMD_PORT", epmd.to_string())
-        .env("ERL_EPMD_ADDRESS", "127.0.0.1")
-        .env("RABBITMQ_NODENAME", "compare@localhost")
-        .env("RABBITMQ_DIST_PORT", distribution.to_string())
-        .env("RABBITMQ_CONF_ENV_FILE", "/dev/null")
-        .env("RABBITMQ_CONFIG_FILE", dir.join("rabbitmq"))
-        .env("RABBITMQ_ENABLED_PLUGINS_FILE", dir.join("plugins"))
-        .env("RABBITMQ_MNESIA_BASE", dir.join("mnesia"))
-        .env("RABBITMQ_LOG_BASE", dir.join("log"))
-        // Makes the script exec the server instead of running it as a child.
-        .env("RABBITMQ_ALLOW_INPUT", "1");
-    Ok(vec![server, command("epmd", &format!("-port {epmd} -address 127.0.0.1"))])
 }

@@ -56,7 +56,6 @@ fn panel(series: &Series<'_>, metric: Metric) -> Option<Panel> {
             System::Malachi => 0,
             System::Kafka => 1,
             System::Nats => 2,
-            System::Redis | System::Rabbitmq => 3,
         };
         Bar { label: arm.label().into(), value: series.stat(arm, metric), colour, pale: !arm.fsyncs() }
     };

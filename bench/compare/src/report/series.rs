@@ -120,8 +120,6 @@ impl Arm {
             Self::Kafka => "Kafka, no fsync",
             Self::NatsFsync => "NATS, fsync",
             Self::Nats => "NATS, no fsync",
-            Self::Redis => "Redis, fsync",
-            Self::Rabbitmq => "RabbitMQ, fsync",
         }
     }
 }

@@ -27,12 +27,7 @@ pub struct RawFile {
 impl RawFile {
     /// Creates, fills and fsyncs a file, so that writes change neither its length nor its block allocation.
     pub fn new(dir: &Path, len: u64) -> io::Result<Self> {
-        Self::unsynced(dir, len)?.synced()
-    }
-
-    /// Creates and fills a file without an fsync. Use [`sync_file_system`] after creating many.
-    pub fn unsynced(dir: &Path, len: u64) -> io::Result<Self> {
-        Self::growing(dir, len)?.filled(1 << 20)
+        Self::growing(dir, len)?.filled(1 << 20)?.synced()
     }
 
     /// Creates an empty file. Extending it costs each fsync an extra metadata write.
@@ -78,14 +73,9 @@ impl RawFile {
         self.position = 0;
     }
 
-    /// Makes what was written durable.
-    pub fn sync(&self) -> io::Result<()> {
-        self.file.as_file().sync_data()
-    }
-
     /// Writes and fsyncs.
     pub fn store(&mut self, slices: &[impl AsRef<[u8]>]) -> io::Result<()> {
-        self.write(slices).and_then(|()| self.sync())
+        self.write(slices).and_then(|()| self.file.as_file().sync_data())
     }
 }
 

@@ -43,6 +43,7 @@ const COLUMNS: ColumnDef<Schema<"Setting">>[] = [
     cell: ({ row: { original: setting } }) => (
       <Group gap={6}>
         <Status tone={setting.origin === "default" ? "neutral" : "info"}>{humanize(setting.origin)}</Status>
+        {setting.advanced && <Status tone="neutral">Advanced</Status>}
         {setting.effect !== "active" && <Status tone="warn">{humanize(setting.effect)}</Status>}
       </Group>
     ),
@@ -52,13 +53,14 @@ const COLUMNS: ColumnDef<Schema<"Setting">>[] = [
 export function Settings() {
   const [search, setSearch] = useUrlState("search");
   const [changed, setChanged] = useUrlState("changed");
+  const [all, setAll] = useUrlState("all");
   const settings = useQuery({
     queryKey: ["settings"],
     queryFn: () => unwrap(api.GET("/api/v1/settings", { params: { query: { limit: 1000 } } })),
     select: ({ items }) =>
       items.filter(
-        ({ name, description, origin }) =>
-          (!changed || origin !== "default") &&
+        ({ name, description, origin, advanced }) =>
+          (origin !== "default" || (!changed && (!advanced || !!all || !!search))) &&
           `${name} ${description}`.toLowerCase().includes(search.toLowerCase()),
       ),
   });
@@ -76,19 +78,31 @@ export function Settings() {
             checked={!!changed}
             onChange={(event) => setChanged(event.target.checked ? "true" : null)}
           />
+          <Switch
+            label="Show advanced"
+            mr="xs"
+            checked={!!all}
+            onChange={(event) => setAll(event.target.checked ? "true" : null)}
+          />
           <SearchInput label="Search settings" value={search} onChange={setSearch} />
         </>
       }
       empty={(rows) =>
         rows.length === 0 && (
           <Empty icon={SearchX} title="No setting matches">
-            The search covers names and descriptions.
+            The search covers the names and descriptions of all settings.
           </Empty>
         )
       }
     >
       {(rows) => (
-        <DataTable key={search + changed} label="Settings" columns={COLUMNS} rows={rows} pageSize={20} />
+        <DataTable
+          key={search + changed + all}
+          label="Settings"
+          columns={COLUMNS}
+          rows={rows}
+          pageSize={20}
+        />
       )}
     </Panel>
   );

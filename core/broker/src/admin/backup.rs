@@ -104,8 +104,6 @@ fn check_restorable(ctx: &mut Context, topic: TopicId) -> Result<(), Reason> {
         Err(Reason::AlreadyExists)
     } else if !meta.is_topic_loaded(topic) {
         Err(Reason::Unavailable)
-    } else if meta.cluster().version() < RESTORE_VERSION {
-        Err(Reason::UpgradePending)
     } else if ctx.rt.config.orphans == OrphanPolicy::Delete {
         Err(Reason::Unsupported)
     } else {
@@ -170,7 +168,7 @@ fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outc
     if ctx.meta.cluster_topic_count() >= ctx.rt.config.budget.topics {
         return Err(Reason::TooManyTopics);
     }
-    // A vnode follows the cluster's version after a short delay.
+    // A new vnode starts at version 1, and follows the cluster's version after a short delay.
     if ctx.meta.vnode_state(ctx.meta.vnode_for_name(&row.name)).version() < RESTORE_VERSION {
         return Err(Reason::Unavailable);
     }

@@ -334,8 +334,6 @@ impl Admin {
     ) {
         let body = match response {
             Some(Message::ForwardReply(ForwardReply::Response(body))) => Ok(body),
-            // Only `leader` passes the reason on. For it, this means that the leader runs an older release.
-            Some(Message::ForwardReply(ForwardReply::NotServed { .. })) => Err(Reason::NotLeaseHolder),
             Some(Message::ForwardReply(ForwardReply::Overloaded)) => Err(Reason::Overloaded),
             _ => Err(Reason::Timeout),
         };

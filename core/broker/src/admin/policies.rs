@@ -42,10 +42,7 @@ pub(super) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Poli
 /// The caller has checked that no topic uses the policy, unless the deletion is forced.
 pub(super) fn delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
     bindable_policy(ctx, &name)?;
-    let retire = Command::RetirePolicy { name: name.clone() };
-    let can_retire = retire.version() <= ctx.meta.cluster().version();
-    let command = if can_retire { retire } else { Command::DeletePolicy { name } };
-    propose_cluster(ctx, id, &command, ClusterChange::Plain)
+    propose_cluster(ctx, id, &Command::RetirePolicy { name }, ClusterChange::Plain)
 }
 
 pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -> Outcome {

@@ -77,6 +77,9 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
                 matches!(request, R::DescribeGroup { .. }) && groups::has_positions(ctx, &key);
             (!reads_known_group).then_some(Freshness::Topic(topic.as_deref()))
         }
+        R::SeekTime { topic, .. } if resolve_topic(ctx, topic).is_err() => {
+            Some(Freshness::Topic(topic.as_deref()))
+        }
         R::BindTopicPolicy { topic, .. } | R::GetPolicy { topic } => {
             Some(Freshness::ClusterAndTopic(topic.as_deref()))
         }

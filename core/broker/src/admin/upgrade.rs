@@ -51,9 +51,9 @@ fn status(ctx: &Context) -> UpgradeStatus {
     let newest = nodes.iter().max_by_key(|node| (node.machine_version_max, node.format_max));
     let newest = newest.map(|node| node.release.clone()).unwrap_or_default();
     let floor = |version, format| build.floor(Version(version), format).map_or(newest.clone(), Bytes::from);
-    let flags = build
-        .flags()
-        .filter(|(flag, to)| !state.is_enabled(flag) && nodes.iter().any(|node| node.format < *to));
+    let flags = build.flags().filter(|(flag, to)| {
+        !state.is_enabled(flag) && nodes.iter().any(|node| (1..*to).contains(&node.format))
+    });
     let flags = flags.map(|(flag, to)| FormatFlag {
         name: flag.into(),
         format: to,

@@ -119,6 +119,9 @@ pub enum StopReason {
         /// The flags that this build supports.
         known: Vec<String>,
     },
+    /// The cluster's last upgrade was never finalized, so this build does not serve its machine version.
+    #[error("the cluster is at machine version {version}, but this release needs version {needed}")]
+    NotFinalized { version: u16, needed: u16 },
     /// The driver could not perform [`Action::RaiseFormat`].
     #[error("cannot raise the on-disk format: {detail}")]
     FormatNotRaised { detail: String },

@@ -9,6 +9,8 @@ use metadata::machine::Version;
 pub struct Build {
     /// The release's name, in characters from `a-z 0-9 . _ -`.
     pub release: &'static str,
+    /// The lowest machine version of a cluster that the build serves. It still replays logs from version 1.
+    pub version_min: Version,
     /// Oldest first; never empty. The build supports all that the last one does.
     milestones: &'static [Milestone],
 }
@@ -23,7 +25,6 @@ struct Milestone {
     flag: Option<&'static str>,
 }
 
-const V0_1: Milestone = Milestone { release: "0.1.0", version: Version::FIRST, format: 1, flag: None };
 const V0_2: Milestone =
     Milestone { release: "0.2.0", version: Version(2), format: 2, flag: Some("format-2") };
 const CANARY: Milestone = Milestone {
@@ -35,12 +36,17 @@ const CANARY: Milestone = Milestone {
 const _: () = assert!(Build::CURRENT.version().0 == Version::BUILD.0, "a new version needs a milestone");
 
 impl Build {
-    /// The release that predates upgrades, and so registers nothing about itself.
-    pub const FIRST: Self = Self { release: V0_1.release, milestones: &[V0_1] };
+    /// The only release that this one upgrades from, and rolls back to. Tests run it in place of that binary.
+    pub const PREVIOUS: Self =
+        Self { release: V0_2.release, version_min: Version::FIRST, milestones: &[V0_2] };
     /// This source tree.
-    pub const CURRENT: Self = Self { release: env!("CARGO_PKG_VERSION"), milestones: &[V0_1, V0_2] };
+    pub const CURRENT: Self = Self {
+        release: env!("CARGO_PKG_VERSION"),
+        version_min: Self::PREVIOUS.version(),
+        milestones: &[V0_2],
+    };
     /// Stands in for the next release in the upgrade drill. No real release can open data that it has raised.
-    pub const CANARY: Self = Self { release: CANARY.release, milestones: &[V0_1, V0_2, CANARY] };
+    pub const CANARY: Self = Self { release: CANARY.release, milestones: &[V0_2, CANARY], ..Self::CURRENT };
 
     /// The highest machine version that the build applies.
     #[must_use]

@@ -46,7 +46,8 @@ pub struct Config {
     pub identity: NodeIdentity,
     /// The machine versions and formats that this node supports.
     pub build: Build,
-    /// The cluster is not created at, or finalized to, a higher machine version than this. At least 1.
+    /// The cluster is not created at, or finalized to, a higher machine version than this. At least 1. A new
+    /// cluster has [`Build::version_min`] regardless.
     pub machine_version_pin: Option<metadata::machine::Version>,
     /// The format of the data directories.
     pub format: u16,

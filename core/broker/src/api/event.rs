@@ -67,8 +67,6 @@ pub enum Event {
     VolumeTested(Volume, Option<String>),
     /// The size of a volume, which the node only passes on to operators.
     VolumeMeasured(Volume, VolumeSpace),
-    /// Follows [`PeerEvent::Up`] if the peer runs an older build that sends no heartbeats.
-    PeerWithoutHeartbeats(NodeId),
     /// A node of another cluster answered at this listed peer address. Repeats with every attempt to connect.
     ForeignCluster(String),
     /// Whether the connection of the next [`PeerEvent::Up`] runs through a third node. For diagnostics only.

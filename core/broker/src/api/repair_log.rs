@@ -30,7 +30,16 @@ pub enum RepairLogEvent {
         segment: SegmentId,
         node: NodeId,
         failure: Failure,
+        /// What the node replied, if that ended the repair.
+        error: Option<String>,
         /// Events with the same node and failure suppressed since the last one logged.
+        suppressed: u64,
+    },
+    /// The node disconnected, timed out or was not serving during a repair. The repair will be retried.
+    RepairInterrupted {
+        segment: SegmentId,
+        node: NodeId,
+        /// Events for the same node suppressed since the last one logged.
         suppressed: u64,
     },
     /// A segment's replica set changed.

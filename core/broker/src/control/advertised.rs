@@ -9,7 +9,6 @@ use bytes::Bytes;
 use metadata::cluster::Node as NodeEntry;
 use wire::response::NodeBuild;
 
-use crate::api::build::Build;
 use crate::api::config::Config;
 
 /// Starts the names that are not real flags, and so cannot be enabled.
@@ -25,23 +24,21 @@ pub(super) fn flags(config: &Config) -> BTreeSet<String> {
         format!("{PREFIX}format.{}", config.format),
     ];
     let pin = config.machine_version_pin.map(|pin| format!("{PREFIX}pin.{}", pin.0));
-    let facts = facts.into_iter().chain(pin).filter(|_| build != Build::FIRST);
-    config.identity.flags.iter().map(ToString::to_string).chain(facts).collect()
+    config.identity.flags.iter().map(ToString::to_string).chain(facts).chain(pin).collect()
 }
 
-/// Reads back what [`flags`] registered.
+/// Reads back what [`flags`] registered. The numbers are 0 until a joining node has registered.
 pub(crate) fn build_of(node: &NodeEntry, alive: bool) -> NodeBuild {
     let text =
         |key: &str| node.flags.iter().find_map(|flag| flag.as_str().strip_prefix(PREFIX)?.strip_prefix(key));
     let number = |key: &str| text(key)?.parse::<u16>().ok();
-    let unnamed = if node.incarnation == types::Incarnation::ZERO { "unknown" } else { Build::FIRST.release };
     NodeBuild {
         name: Bytes::copy_from_slice(node.name.as_str().as_bytes()),
         alive,
-        release: Bytes::copy_from_slice(text("release.").unwrap_or(unnamed).as_bytes()),
-        machine_version_max: number("version.").unwrap_or(Build::FIRST.version().0),
+        release: Bytes::copy_from_slice(text("release.").unwrap_or("unknown").as_bytes()),
+        machine_version_max: number("version.").unwrap_or(0),
         pin: number("pin."),
-        format: number("format.").unwrap_or(Build::FIRST.format()),
-        format_max: number("reads.").unwrap_or(Build::FIRST.format()),
+        format: number("format.").unwrap_or(0),
+        format_max: number("reads.").unwrap_or(0),
     }
 }

@@ -114,7 +114,10 @@ impl Control {
             }
             upgrade::raise_format(ctx);
         }
-        // Before registration, so that a new cluster has its version by the time it has a ring.
+        // A node that will refuse the cluster must not register: its entry would block finalizing.
+        if ctx.meta.may_refuse_cluster() {
+            return;
+        }
         let is_upgrading = self.upgrader.reconcile(ctx);
         self.registrar.reconcile(ctx);
         register_node::create_new_vnode_groups(ctx);

@@ -108,7 +108,9 @@ fn next_registration_command(ctx: &Context) -> Option<Command> {
             flags: flags.iter().map(|flag| bytes(flag)).collect(),
         }));
     }
-    let needs_ring = ctx.meta.leads(CLUSTER) && state.topology().is_none();
+    // A ring at a lower version would look like a cluster whose upgrade was never finalized.
+    let has_version = state.version() >= super::upgrade::initial_version(&ctx.rt.config);
+    let needs_ring = ctx.meta.leads(CLUSTER) && state.topology().is_none() && has_version;
     let BootstrapMode::Create { vnodes } = ctx.rt.config.bootstrap else { return None };
     let active = entry.state == NodeState::Active;
     (needs_ring && active).then(|| {

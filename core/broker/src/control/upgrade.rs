@@ -13,7 +13,7 @@ use types::{Instant, VnodeId};
 
 use super::RECONCILE_INTERVAL;
 use crate::api::action::{Action, StopReason};
-use crate::api::config::BootstrapMode;
+use crate::api::config::{BootstrapMode, Config};
 use crate::context::Context;
 use crate::metadata::CLUSTER;
 use crate::runtime::tags::{ClusterProposal, Proposal};
@@ -51,10 +51,16 @@ impl Upgrader {
 fn groups_behind(ctx: &Context) -> Vec<(VnodeId, Version)> {
     let (config, state) = (&ctx.rt.config, ctx.meta.cluster());
     let is_new = matches!(config.bootstrap, BootstrapMode::Create { .. }) && state.topology().is_none();
-    let initial = config.machine_version_pin.into_iter().fold(config.build.version(), Ord::min);
+    let initial = initial_version(config);
     let cluster = (is_new && state.version() < initial).then_some((CLUSTER, initial));
     let vnodes = vnodes_behind(ctx).filter(|vnode| ctx.meta.hosts_group(*vnode));
     cluster.into_iter().chain(vnodes.map(|vnode| (vnode, state.version()))).collect()
+}
+
+/// The machine version of a cluster that this node creates.
+pub(super) fn initial_version(config: &Config) -> Version {
+    let build = config.build;
+    config.machine_version_pin.map_or(build.version(), |pin| pin.clamp(build.version_min, build.version()))
 }
 
 pub(crate) fn vnodes_behind(ctx: &Context) -> impl Iterator<Item = VnodeId> {

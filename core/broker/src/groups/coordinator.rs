@@ -18,6 +18,7 @@ use super::members::Activity;
 use super::reset_guard::Fences;
 use crate::api::action::LogEvent;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::tags::groups::GroupsTimer;
 
 /// A generation is laid out as `term:32 | vnode tag:8 | counter:24`.
@@ -177,6 +178,7 @@ impl Coordinator {
         positions: Vec<SpanPosition>,
     ) -> Vec<SpanPosition> {
         if self.fences.blocks(key, committer.generation) {
+            probe!("groups: a reset blocks a commit");
             return Vec::new();
         }
         let Some(group) = self.groups.get(key).filter(|group| !group.is_delayed()) else { return positions };
@@ -187,6 +189,7 @@ impl Coordinator {
             // The cursor was issued by another vnode that owned the topic in the meantime.
             return Vec::new();
         }
+        probe!("groups: a cursor of an earlier generation is committed");
         let spans = group.assignment.committable(&committer.member, committer.generation);
         let mut owned = Vec::new();
         for position in positions {

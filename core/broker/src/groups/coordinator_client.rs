@@ -20,6 +20,7 @@ use super::offset_reset::GroupOperation;
 use super::remote_members::RETRY_BACKOFF;
 use crate::api::event::RequestId;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::tags::groups::{GroupsRpc, GroupsTimer};
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,6 +90,7 @@ impl CoordinatorClient {
             (_, reply) => return Some(Outcome::Reply(reply)),
         };
         ctx.meta.on_wrong_leader(key.topic, hint);
+        probe!("groups: a request reaches a former coordinator");
         if std::mem::replace(retried, true) {
             return Some(Outcome::NoCoordinator);
         }
@@ -132,6 +134,7 @@ impl CoordinatorClient {
         });
         let done = done.map(|(id, ..)| id).collect();
         if let Some((.., deadline)) = self.awaiting_apply.first() {
+            probe!("groups: a forwarded commit waits for the local metadata");
             await_metadata(ctx, *deadline);
         }
         done

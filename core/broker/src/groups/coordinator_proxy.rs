@@ -17,7 +17,7 @@ use types::{Generation, Instant, MemberName, NodeId, RangeId, limits};
 use wire::Reason;
 
 use super::coordinator_client::{await_metadata, coordinator_target};
-use super::hand_over::{RELEASE_CHECK_INTERVAL, peers_know_claims};
+use super::hand_over::RELEASE_CHECK_INTERVAL;
 use super::local_consumers::LocalConsumers;
 use super::members::Members;
 use super::remote_members::{
@@ -26,6 +26,7 @@ use super::remote_members::{
 };
 use crate::api::event::RequestId;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::tags::groups::{GroupsRpc, HeartbeatEntry};
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -128,17 +129,15 @@ impl Proxy {
             .map_or((None, None), |remote| (remote.activity.waiting_since, remote.activity.last_delivery));
         let cached = self.assignment(&entry.key, &entry.member);
         let known = cached.map(|cached| cached.generation);
-        let claim = peers_know_claims(ctx).then(|| {
-            let ranges: Vec<_> =
-                cached.into_iter().flat_map(|cached| &cached.ranges).copied().take(*budget).collect();
-            *budget -= ranges.len();
-            let asked = cached.filter(|cached| cached.standing.must_release);
-            Claim {
-                ranges,
-                is_relocating: ctx.rt.is_shutting_down() && waiting_since.is_none(),
-                has_released: asked
-                    .is_some_and(|cached| local.has_released(ctx, &entry.key, &entry.member, &cached.ranges)),
-            }
+        let ranges: Vec<_> =
+            cached.into_iter().flat_map(|cached| &cached.ranges).copied().take(*budget).collect();
+        *budget -= ranges.len();
+        let asked = cached.filter(|cached| cached.standing.must_release);
+        let claim = Some(Claim {
+            ranges,
+            is_relocating: ctx.rt.is_shutting_down() && waiting_since.is_none(),
+            has_released: asked
+                .is_some_and(|cached| local.has_released(ctx, &entry.key, &entry.member, &cached.ranges)),
         });
         MemberHeartbeat {
             key: entry.key.clone(),
@@ -185,9 +184,7 @@ impl Proxy {
         // The earliest time at which the coordinator could expire the member's session.
         let expires_at = sent_at.plus(timeout.saturating_sub(*idle));
         let (known, standing) = match (&status, self.assignment(key, member)) {
-            (Some(MemberStatus::Assignment { generation, standing, .. }), _) => {
-                (*generation, standing.unwrap_or_default())
-            }
+            (Some(MemberStatus::Assignment { generation, standing, .. }), _) => (*generation, *standing),
             (_, cached) => cached.map(|cached| (cached.generation, cached.standing)).unwrap_or_default(),
         };
         if let Some(MemberStatus::NotCoordinator { hint }) = status {
@@ -199,6 +196,7 @@ impl Proxy {
             self.positions.refresh(ctx, key);
         }
         let outdated = self.changed_since(key, sent_at, known);
+        probe!("groups: a heartbeat reply predates a notification", outdated);
         let Some(remote) = self.get_mut(key, member) else { return };
         let next = now.plus(if outdated || remote.leaving {
             BATCH_DELAY
@@ -274,7 +272,9 @@ impl Proxy {
             staged.cached.ranges.iter().all(|&seq| state.range(RangeId { topic, seq }).is_some());
         let Some(StagedAssignment { cached, .. }) = remote.staged.take_if(|_| has_positions && has_ranges)
         else {
+            probe!("groups: an assignment waits for the local metadata", is_local && !has_positions);
             if !is_local && !has_positions {
+                probe!("groups: an assignment waits for newer positions");
                 self.positions.refresh(ctx, key);
             }
             return await_metadata(ctx, now.plus(RETRY_BACKOFF));
@@ -321,7 +321,10 @@ impl Members {
     pub(super) fn send_due_heartbeats(&mut self, ctx: &mut Context) {
         let now = ctx.rt.now;
         let mut batches: BTreeMap<NodeId, Vec<HeartbeatEntry>> = BTreeMap::new();
-        while let Some((key, member)) = self.proxy.take_due(now) {
+        // After a pause, the end of a rebalance delay may be in the past too. A heartbeat that is postponed
+        // until then must wait for the next call, or the delay's own timer would never run.
+        let due: Vec<_> = std::iter::from_fn(|| self.proxy.take_due(now)).collect();
+        for (key, member) in due {
             if self.coordinator.is_coordinator(ctx, &key) {
                 if self.delay_initial_rebalance(ctx, &key, Generation(0)) {
                     let at = self.coordinator.rebalance_delay_end(ctx, &key).plus(BATCH_DELAY);

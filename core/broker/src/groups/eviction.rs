@@ -7,7 +7,6 @@ use types::{NodeId, limits};
 
 use super::coordinator::{Coordinator, Member};
 use super::coordinator_proxy::BATCH_DELAY;
-use super::hand_over::peers_know_claims;
 use super::local_consumers::{LocalConsumers, RECONNECT_GRACE};
 use super::members::{Members, resolve_membership};
 use crate::api::event::ConnectionId;
@@ -62,8 +61,7 @@ impl Members {
     /// A peer's connection closed or was replaced. Its members must be reported again, by it or another node.
     pub(super) fn on_peer_reset(&mut self, ctx: &mut Context, node: NodeId) {
         let now = ctx.rt.now;
-        // Without claims, a restart cannot be told from a crash.
-        if peers_know_claims(ctx) && !self.coordinator.groups.is_empty() {
+        if !self.coordinator.groups.is_empty() {
             self.coordinator.lost_proxies.entry(node).or_insert(now);
             ctx.rt.timers.set_earliest(GroupsTimer::ProxyLost(node), now.plus(RECONNECT_GRACE));
         }

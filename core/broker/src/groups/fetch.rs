@@ -15,6 +15,7 @@ use crate::api::reply::Reply;
 use crate::api::request::{Fetch, Membership};
 use crate::api::session::Session;
 use crate::auth;
+use crate::probe::probe;
 use crate::read::fetch::{detach, named_group, named_member, starts_at_committed, takes_notices};
 use crate::read::report::Checkpoint;
 use crate::read::state::{MemberFetch, Read, ReadPurpose};
@@ -129,6 +130,7 @@ pub(super) fn on_checkpoint(
             if is_woken && takes_notices(&fetch.request) && deps.ctx.meta.has_tombstone(key.topic) {
                 return deps.ctx.reply(id, Err(Reason::NoSuchTopic));
             }
+            probe!("groups: a fetch drops its records after a rebalance", !read.is_empty());
             return start_group_fetch(deps, members, id, fetch.request.clone(), *deadline);
         }
         Checkpoint::Wait(_) if deps.reader.has_poll_capacity() => {

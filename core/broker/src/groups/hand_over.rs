@@ -13,6 +13,7 @@ use super::assignment::{Hold, Owned};
 use super::coordinator::Coordinator;
 use super::local_consumers::LocalConsumers;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::tags::groups::GroupsTimer;
 
 /// How often a node checks whether a member has released its keys.
@@ -65,12 +66,19 @@ impl Coordinator {
             self.adopt_ranges(ctx, key, member, *known, &claim.ranges);
         }
         let Some(current) = self.groups.get(key).map(|group| group.generation) else { return };
-        // Before machine version 2, proxies do not report releases, so there is nothing to wait for.
+        probe!(
+            "groups: a heartbeat predates its member's revocation",
+            self.groups[key]
+                .assignment
+                .holds()
+                .iter()
+                .any(|hold| hold.member == *member && *known < hold.revoked)
+        );
         let is_over = |hold: &Hold| {
             hold.member == *member
                 && claim
                     .as_ref()
-                    .is_none_or(|claim| claim.has_released && (hold.revoked..=current).contains(known))
+                    .is_some_and(|claim| claim.has_released && (hold.revoked..=current).contains(known))
         };
         if self.proxy_of(key, member) == Some(proxy) && self.release_holds(ctx, key, is_over) {
             self.on_assignment_changed(ctx, key);
@@ -92,6 +100,7 @@ impl Coordinator {
         let vnode = ctx.meta.state_for(key.topic);
         for &range in ranges {
             if let Some(entry) = vnode.range(RangeId { topic: key.topic, seq: range }) {
+                probe!("groups: a new coordinator adopts a range");
                 group.assignment.adopt(Owned { range, span: entry.span, member: member.clone(), since });
             }
         }
@@ -102,9 +111,4 @@ impl Coordinator {
             self.on_assignment_changed(ctx, key);
         }
     }
-}
-
-/// Whether every node understands claims and standings in heartbeats.
-pub(super) fn peers_know_claims(ctx: &Context) -> bool {
-    ctx.meta.cluster().version() >= metadata::machine::Version(2) || !ctx.meta.may_be_stale()
 }

@@ -15,6 +15,7 @@ use super::members::{Activity, Members};
 use crate::api::action::Action;
 use crate::api::event::CallId;
 use crate::context::Context;
+use crate::probe::probe;
 
 /// How long a proxy's report that a member is waiting there remains valid.
 const REMOTE_WAIT_TTL: Duration = Duration::from_secs(10);
@@ -62,6 +63,7 @@ impl Members {
                 .coordinator
                 .member_mut(key, member)
                 .is_some_and(|known| known.activity.waiting > 0 || known.activity.last_seen > last_seen);
+        probe!("groups: a proxy reports a member that has moved", has_moved);
         if *leaving {
             let waiting_at =
                 self.coordinator.groups.get(key).and_then(|group| group.members.get(member)?.waiting_at);
@@ -115,7 +117,6 @@ impl Coordinator {
             return MemberStatus::Unchanged;
         }
         let (ranges, standing) = group.share_of(&heartbeat.member, self.fences.of(&heartbeat.key));
-        let standing = heartbeat.claim.as_ref().map(|_| standing);
         if ranges.len() > *budget && *budget < limits::HEARTBEAT_RANGES_MAX {
             return MemberStatus::Retry;
         }

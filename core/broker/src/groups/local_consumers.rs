@@ -10,6 +10,7 @@ use types::{KeySpan, MemberName, RangeSeq};
 use super::members::{positions_of, spans_of};
 use crate::api::event::ConnectionId;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::read::positions;
 use crate::runtime::tags::groups::GroupsTimer;
 
@@ -77,11 +78,13 @@ impl LocalConsumers {
         let Some(local) = self.members.get(&(key.clone(), member.clone())) else { return true };
         let exempt = positions::resolve(&local.delivered, &[], &spans_of(ctx, key.topic, kept));
         let committed = positions_of(ctx, key);
-        local.delivered.iter().all(|sent| {
+        let has_released = local.delivered.iter().all(|sent| {
             // Child ranges have higher numbers than their parents.
             let has_reached = |done: &SpanPosition| (done.range, done.next) >= (sent.range, sent.next);
             positions::resolve(&exempt, committed, &[sent.span]).iter().all(has_reached)
-        })
+        });
+        probe!("groups: a hand-over waits for a commit", !has_released);
+        has_released
     }
 
     pub(crate) fn attach_unnamed(&mut self, key: GroupKey, connection: ConnectionId) {

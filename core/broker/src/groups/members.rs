@@ -18,6 +18,7 @@ use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::api::request::Membership;
 use crate::context::Context;
+use crate::probe::probe;
 
 #[derive(Debug)]
 pub(super) struct Members {
@@ -228,6 +229,7 @@ impl Members {
     /// until the new coordinator replies.
     pub(super) fn resign_coordination(&mut self, ctx: &mut Context, key: &GroupKey) {
         let Some(group) = self.coordinator.remove_group(ctx, key) else { return };
+        probe!("groups: a coordinator resigns");
         let expires_at = ctx.rt.now.plus(ctx.rt.config.group_session_timeout);
         // A group in its initial rebalance delay has assigned nothing, and its generation belongs to an
         // earlier assignment.

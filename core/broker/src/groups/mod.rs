@@ -124,7 +124,7 @@ impl Groups {
     }
 
     fn admit_request(&mut self, deps: &mut Deps<'_>, id: RequestId, session: &Session, request: Request) {
-        let Some((key, source)) = self.groups_to_fetch(deps.ctx, session, &request) else {
+        let Some((key, source)) = Self::groups_to_fetch(deps.ctx, session, &request) else {
             return self.run_request(deps, id, session, request);
         };
         let resume = Resume::Request(session.clone(), Box::new(request), source);

@@ -21,7 +21,6 @@ use wire::{Payload, Reason};
 use super::admission::check_group_names;
 use super::commit::Origin;
 use super::coordinator_client::{Outcome, Query, coordinator_hint};
-use super::hand_over::peers_know_claims;
 use super::lag::estimate_lag;
 use super::members::positions_of;
 use super::position_queries::Resume;
@@ -72,16 +71,14 @@ impl Groups {
         session: &Session,
         request: &ResetGroup,
     ) {
-        // Streams on an older node would not follow.
-        let is_forced = request.force && (request.dry_run || peers_know_claims(deps.ctx));
         match self.plan_reset(
             deps,
             session,
             request,
-            if is_forced { ResetMode::Existing } else { ResetMode::Idle },
+            if request.force { ResetMode::Existing } else { ResetMode::Idle },
         ) {
             Err(reason) => deps.ctx.reply(id, Err(reason)),
-            Ok((key, operation)) if is_forced && request.dry_run => {
+            Ok((key, operation)) if request.force && request.dry_run => {
                 self.start_group_operation(deps, id, key, operation)
             }
             Ok((key, operation)) => self.probe_readers(deps, id, key, operation),

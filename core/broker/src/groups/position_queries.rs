@@ -5,7 +5,6 @@
 //! Invariants:
 //! - A read starts at positions from a query that began after the request arrived, or fails.
 //! - An answer is used only once the local metadata has every range that it names.
-//! - The commits of a group resume in arrival order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -29,6 +28,7 @@ use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
 use crate::metadata::positions::Answer;
+use crate::probe::probe;
 use crate::runtime::tags::groups::{GroupsRpc, GroupsTimer};
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,6 +102,7 @@ impl PositionQueries {
         self.waiter_count += 1;
         // A commit only needs to know whether its group is new, which any answer tells.
         let can_share = self.refresh(ctx, key) || resume.is_commit();
+        probe!("groups: a read waits for the next position query", !can_share);
         let query = self.queries.get_mut(key).expect("it has just been started");
         if can_share { query.waiting.push((id, resume)) } else { query.queued.push((id, resume)) }
     }
@@ -131,10 +132,6 @@ impl PositionQueries {
         }
     }
 
-    fn holds_commit(&self, key: &GroupKey) -> bool {
-        self.queries.get(key).is_some_and(|query| query.waiting.iter().any(|(_, resume)| resume.is_commit()))
-    }
-
     pub(super) fn has_topic(&self, topic: TopicId) -> bool {
         self.queries.range(first_key(topic)..).next().is_some_and(|(key, _)| key.topic == topic)
     }
@@ -150,7 +147,6 @@ impl PositionQueries {
 impl Groups {
     /// The group that must be fetched before the request can be checked, and the source group of a reset.
     pub(super) fn groups_to_fetch(
-        &self,
         ctx: &mut Context,
         session: &Session,
         request: &Request,
@@ -171,17 +167,14 @@ impl Groups {
             _ => return None,
         };
         let (name, group) = (name.as_ref()?, group.as_deref()?);
-        let (topic, queries) = (ctx.meta.topic(name)?, &self.members.proxy.positions);
-        let is_remote = !ctx.meta.holds_positions(topic);
-        if !is_remote && !queries.has_topic(topic) {
-            return None;
-        }
+        let topic = ctx.meta.topic(name).filter(|topic| !ctx.meta.holds_positions(*topic))?;
         let key_of = |group: &[u8]| Some(GroupKey { topic, group: GroupName::new(group).ok()? });
         let key = key_of(group)?;
-        let may_be_new = is_remote && !has_positions(ctx, &key);
+        let may_be_new = !has_positions(ctx, &key);
         let must_wait = match request {
-            Request::Wire(R::Commit(_)) => may_be_new || queries.holds_commit(&key),
-            Request::Wire(_) => is_remote,
+            // Commits are not pipelined, so no later one of the same connection can overtake it.
+            Request::Wire(R::Commit(_)) => may_be_new,
+            Request::Wire(_) => true,
             // A read fetches its positions later, but only an existing group may have an invalid name.
             _ => may_be_new && !is_valid_name(group),
         };

@@ -59,8 +59,6 @@ struct Peer {
     /// Whether the rest of the node was last told that the peer is up.
     is_up: bool,
     was_excluded: bool,
-    /// The peer runs an older build, so its silence means nothing.
-    lacks_heartbeats: bool,
     silent_ticks: u32,
     heartbeat: Heartbeat,
 }
@@ -190,7 +188,7 @@ impl Health {
                 return [None, Some(event)];
             }
             PeerEvent::Message(Message::Heartbeat(heartbeat)) => {
-                (peer.heartbeat, peer.silent_ticks, peer.lacks_heartbeats) = (heartbeat, 0, false);
+                (peer.heartbeat, peer.silent_ticks) = (heartbeat, 0);
                 return [peer.update_service(ctx, node, withdrawn), None];
             }
             PeerEvent::RpcFailed { .. } | PeerEvent::StatusChanged { .. } => return [None, Some(event)],
@@ -202,16 +200,6 @@ impl Health {
         let was_silent = std::mem::take(&mut peer.silent_ticks) >= STALL_TICKS;
         let change = if was_silent { peer.update_service(ctx, node, withdrawn) } else { None };
         [change, (!is_dropped).then_some(event)]
-    }
-
-    pub(crate) fn on_peer_without_heartbeats(
-        &mut self,
-        ctx: &mut Context,
-        node: NodeId,
-    ) -> Option<PeerEvent> {
-        let peer = self.peers.get_mut(&node)?;
-        (peer.heartbeat, peer.silent_ticks, peer.lacks_heartbeats) = (Heartbeat::default(), 0, true);
-        peer.update_service(ctx, node, self.local.withdrawn)
     }
 
     /// Judges this node and its peers, and sends the heartbeats that are due. Returns the peers' changes.
@@ -230,8 +218,7 @@ impl Health {
             self.send_heartbeats(ctx);
         }
         self.peers.retain(|_, peer| {
-            let is_expected = peer.closed_at.is_none() && !peer.lacks_heartbeats;
-            peer.silent_ticks = peer.silent_ticks.saturating_add(is_expected.into());
+            peer.silent_ticks = peer.silent_ticks.saturating_add(peer.closed_at.is_none().into());
             peer.closed_at.is_none_or(|at| ticks - at < u64::from(STALL_TICKS))
         });
         let (peers, withdrawn) = (self.peers.iter_mut(), self.local.withdrawn);

@@ -11,6 +11,7 @@ use types::{TopicName, limits};
 
 use super::{CLUSTER, Metadata};
 use crate::api::event::{ConnectionId, RequestId};
+use crate::probe::probe;
 use crate::runtime::Runtime;
 use crate::runtime::tags::{Barrier, Scope};
 
@@ -66,6 +67,7 @@ impl<T> Deferred<T> {
         let topic = topic.and_then(|name| TopicName::new(name).ok());
         let scope =
             Scope { vnode: topic.as_ref().map(|name| meta.vnode_for_name(name)), cluster, all_vnodes };
+        probe!("read: a deferred request waits for the next barrier", self.rounds.contains_key(&scope));
         match self.rounds.get_mut(&scope) {
             Some(round) => round.queued.push((id, topic, request)),
             None => self.start(rt, meta, scope, vec![(id, topic, request)]),

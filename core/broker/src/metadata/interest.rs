@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-use metadata::machine::Version;
 use peer::Message;
 use peer::message::follow::{Follow, TopicKey};
 use types::{NodeId, RaftIndex, TokenRange, TopicId, TopicName, VnodeId, limits};
@@ -25,8 +24,6 @@ use crate::runtime::tags::Timer;
 use crate::runtime::tags::metadata::MetadataRpc;
 use crate::runtime::{InternalEvent, Runtime};
 
-/// From this cluster version on, every node answers `Follow`.
-const PARTIAL_VIEWS: Version = Version(2);
 const NAME_TIMEOUT: Duration = Duration::from_secs(1);
 /// With this many wanted keys, a name is no longer added if a complete state shows that it has no topic.
 pub(crate) const UNKNOWN_NAMES_MAX: usize = 16 * Follow::KEYS_MAX;
@@ -184,10 +181,7 @@ impl Metadata {
 
     /// Decides which vnodes are partial, and which names each is asked for. Called on every tick.
     pub(super) fn update_views(&mut self, rt: &mut Runtime) {
-        let cluster = self.cluster();
-        let Some(topology) = cluster.topology().filter(|_| cluster.version() >= PARTIAL_VIEWS) else {
-            return;
-        };
+        let Some(topology) = self.cluster().topology() else { return };
         let current: BTreeMap<_, _> = topology.ring.token_ranges().collect();
         let next: BTreeMap<_, _> = topology.ring_after().token_ranges().collect();
         self.interest.to_restrict = None;

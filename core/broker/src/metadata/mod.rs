@@ -100,6 +100,10 @@ pub(crate) struct Metadata {
     host: Host,
     /// The highest machine version that this build applies.
     supported: Version,
+    /// The lowest machine version of a cluster that this build serves.
+    version_min: Version,
+    /// When the node learned that the cluster is below that version.
+    unfinalized_since: Option<Instant>,
     /// The first higher version that a group was seen to run at.
     left_behind: Option<Version>,
     cluster: StateMachine<Cluster>,
@@ -192,6 +196,8 @@ impl Metadata {
             fetched_positions: positions::FetchedPositions::new(),
             host: Host::new(host),
             supported: config.build.version(),
+            version_min: config.build.version_min,
+            unfinalized_since: None,
             left_behind: None,
             cluster: StateMachine::default(),
             shards: BTreeMap::new(),

@@ -16,6 +16,7 @@ use types::{NodeId, SegmentId, TopicId, VnodeId, WallTime};
 use super::CLUSTER;
 use super::routing::token_of;
 use super::salvage::Catalog;
+use crate::api::build::Build;
 
 /// The metadata of the new cluster.
 #[derive(Debug)]
@@ -43,9 +44,11 @@ impl Catalog {
         }
         let peers = self.peers_of(node);
         let survivor = Survivor { node, former_peers: [0, 1].map(|at| peers.iter().nth(at).copied()), now };
-        let cluster = self.cluster.recovered(node, peers.into_iter(), sole_voter::INDEX);
+        // The survivor may have no replica of the cluster Raft group, or may have lost its upgrade entry.
+        let versions = self.vnodes.values().map(Vnode::version).chain([self.cluster.version()]);
+        let version = versions.fold(Build::CURRENT.version_min, Ord::max);
+        let cluster = self.cluster.recovered(node, peers.into_iter(), version, sole_voter::INDEX);
         let ring = &cluster.topology().ok_or("the ring is empty")?.ring;
-        let version = self.vnodes.values().map(Vnode::version).fold(cluster.version(), Ord::max);
         let mut vnodes: BTreeMap<VnodeId, Vnode> =
             ring.iter().map(|(id, _)| (id, Vnode::empty_at(version, sole_voter::INDEX))).collect();
         let mut rows: Vec<_> =

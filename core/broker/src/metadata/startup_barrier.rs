@@ -64,7 +64,7 @@ impl Metadata {
             return;
         }
         self.mark_passed_groups();
-        if !self.ready.0 && self.startup_barrier.done.contains(&CLUSTER) {
+        if !self.ready.0 && self.startup_barrier.done.contains(&CLUSTER) && self.check_version_min() {
             self.ready.0 = true;
             self.startup_barrier.cluster_done_at = self.now;
             self.cluster_changed = true;

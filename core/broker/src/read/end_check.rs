@@ -22,6 +22,7 @@ use super::state::{Read, ReadPurpose};
 use super::waiting::PendingFetch;
 use crate::api::event::RequestId;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::tags::Barrier;
 use crate::runtime::tags::read::ReadTimer;
 use crate::write::Writer;
@@ -83,6 +84,7 @@ impl Reader {
             (Some(deadline), Some(Reason::Unavailable))
                 if deadline > ctx.rt.now && self.long_polls.has_capacity() =>
             {
+                probe!("read: a confirmed fetch waits for an unavailable range");
                 self.start_long_poll(ctx, writer, id, deadline, read);
             }
             _ => self.reply_to_fetch(ctx, id, read),
@@ -112,6 +114,7 @@ impl Reader {
             return self.fail_end_waiter(ctx, &waiter, Reason::Overloaded);
         }
         checks.waiter_count += 1;
+        probe!("read: a request waits for the next end barrier", checks.rounds.contains_key(&vnode));
         match checks.rounds.get_mut(&vnode) {
             Some(round) => round.queued.push(waiter),
             None => self.end_round(ctx, vnode).waiting.push(waiter),
@@ -140,6 +143,7 @@ impl Reader {
         }
         for waiter in round.waiting {
             let has_moved = ctx.meta.owner_of(waiter.topic) != Some(vnode);
+            probe!("read: an end barrier fails", !confirmed);
             if confirmed && !has_moved {
                 self.resume_end_waiter(ctx, writer, &waiter);
             } else if confirmed && waiter.attempts + 1 < ATTEMPTS_MAX {
@@ -189,6 +193,7 @@ impl Reader {
 
     pub(super) fn fail_idle_readers(&mut self, ctx: &mut Context, topic: &[u8]) {
         for (id, pending) in self.long_polls.take_topic(topic) {
+            probe!("read: an idle reader fails on a cut-off node");
             self.on_long_poll_ended(ctx, id, &pending);
             match pending {
                 PendingFetch::StreamNoTopic

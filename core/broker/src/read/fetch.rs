@@ -24,6 +24,7 @@ use crate::auth;
 use crate::budget::Charge;
 use crate::context::Context;
 use crate::metadata::deferred::Freshness;
+use crate::probe::probe;
 use crate::runtime::tags::Scope;
 use crate::runtime::tags::read::ReadTimer;
 use crate::write::Writer;
@@ -116,6 +117,7 @@ impl Reader {
             Some(cursor) if cursor.is_for_missing_topic() => Vec::new(),
             Some(cursor) if cursor.topic == topic && is_known(&cursor.positions) => cursor.positions,
             Some(_) if may_be_stale => {
+                probe!("read: a cursor is ahead of the local metadata");
                 return self.defer_fetch(ctx, id, DeferredFetch { request, deadline, from_committed });
             }
             Some(_) => return ctx.reply(id, Err(Reason::InvalidCursor)),
@@ -210,6 +212,7 @@ impl Reader {
             return self.report(ctx, Report::StreamRead(id, read));
         };
         if read.has_news() {
+            probe!("read: a fetch finds records after its end barrier", read.final_deadline.is_some());
             return self.checkpoint(ctx, writer, id, read, Checkpoint::Reply);
         }
         if !ctx.rt.is_serving() {
@@ -255,6 +258,7 @@ impl Reader {
         is_fresh: bool,
     ) {
         if !is_fresh && ctx.meta.may_be_stale() {
+            probe!("read: a missing topic is confirmed by a barrier");
             // The topic may exist and have committed positions, in which case this cursor would rewind the
             // consumer.
             let fetch = DeferredFetch { request, deadline: ctx.rt.now, from_committed: false };

@@ -114,9 +114,13 @@ impl Reader {
                 self.collector.watermarks.retry_soon(ctx);
             }
             E::AccessChanged if ctx.rt.is_serving() => self.fail_denied_fetches(ctx),
-            E::RangeAdvanced(range) => self.wake_range(ctx, writer, *range),
+            E::RangeAdvanced(range) => {
+                self.seeks.resume_fsynced(ctx, writer, &mut self.collector.watermarks);
+                self.wake_range(ctx, writer, *range);
+            }
             E::SegmentRegistered(segment) | E::SegmentSealed(segment) => {
-                self.revalidate_watermarks(ctx, writer, [segment.range])
+                self.seeks.resume_fsynced(ctx, writer, &mut self.collector.watermarks);
+                self.revalidate_watermarks(ctx, writer, [segment.range]);
             }
             E::TopicCreated(name) => self.wake_readers(ctx, writer, name),
             E::TopicDeleted { topic, name, .. } => {
@@ -159,6 +163,7 @@ impl Reader {
                 self.collector.tick();
             }
             ReadTimer::LongPoll(id) => self.complete_long_poll(ctx, writer, id),
+            ReadTimer::Seek(id) => self.seeks.on_fsync_timeout(ctx, id),
             ReadTimer::IdleCheck => self.check_idle_readers(ctx),
             ReadTimer::Admit => self.resume_queued_readers(ctx, writer),
             ReadTimer::RetryRanges => {

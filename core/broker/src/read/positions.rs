@@ -15,6 +15,8 @@ use metadata::vnode::Vnode;
 use types::cursor::SpanPosition;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
 
+use crate::probe::probe;
+
 /// The initial range of every topic, which covers the entire keyspace.
 const ROOT: RangeSeq = RangeSeq(0);
 
@@ -122,8 +124,13 @@ pub(crate) fn advance_to_children(
                 vnode.children_of(id(position.range)) == [child] && consumed(*position)
             };
             if !positions[sides.clone()].iter().all(|position| is_past(position) || is_done(position)) {
+                probe!("read: a reader waits for the other parent of a merge");
                 return None;
             }
+            probe!(
+                "read: a reader follows its other side into a merged range",
+                positions[sides.clone()].iter().any(is_past)
+            );
             let enter_child = |position: &SpanPosition| match is_past(position) {
                 true => *position,
                 false => SpanPosition { range: child, next: Offset::ZERO, ..*position },

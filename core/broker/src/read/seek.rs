@@ -4,18 +4,19 @@
 //! ranges by their seal times and queries only the segment that contains the timestamp. Segments that a wrong
 //! clock dated in the future are skipped by the opening times of their successors.
 //!
-//! It sends one replica request at a time. For a range with a remote primary, it first fetches the high
-//! watermark.
+//! It sends one replica request at a time. It first waits for a high watermark that covers the acknowledged
+//! records: it queries a remote primary, and lets a local one finish its fsync.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use metadata::vnode::Segment;
+use metadata::vnode::{Range, Segment};
 use storage::store;
 use types::cursor::{Cursor, SpanPosition};
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, WallTime, limits};
 use wire::{Payload, Reason};
 
+use super::end_check::WATERMARK_WAIT;
 use super::high_watermark::locate::Location;
 use super::high_watermark::{WatermarkWaiter, Watermarks};
 use super::{Reader, positions};
@@ -25,9 +26,10 @@ use crate::api::reply::Reply;
 use crate::api::session::{Operation, Role, Session};
 use crate::auth;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::replica::storage_error;
 use crate::runtime::ReplicaResponse;
-use crate::runtime::tags::read::ReadIo;
+use crate::runtime::tags::read::{ReadIo, ReadTimer};
 use crate::write::{Writer, ended_before};
 
 /// A timestamp lookup in progress.
@@ -41,13 +43,17 @@ struct Seek {
     pending: Vec<SpanPosition>,
     /// The search must see every record acknowledged before this ticket was issued.
     ticket: u64,
-    /// Replicas that have failed the current request.
-    tried: Vec<NodeId>,
+    /// The ranges whose local primary has been waited for. Later appends must not delay the search again.
+    awaited: BTreeSet<RangeId>,
+    /// Replicas that have failed the current request. `None` if only the primary can answer it.
+    tried: Option<Vec<NodeId>>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Seeks {
     waiting: BTreeMap<RequestId, Seek>,
+    /// The seeks that wait for a local high watermark to reach an offset.
+    awaiting_fsync: BTreeMap<RequestId, (RangeId, Offset)>,
 }
 
 /// The next step for one position.
@@ -57,6 +63,8 @@ enum SeekStep {
     QueryReplica(SpanPosition, SegmentId),
     /// The range's high watermark must be fetched from its primary first.
     AwaitWatermark(SpanPosition, RangeId),
+    /// The local primary cannot read the acknowledged records up to this offset yet.
+    AwaitFsync(SpanPosition, RangeId, Offset),
     /// All of the range's records are older. Continue in its children.
     Descend(Vec<SpanPosition>),
 }
@@ -109,10 +117,11 @@ impl Seeks {
         let full_span = ctx.meta.state_for(topic).full_span_of(topic);
         let beginning = positions::resolve(&[], &[], full_span.as_slice());
         let (at, ticket) = (WallTime(at_ms), watermarks.next_ticket());
-        let mut seek = Seek { topic, at, found: Vec::new(), pending: Vec::new(), ticket, tried: Vec::new() };
+        let (found, pending, awaited) = Default::default();
+        let mut seek = Seek { topic, at, found, pending, ticket, awaited, tried: None };
         match at_ms {
             0 => seek.found = beginning,
-            u64::MAX => seek.pending = leaf_positions(ctx, topic),
+            u64::MAX => seek.pending = writable_positions(ctx, topic),
             _ => seek.pending = beginning,
         }
         self.continue_seek(ctx, writer, watermarks, id, seek);
@@ -131,10 +140,21 @@ impl Seeks {
                 SeekStep::Found(position) => seek.found.push(position),
                 SeekStep::Descend(positions) => seek.pending.extend(positions),
                 SeekStep::QueryReplica(position, segment) => {
-                    let local = ctx.rt.config.node;
-                    let node = ctx.next_read_replica(segment, position.next, &[]).unwrap_or(local);
+                    // A lagging follower would answer with its own end.
+                    let active = ctx.meta.segment(segment).filter(|entry| entry.is_active());
+                    let primary = active.and_then(|entry| entry.replicas.first().copied());
+                    let node = primary.or_else(|| ctx.next_read_replica(segment, position.next, &[]));
+                    seek.tried = primary.is_none().then(Vec::new);
                     seek.pending.push(position);
-                    return self.send_seek(ctx, id, seek, node, segment);
+                    return self.send_seek(ctx, id, seek, node.unwrap_or(ctx.rt.config.node), segment);
+                }
+                SeekStep::AwaitFsync(position, range, end) => {
+                    probe!("read: a seek waits for the local primary's fsync");
+                    seek.pending.push(position);
+                    seek.awaited.insert(range);
+                    self.waiting.insert(id, seek);
+                    self.awaiting_fsync.insert(id, (range, end));
+                    return ctx.rt.after(WATERMARK_WAIT, ReadTimer::Seek(id));
                 }
                 SeekStep::AwaitWatermark(position, range) => {
                     seek.pending.push(position);
@@ -180,6 +200,24 @@ impl Seeks {
         }
     }
 
+    /// Resumes the seeks whose records the local primary can read now.
+    pub(super) fn resume_fsynced(&mut self, ctx: &mut Context, writer: &Writer, watermarks: &mut Watermarks) {
+        let is_fsynced = |(_, (range, end)): &(&RequestId, &(RangeId, Offset))| {
+            writer.unpublished(*range).is_none_or(|offsets| offsets.start >= *end)
+        };
+        for id in self.awaiting_fsync.iter().filter(is_fsynced).map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.awaiting_fsync.remove(&id);
+            ctx.rt.timers.cancel(ReadTimer::Seek(id));
+            self.on_seek_watermark(ctx, writer, watermarks, id, true);
+        }
+    }
+
+    pub(super) fn on_fsync_timeout(&mut self, ctx: &mut Context, id: RequestId) {
+        self.awaiting_fsync.remove(&id);
+        self.waiting.remove(&id);
+        ctx.reply(id, Err(Reason::Unavailable));
+    }
+
     /// Continues the seek, or retries a failed request on the next replica.
     pub(super) fn on_seek_reply(
         &mut self,
@@ -197,13 +235,12 @@ impl Seeks {
             store::Reply::Failed(error) => Err(error),
             reply => Err(storage_error(format!("unexpected reply to a seek: {reply:?}"))),
         };
-        seek.tried.push(node);
-        if result.is_err()
-            && let Some(next) = ctx.next_read_replica(segment, position.next, &seek.tried)
-        {
-            return self.send_seek(ctx, id, seek, next, segment);
+        if let Some(tried) = seek.tried.as_mut().filter(|_| result.is_err()) {
+            tried.push(node);
+            if let Some(next) = ctx.next_read_replica(segment, position.next, tried) {
+                return self.send_seek(ctx, id, seek, next, segment);
+            }
         }
-        seek.tried.clear();
         seek.pending.pop();
         let offset = match result {
             Ok(offset) => offset,
@@ -214,6 +251,9 @@ impl Seeks {
             }
             // This is backpressure, not a storage failure.
             Err(store::Error::Overloaded) => return ctx.reply(id, Err(Reason::Overloaded)),
+            Err(_) if seek.tried.is_none() && node != ctx.rt.config.node => {
+                return ctx.reply(id, Err(Reason::Unavailable));
+            }
             Err(error) => {
                 let (offset, detail) = (position.next, error.to_string());
                 ctx.log(LogEvent::ReadFailed { segment, offset, detail });
@@ -239,10 +279,19 @@ impl Seeks {
     }
 }
 
-/// One position for each range that has no children.
-fn leaf_positions(ctx: &Context, topic: TopicId) -> Vec<SpanPosition> {
-    let leaves = ctx.meta.state_for(topic).leaf_ranges_of(topic);
-    leaves.map(|(id, range)| SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO }).collect()
+/// For each key, the first range that may still get records. A parent does until its segment is sealed,
+/// because its primary may not have seen the split or merge.
+fn writable_positions(ctx: &Context, topic: TopicId) -> Vec<SpanPosition> {
+    let vnode = ctx.meta.state_for(topic);
+    let start =
+        |(id, range): (RangeId, &Range)| SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO };
+    let active = vnode.ranges_of(topic).filter(|(id, _)| vnode.active_segment(*id).is_some());
+    let mut active: Vec<_> = active.map(start).collect();
+    let mut leaves: Vec<_> = vnode.leaf_ranges_of(topic).map(start).collect();
+    active.sort_unstable_by_key(|position| position.span);
+    leaves.sort_unstable_by_key(|position| position.span);
+    probe!("read: a seek stops in an unsealed parent", active.iter().any(|it| !leaves.contains(it)));
+    positions::resolve(&active, &leaves, vnode.full_span_of(topic).as_slice())
 }
 
 fn seek_step(
@@ -256,6 +305,9 @@ fn seek_step(
     let range = RangeId { topic: seek.topic, seq: position.range };
     if watermarks.is_watermark_stale(ctx, range, seek.ticket) {
         return SeekStep::AwaitWatermark(position, range);
+    }
+    if let Some(offsets) = writer.unpublished(range).filter(|_| !seek.awaited.contains(&range)) {
+        return SeekStep::AwaitFsync(position, range, offsets.end);
     }
     // Do not report the end of a range while its high watermark is unknown.
     let active = vnode.active_segment(range).map(|(_, active)| active.start.max(position.next));
@@ -299,6 +351,10 @@ fn seek_step(
         );
     }
     let end = SpanPosition { next: watermarks.readable_end(ctx, writer, range), ..position };
+    // Even a split or merged range may get records until its segment is sealed.
+    if active.is_some() {
+        return SeekStep::Found(end);
+    }
     let mut children = vec![end];
     // Each parent of a merge continues independently. Both find the same offset in the child.
     match positions::advance_to_children(vnode, seek.topic, &mut children, 0, |_| true) {

@@ -12,6 +12,7 @@ use super::state::{MemberFetch, Read, ReadPurpose};
 use crate::api::event::RequestId;
 use crate::api::request::Fetch;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::tags::read::ReadTimer;
 use crate::write::Writer;
 
@@ -74,6 +75,7 @@ impl Reader {
         deadline: Option<Instant>,
     ) {
         if read.wakes_seen != self.wakes {
+            probe!("read: a read misses a wake-up before it parks");
             // It may have missed a wake-up while `groups` had it.
             return self.checkpoint(ctx, writer, id, read, Checkpoint::Woken(None));
         }

@@ -10,7 +10,9 @@ mod explain;
 mod explain_outages;
 mod false_end;
 mod forwarding;
+mod freshness;
 mod hand_over;
+mod interrupted_repair;
 mod lag;
 mod leader_fencing;
 mod maintenance;
@@ -35,6 +37,7 @@ mod scattered_damage;
 mod sick_nodes;
 mod streams;
 mod upgrade;
+mod write_order;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -321,7 +321,8 @@ fn frames_past_the_sealed_end_do_not_count_as_stored() {
         payload: Bytes::from_static(b"x"),
     };
     let read = crate::runtime::ReplicaResponse::Store(storage::store::Reply::Read(vec![frame(0), frame(1)]));
-    let segment = types::SegmentId { range: broker.root_range(), seq: types::SegmentSeq(0) };
+    // The tag names the segment that started the recovery. The writer would ignore any other.
+    let segment = types::SegmentId { range: broker.root_range(), seq: types::SegmentSeq(1) };
     let tag = WriteIo(segment, WriteStep::RecoverProducers);
     broker.node.writer.on_replica(&mut broker.node.ctx, NodeId(1), tag, read);
     broker.log.hold_reads = false;
@@ -385,4 +386,36 @@ fn request_waits_with_its_predecessor_for_producer_state_recovery() {
     let expected = [produced(1), produced(1), failed(Reason::OutOfOrder)];
     assert_eq!(requests.map(|request| broker.reply(request)), expected.map(Some));
     assert_eq!(broker.fetch_page(fetch("t")).values, ["old", "a", "b"]);
+}
+
+#[test]
+fn requests_that_await_producer_state_keep_their_order_through_a_roll() {
+    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 300);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["old"])), produced(1));
+    broker.restart();
+    let (producer, filler) = (Producer::new(&mut broker), "x".repeat(300));
+    broker.log.hold_reads = true;
+    // The filler ends the new segment while `a` waits for the read and `b` has not been looked at.
+    for request in [producer.send(0, &["a"]), produce("t", &[&filler]), producer.send(1, &["b"])] {
+        broker.send(request);
+    }
+    broker.run_to_idle();
+    broker.send(producer.send(2, &["c"]));
+    broker.log.hold_reads = false;
+    broker.run_to_idle();
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["old", &filler, "a", "b", "c"]);
+}
+
+#[test]
+fn request_dated_ahead_of_the_primary_is_stored_once_across_a_restart() {
+    let mut broker = TestBroker::with_topic();
+    let Producer { sequence } = Producer::new(&mut broker);
+    let first_sent_at = WallTime(broker.wall.0 + 60_000);
+    let ahead = Producer { sequence: ProducerSequence { first_sent_at, ..sequence } };
+    for _ in 0..2 {
+        assert_eq!(broker.call(ahead.send(0, &["a"])), produced(1));
+        broker.restart();
+    }
+    assert_eq!(all_values(&mut broker), ["a"]);
 }

@@ -160,6 +160,9 @@ fn metadata_failure_blocks_only_new_segments() {
 fn append_time_is_monotonic() {
     let mut broker = TestBroker::with_topic();
     let times = |broker: &mut TestBroker| broker.node.writer.appended_at(broker.root_range());
+    assert_eq!(broker.call(produce("t", &["opens the segment"])), produced(1));
+    // Only the replica records this time.
+    broker.wall.0 += 1000;
     assert_eq!(broker.call(produce("t", &["a"])), produced(1));
     let before = times(&mut broker);
     broker.wall = WallTime(broker.wall.0 - 60_000);
@@ -168,6 +171,27 @@ fn append_time_is_monotonic() {
     broker.restart();
     assert_eq!(broker.call(produce("t", &["c"])), produced(1));
     assert!(times(&mut broker) >= before);
+}
+
+#[test]
+fn append_time_is_monotonic_across_an_empty_segment_and_an_empty_range() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    let (root, latest) = (broker.root_range(), broker.wall);
+    broker.wall.0 -= 60_000;
+    broker.restart();
+    // The next segment is registered by the slow clock, and gets no record before the crash.
+    broker.log.stalled = true;
+    broker.send(produce("t", &["lost"]));
+    broker.run_to_idle();
+    let elsewhere = crate::write::Writer::new(&broker.config);
+    assert_eq!(elsewhere.append_time_floor(&broker.node.ctx, root), latest, "the metadata alone shows it");
+    broker.log.stalled = false;
+    broker.restart();
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
+    assert_eq!(broker.call(merge(1, 2)), Reply::Ok(Payload::Merged(3)));
+    assert_eq!(broker.call(produce("t", &["b"])), produced(1));
+    assert_eq!(broker.node.writer.appended_at(types::RangeId { seq: types::RangeSeq(3), ..root }), latest);
 }
 
 #[test]

@@ -86,6 +86,21 @@ fn merge_keeps_the_order_of_requests_in_a_parents_writer_and_forwarder() {
     }
 }
 
+/// Regression (simulator): they went to an unrelated range, behind later requests. If that range then refused
+/// them, they failed instead of being retried.
+#[test]
+fn keyless_records_that_wait_for_a_split_range_go_to_its_child() {
+    let mut broker = two_ranges(InMemory);
+    broker.send(split(1));
+    // Keyless requests take the ranges in turn, so the first waits for range 1.
+    let requests = [&["a"][..], &["b", "b"], &["c"; 4]].map(|values| broker.send(produce("t", values)));
+    broker.run_to_idle();
+    assert_eq!(requests.map(|request| broker.reply(request)), [1, 2, 4].map(produced).map(Some));
+    let described = broker.call(wire::Request::DescribeTopic { topic: name("t"), from_range: 0, max: 0 });
+    let Reply::Ok(Payload::Topic(TopicInfo { ranges, .. })) = described else { panic!("{described:?}") };
+    assert_eq!(ranges.iter().map(|range| range.records).collect::<Vec<_>>(), [0, 0, 2, 5, 0]);
+}
+
 #[test]
 fn long_poll_follows_splits_and_merges() {
     let mut broker = TestBroker::with_topic();

@@ -15,6 +15,7 @@ use crate::api::event::CallId;
 use crate::api::reply::Reply;
 use crate::api::trace::Requester;
 use crate::context::Context;
+use crate::probe::probe;
 
 /// Admission control and completion tracking for in-flight produce requests.
 #[derive(Debug, Default)]
@@ -115,6 +116,10 @@ impl Admission {
                 match entry.remove() {
                     SplitRequest { failed: None, count, .. } => Ok(count),
                     SplitRequest { failed: Some(error), maybe_stored: true, .. } => {
+                        probe!(
+                            "write: a refused request is partly stored",
+                            error.reason().effect() == Effect::None
+                        );
                         Err(error.for_partial_write())
                     }
                     SplitRequest { failed: Some(error), maybe_stored: false, .. } => Err(error),

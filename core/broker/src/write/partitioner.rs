@@ -15,6 +15,7 @@ use types::{KeySpan, Position, ProducerSequence, RangeId, TopicId};
 
 use super::Error;
 use super::records::Records;
+use crate::probe::probe;
 
 /// The records of one request that go to one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,49 +42,59 @@ impl Partitioner {
         topic: TopicId,
         records: Records,
     ) -> Result<Vec<SubBatch>, Error> {
-        if let Some(range) = vnode.only_active_range_of(topic) {
-            return Ok(vec![SubBatch { range, records }]);
-        }
-        if vnode.active_ranges_of(topic).next().is_none() {
-            // The topic may have been deleted while the request was queued.
-            let exists = vnode.topic(topic).is_some();
-            return Err(if exists { Error::Unroutable } else { Error::NoSuchTopic });
-        }
-        let rotation = self.keyless_rotation.get(&topic).copied().unwrap_or(0);
-        let mut partitioner = Partitioning::new(vnode, topic, rotation)?;
-        partitioner.sequence = records.sequence;
-        let sub_batches = partitioner.partition(records)?;
-        let rotation = partitioner.rotation;
-        self.keyless_rotation.insert(topic, rotation);
-        Ok(sub_batches)
+        partition(vnode, topic, self.keyless_rotation.entry(topic).or_default(), records)
     }
+}
 
-    /// Partitions a sub-batch again after its `original` range was split or merged.
-    ///
-    /// Deduplication assumes that a frame holds all of its request's records for that range. Idempotent
-    /// records may therefore move only to ranges contained in `original`. After a merge, another sub-batch of
-    /// the same request could reach the same range and be mistaken for a duplicate.
-    pub(super) fn repartition_records(
-        &mut self,
-        vnode: &Vnode,
-        original: RangeId,
-        records: Records,
-    ) -> Result<Vec<SubBatch>, Error> {
-        let is_idempotent = records.sequence.is_some();
-        let sub_batches = self.partition_records(vnode, original.topic, records)?;
-        if is_idempotent {
-            let span = vnode.range(original).map(|range| range.span);
-            let lies_within = |sub_batch: &SubBatch| {
-                let inner = vnode.range(sub_batch.range).map(|range| range.span);
-                span.zip(inner).is_some_and(|(span, inner)| span.covers(inner))
-            };
-            if !sub_batches.iter().all(lies_within) {
-                // The client retries, and the request is then partitioned from scratch.
-                return Err(Error::Unavailable);
-            }
+/// Partitions a sub-batch again after its `original` range was split or merged.
+///
+/// Keyless records move to a descendant of `original` too. Any other range may already have later requests.
+///
+/// Deduplication assumes that a frame holds all of its request's records for that range. Idempotent records
+/// may therefore move only to ranges contained in `original`. After a merge, another sub-batch of the same
+/// request could reach the same range and be mistaken for a duplicate.
+pub(super) fn repartition_records(
+    vnode: &Vnode,
+    original: RangeId,
+    records: Records,
+) -> Result<Vec<SubBatch>, Error> {
+    let (is_idempotent, span) = (records.sequence.is_some(), vnode.range(original).map(|range| range.span));
+    let mut keyless_at = span.map_or(0, |span| span.start());
+    let sub_batches = partition(vnode, original.topic, &mut keyless_at, records)?;
+    if is_idempotent {
+        let lies_within = |sub_batch: &SubBatch| {
+            let inner = vnode.range(sub_batch.range).map(|range| range.span);
+            span.zip(inner).is_some_and(|(span, inner)| span.covers(inner))
+        };
+        if !sub_batches.iter().all(lies_within) {
+            probe!("write: an idempotent sub-batch cannot follow a merge");
+            // The client retries, and the request is then partitioned from scratch.
+            return Err(Error::Unavailable);
         }
-        Ok(sub_batches)
     }
+    Ok(sub_batches)
+}
+
+/// Plain keyless records go to the range at position `rotation`, which then moves on to the next range.
+fn partition(
+    vnode: &Vnode,
+    topic: TopicId,
+    rotation: &mut u64,
+    records: Records,
+) -> Result<Vec<SubBatch>, Error> {
+    if let Some(range) = vnode.only_active_range_of(topic) {
+        return Ok(vec![SubBatch { range, records }]);
+    }
+    if vnode.active_ranges_of(topic).next().is_none() {
+        // The topic may have been deleted while the request was queued.
+        let exists = vnode.topic(topic).is_some();
+        return Err(if exists { Error::Unroutable } else { Error::NoSuchTopic });
+    }
+    let mut partitioner = Partitioning::new(vnode, topic, *rotation)?;
+    partitioner.sequence = records.sequence;
+    let sub_batches = partitioner.partition(records)?;
+    *rotation = partitioner.rotation;
+    Ok(sub_batches)
 }
 
 /// The state for partitioning one request.

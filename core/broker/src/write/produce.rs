@@ -8,7 +8,7 @@ use types::{NodeId, RangeId, TopicId, WallTime};
 use wire::Payload;
 
 use super::forwarder::{Queued, Released};
-use super::partitioner::SubBatch;
+use super::partitioner::{SubBatch, repartition_records};
 use super::range_writer::PendingAppend;
 use super::records::Records;
 use super::{Error, PrimaryLocation, Writer, placement};
@@ -19,6 +19,7 @@ use crate::api::session::{Operation, Session};
 use crate::api::trace::Requester;
 use crate::auth::is_authorized;
 use crate::context::Context;
+use crate::probe::probe;
 
 impl Writer {
     /// Handles a produce request. The reply follows once the records are durable, or immediately on refusal.
@@ -65,6 +66,10 @@ impl Writer {
         {
             return self.ranges.append(ctx, range, request);
         }
+        probe!(
+            "write: a sub-batch for a local range queues behind forwarded ones",
+            self.ranges.primary_of(ctx, range) == PrimaryLocation::Local
+        );
         let order = self.forwarders.next_order();
         self.forwarders.insert(range, Queued::new(ctx.rt.now, order, request));
         self.drive_forwarder(ctx, range);
@@ -93,10 +98,14 @@ impl Writer {
     /// Queues a sub-batch of a retired range for the ranges that replaced it.
     fn repartition(&mut self, ctx: &mut Context, id: RangeId, queued: Queued) {
         let PendingAppend { requester, records } = &queued.request;
-        match self.partitioner.repartition_records(ctx.meta.state_for(id.topic), id, records.clone()) {
+        match repartition_records(ctx.meta.state_for(id.topic), id, records.clone()) {
             Ok(sub_batches) => {
                 self.admission.split(*requester, records.count, sub_batches.len());
                 for SubBatch { range, records } in sub_batches {
+                    probe!(
+                        "write: a parent's sub-batch joins a child's queue",
+                        self.forwarders.queue_depths(range).is_some()
+                    );
                     self.forwarders.insert(range, queued.with_records(records));
                 }
             }
@@ -107,15 +116,21 @@ impl Writer {
     /// Handles the output of the ranges. Every entry point that can change a range ends with this.
     pub(super) fn drain(&mut self, ctx: &mut Context) {
         while let Some((id, requests)) = self.ranges.take_handed_back() {
+            probe!(
+                "write: a range hands requests back while later ones are queued",
+                self.forwarders.ranges_of(id.topic).next().is_some()
+            );
             for (order, request) in self.forwarders.reserve_front_orders(requests.len()).zip(requests) {
                 let queued = Queued::new(ctx.rt.now, order, request);
                 match queued.request.requester {
                     // The forwarding node reroutes it, because only that node knows its client's request
                     // order.
                     Requester::Peer { .. } => {
+                        probe!("write: a forwarded sub-batch is handed back to its sender");
                         queued.complete(ctx, &mut self.admission, Err(Error::Unroutable))
                     }
                     Requester::Client(_) if ctx.meta.is_range_active(id) => {
+                        probe!("write: an active range hands a request back for another primary");
                         self.forwarders.insert(id, queued)
                     }
                     Requester::Client(_) => self.repartition(ctx, id, queued),
@@ -141,6 +156,10 @@ impl Writer {
         let mut refused = None;
         for (index, sub_batch) in (0..).zip(sub_batches) {
             let requester = Requester::Peer { node, call, index };
+            probe!(
+                "write: a forwarded sub-batch follows one that did not fit",
+                refused == Some(Refusal::Overloaded)
+            );
             // After one refusal, refuse the rest too, so that the sender can retry them in order.
             let accepted = refused
                 .map_or(Ok(()), Err)
@@ -170,10 +189,12 @@ impl Writer {
         let vnode = ctx.meta.state_for(range.topic);
         let entry = vnode.range(range).ok_or(Refusal::NoSuchTopic)?;
         if entry.state != RangeState::Active {
+            probe!("write: a sub-batch is forwarded to a retired range");
             return Err(Refusal::Sealed);
         }
         let primary = vnode.active_segment(range).and_then(|(_, active)| active.replicas.first().copied());
         if primary.is_some_and(|primary| primary != ctx.rt.config.node) {
+            probe!("write: a sub-batch is forwarded to a former primary");
             return Err(Refusal::NotPrimary { hint: primary });
         }
         if primary.is_none() && placement::declines_primary(ctx, range.topic) {

@@ -3,6 +3,7 @@
 use types::{NodeId, RaftIndex, Ring, VnodeId};
 
 use super::{Cluster, Lease, NodeState, Topology};
+use crate::machine::Version;
 
 impl Cluster {
     /// Keeps users, ACLs, policies and flags. Removes the other nodes and `unlisted` ones as if by force, and
@@ -12,6 +13,7 @@ impl Cluster {
         &self,
         survivor: NodeId,
         unlisted: impl Iterator<Item = NodeId>,
+        version: Version,
         applied: RaftIndex,
     ) -> Self {
         let mut nodes = self.nodes.clone();
@@ -27,7 +29,7 @@ impl Cluster {
             pending: None,
             next_vnode: VnodeId(count as u64),
         });
-        Self { applied, nodes, topology, lease: Lease::default(), ..self.clone() }
+        Self { version, applied, nodes, topology, lease: Lease::default(), ..self.clone() }
     }
 
     /// Whether any node was ever removed.

@@ -3,7 +3,7 @@
 //! Starting a message beyond the window, or sending chunks that do not match the declared length, is a
 //! protocol violation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::Reader;
@@ -60,6 +60,8 @@ struct Incoming {
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     streams: BTreeMap<StreamId, Incoming>,
+    /// The streams that have enough unsent credit to send it.
+    credit_due: BTreeSet<StreamId>,
 }
 
 impl Inbox {
@@ -115,15 +117,17 @@ impl Inbox {
         let incoming = self.streams.get_mut(&permit.stream).expect("a permit belongs to a known stream");
         incoming.unreleased -= permit.cost;
         incoming.unsent_credit += permit.cost;
+        if incoming.unsent_credit >= permit.stream.class().window() / 4 {
+            self.credit_due.insert(permit.stream);
+        }
     }
 
     /// Takes the next credit to send. Credit is batched until it reaches a quarter of the window. This cannot
     /// deadlock, because a blocked peer has a full window outstanding.
     pub(super) fn take_credit(&mut self) -> Option<(StreamId, u64)> {
-        let (stream, incoming) = self.streams.iter_mut().find(|(stream, incoming)| {
-            incoming.unsent_credit > 0 && incoming.unsent_credit >= stream.class().window() / 4
-        })?;
-        Some((*stream, std::mem::take(&mut incoming.unsent_credit)))
+        let stream = self.credit_due.pop_first()?;
+        let incoming = self.streams.get_mut(&stream).expect("credit belongs to a known stream");
+        Some((stream, std::mem::take(&mut incoming.unsent_credit)))
     }
 
     /// Bytes buffered for incomplete messages.

@@ -6,7 +6,7 @@
 //! A stream starts a message only while its in-flight bytes are below the window. A started message is always
 //! finished, so a message larger than the window cannot get stuck.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use bytes::{Buf, BufMut};
@@ -50,6 +50,8 @@ impl Queue {
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     queues: BTreeMap<StreamId, Queue>,
+    /// The streams with unsent bytes. Most are idle, and every poll of the link looks for a ready one.
+    backlogged: BTreeSet<StreamId>,
     bytes: usize,
     /// Replaces [`limits::PEER_QUEUE_BYTES_MAX`].
     pub(super) bytes_max: Option<usize>,
@@ -74,6 +76,7 @@ impl Outbox {
             return false;
         }
         self.bytes += size;
+        self.backlogged.insert(stream);
         self.queues.entry(stream).or_default().messages.push_back(QueuedMessage { kind, call, bytes });
         true
     }
@@ -87,7 +90,7 @@ impl Outbox {
 
     /// Appends frames until `out` reaches `PEER_OUT_BYTES` or no stream is ready.
     pub(super) fn fill(&mut self, out: &mut VectoredBuf) {
-        while out.remaining() < limits::PEER_OUT_BYTES {
+        while !self.backlogged.is_empty() && out.remaining() < limits::PEER_OUT_BYTES {
             let Some(stream) = self.next_stream() else { return };
             self.put_frame(stream, out);
         }
@@ -111,10 +114,8 @@ impl Outbox {
         is_candidate: impl Fn(StreamId) -> bool,
     ) -> Option<StreamId> {
         let after = last.map_or(Bound::Unbounded, Bound::Excluded);
-        let rotation = self.queues.range((after, Bound::Unbounded)).chain(&self.queues);
-        let mut ready =
-            rotation.filter(|(stream, queue)| is_candidate(**stream) && queue.is_ready(stream.class()));
-        ready.next().map(|(stream, _)| *stream)
+        let mut rotation = self.backlogged.range((after, Bound::Unbounded)).chain(&self.backlogged).copied();
+        rotation.find(|stream| is_candidate(*stream) && self.queues[stream].is_ready(stream.class()))
     }
 
     fn put_frame(&mut self, stream: StreamId, out: &mut VectoredBuf) {
@@ -141,6 +142,9 @@ impl Outbox {
         rest.move_to(out, chunk_len);
         self.bytes -= chunk_len;
         queue.partial = (!rest.is_empty()).then_some(rest);
+        if queue.partial.is_none() && queue.messages.is_empty() {
+            self.backlogged.remove(&stream);
+        }
     }
 }
 

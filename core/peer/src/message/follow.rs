@@ -1,6 +1,6 @@
 //! Messages by which a node follows some topics of a vnode that it is not a member of.
 //!
-//! They are sent only from machine version 2 on. Each request names all its topics, so any member can answer.
+//! Each request names all its topics, so any member can answer.
 
 use std::collections::BTreeSet;
 

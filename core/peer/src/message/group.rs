@@ -28,7 +28,7 @@ pub struct MemberHeartbeat {
     pub waiting_ms: Option<u64>,
     /// Milliseconds since the member last received records on this node; `None` if it never has.
     pub since_delivery_ms: Option<u64>,
-    /// `None` before machine version 2.
+    /// `None` only from a node of release 0.2.0 that has yet to apply the upgrade to machine version 2.
     #[codec(absent = None)]
     pub claim: Option<Claim>,
 }
@@ -59,32 +59,34 @@ pub struct Standing {
 }
 
 /// The coordinator's reply to one heartbeat.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum MemberStatus {
+    /// The node already has the current assignment.
+    Unchanged = 1,
+    /// The member is no longer in the group.
+    Removed = 2,
+    /// The group or the coordinator has reached its member limit.
+    Full = 3,
+    /// The receiver does not coordinate groups on this topic.
+    NotCoordinator {
+        /// The coordinator, if known.
+        hint: Option<NodeId>,
+    } = 4,
+    /// The member is in the group, but its assignment did not fit in this reply. Send another heartbeat.
+    Retry = 5,
     /// The member's current assignment.
     Assignment {
         generation: Generation,
         /// The vnode log index at which the assignment was computed. A node must have applied this index
         /// before it uses the assignment.
+        #[codec(valid = RaftIndex::is_bounded)]
         as_of: RaftIndex,
         /// In ascending order.
+        #[codec(valid = are_assignable)]
         ranges: Vec<RangeSeq>,
-        /// Present if the heartbeat had a claim.
-        standing: Option<Standing>,
-    },
-    /// The node already has the current assignment.
-    Unchanged,
-    /// The member is no longer in the group.
-    Removed,
-    /// The group or the coordinator has reached its member limit.
-    Full,
-    /// The receiver does not coordinate groups on this topic.
-    NotCoordinator {
-        /// The coordinator, if known.
-        hint: Option<NodeId>,
-    },
-    /// The member is in the group, but its assignment did not fit in this reply. Send another heartbeat.
-    Retry,
+        standing: Standing,
+    } = 6,
 }
 
 /// Notification that a consumer group has a new assignment.
@@ -220,42 +222,5 @@ impl Format<Vec<MemberHeartbeat>> for WithClaims {
             codec::ensure(heartbeats.iter().any(|it| it.claim.is_some()), "an empty list of claims")?;
         }
         Ok(heartbeats)
-    }
-}
-
-/// Not derived, because an assignment has two tags: with and without a standing.
-impl Codec for MemberStatus {
-    const BYTES_MIN: usize = u8::BYTES_MIN;
-
-    fn encode_to(&self, out: &mut impl Writer) {
-        match self {
-            Self::Assignment { generation, as_of, ranges, standing } => {
-                (if standing.is_some() { 6_u8 } else { 0 }, *generation, *as_of).encode_to(out);
-                ranges.encode_to(out);
-                standing.iter().for_each(|standing| standing.encode_to(out));
-            }
-            Self::Unchanged => 1_u8.encode_to(out),
-            Self::Removed => 2_u8.encode_to(out),
-            Self::Full => 3_u8.encode_to(out),
-            Self::NotCoordinator { hint } => (4_u8, *hint).encode_to(out),
-            Self::Retry => 5_u8.encode_to(out),
-        }
-    }
-
-    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
-        Ok(match reader.u8()? {
-            tag @ (0 | 6) => {
-                let (generation, as_of, ranges): (_, RaftIndex, Vec<_>) = reader.read()?;
-                codec::ensure(as_of.is_bounded() && are_assignable(&ranges), "an assignment")?;
-                let standing = (tag == 6).then(|| reader.read()).transpose()?;
-                Self::Assignment { generation, as_of, ranges, standing }
-            }
-            1 => Self::Unchanged,
-            2 => Self::Removed,
-            3 => Self::Full,
-            4 => Self::NotCoordinator { hint: reader.read()? },
-            5 => Self::Retry,
-            _ => return Err(codec::Error::Invalid("a member status")),
-        })
     }
 }

@@ -113,7 +113,7 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// The hello feature bit of a node that sends heartbeats.
+    /// The hello feature bit of a node that sends heartbeats. All do, but release 0.2.0 checks for it.
     pub const FEATURE: u64 = 1;
     pub const FAULT_BYTES_MAX: usize = 4096;
 

@@ -5,7 +5,7 @@ use types::codec::{self, Codec, Format, Reader, Writer};
 use types::{Compression, NodeId, Offset, ProducerSequence, RangeId, SegmentId, limits};
 
 /// Sub-batches of several produce requests for one range, in the order they were accepted. Each gets its own
-/// outcome. If one is not stored, no later one is.
+/// outcome. Once the receiver refuses to admit one, it refuses all later ones.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Append {
     pub range: RangeId,
@@ -30,7 +30,7 @@ pub struct SubBatch {
 }
 
 /// Names the trace of one sub-batch in the range's next [`Append`]. It is a message of its own, on the same
-/// stream, so that untraced appends carry nothing extra and older builds can drop it.
+/// stream, so that untraced appends carry nothing extra.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct TraceParent {
     pub range: RangeId,

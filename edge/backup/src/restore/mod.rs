@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use metadata::vnode::Segment;
 use serde::Serialize;
-use types::{RangeId, SegmentId, TopicId, WallTime, limits};
+use types::{RangeId, SegmentId, TopicId, WallTime};
 use wire::Reason;
 use wire::backup::Request;
 
@@ -64,11 +64,11 @@ pub async fn restore(
     options: &RestoreOptions,
     meter: &Meter,
 ) -> Result<Restored> {
-    let (mut manifest, mut warnings) = choose::backup(location, &cluster.id()?, options).await?;
+    let (mut manifest, mut warnings) = choose::backup(location, &cluster.id(), options).await?;
     warnings.extend(select(&mut manifest, options)?);
     let millis =
         options.until.and_then(|time| time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok());
-    let (until, target) = (WallTime(millis.unwrap_or(u64::MAX)), cluster.id()?);
+    let (until, target) = (WallTime(millis.unwrap_or(u64::MAX)), cluster.id());
     let backup = manifest.id.clone();
     let ids = |topic: &Topic| TopicIds::new(&target, &backup, topic, until);
     warnings.extend(skip_restored(cluster, &mut manifest, options, ids).await?);
@@ -164,10 +164,7 @@ async fn skip_restored(
 
 /// How many bytes of frames fit in one request. Fails if that is less than `needed`.
 fn request_bytes_max(cluster: &Cluster, needed: usize) -> Result<usize> {
-    let limit = cluster
-        .client
-        .server_info()
-        .map_or(limits::FRAME_BYTES_DEFAULT, |hello| hello.frame_bytes_max as usize);
+    let limit = cluster.client.server_info().frame_bytes_max as usize;
     match needed + REQUEST_OVERHEAD_BYTES {
         needed if needed > limit => {
             Err(Error::Target(format!("this backup needs a MALACHI_MAX_FRAME_SIZE of at least {needed}")))

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use client::{Client, features};
+use client::Client;
 use views::access;
 
 use crate::connect::{self, ConnectArgs};
@@ -103,8 +103,7 @@ async fn revoke(args: AclEntry) -> anyhow::Result<()> {
 
 /// The change is already made, so a failure of this lookup is ignored.
 async fn warn_if_ineffective(client: &Client, entry: &AclEntry) {
-    if client.server_info().is_some_and(|server| server.features & features::ACCESS_CONTROL != 0)
-        && let Ok(page) = client.describe_users(entry.name.as_bytes(), 1).await
+    if let Ok(page) = client.describe_users(entry.name.as_bytes(), 1).await
         && let Some(warning) = access::acl_warning(&page, &entry.name, &entry.operation)
     {
         print::note(&format_args!("warning: {warning} (see `malachi user --help`)"));

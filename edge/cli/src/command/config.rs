@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use server::config::Listing;
+
 /// Subcommands of `config`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Validate the configuration as at startup and print all problems
     Check(File),
-    /// Print every setting with its value and source
+    /// Print the basic settings, and any others that are set, with their values and sources
     Show(Show),
 }
 
@@ -25,7 +27,10 @@ pub(crate) struct File {
 pub(crate) struct Show {
     #[command(flatten)]
     file: File,
-    /// Print JSON
+    /// Also print the advanced settings that are not set
+    #[arg(long)]
+    all: bool,
+    /// Print every setting as JSON
     #[arg(long)]
     json: bool,
 }
@@ -34,7 +39,14 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
     let result = match command {
         Command::Check(file) => server::config::check(file.config_file.as_deref(), &mut out),
-        Command::Show(show) => server::config::show(show.file.config_file.as_deref(), show.json, &mut out),
+        Command::Show(Show { file, all, json }) => {
+            let listing = match (json, all) {
+                (true, _) => Listing::Json,
+                (false, true) => Listing::All,
+                (false, false) => Listing::Basic,
+            };
+            server::config::show(file.config_file.as_deref(), listing, &mut out)
+        }
     };
     match result {
         // Readers such as `head` close the pipe early.

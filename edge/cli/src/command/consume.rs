@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use client::{Selection, Start, features};
+use client::Selection;
 
 use super::reading::{ReadArgs, Reading};
 use crate::connect::ConnectArgs;
@@ -50,8 +50,8 @@ struct SelectArgs {
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { read, follow, select: SelectArgs { last, key, since, until }, connect } = args;
-    let needs_scan = last.is_some() || key.is_some() || until.is_some();
-    if read.group.is_some() && (needs_scan || since.is_some()) {
+    let needs_scan = last.is_some() || key.is_some() || since.is_some() || until.is_some();
+    if read.group.is_some() && needs_scan {
         bail!(failure::usage(
             "--group cannot be combined with --last, --key, --since or --until, because the group would \
              commit records that were not printed; to move a group, use `malachi group reset`"
@@ -61,8 +61,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         bail!(failure::usage("--since is later than --until (a duration counts back from now)"));
     }
     let reading = Reading::open("consume", &read, &connect).await?;
-    let can_scan = reading.client.server_info().is_some_and(|broker| broker.features & features::SCANS != 0);
-    if needs_scan || (since.is_some() && can_scan) {
+    if needs_scan {
         let (key, last) = (key.map(|key| key.into_vec().into()), last.or(read.from_end.then_some(0)));
         let selection = Selection { key, since_ms: since, until_ms: until, last, follow };
         let scanner = reading.client.scan(&read.topic, selection).await?;
@@ -71,9 +70,6 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut consumer = reading.consumer().follow(follow);
     if !follow {
         consumer = consumer.reconnect_timeout(FAILOVER_TIMEOUT);
-    }
-    if let Some(since) = since {
-        consumer = consumer.start(Start::Time(since));
     }
     reading.consume(consumer).await
 }

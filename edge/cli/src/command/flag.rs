@@ -76,11 +76,8 @@ async fn list(args: List) -> anyhow::Result<ExitCode> {
 async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
     let check = client.enable_flag(&args.flag, true).await?;
-    let before = match client.upgrade_status(None).await {
-        Err(client::Error::Refused(Reason::UnknownApiKey)) => None,
-        result => Some(result?),
-    };
-    let view = FlagEnabled::new(&args.flag, args.dry_run, &check, before.as_ref());
+    let before = client.upgrade_status(None).await?;
+    let view = FlagEnabled::new(&args.flag, args.dry_run, &check, Some(&before));
     if args.json {
         print::json(&view)?;
     } else if let Some(floor) = &view.rollback_floor

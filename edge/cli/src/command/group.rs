@@ -186,15 +186,7 @@ fn print_list(rows: Vec<GroupSummary>) -> std::io::Result<()> {
 }
 
 async fn measure(client: &Client, topic: &str, group: &[u8]) -> Result<(GroupInfo, GroupLag), Error> {
-    let info = client.describe_group(topic, group).await?;
-    let lag = match client.group_lag(topic, group).await {
-        // An older broker reports only the total lag.
-        Err(Error::Refused(Reason::UnknownApiKey)) => {
-            GroupLag { records: info.lag, exact: info.lag_exact, ..GroupLag::default() }
-        }
-        lag => lag?,
-    };
-    Ok((info, lag))
+    Ok((client.describe_group(topic, group).await?, client.group_lag(topic, group).await?))
 }
 
 fn lag_cell(records: u64, is_exact: bool) -> String {
@@ -328,7 +320,7 @@ async fn split(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::
 }
 
 async fn delete(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::Result<()> {
-    connect.open(connect::ADMIN).await?.delete_group(&topic, &name_of(&group), false).await?;
+    connect.open(connect::ADMIN).await?.delete_group(&topic, &name_of(&group)).await?;
     if json {
         return Ok(print::json(&GroupDeleted { topic, group, deleted: true })?);
     }

@@ -37,7 +37,7 @@ pub(crate) struct Args {
     /// Topic to produce to
     #[arg(env = "MALACHI_TOPIC", default_value = "events")]
     topic: String,
-    /// Always refused, with advice: `nats pub` takes a value here, and release 0.1.0 took a count.
+    /// Always refused, with advice: `nats pub` takes a value here.
     #[arg(hide = true)]
     stray: Option<String>,
     /// Read this file instead of standard input
@@ -127,9 +127,8 @@ impl Args {
         self.format.unwrap_or(if self.key_delimiter.is_some() { Format::Kv } else { Format::Lines })
     }
 
-    /// `broker_limit` is the maximum frame size that the broker advertised, if any.
-    fn batcher(&self, broker_limit: Option<usize>) -> Batcher {
-        let frame_bytes = self.frame_bytes.into_iter().chain(broker_limit).min();
+    /// `broker_limit` is the maximum frame size that the broker advertised.
+    fn batcher(&self, broker_limit: usize) -> Batcher {
         Batcher::new(Config {
             format: self.format(),
             key: self.key(),
@@ -137,7 +136,7 @@ impl Args {
             delimiter: self.key_delimiter.as_deref().unwrap_or(batcher::TAB).to_owned(),
             headers: self.header.clone(),
             batch_bytes: usize::try_from(self.batch_bytes).unwrap_or(usize::MAX),
-            frame_bytes: frame_bytes.unwrap_or(limits::FRAME_BYTES_DEFAULT),
+            frame_bytes: self.frame_bytes.map_or(broker_limit, |own| own.min(broker_limit)),
             overhead_bytes: Producer::REQUEST_OVERHEAD_BYTES + self.topic.len(),
         })
     }
@@ -172,7 +171,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let mut sender = Sender {
         producer: client.producer(&args.topic, args.in_flight.into()),
-        batcher: args.batcher(client.server_info().map(|server| server.frame_bytes_max as usize)),
+        batcher: args.batcher(client.server_info().frame_bytes_max as usize),
         progress: print::Progress::start(!is_typed && !args.json),
         interrupt: interrupt.clone(),
     };

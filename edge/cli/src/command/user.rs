@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use client::{Credentials, UserV2, features};
+use client::Credentials;
 use views::access::User;
 use views::user_transfer::{ExportedUser, ImportEntry, ImportReport};
 
@@ -156,18 +156,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let features = client.server_info().map_or(0, |server| server.features);
-    let users = if features & features::USER_ADMIN != 0 {
-        client.users().await?
-    } else if features & features::ROLES != 0 {
-        client.list_users_v2().await?
-    } else {
-        let users = client.list_users().await?.into_iter();
-        users
-            .map(|user| UserV2 { username: user.username, permissions: user.permissions, role: None })
-            .collect()
-    };
-    let mut users: Vec<_> = users.into_iter().map(User::from).collect();
+    let mut users: Vec<_> = client.users().await?.into_iter().map(User::from).collect();
     users.sort();
     if args.json {
         return Ok(print::json(&users)?);
@@ -220,10 +209,8 @@ async fn passwd(args: Passwd) -> anyhow::Result<()> {
     let password = connect::read_password(&args.password)?;
     let mut options = args.connect.options(connect::ADMIN)?;
     let client = args.connect.open_with(&mut options).await?;
-    let is_supported =
-        client.server_info().is_some_and(|server| server.features & features::ACCESS_CONTROL != 0);
     match &options.credentials {
-        Credentials::Password { user, password: current } if is_supported && *user == args.name => {
+        Credentials::Password { user, password: current } if *user == args.name => {
             client.change_own_password(current, &password).await?
         }
         _ => client.change_password(&args.name, &password).await?,

@@ -134,7 +134,7 @@ impl ConnectArgs {
     /// connections reach the same cluster.
     pub(crate) async fn open_with(&self, options: &mut Options) -> anyhow::Result<Client> {
         let client = Client::connect_with(options.clone()).await.map_err(failure::on_connect)?;
-        options.cluster_id = client.cluster_id();
+        options.cluster_id = Some(client.cluster_id());
         failure::set_client(&client);
         Ok(client)
     }

@@ -51,6 +51,8 @@ codes! {
     BAD_RESPONSE = "bad_response" =>
         "Check that `--port` is a Malachi client port and that the versions match. If the broker requires \
          TLS, use `--tls`.",
+    /// The broker is older than release 0.2.0.
+    BROKER_TOO_OLD = "broker_too_old" => "Upgrade the broker, or use the `malachi` binary of its release.",
     /// The operation was cancelled before it completed.
     CANCELLED = "cancelled" => "Run the command again if you still want the change.",
     /// Cannot connect to the broker.

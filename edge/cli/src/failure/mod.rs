@@ -248,6 +248,7 @@ impl From<&Error> for Failure {
             Error::ConnectFailed(io) => detailed(Code::CONNECT_FAILED, io),
             Error::Network(_) | Error::Closed => detailed(Code::CONNECTION_LOST, error),
             Error::Tls(io) => detailed(Code::TLS_FAILED, io),
+            Error::BrokerTooOld(address) => detailed(Code::BROKER_TOO_OLD, address),
             Error::WrongCluster(mismatch) => detailed(Code::WRONG_CLUSTER, mismatch),
             Error::CredentialsRequired => plain(Code::CREDENTIALS_REQUIRED),
             Error::TimedOut => plain(Code::REQUEST_TIMEOUT),

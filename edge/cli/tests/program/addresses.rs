@@ -4,10 +4,14 @@ use std::net::TcpStream;
 use std::process::Output;
 use std::time::Duration;
 
-use client::{Batch, Client, Error, Options, Payload, Producer, Request, Response, features};
+use client::{
+    Batch, Client, Error, Event, Options, Payload, Producer, Request, Response, StreamConsumerBuilder,
+    features,
+};
 use tokio::runtime::Runtime;
 use wire::ApiKey;
 
+use crate::process::consume::{next_records, read_all};
 use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_for_topic};
 use crate::process::raw::{RawClient, fetch};
 use crate::process::{Broker, Fixture, wait_for};
@@ -46,14 +50,7 @@ async fn send_one(producer: &mut Producer) -> Result<(), Error> {
 }
 
 fn stored(node: &Node, runtime: &Runtime) -> u64 {
-    runtime.block_on(async {
-        let mut consumer = node.admin().await.consumer("t").wait(Duration::ZERO).open().await.unwrap();
-        let mut total = 0;
-        while let count @ 1.. = consumer.poll().await.unwrap().count {
-            total += u64::from(count);
-        }
-        total
-    })
+    runtime.block_on(async { read_all(&node.admin().await, "t").await.len() as u64 })
 }
 
 fn requests(node: &Node, operation: &str) -> u64 {
@@ -132,28 +129,32 @@ fn foreign_broker_at_the_bootstrap_address_is_an_error_on_every_connection() {
     let (runtime, own, other) = (runtime(), Node::new("own"), Node::new("other"));
     let (broker, _other) = (start_alone(&own, &runtime), start_alone(&other, &runtime));
     let client = runtime.block_on(Client::connect_with(options(&own, &[&other]))).unwrap();
-    let mut consumer = runtime.block_on(client.consumer("t").open()).unwrap();
-    let id = client.cluster_id().unwrap().to_string();
+    let builder = client.stream_consumer("t");
+    let first_error =
+        async |builder: StreamConsumerBuilder| next_records(&mut builder.open().await.unwrap()).await.err();
+    let mut consumer = runtime.block_on(builder.clone().open()).unwrap();
+    assert!(matches!(runtime.block_on(consumer.next()), Some(Ok(Event::CaughtUp))));
+    let id = client.cluster_id().to_string();
     assert!(own.cluster_id().unwrap().contains(&id));
     let status = cli(&own, &format!("cluster status --cluster-id {id}"));
     assert!(text(&status.stdout).contains(&format!("cluster_id\t{id}")), "{status:?}");
 
     // A foreign fallback is skipped, and the outage stays retriable.
     broker.kill();
-    let error = runtime.block_on(client.consumer("t").open()).err().unwrap();
+    let error = runtime.block_on(first_error(builder.clone().reconnect_timeout(Duration::ZERO))).unwrap();
     assert!(matches!(error, Error::ConnectFailed(_)), "{error}");
 
     let (foreign, _foreign) = take_over_port(&own, &runtime);
     assert_ok(&cli(&foreign, "produce t --sample 1"));
-    let found = runtime.block_on(foreign.admin()).cluster_id().unwrap();
+    let found = runtime.block_on(foreign.admin()).cluster_id();
     let message = format!("{} belongs to cluster {found}, expected {id}", own.fixture.address());
     let errors = runtime.block_on(async {
         [
             send_one(&mut client.producer("t", 1)).await.err(),
             client.topics("").await.err(),
-            consumer.poll().await.err(),
-            client.consumer("t").open().await.err(),
-            client.subscription("t", b"g").open().next().await.err(),
+            next_records(&mut consumer).await.err(),
+            first_error(builder.clone()).await,
+            first_error(builder.clone().group("g")).await,
         ]
     });
     assert_eq!(errors.map(|error| error.unwrap().to_string()), [message.as_str(); 5]);
@@ -193,27 +194,27 @@ fn clients_leave_a_frozen_broker_without_waiting_for_a_timeout() {
     let hour = Duration::from_secs(3600);
     let options = Options { connect_timeout: hour, request_timeout: hour, ..options(&nodes[frozen], &[]) };
     wait_for("the broker to list the others", || {
-        runtime.block_on(nodes[frozen].admin()).server_info().unwrap().brokers.len() == 2
+        runtime.block_on(nodes[frozen].admin()).server_info().brokers.len() == 2
     });
     let scenario = async {
         let client = Client::connect_with(options.clone()).await.unwrap();
         let mut producer = client.producer("t", 1);
-        let mut consumer = client.consumer("t").wait(Duration::from_secs(30)).open().await.unwrap();
-        let mut subscription = client.subscription("t", b"g").open();
-        assert_eq!(consumer.poll().await.unwrap().count, 1);
-        subscription.next().await.unwrap();
+        let mut consumer = client.stream_consumer("t").open().await.unwrap();
+        let mut member = client.stream_consumer("t").group("g").open().await.unwrap();
+        assert_eq!(next_records(&mut consumer).await.unwrap().len(), 1);
+        next_records(&mut member).await.unwrap();
 
         brokers[frozen].as_ref().unwrap().signal("-STOP");
         let (sent, page, push, connected) = tokio::join!(
             send_one(&mut producer),
-            consumer.poll(),
-            subscription.next(),
+            next_records(&mut consumer),
+            next_records(&mut member),
             Client::connect_with(Options { fallback_addresses: vec![survivor.fixture.address()], ..options })
         );
         sent.and(push).and(connected).unwrap();
-        assert_eq!(page.unwrap().count, 1);
+        assert_eq!(page.unwrap().len(), 1);
         // A new consumer inherits the addresses that its client discovered.
-        client.consumer("t").open().await.unwrap();
+        assert_eq!(read_all(&client, "t").await.len(), 2);
     };
     runtime.block_on(async { tokio::time::timeout(Duration::from_secs(60), scenario).await }).unwrap();
 }

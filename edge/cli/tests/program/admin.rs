@@ -119,8 +119,8 @@ fn users_are_managed_and_passwords_stay_off_the_arguments() {
 }
 
 #[test]
-fn roles_are_shown_by_brokers_that_have_them() {
-    let fake = FakeBroker::start().features(wire::features::ROLES);
+fn roles_are_set_and_listed() {
+    let fake = FakeBroker::start();
     let args = ["user", "create", "alice", "-", "--role", "viewer"];
     let created = run(&fake, &args, Some(b"s3cret-pass-12\n"));
     assert_eq!(text(&created.stdout), "created user \"alice\" []\nset role of \"alice\" to viewer\n");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
-use client::{Batch, Client, Fetch};
+use client::{Batch, Client, Fetch, Payload, Request};
 use serde_json::Value;
 
 use crate::process::node::runtime;
@@ -63,7 +63,9 @@ fn history(fixture: &Fixture, group: Option<&'static str>) -> BTreeMap<u8, Vec<(
         loop {
             let (topic, group) = (Some("t".into()), group.map(Into::into));
             let fetch = Fetch { topic, cursor, group, member: None, max: 1000, wait_ms: 0 };
-            let page = client.fetch_batches(fetch).await.unwrap();
+            let Payload::Batches(page) = client.call(Request::FetchBatches(fetch)).await.unwrap() else {
+                panic!("no page")
+            };
             if page.batches.is_empty() {
                 return keys;
             }
@@ -252,28 +254,35 @@ fn interrupted_commands_leave_nothing_visible_and_can_be_repeated() {
 }
 
 #[test]
-fn records_that_expire_during_a_backup_are_reported() {
-    for flag in ["", " --allow-gaps"] {
-        let source = small_segments().with("MALACHI_RETENTION_INTERVAL_MS", "1000");
-        let mut broker = source.start();
-        broker.allow_log(" WARN ");
-        let dir = source.dir.path().join("backup").display().to_string();
-        ok(&source, "topic create t");
-        ok(&source, "policy define tiny --max-bytes 100000");
-        produce(&source, 0..400);
-        let expire = || {
-            ok(&source, "policy bind t tiny");
-            wait_for("retention", || history(&source, None).get(&0).is_none_or(|left| left.len() < 30));
-        };
-        let output = interrupt(&source, &format!("backup create {dir}{flag}"), "copying", expire, "-CONT");
-        assert!(output.contains("topic t, range 0, offsets"), "{output}");
-        ok(&source, "topic delete t --yes");
-        if flag.is_empty() {
-            refused(&source, &format!("restore {dir}"), &["backup_not_found"]);
-        } else {
-            refused(&source, &format!("restore {dir}"), &["backup_incomplete"]);
-            let restored = json(&source, &format!("restore {dir}{flag}"));
-            assert_eq!(restored["restored"]["records"], ok(&source, "consume t").lines().count());
-        }
+fn records_that_expire_during_a_backup_fail_it() {
+    expire_records_during_a_backup("");
+}
+
+#[test]
+fn records_that_expire_during_a_backup_are_reported_as_an_allowed_gap() {
+    expire_records_during_a_backup(" --allow-gaps");
+}
+
+fn expire_records_during_a_backup(flag: &str) {
+    let source = small_segments().with("MALACHI_RETENTION_INTERVAL_MS", "1000");
+    let mut broker = source.start();
+    broker.allow_log(" WARN ");
+    let dir = source.dir.path().join("backup").display().to_string();
+    ok(&source, "topic create t");
+    ok(&source, "policy define tiny --max-bytes 100000");
+    produce(&source, 0..400);
+    let expire = || {
+        ok(&source, "policy bind t tiny");
+        wait_for("retention", || history(&source, None).get(&0).is_none_or(|left| left.len() < 30));
+    };
+    let output = interrupt(&source, &format!("backup create {dir}{flag}"), "copying", expire, "-CONT");
+    assert!(output.contains("topic t, range 0, offsets"), "{output}");
+    ok(&source, "topic delete t --yes");
+    if flag.is_empty() {
+        refused(&source, &format!("restore {dir}"), &["backup_not_found"]);
+    } else {
+        refused(&source, &format!("restore {dir}"), &["backup_incomplete"]);
+        let restored = json(&source, &format!("restore {dir}{flag}"));
+        assert_eq!(restored["restored"]["records"], ok(&source, "consume t").lines().count());
     }
 }

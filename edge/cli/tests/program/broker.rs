@@ -146,7 +146,8 @@ fn following_while_ranges_split() {
 
 #[test]
 fn groups_members_and_streams() {
-    let fixture = Fixture::new();
+    // The members must leave, and not merely expire.
+    let fixture = Fixture::new().with("MALACHI_GROUP_SESSION_TIMEOUT_MS", "1h");
     let _broker = fixture.start();
     run_ok(&fixture, &["topic", "create", "t"]);
     run_ok(&fixture, &["range", "split", "t", "0"]);
@@ -247,14 +248,17 @@ fn load_is_measured_and_read_back() {
     let dir = fixture.dir.path().to_str().unwrap().to_owned();
     for extra_args in [
         &["--scenario", "produce", "--baseline-dir", &dir][..],
-        &["--scenario", "produce", "--batch", "10", "--checksums"],
+        &["--scenario", "produce", "--batch", "10", "--no-idempotence"],
         &["--scenario", "mixed", "--prepopulate", "1000"],
         &["--scenario", "fetch", "--prepopulate", "1000"],
         &["--scenario", "stream", "--prepopulate", "1000"],
         &["--scenario", "tail", "--rate", "100"],
     ] {
-        let args = ["loadtest", "--duration", "1", "--connections", "4", "--max-errors", "0"];
-        let report = json(&fixture, &[&args[..], extra_args].concat());
+        let run_for = |seconds: &str| {
+            let args = ["loadtest", "--duration", seconds, "--connections", "4", "--max-errors", "0"];
+            json(&fixture, &[&args[..], extra_args].concat())
+        };
+        let report = crate::loadtest::run_long_enough(run_for, |report| report["operations"] != 0);
         assert!(report["operations"].as_u64().unwrap() > 0, "{report:#}");
         assert_eq!(report["errors"], 0, "{report:#}");
         assert_eq!(report["verified"]["ok"], true, "{report:#}");

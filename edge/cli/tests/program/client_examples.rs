@@ -10,15 +10,13 @@ mod consume;
 mod group;
 #[path = "../../../client/examples/produce.rs"]
 mod produce;
-#[path = "../../../client/examples/subscribe.rs"]
-mod subscribe;
 
 use crate::process::{DEADLINE, Fixture};
 
 #[tokio::test]
 async fn every_example_runs() {
     let examples = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../client/examples")).unwrap();
-    assert_eq!(examples.count(), 5, "run the new example here");
+    assert_eq!(examples.count(), 4, "run the new example here");
     let fixture = Fixture::new();
     let (_broker, address) = (fixture.start(), fixture.address());
     let run = Box::pin(async {
@@ -27,7 +25,6 @@ async fn every_example_runs() {
         assert_eq!(consume::run(&address).await.unwrap(), 6000);
         assert_eq!(group::run(&address).await.unwrap(), 6000);
         assert_eq!(group::run(&address).await.unwrap(), 0, "the first run committed");
-        subscribe::run(&address).await.unwrap();
     });
     tokio::time::timeout(4 * DEADLINE, run).await.unwrap();
 }

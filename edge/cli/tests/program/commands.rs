@@ -105,7 +105,7 @@ fn transient_errors_are_retried() {
     let mut refusal = Some(Reason::Unavailable);
     let fake = FakeBroker::scripted(move |request| {
         refusal
-            .take_if(|_| request.api_key() == ApiKey::Fetch)
+            .take_if(|_| request.api_key() == ApiKey::FetchCompressed)
             .map_or(ScriptAction::Serve, ScriptAction::Refuse)
     })
     .topic("t");
@@ -133,10 +133,10 @@ fn a_closed_pipe_ends_quietly_and_commits_nothing_unread() {
 fn partial_failure_reports_acknowledged_records() {
     let mut produces = 0;
     let fake = FakeBroker::scripted(move |request| {
-        if let Request::Produce(_) = request {
+        if let Request::ProduceIdempotent(_) = request {
             produces += 1;
             if produces == 3 {
-                return ScriptAction::Close;
+                return ScriptAction::Refuse(Reason::OutOfWindow);
             }
         }
         ScriptAction::Serve
@@ -149,7 +149,7 @@ fn partial_failure_reports_acknowledged_records() {
     let stored = fake.values("t").len();
     assert!(stored > 0);
     let stderr = text(&output.stderr);
-    assert!(stderr.contains("Is the server running at 127.0.0.1:"), "{stderr}");
+    assert!(stderr.contains("Error: out_of_window: "), "{stderr}");
     let expected = format!("{stored} record(s) acknowledged (including the first {stored} of the input)");
     assert!(stderr.contains(&expected), "{stderr}");
 }

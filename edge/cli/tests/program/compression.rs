@@ -1,9 +1,11 @@
 //! Tests compressed batches and multiplexed streams against a real broker.
 
 use crate::process::Fixture;
+use crate::process::consume::next_records;
 use crate::process::raw::{self, RawClient, text};
-use client::{Client, Compression, Fetch, Options, Produce, ProduceBatch, Record, batch_codec};
+use client::{Client, CommitMode, Compression, Fetch, Options, Produce, ProduceBatch, Record, batch_codec};
 use types::limits::STREAMS_PER_CONNECTION_MAX;
+use wire::request::Subscribe;
 use wire::{ApiKey, BatchPage, Payload, Reason, Request, Response};
 
 fn records(count: usize) -> Vec<Record> {
@@ -51,12 +53,11 @@ async fn compressed_batch_is_stored_verbatim_and_readable_by_every_api() {
         assert_eq!(fetch_stored(&client, topic).await.batches[0].records, compressed);
         let plain = |count: usize| Produce::new(b"", &sent[..count]).records;
         assert_eq!(client.fetch(fetch_request(topic, 100)).await.unwrap().records.concat(), plain(100));
-        assert_eq!(
-            client.fetch_batches(fetch_request(topic, 100)).await.unwrap().batches[0].records,
-            plain(100)
-        );
-        assert_eq!(client.read(fetch_request(topic, 100)).await.unwrap().records.concat(), plain(100));
-        assert_eq!(client.read(fetch_request(topic, 7)).await.unwrap().records.concat(), plain(7));
+        assert_eq!(client.fetch(fetch_request(topic, 7)).await.unwrap().records.concat(), plain(7));
+        let page = client.call(Request::Fetch(fetch_request(topic, 100))).await;
+        assert!(matches!(page, Ok(Payload::Page(page)) if page.records.concat() == plain(100)));
+        let page = client.call(Request::FetchBatches(fetch_request(topic, 100))).await;
+        assert!(matches!(page, Ok(Payload::Batches(page)) if page.batches[0].records == plain(100)));
         let mut legacy = RawClient::logged_in(&fixture, "admin");
         legacy.request(2, &raw::subscribe(topic, "old", 100));
         assert_eq!(raw::page(legacy.reply()).records.concat(), plain(100));
@@ -142,29 +143,36 @@ fn multiplexed_streams_have_independent_credit_and_lifetimes() {
     assert_eq!(next_push(&mut raw, 10).count(), 1);
 }
 
+#[test]
+fn a_connection_has_a_limited_number_of_streams() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let mut raw = RawClient::logged_in(&fixture, "admin");
+    let (topic, group) = (text("t"), text("g"));
+    let open = Request::OpenStream(Subscribe { topic, group, member: None, window: 1, max: 0 });
+    for stream in (2..).take(STREAMS_PER_CONNECTION_MAX) {
+        raw.request(stream, &open);
+        next_push(&mut raw, stream);
+    }
+    raw.request(1, &open);
+    raw.expect_error(1, Reason::TooManyStreams);
+}
+
 #[tokio::test]
-async fn subscriptions_share_a_connection_and_survive_a_broker_restart() {
-    // Four connections: requests, multiplexed streams, the one stream over the limit, and one that is still
-    // closing.
-    let fixture = Fixture::new().with("MALACHI_MAX_CONN_PER_IP", "4");
+async fn a_member_survives_a_broker_restart() {
+    let fixture = Fixture::new();
     let broker = fixture.start();
     let client = connect(&fixture, Compression::Lz4).await;
     client.create_topic("t", 0).await.unwrap();
     client.produce("t", &records(3)).await.unwrap();
-    let groups = || (0..=STREAMS_PER_CONNECTION_MAX).map(|n| n.to_string().into_bytes());
-    let mut streams: Vec<_> = groups().map(|group| client.subscription("t", &group).open()).collect();
-    for stream in &mut streams {
-        assert_eq!(stream.next().await.unwrap().count, 3);
-    }
+    let builder = client.stream_consumer("t").group("g").commit_mode(CommitMode::Manual);
+    let mut member = builder.open().await.unwrap();
+    assert_eq!(next_records(&mut member).await.unwrap().len(), 3);
     broker.kill();
     let _broker = fixture.start();
-    let client = connect(&fixture, Compression::None).await;
-    for (mut stream, group) in streams.into_iter().zip(groups()) {
-        assert_eq!(stream.next().await.unwrap().count, 3, "nothing was committed");
-        stream.ack().await.unwrap();
-        stream.close().await;
-        assert_eq!(client.describe_group("t", &group).await.unwrap().lag, 0);
-    }
+    assert_eq!(next_records(&mut member).await.unwrap().len(), 3, "nothing was committed");
+    member.commit().await.unwrap();
+    assert_eq!(connect(&fixture, Compression::None).await.describe_group("t", b"g").await.unwrap().lag, 0);
 }
 
 #[test]

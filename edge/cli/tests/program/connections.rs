@@ -4,9 +4,10 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::process::Fixture;
 use crate::process::raw::{RawClient, auth, create, fetch, frame, page, produce, text, values};
+use crate::process::{Fixture, wait_for};
 use bytes::{Bytes, BytesMut};
+use types::limits::FETCH_WAIT_MS_MAX;
 use wire::response::Reply;
 use wire::{Reason, Request};
 
@@ -44,7 +45,7 @@ fn the_first_frame_authenticates_or_the_connection_ends() {
 #[test]
 fn idle_connections_time_out_according_to_their_state() {
     let fixture =
-        Fixture::new().with("MALACHI_AUTH_TIMEOUT_MS", "300").with("MALACHI_TCP_RECV_TIMEOUT", "600");
+        Fixture::new().with("MALACHI_AUTH_TIMEOUT_MS", "1000").with("MALACHI_TCP_RECV_TIMEOUT", "1500");
     let _broker = fixture.start();
     let started = Instant::now();
     let mut silent = RawClient::open(&fixture);
@@ -52,13 +53,13 @@ fn idle_connections_time_out_according_to_their_state() {
     partial.send(&[0, 0]);
     silent.expect_closed();
     partial.expect_closed();
-    assert!(started.elapsed() >= Duration::from_millis(250), "{:?}", started.elapsed());
+    assert!(started.elapsed() >= Duration::from_millis(950), "{:?}", started.elapsed());
     let mut idle = RawClient::logged_in(&fixture, "admin");
     // A pending long poll does not count as idle time.
     let sent_at = Instant::now();
-    idle.request(2, &fetch("t", 1500));
+    idle.request(2, &fetch("t", 2500));
     assert!(idle.reply().ok);
-    assert!(sent_at.elapsed() >= Duration::from_millis(1400));
+    assert!(sent_at.elapsed() >= Duration::from_millis(2400));
     idle.expect_closed();
 }
 
@@ -118,11 +119,11 @@ fn half_closed_client_still_gets_responses() {
     let mut all = BytesMut::new();
     create("t").encode(1, &mut all);
     produce("t", &["a"]).encode(2, &mut all);
-    fetch("unknown", 20_000).encode(3, &mut all);
+    fetch("unknown", FETCH_WAIT_MS_MAX).encode(3, &mut all);
+    let started = Instant::now();
     raw.send(&all);
     raw.0.shutdown(std::net::Shutdown::Write).unwrap();
     let mut ids = Vec::new();
-    let started = Instant::now();
     let mut rest = Vec::new();
     raw.0.read_to_end(&mut rest).unwrap();
     let mut rest = Bytes::from(rest);
@@ -131,7 +132,7 @@ fn half_closed_client_still_gets_responses() {
         rest = rest.slice(4 + body.len()..);
         ids.push(Reply::split(body).unwrap().correlation_id);
     }
-    assert!(started.elapsed() < Duration::from_secs(10), "the long poll must not outlive the client");
+    assert!(started.elapsed().as_millis() < FETCH_WAIT_MS_MAX.into(), "the long poll outlived the client");
     // The long poll may be answered or dropped, depending on when the broker sees EOF.
     assert!(ids.starts_with(&[1, 2]), "{ids:?}");
 }
@@ -165,7 +166,7 @@ fn connections_are_limited_by_address_first() {
     third.expect_error(0, Reason::ConnectionLimitExceeded);
     third.expect_closed();
     drop(first);
-    crate::process::wait_for("a free connection slot", || {
+    wait_for("a free connection slot", || {
         let mut raw = RawClient::open(&fixture);
         raw.request(1, &auth("admin", "admin123"));
         raw.reply().ok
@@ -219,34 +220,39 @@ fn http_connections_are_limited_per_address() {
     let _broker = fixture.start();
     let partial_request = || {
         let mut stream = TcpStream::connect(("127.0.0.1", fixture.http_port)).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        stream.write_all(b"GET /ready HT").unwrap();
+        // The broker may have closed the connection already.
+        drop(stream.write_all(b"GET /ready HT"));
         stream
     };
     let is_closed = |stream: &mut TcpStream| match stream.read(&mut [0; 1]) {
         Ok(read) => read == 0,
         Err(error) => error.kind() == ErrorKind::ConnectionReset,
     };
-    let mut held: Vec<TcpStream> = (0..128).map(|_| partial_request()).collect();
-    let began = Instant::now();
-    assert!(is_closed(&mut partial_request()), "a connection over the limit is closed");
-    // The header timeout eventually closes the others too, so skip this check on a very slow machine.
-    held[127].set_nonblocking(true).unwrap();
-    assert!(
-        began.elapsed() > Duration::from_secs(4) || !is_closed(&mut held[127]),
-        "the per-address limit is 128"
-    );
-    drop(held);
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !fixture.http("/ready").is_some_and(|response| response.starts_with("HTTP/1.1 200")) {
-        assert!(Instant::now() < deadline, "the connection slots were not released");
-    }
+    // The header timeout closes them all after 5 s, so a slow machine may need another round.
+    wait_for("exactly one of 129 connections to be closed", || {
+        let mut held: Vec<TcpStream> = (0..129).map(|_| partial_request()).collect();
+        held.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+        fixture.http("/ready").is_none_or(|response| response.is_empty())
+            && held.iter_mut().map(is_closed).filter(|is_closed| *is_closed).count() == 1
+    });
+    wait_for("the connection slots to be released", || {
+        fixture.http("/ready").is_some_and(|response| response.starts_with("HTTP/1.1 200"))
+    });
 }
 
 /// Slow senders of large frames stay within the memory budget, and none of them starves.
 #[test]
 fn receive_budget_applies_backpressure_to_large_frames() {
-    let fixture = Fixture::new()
+    send_large_frames_slowly(Fixture::new());
+}
+
+#[test]
+fn backpressure_does_not_block_a_shared_thread() {
+    send_large_frames_slowly(Fixture::new().with_shared_thread());
+}
+
+fn send_large_frames_slowly(fixture: Fixture) {
+    let fixture = fixture
         .with("MALACHI_MAX_FRAME_SIZE", "1048576")
         .with("MALACHI_RECEIVE_MAX_BYTES", "4400000")
         .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false");
@@ -265,7 +271,7 @@ fn receive_budget_applies_backpressure_to_large_frames() {
         let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name} ")).map(str::to_owned));
         line.unwrap().parse::<u64>().unwrap()
     };
-    crate::process::wait_for("two to be received and four to wait", || gauge("malachi_receive_waiting") == 4);
+    wait_for("two to be received and four to wait", || gauge("malachi_receive_waiting") == 4);
     assert!(gauge("malachi_receive_bytes") <= 2_200_000);
     // Small frames bypass the receive budget.
     raw.request(2, &produce("t", &["small"]));
@@ -276,5 +282,5 @@ fn receive_budget_applies_backpressure_to_large_frames() {
     for sender in &mut senders {
         assert!(sender.reply().ok);
     }
-    crate::process::wait_for("the receive budget to be released", || gauge("malachi_receive_bytes") == 0);
+    wait_for("the receive budget to be released", || gauge("malachi_receive_bytes") == 0);
 }

@@ -9,7 +9,7 @@ use crate::policies::malachi;
 use crate::process::ext4::Ext4;
 use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_converged};
 use crate::process::raw::{self, RawClient};
-use crate::process::{Broker, Fixture, wait_for};
+use crate::process::{Broker, Fixture, TARGET_FAILED, wait_for};
 
 const TOPICS: usize = 12;
 
@@ -65,7 +65,7 @@ fn connect(fixture: &Fixture) -> RawClient {
 }
 
 fn allow_disk_logs(broker: &mut Broker) {
-    for pattern in ["malachi_server::log_events", "data directory is unusable"] {
+    for pattern in ["malachi_server::log_events", "data directory is unusable", TARGET_FAILED] {
         broker.allow_log(pattern);
     }
 }
@@ -109,26 +109,34 @@ fn wait_reported(fixture: &Fixture, broker: &Broker, volume: &str, cause: &str) 
 /// Direct writes reach a loop device without an fsync, so only buffered I/O exposes every missing one.
 #[test]
 #[ignore = "needs ext4"]
-fn acknowledged_records_survive_power_cuts() {
-    for direct_io in ["false", "true"] {
-        let fixture = standalone().with("MALACHI_LOG_DIRECT_IO", direct_io);
-        let volume = Ext4::new(&fixture);
-        let (mut broker, mut load) = (start_with_topics(&fixture), Load::default());
-        volume.sync();
-        // One topic writes to its own log, and many share the journal.
-        for topics in [1, TOPICS, 1, TOPICS] {
-            load.wait_journaled(&fixture);
-            let mut client = connect(&fixture);
-            (0..20).for_each(|_| assert_eq!(load.produce(&mut client, topics), topics));
-            std::thread::scope(|scope| {
-                let cut = scope.spawn(|| volume.shut_down());
-                while !cut.is_finished() && load.produce(&mut client, topics) == topics {}
-            });
-            broker.kill();
-            volume.remount();
-            broker = start(&fixture);
-            load.assert_nothing_lost(&fixture);
-        }
+fn acknowledged_records_survive_power_cuts_with_buffered_io() {
+    cut_power_repeatedly("false");
+}
+
+#[test]
+#[ignore = "needs ext4"]
+fn acknowledged_records_survive_power_cuts_with_direct_io() {
+    cut_power_repeatedly("true");
+}
+
+fn cut_power_repeatedly(direct_io: &str) {
+    let fixture = standalone().with("MALACHI_LOG_DIRECT_IO", direct_io);
+    let volume = Ext4::new(&fixture);
+    let (mut broker, mut load) = (start_with_topics(&fixture), Load::default());
+    volume.sync();
+    // One topic writes to its own log, and many share the journal.
+    for topics in [1, TOPICS, 1, TOPICS] {
+        load.wait_journaled(&fixture);
+        let mut client = connect(&fixture);
+        (0..20).for_each(|_| assert_eq!(load.produce(&mut client, topics), topics));
+        std::thread::scope(|scope| {
+            let cut = scope.spawn(|| volume.shut_down());
+            while !cut.is_finished() && load.produce(&mut client, topics) == topics {}
+        });
+        broker.kill();
+        volume.remount();
+        broker = start(&fixture);
+        load.assert_nothing_lost(&fixture);
     }
 }
 

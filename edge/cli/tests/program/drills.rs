@@ -18,7 +18,7 @@ fn nothing_acknowledged_is_lost_under_configuration_changes() {
 }
 
 #[test]
-#[ignore = "needs netns, two-releases"]
+#[ignore = "needs netns"]
 fn nothing_acknowledged_is_lost_under_an_upgrade() {
     upgrade::run(DrillConfig::from_env());
 }

@@ -13,6 +13,15 @@ fn refusing(reason: Reason) -> FakeBroker {
     FakeBroker::scripted(move |_| ScriptAction::Refuse(reason))
 }
 
+/// A broker that refuses each attempt to produce with the next of these reasons.
+fn refusing_produces<const N: usize>(reasons: [Reason; N]) -> FakeBroker {
+    let mut reasons = reasons.into_iter();
+    FakeBroker::scripted(move |request| match request {
+        Request::ProduceIdempotent(_) => ScriptAction::Refuse(reasons.next().unwrap()),
+        _ => ScriptAction::Serve,
+    })
+}
+
 fn error_of(fake: &FakeBroker, line: &str) -> String {
     run_err(fake, &line.split(' ').collect::<Vec<_>>())
 }
@@ -55,7 +64,7 @@ fn every_command_names_its_operation_target_and_broker() {
 fn only_writes_have_an_unknown_outcome() {
     for reason in [Reason::NoQuorum, Reason::Timeout, Reason::Unavailable] {
         let fake = refusing(reason);
-        let error = error_of(&fake, "produce t --sample 1");
+        let error = error_of(&fake, "acl grant bob produce t");
         for part in [reason.description(), "Outcome:   Unknown", "malachi cluster status"] {
             assert!(error.contains(part), "{error}");
         }
@@ -82,6 +91,15 @@ fn local_errors_have_a_code_and_a_next_step() {
 }
 
 #[test]
+fn a_broker_before_release_0_2_is_named() {
+    let fake = FakeBroker::start();
+    fake.with(|state| state.missing_features = features::SCANS);
+    let error = error_of(&fake, "topic list");
+    let line = format!("Error: broker_too_old: The broker is older than release 0.2.0: {}\n", fake.address);
+    assert!(error.starts_with(&line), "{error}");
+}
+
+#[test]
 fn wrong_password_names_the_user() {
     let mut command = malachi(&FakeBroker::start(), &["topic", "list", "--user", "bob"]);
     let error = text(&command.env("MALACHI_PASS", "wrong").output().unwrap().stderr);
@@ -90,17 +108,17 @@ fn wrong_password_names_the_user() {
 
 #[test]
 fn json_error_is_one_object_on_standard_error() {
-    let fake = refusing(Reason::NoQuorum);
+    let fake = refusing_produces([Reason::OutOfWindow]);
     let error: Value = serde_json::from_str(&error_of(&fake, "produce t --sample 1 --json")).unwrap();
     let expected = json!({
-        "code": "no_quorum",
-        "cause": Reason::NoQuorum.description(),
+        "code": "out_of_window",
+        "cause": Reason::OutOfWindow.description(),
         "operation": "produce",
         "target": { "topic": "t" },
         "broker": fake.address,
         "user": "producer",
         "outcome_unknown": true,
-        "next_step": Reason::NoQuorum.next_step(),
+        "next_step": Reason::OutOfWindow.next_step(),
     });
     assert_eq!(error, json!({ "error": expected }));
 }
@@ -109,7 +127,7 @@ fn json_error_is_one_object_on_standard_error() {
 fn a_burst_of_retries_prints_one_line() {
     let mut refusals = 0..3;
     let fake = FakeBroker::scripted(move |request| match request {
-        Request::Produce(_) if refusals.next().is_some() => ScriptAction::Refuse(Reason::Migrating),
+        Request::ProduceIdempotent(_) if refusals.next().is_some() => ScriptAction::Refuse(Reason::Migrating),
         _ => ScriptAction::Serve,
     })
     .topic("t");
@@ -125,12 +143,13 @@ fn a_burst_of_retries_prints_one_line() {
 #[test]
 fn sealed_range_leaves_only_a_produce_in_doubt() {
     let fake = refusing(Reason::Sealed);
-    for (line, is_unknown) in
-        [("range split t 0", false), ("range merge t 1 2", false), ("produce t --sample 1", true)]
-    {
+    for line in ["range split t 0", "range merge t 1 2"] {
         let error = error_of(&fake, line);
-        assert!(error.contains("Error: sealed") && error.contains("Outcome:") == is_unknown, "{error}");
+        assert!(error.contains("Error: sealed") && !error.contains("Outcome:"), "{error}");
     }
+    let error =
+        error_of(&refusing_produces([Reason::Sealed, Reason::PermissionDenied]), "produce t --sample 1");
+    assert!(error.contains("Outcome:   Unknown"), "{error}");
 }
 
 #[test]
@@ -139,7 +158,7 @@ fn interrupt_ends_the_retries_on_a_full_cluster() {
         Request::ProduceIdempotent(_) => ScriptAction::Refuse(Reason::StorageFull),
         _ => ScriptAction::Serve,
     });
-    let fake = fake.topic("t").features(features::BATCHES | features::IDEMPOTENCE);
+    let fake = fake.topic("t");
     let mut child = malachi(&fake, &["produce", "t", "--sample", "3"]).spawn().unwrap();
     let (mut stderr, mut output) = (BufReader::new(child.stderr.take().unwrap()), String::new());
     stderr.read_line(&mut output).unwrap();

@@ -103,7 +103,15 @@ fn count_responses(raw: &mut RawClient, seed: u64) -> usize {
 
 #[test]
 fn broker_survives_fuzzed_input() {
-    let fixture = Fixture::new();
+    fuzz(&Fixture::new());
+}
+
+#[test]
+fn broker_on_a_shared_thread_survives_fuzzed_input() {
+    fuzz(&Fixture::new().with_shared_thread());
+}
+
+fn fuzz(fixture: &Fixture) {
     let mut broker = fixture.start();
     broker.allow_log("account locked");
     let frames = frames();
@@ -112,7 +120,7 @@ fn broker_survives_fuzzed_input() {
         let mut random = Random(seed);
         // Every fifth connection is unauthenticated.
         let mut raw =
-            if seed % 5 == 0 { RawClient::open(&fixture) } else { RawClient::logged_in(&fixture, "admin") };
+            if seed % 5 == 0 { RawClient::open(fixture) } else { RawClient::logged_in(fixture, "admin") };
         let garbage = garbage(&mut random, &frames);
         // The broker may have closed already.
         let _ = raw.0.write_all(&garbage);
@@ -120,7 +128,7 @@ fn broker_survives_fuzzed_input() {
         responses += count_responses(&mut raw, seed);
     }
     assert!(responses > 150, "too few responses: {responses}");
-    let mut raw = RawClient::logged_in(&fixture, "admin");
+    let mut raw = RawClient::logged_in(fixture, "admin");
     raw.request(2, &create("after"));
     assert!(raw.reply().ok);
     raw.request(3, &produce("after", &["still here"]));

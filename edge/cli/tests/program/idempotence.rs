@@ -1,10 +1,10 @@
 //! Kills real brokers under an idempotent producer and checks that every record is stored exactly once.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use client::{Batch, Client, Options};
 
+use crate::process::consume::read_all;
 use crate::process::node::{
     create_topic, runtime, start_cluster, three_nodes, wait_converged, wait_for_topic,
 };
@@ -59,17 +59,9 @@ fn records_are_stored_exactly_once_across_node_crashes() {
     for node in [a, b, c] {
         let mut seen: BTreeMap<String, usize> = BTreeMap::new();
         let client = runtime.block_on(node.admin());
-        let consumer = client.consumer("t").wait(Duration::from_secs(1));
-        let mut consumer = runtime.block_on(consumer.open()).unwrap();
-        wait_for(&format!("everything to be read on {}", node.name), || {
-            let Ok(page) = runtime.block_on(consumer.poll()) else { return false };
-            let records = page.decode_records().unwrap();
-            let is_empty = records.is_empty();
-            for record in records {
-                *seen.entry(String::from_utf8(record.value.to_vec()).unwrap()).or_default() += 1;
-            }
-            is_empty && seen.len() >= BATCHES * RECORDS
-        });
+        for record in runtime.block_on(read_all(&client, "t")) {
+            *seen.entry(String::from_utf8(record.value.to_vec()).unwrap()).or_default() += 1;
+        }
         assert_eq!(seen.len(), BATCHES * RECORDS, "on {}", node.name);
         let duplicates: Vec<_> = seen.iter().filter(|(_, times)| **times > 1).collect();
         assert!(duplicates.is_empty(), "{duplicates:?} on {}", node.name);

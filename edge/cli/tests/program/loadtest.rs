@@ -1,17 +1,58 @@
 //! Tests `malachi loadtest` against a scripted broker: every scenario runs, and verification detects a faulty
 //! broker.
 
-use crate::shell::fake::{FakeBroker, ScriptAction};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use crate::shell::fake::{FakeBroker, ScriptAction, State};
 use crate::shell::{run, text};
 use serde_json::Value;
 use wire::{Reason, Request};
 
+/// Runs for one second, or longer if the machine is so busy that `is_enough` rejects the report.
+pub(crate) fn run_long_enough<T>(run: impl Fn(&str) -> T, is_enough: impl Fn(&T) -> bool) -> T {
+    ["1", "4"].into_iter().map(&run).find(is_enough).unwrap_or_else(|| run("16"))
+}
+
 fn loadtest(fake: &FakeBroker, args: &[&str]) -> (Option<i32>, Value) {
+    loadtest_until(fake, args, |it| it["operations"] != 0 || it["errors"] != 0 || it["saturated"] == true)
+}
+
+fn loadtest_until(fake: &FakeBroker, args: &[&str], is_enough: fn(&Value) -> bool) -> (Option<i32>, Value) {
     let connections: &[&str] = if args.contains(&"--connections") { &[] } else { &["--connections", "4"] };
-    let args = [&["loadtest", "--duration", "1", "--json"], connections, args].concat();
-    let output = run(fake, &args, None);
-    let report = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    (output.status.code(), report)
+    let run_for = |seconds: &str| {
+        let output =
+            run(fake, &[&["loadtest", "--duration", seconds, "--json"], connections, args].concat(), None);
+        let report = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+        (output.status.code(), report)
+    };
+    run_long_enough(run_for, |(_, report)| is_enough(report))
+}
+
+/// A broker that takes a millisecond per request, so that a closed loop does not occupy two CPUs.
+fn slow_broker() -> FakeBroker {
+    FakeBroker::scripted(|_| {
+        std::thread::sleep(Duration::from_millis(1));
+        ScriptAction::Serve
+    })
+}
+
+/// A broker that runs `tamper` once the load has ended, just before the first fetch.
+fn tampering_broker(tamper: fn(&mut State)) -> FakeBroker {
+    let state = Arc::new(OnceLock::<Arc<Mutex<State>>>::new());
+    let mut pending = Some(Arc::clone(&state));
+    let fake = FakeBroker::scripted(move |request| {
+        if let Some(state) = pending.take_if(|_| is_fetch(request)) {
+            tamper(&mut state.wait().lock().unwrap());
+        }
+        ScriptAction::Serve
+    });
+    state.get_or_init(|| Arc::clone(&fake.state));
+    fake
+}
+
+fn is_fetch(request: &Request) -> bool {
+    matches!(request, Request::FetchCompressed(_))
 }
 
 #[track_caller]
@@ -31,8 +72,8 @@ fn assert_verified(report: &Value) {
 
 #[test]
 fn appends_are_counted_and_read_back() {
-    for extra_args in [&[][..], &["--checksums"], &["--record-size", "10"]] {
-        let fake = FakeBroker::start();
+    for extra_args in [&[][..], &["--no-idempotence", "--checksums"], &["--record-size", "10"]] {
+        let fake = slow_broker();
         let args = [&["--batch", "7", "--keys", "5", "--warmup", "1"], extra_args].concat();
         let (status, report) = loadtest(&fake, &args);
         assert_succeeded(status, &report);
@@ -52,7 +93,7 @@ fn appends_are_counted_and_read_back() {
 
 #[test]
 fn pipelined_requests_are_spread_over_all_topics() {
-    let fake = FakeBroker::start();
+    let fake = slow_broker();
     let args = ["--topic", "many", "--topics", "3", "--in-flight", "8", "--batch", "5", "--connections", "2"];
     let (status, report) = loadtest(&fake, &args);
     assert_succeeded(status, &report);
@@ -71,21 +112,11 @@ fn pipelined_requests_are_spread_over_all_topics() {
 
 #[test]
 fn record_in_the_wrong_topic_is_detected() {
-    let fake = FakeBroker::start();
-    let state = std::sync::Arc::clone(&fake.state);
-    let tamperer = std::thread::spawn(move || {
-        loop {
-            let mut state = state.lock().unwrap();
-            if state.topics.len() < 2 || state.topics.values().any(|records| records.len() < 20) {
-                continue;
-            }
-            let moved = state.topics.values_mut().next().unwrap().remove(7);
-            state.topics.values_mut().nth(1).unwrap().push(moved);
-            return;
-        }
+    let fake = tampering_broker(|state| {
+        let moved = state.topics.values_mut().next().unwrap().remove(7);
+        state.topics.values_mut().nth(1).unwrap().push(moved);
     });
-    let (status, report) = loadtest(&fake, &["--topics", "2", "--connections", "1"]);
-    tamperer.join().unwrap();
+    let (status, report) = loadtest(&fake, &["--topics", "2", "--connections", "1", "--rate", "100"]);
     assert_eq!(status, Some(1), "{report:#}");
     let verified = &report["verified"];
     assert_eq!((&verified["corrupt"], &verified["missing"]), (&1.into(), &1.into()), "{report:#}");
@@ -93,7 +124,7 @@ fn record_in_the_wrong_topic_is_detected() {
 
 #[test]
 fn an_open_loop_keeps_its_rate() {
-    let fake = FakeBroker::start();
+    let fake = slow_broker();
     let (status, report) = loadtest(&fake, &["--rate", "400"]);
     assert_succeeded(status, &report);
     assert_verified(&report);
@@ -108,8 +139,8 @@ fn open_loop_stops_at_max_inflight() {
     // The broker stalls for longer than the run.
     let mut stalls = true;
     let fake = FakeBroker::scripted(move |request| {
-        if matches!(request, Request::Produce(_)) && std::mem::take(&mut stalls) {
-            std::thread::sleep(std::time::Duration::from_millis(1100));
+        if matches!(request, Request::ProduceIdempotent(_)) && std::mem::take(&mut stalls) {
+            std::thread::sleep(Duration::from_millis(1100));
         }
         ScriptAction::Serve
     });
@@ -121,13 +152,10 @@ fn open_loop_stops_at_max_inflight() {
 
 #[test]
 fn aborted_verification_fails_the_run_but_still_reports() {
-    let fake = FakeBroker::scripted(|request| match request {
-        Request::Fetch(_) | Request::FetchBatches(_) | Request::FetchCompressed(_) => {
-            ScriptAction::Refuse(Reason::PermissionDenied)
-        }
-        _ => ScriptAction::Serve,
+    let fake = FakeBroker::scripted(|request| {
+        if is_fetch(request) { ScriptAction::Refuse(Reason::PermissionDenied) } else { ScriptAction::Serve }
     });
-    let (status, report) = loadtest(&fake, &[]);
+    let (status, report) = loadtest(&fake, &["--rate", "100"]);
     let verified = &report["verified"];
     assert_eq!((status, &verified["ok"], &verified["aborted"]), (Some(1), &false.into(), &true.into()));
     assert_eq!(verified["missing"], verified["acknowledged"]);
@@ -137,21 +165,21 @@ fn aborted_verification_fails_the_run_but_still_reports() {
 fn unverified_run_fails_on_connection_loss() {
     let mut served = 0;
     let fake = FakeBroker::scripted(move |request| {
-        served += u32::from(matches!(request, Request::Produce(_)));
-        if served == 3 && matches!(request, Request::Produce(_)) {
+        served += u32::from(matches!(request, Request::ProduceIdempotent(_)));
+        if served == 3 && matches!(request, Request::ProduceIdempotent(_)) {
             ScriptAction::Close
         } else {
             ScriptAction::Serve
         }
     });
-    let (status, report) = loadtest(&fake, &["--no-verify"]);
+    let (status, report) = loadtest(&fake, &["--no-verify", "--rate", "100"]);
     assert_eq!(status, Some(1), "{report:#}");
     assert_eq!(report["warning"], "1 connections were lost during the run");
 }
 
 #[test]
 fn invalid_flags_are_rejected() {
-    let fake = FakeBroker::start();
+    let fake = slow_broker();
     for (flag, value) in [("--record-size", "18446744073709551615"), ("--max-inflight", "0")] {
         let output = run(&fake, &["loadtest", flag, value], None);
         assert!(!output.status.success() && text(&output.stderr).contains(flag), "{output:?}");
@@ -163,7 +191,7 @@ fn invalid_flags_are_rejected() {
 #[test]
 fn fetch_stream_and_mixed_scenarios_run() {
     for scenario in ["fetch", "stream", "mixed"] {
-        let fake = FakeBroker::start();
+        let fake = slow_broker();
         let (status, report) = loadtest(&fake, &["--scenario", scenario, "--prepopulate", "2000"]);
         assert_succeeded(status, &report);
         let bytes = report["bytes"].as_u64().unwrap();
@@ -178,14 +206,18 @@ fn fetch_stream_and_mixed_scenarios_run() {
 fn prepopulated_records_are_verified() {
     let mut count = 0;
     let lossy = FakeBroker::scripted(move |request| match request {
-        Request::Produce(produce) => {
+        Request::ProduceIdempotent(produce) => {
             count += 1;
-            if count == 2 { ScriptAction::AckWithoutStoring(produce.count) } else { ScriptAction::Serve }
+            if count == 2 {
+                ScriptAction::AckWithoutStoring(produce.batch.count)
+            } else {
+                ScriptAction::Serve
+            }
         }
         _ => ScriptAction::Serve,
     });
     let (status, report) =
-        loadtest(&lossy, &["--scenario", "fetch", "--topics", "3", "--prepopulate", "100"]);
+        loadtest(&lossy, &["--scenario", "fetch", "--topics", "3", "--prepopulate", "100", "--rate", "100"]);
     let verified = &report["verified"];
     assert_eq!(
         (status, &verified["missing"], &verified["found"]),
@@ -196,12 +228,15 @@ fn prepopulated_records_are_verified() {
 
 #[test]
 fn tail_measures_end_to_end_latency() {
-    let fake = FakeBroker::start();
-    let (status, report) = loadtest(&fake, &["--scenario", "tail", "--rate", "200"]);
+    let fake = slow_broker();
+    // Records that are sent before a reader has joined, or that arrive after the end, are not measured.
+    let (status, report) = loadtest_until(&fake, &["--scenario", "tail", "--rate", "200"], |report| {
+        report["latency_ms"]["samples"].as_u64() >= report["operations"].as_u64()
+    });
     assert_succeeded(status, &report);
     assert_verified(&report);
-    let samples = report["latency_ms"]["samples"].as_u64().unwrap();
-    assert!((200..=404).contains(&samples), "two readers of two hundred records: {report:#}");
+    let samples = report["latency_ms"]["samples"].as_u64().unwrap() / report["duration_s"].as_u64().unwrap();
+    assert!((200..=404).contains(&samples), "two readers of two hundred records a second: {report:#}");
     let output = run(&fake, &["loadtest", "--scenario", "tail", "--record-size", "8"], None);
     assert!(text(&output.stderr).contains("--record-size of 24 or more"), "{output:?}");
 }
@@ -211,34 +246,28 @@ fn lost_duplicated_and_reordered_records_are_detected() {
     // Acknowledges every 50th request without storing it.
     let mut count = 0;
     let lossy = FakeBroker::scripted(move |request| match request {
-        Request::Produce(produce) => {
+        Request::ProduceIdempotent(produce) => {
             count += 1;
-            if count % 50 == 0 { ScriptAction::AckWithoutStoring(produce.count) } else { ScriptAction::Serve }
+            if count % 50 == 0 {
+                ScriptAction::AckWithoutStoring(produce.batch.count)
+            } else {
+                ScriptAction::Serve
+            }
         }
         _ => ScriptAction::Serve,
     });
-    let (status, report) = loadtest(&lossy, &["--connections", "1"]);
+    let (status, report) = loadtest(&lossy, &["--connections", "1", "--rate", "100"]);
     assert_eq!(status, Some(1), "{report:#}");
     assert!(report["verified"]["missing"].as_u64().unwrap() > 0, "{report:#}");
     assert_eq!(report["verified"]["ok"], false);
 
-    let duplicating = FakeBroker::scripted(|_| ScriptAction::Serve);
-    let state = std::sync::Arc::clone(&duplicating.state);
-    let tamperer = std::thread::spawn(move || {
-        loop {
-            let mut state = state.lock().unwrap();
-            let Some(records) = state.topics.values_mut().next().filter(|records| records.len() > 20) else {
-                continue;
-            };
-            let duplicate = records[3].clone();
-            records.push(duplicate);
-            // Also reorder two records.
-            records.swap(10, 15);
-            return;
-        }
+    let duplicating = tampering_broker(|state| {
+        let records = state.topics.values_mut().next().unwrap();
+        records.push(records[3].clone());
+        // Also reorder two records.
+        records.swap(10, 15);
     });
-    let (status, report) = loadtest(&duplicating, &["--connections", "1", "--keys", "1"]);
-    tamperer.join().unwrap();
+    let (status, report) = loadtest(&duplicating, &["--connections", "1", "--keys", "1", "--rate", "100"]);
     assert_eq!(status, Some(1), "{report:#}");
     let verified = &report["verified"];
     assert_eq!((&verified["duplicates"], &verified["missing"]), (&1.into(), &0.into()), "{report:#}");
@@ -249,22 +278,23 @@ fn lost_duplicated_and_reordered_records_are_detected() {
 fn errors_fail_the_run_only_with_max_errors() {
     let script = || {
         FakeBroker::scripted(|request| match request {
-            Request::Produce(_) => ScriptAction::Refuse(Reason::RateLimited),
+            Request::ProduceIdempotent(_) => ScriptAction::Refuse(Reason::RateLimited),
             _ => ScriptAction::Serve,
         })
     };
-    let (status, report) = loadtest(&script(), &[]);
+    let many_errors = |report: &Value| report["errors"].as_u64() > Some(10);
+    let (status, report) = loadtest_until(&script(), &[], many_errors);
     assert_eq!((status, &report["operations"]), (Some(0), &0.into()), "{report:#}");
     assert!(report["errors_by_reason"]["rate_limited"].as_u64().unwrap() > 10, "{report:#}");
     assert_eq!(report["latency_ms"], Value::Null);
     assert_eq!(report["warning"], "no request succeeded");
-    let (status, _) = loadtest(&script(), &["--max-errors", "10"]);
+    let (status, _) = loadtest_until(&script(), &["--max-errors", "10"], many_errors);
     assert_eq!(status, Some(1));
 }
 
 #[test]
 fn baseline_is_measured_and_leaves_no_files() {
-    let fake = FakeBroker::start();
+    let fake = slow_broker();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     let (status, report) = loadtest(&fake, &["--baseline-dir", path, "--batch", "3"]);
@@ -280,7 +310,8 @@ fn baseline_is_measured_and_leaves_no_files() {
         "{report:#}"
     );
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
-    let text_report = run(&fake, &["loadtest", "--duration", "1", "--connections", "2"], None);
+    let text_report =
+        run(&fake, &["loadtest", "--duration", "1", "--connections", "2", "--prepopulate", "1"], None);
     let text_report = text(&text_report.stdout);
     assert!(text_report.starts_with("produce, closed-loop\n") && text_report.contains("verification passed"));
 }

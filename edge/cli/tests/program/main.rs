@@ -54,6 +54,8 @@ mod nodes;
 #[cfg(feature = "server")]
 mod offline;
 #[cfg(feature = "server")]
+mod older_requests;
+#[cfg(feature = "server")]
 mod operator;
 #[cfg(feature = "server")]
 mod partitions;

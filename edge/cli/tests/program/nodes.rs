@@ -144,14 +144,15 @@ fn feature_flag_requires_support_from_every_node() {
         assert!(error.starts_with(line), "{error}");
     }
     assert!(run_err(&fake, &["flag", "enable", "none"]).contains("do not support that flag: n1, n2."));
-    assert_eq!(run_ok(&fake, &["flag", "enable", "new", "--dry-run"]), "would permanently enable flag new\n");
-    assert!(!fake.with(|state| state.cluster.flags[1].enabled), "a dry run changes nothing");
-    assert_eq!(run_ok(&fake, &["flag", "enable", "new"]), "permanently enabled flag new\n");
-    assert_eq!(
-        run_ok(&fake, &["flag", "enable", "new"]),
-        "permanently enabled flag new\n",
-        "enabling is idempotent"
+    assert!(
+        run_ok(&fake, &["flag", "enable", "new", "--dry-run"])
+            .ends_with("\nwould permanently enable flag new\n")
     );
+    assert!(!fake.with(|state| state.cluster.flags[1].enabled), "a dry run changes nothing");
+    // Enabling is idempotent.
+    for _ in 0..2 {
+        assert!(run_ok(&fake, &["flag", "enable", "new"]).ends_with("\npermanently enabled flag new\n"));
+    }
     let json: serde_json::Value = serde_json::from_str(&run_ok(&fake, &["flag", "list", "--json"])).unwrap();
     let new = serde_json::json!({ "name": "new", "supported": true, "enabled": true, "unsupported_by": [] });
     assert_eq!((json["flags"].as_array().unwrap().len(), &json["flags"][1]), (2, &new));

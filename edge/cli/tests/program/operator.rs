@@ -190,17 +190,22 @@ fn an_http_connection_is_for_one_request_of_bounded_size() {
     if let Some(response) = fixture.http_with("/health", &long) {
         assert!(response.is_empty() || response.starts_with("HTTP/1.1 431"), "{response}");
     }
-    // The broker closes after one response even without `Connection: close`. An idle connection does not
-    // delay shutdown.
+    // The broker closes after one response even without `Connection: close`.
     let mut stream = TcpStream::connect(("127.0.0.1", fixture.http_port)).unwrap();
     stream.write_all(b"GET /ready HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
     assert!(response.ends_with(r#"{"status":"ready"}"#), "{response}");
-    let _silent = TcpStream::connect(("127.0.0.1", fixture.http_port)).unwrap();
-    let started = Instant::now();
-    assert!(broker.stop().success());
-    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+    // A broker that waited for an idle connection could never exit before the header timeout of 5 s. One that
+    // does not wait may still be that slow, but not every time.
+    let mut broker = Some(broker);
+    crate::process::wait_for("a shutdown that an idle connection does not delay", || {
+        let (broker, started) = (broker.take().unwrap_or_else(|| fixture.start()), Instant::now());
+        let _silent = TcpStream::connect(("127.0.0.1", fixture.http_port)).unwrap();
+        assert!(fixture.http("/health").is_some(), "connections are accepted in order");
+        assert!(broker.stop().success());
+        started.elapsed() < Duration::from_secs(5)
+    });
 }
 
 #[test]

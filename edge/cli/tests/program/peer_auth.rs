@@ -4,10 +4,9 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::time::Duration;
 
 use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
-use crate::process::{Broker, wait_for, write};
+use crate::process::{Broker, DEADLINE, wait_for, write};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
 /// The start of the hello frame in every protocol version.
@@ -185,7 +184,7 @@ fn inbound_version_mismatch_is_rejected_and_logged() {
     first.allow_log("peer connection refused");
     for (versions, shown) in [((1, 1), "version 1,"), ((3, 7), "version 3 to 7")] {
         let mut stream = TcpStream::connect(("127.0.0.1", a.peer_port)).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.write_all(&hello(versions)).unwrap();
         let mut reply = Vec::new();
         stream.read_to_end(&mut reply).unwrap();
@@ -210,7 +209,7 @@ fn outbound_version_mismatch_is_rejected_and_logged() {
         let b = Node::new("b").with_seeds(&format!("other@{}", listener.local_addr().unwrap()));
         let broker = b.spawn();
         let (mut stream, _) = listener.accept().unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let mut header = vec![0; 10];
         stream.read_exact(&mut header).unwrap();
         assert_eq!(header[8..], HELLO.to_be_bytes());

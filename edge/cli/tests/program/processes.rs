@@ -7,6 +7,7 @@ use client::{RaftMemberState, Record};
 use tokio::runtime::Runtime;
 
 use crate::explain::wait_told;
+use crate::process::consume::read_all;
 use crate::process::node::{
     Node, create_topic, runtime, start_cluster, three_nodes, wait_converged, wait_for_topic, wait_ready,
 };
@@ -69,23 +70,19 @@ fn write(node: &Node, topic: &str, value: &str, runtime: &Runtime) {
     });
 }
 
-/// Consumes through `node` until the value `last` appears, and returns all values read.
+/// Consumes through `node` and returns all values, which must include `last`.
 fn read_until(node: &Node, topic: &str, last: &str, runtime: &Runtime) -> Vec<String> {
     let client = runtime.block_on(node.admin());
-    let mut consumer = runtime.block_on(client.consumer(topic).wait(Duration::from_secs(5)).open()).unwrap();
-    let mut seen: Vec<String> = Vec::new();
-    wait_for(&format!("{last} to be read on {}", node.name), || {
-        let page = runtime.block_on(consumer.poll()).unwrap();
-        let values = page.decode_records().unwrap().into_iter().map(|record| record.value.to_vec());
-        seen.extend(values.map(|value| String::from_utf8(value).unwrap()));
-        seen.iter().any(|value| value == last)
-    });
+    let records = runtime.block_on(read_all(&client, topic));
+    let seen: Vec<_> =
+        records.iter().map(|record| String::from_utf8(record.value.to_vec()).unwrap()).collect();
+    assert!(seen.iter().any(|value| value == last), "{} lacks {last}: {seen:?}", node.name);
     seen
 }
 
 #[test]
-fn any_node_serves_reads_and_writes_while_one_is_down() {
-    let nodes = three_nodes();
+fn any_node_on_a_shared_thread_serves_reads_and_writes_while_one_is_down() {
+    let nodes = three_nodes().map(Node::with_shared_thread);
     let mut brokers = start_cluster(&nodes);
     let [a, b, c] = &nodes;
     let runtime = runtime();

@@ -138,7 +138,15 @@ fn committed_positions_survive_restarts() {
 
 #[test]
 fn graceful_shutdown_keeps_acknowledged_records_and_exits_0() {
-    let fixture = Fixture::new();
+    shut_down_under_load(Fixture::new());
+}
+
+#[test]
+fn graceful_shutdown_works_on_a_shared_thread() {
+    shut_down_under_load(Fixture::new().with_shared_thread());
+}
+
+fn shut_down_under_load(fixture: Fixture) {
     let mut broker = fixture.start();
     let runtime = runtime();
     let acknowledged = runtime.block_on(async {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use client::{Batch, Client, Depth, Options, Producer};
 use tokio::runtime::Runtime;
 
+use crate::process::consume::read_all;
 use crate::process::node::{
     Node, create_topic, runtime, start_cluster, three_nodes, wait_converged, wait_for_topic,
 };
@@ -98,19 +99,9 @@ fn producer_routes_to_the_primary_and_falls_back_when_it_dies() {
 
 /// Checks that the topic holds exactly the numbers `0..next`, in order.
 fn assert_in_order(client: &Client, runtime: &Runtime, next: usize) {
-    let consumer = client.consumer("t").max(1000).wait(Duration::from_secs(1));
-    let mut consumer = runtime.block_on(consumer.open()).unwrap();
-    let mut values: Vec<usize> = Vec::new();
-    wait_for("everything to be read", || {
-        let Ok(page) = runtime.block_on(consumer.poll()) else { return false };
-        let records = page.decode_records().unwrap();
-        values.extend(
-            records
-                .iter()
-                .map(|record| std::str::from_utf8(&record.value).unwrap().parse::<usize>().unwrap()),
-        );
-        values.len() >= next
-    });
+    let records = runtime.block_on(read_all(client, "t"));
+    let values: Vec<usize> =
+        records.iter().map(|record| str::from_utf8(&record.value).unwrap().parse().unwrap()).collect();
     assert_eq!(values, (0..next).collect::<Vec<_>>());
 }
 

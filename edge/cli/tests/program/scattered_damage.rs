@@ -6,7 +6,7 @@ use std::fs;
 use crate::policies::malachi;
 use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_ready};
 use crate::process::raw::{self, RawClient};
-use crate::process::{Fixture, wait_for};
+use crate::process::{Fixture, TARGET_FAILED, wait_for};
 
 fn values(batch: usize) -> Vec<String> {
     (0..20).map(|record| format!("batch{batch}record{record}")).collect()
@@ -74,6 +74,7 @@ fn replicas_damaged_in_different_batches_lose_nothing_and_are_rebuilt() {
     }
     let mut brokers = nodes.each_ref().map(Node::spawn);
     brokers.iter_mut().for_each(|broker| broker.allow_log("malachi_server::log_events"));
+    brokers.iter_mut().for_each(|broker| broker.allow_log(TARGET_FAILED));
     wait_ready(&nodes.each_ref());
 
     let run = |node: &Node, command: &[&str]| malachi(&node.fixture, "admin", command);

@@ -116,7 +116,7 @@ fn a_refused_subscription_leaves_the_connection_as_it_was() {
 
 #[test]
 fn idle_stream_stays_open_until_shutdown() {
-    let fixture = Fixture::new().with("MALACHI_TCP_RECV_TIMEOUT", "200");
+    let fixture = Fixture::new().with("MALACHI_TCP_RECV_TIMEOUT", "2000");
     let mut broker = fixture.start();
     let mut admin = with_topic(&fixture);
     let mut stream = RawClient::logged_in(&fixture, "consumer");
@@ -125,7 +125,7 @@ fn idle_stream_stays_open_until_shutdown() {
     // Connections without a stream do hit the idle timeout.
     RawClient::logged_in(&fixture, "consumer").expect_closed();
     admin.expect_closed();
-    assert!(started.elapsed() >= Duration::from_millis(150));
+    assert!(started.elapsed() >= Duration::from_millis(1950));
     let mut admin = RawClient::logged_in(&fixture, "admin");
     store(&mut admin, &["a"]);
     assert_eq!(values(&page(stream.reply())), ["a"]);

@@ -63,14 +63,14 @@ fn member_sends_heartbeats() {
 #[test]
 fn stream_error_prints_the_reason() {
     let fake = FakeBroker::scripted(|request| match request {
-        Request::Subscribe(_) | Request::OpenStream(_) => ScriptAction::Refuse(Reason::PermissionDenied),
+        Request::OpenStream(_) => ScriptAction::Refuse(Reason::PermissionDenied),
         _ => ScriptAction::Serve,
     })
     .topic("t");
     assert!(run_err(&fake, &["subscribe", "t", "--group", "g"]).starts_with("Error: permission_denied: "));
 
     let fake = FakeBroker::scripted(|request| match request {
-        Request::StreamAck(_) | Request::AckStream { .. } => ScriptAction::Refuse(Reason::InvalidCursor),
+        Request::AckStream { .. } => ScriptAction::Refuse(Reason::InvalidCursor),
         _ => ScriptAction::Serve,
     })
     .topic("t");
@@ -94,11 +94,9 @@ fn a_closed_pipe_ends_quietly() {
 }
 
 #[test]
-fn reading_can_start_at_a_time_or_at_the_end() {
+fn reading_can_start_at_the_end() {
     let fake = FakeBroker::start().topic("t");
     assert_ok(&run(&fake, &["produce", "t"], Some(b"a\nb\nc\n")));
-    // The fake appended the n-th record at n milliseconds.
-    assert_eq!(run_ok(&fake, &["consume", "t", "--since", "1970-01-01T00:00:00.002Z"]), "c\n");
     assert_eq!(run_ok(&fake, &["consume", "t", "--from-end"]), "");
     assert_eq!(run_ok(&fake, &["consume", "t", "--from-end", "--group", "g"]), "");
 }

@@ -1,4 +1,4 @@
-//! `malachi upgrade` on real processes. A pin to version 1 produces the state that release 0.1.0 leaves behind.
+//! `malachi upgrade` on real processes. `make drill-upgrade` runs the tests that need other binaries.
 
 use serde_json::{Value, json};
 
@@ -29,38 +29,102 @@ fn markers_start_with(fixture: &Fixture, prefix: &str) -> bool {
         .all(|dir| std::fs::read_to_string(dir.join("malachi.format")).unwrap().starts_with(prefix))
 }
 
+/// Makes `fixture` run the binary that an environment variable names.
+fn install(fixture: &mut Fixture, variable: &str) {
+    fixture.binary = Some(std::env::var(variable).expect(variable));
+}
+
 #[test]
-fn version_and_format_rise_only_when_the_operator_asks() {
-    const GRANT: &str = "acl grant consumer group billing";
-    let (fixture, http) = with_console(Fixture::new().with(PIN, "1"));
-    let broker = fixture.start();
-    wait_for("the pin to be registered", || status(&fixture)["nodes"][0]["pin"] == 1);
-    assert!(run(&fixture, GRANT).unwrap_err().contains("upgrade_pending"));
-    assert!(run(&fixture, "upgrade finalize --yes").unwrap_err().contains("is pinned to 1"));
-    assert!(run(&fixture, "flag enable format-2").unwrap_err().contains("upgrade_pending"));
-    let refused = http.login("admin", "admin123").post("/api/v1/upgrade/finalize", json!({})).error();
-    assert!(refused.starts_with("409") && refused.contains("upgrade_pending"), "{refused}");
-    assert!(broker.stop().success());
-
-    let fixture = fixture.with(PIN, "99");
-    let broker = fixture.start();
-    wait_for("the pin to be lifted", || run(&fixture, "upgrade check").is_ok());
-    for line in ["upgrade finalize --dry-run", "flag enable format-2 --dry-run"] {
-        assert!(run(&fixture, line).unwrap().contains("rollback floor: 0.1.0 before, 0.2.0 after"));
+fn format_rises_only_when_the_operator_asks() {
+    let fixture = Fixture::new();
+    assert!(fixture.start().stop().success());
+    for dir in [fixture.log_dir(), fixture.raft_dir()] {
+        let node = std::fs::read_to_string(dir.join("malachi.node")).unwrap();
+        std::fs::write(dir.join("malachi.format"), format!("malachi 1\nnode {node}")).unwrap();
+        std::fs::remove_file(dir.join("malachi.node")).unwrap();
     }
-    assert!(run(&fixture, "upgrade finalize").unwrap_err().contains("requires --yes"));
-    assert_eq!(status(&fixture)["rollback_free"], true);
-    assert!(run(&fixture, "upgrade finalize --yes").unwrap().contains("flag enable format-2"));
-    assert_eq!(status(&fixture)["rollback_floor"], "0.2.0");
-    run(&fixture, GRANT).unwrap();
-
+    let broker = fixture.start();
+    wait_for("the format to be registered", || status(&fixture)["nodes"][0]["format"] == 1);
+    let output = run(&fixture, "upgrade finalize").unwrap();
+    assert!(output.contains("nothing to finalize") && output.contains("flag enable format-2"), "{output}");
     assert!(markers_start_with(&fixture, "malachi 1\n"));
     run(&fixture, "flag enable format-2").unwrap();
     wait_for("the new format", || status(&fixture)["nodes"][0]["format"] == 2);
     assert!(markers_start_with(&fixture, "format=2\n"));
     assert!(broker.stop().success());
+    assert!(fixture.start().stop().success());
+}
+
+#[test]
+#[ignore = "needs two-releases"]
+fn data_of_the_previous_release_is_served_once_it_is_finalized() {
+    const RECORDS: &str = "a\nb\nc\n";
+    let mut fixture = Fixture::new().with(PIN, "1");
+    let [input, backup] = ["input", "backup"].map(|name| fixture.dir.path().join(name).display().to_string());
+    std::fs::write(&input, RECORDS).unwrap();
+    install(&mut fixture, "DRILL_OLD_BINARY");
+    let broker = fixture.start();
+    run(&fixture, &format!("produce t --create --file {input}")).unwrap();
+    run(&fixture, &format!("backup create {backup}")).unwrap();
+    assert!(broker.stop().success());
+
+    let old = fixture.binary.take();
+    fixture.env.pop();
+    let (code, line) = fixture.start_expecting_failure();
+    assert!(code == Some(78) && line.contains("run `malachi upgrade finalize`"), "{code:?}: {line}");
+    fixture.binary.clone_from(&old);
+    let broker = fixture.start();
+    wait_for("the pin to be lifted", || run(&fixture, "upgrade check").is_ok());
+    run(&fixture, "upgrade finalize --yes").unwrap();
+    assert!(broker.stop().success());
+
+    fixture.binary = None;
+    let broker = fixture.start();
+    // From here on, the previous release is the client.
+    fixture.binary = old;
+    run(&fixture, &format!("produce t --file {input}")).unwrap();
+    assert_eq!(run(&fixture, "consume t --group g").unwrap(), RECORDS.repeat(2));
+    assert!(markers_start_with(&fixture, "malachi 1\n"));
+    run(&fixture, "flag enable format-2").unwrap();
+    wait_for("the new format", || markers_start_with(&fixture, "format=2\n"));
+    assert!(broker.stop().success());
+    let _rolled_back = fixture.start();
+    assert_eq!(run(&fixture, "consume t").unwrap(), RECORDS.repeat(2));
+
+    let target = Fixture::new();
+    let _broker = target.start();
+    run(&target, &format!("restore {backup}")).unwrap();
+    assert_eq!(run(&target, "consume t").unwrap(), RECORDS);
+}
+
+#[test]
+#[ignore = "needs two-releases"]
+fn version_rises_only_when_the_operator_asks() {
+    const COMMAND: &str = "flag enable canary-command";
+    let (mut fixture, http) = with_console(Fixture::new().with(PIN, "2"));
+    install(&mut fixture, "DRILL_NEW_BINARY");
+    let broker = fixture.start();
+    wait_for("the pin to be registered", || status(&fixture)["nodes"][0]["pin"] == 2);
+    assert!(run(&fixture, "upgrade finalize --yes").unwrap_err().contains("is pinned to 2"));
+    for line in [COMMAND, "flag enable canary"] {
+        assert!(run(&fixture, line).unwrap_err().contains("upgrade_pending"));
+    }
+    let refused = http.login("admin", "admin123").post("/api/v1/upgrade/finalize", json!({})).error();
+    assert!(refused.starts_with("409") && refused.contains("upgrade_pending"), "{refused}");
+    assert!(broker.stop().success());
+
+    let fixture = fixture.with(PIN, "99");
     let _broker = fixture.start();
-    assert!(run(&fixture, "acl list consumer").unwrap().contains("billing"));
+    wait_for("the pin to be lifted", || run(&fixture, "upgrade check").is_ok());
+    let canary = concat!(env!("CARGO_PKG_VERSION"), "-canary");
+    for line in ["upgrade finalize --dry-run", "flag enable canary --dry-run"] {
+        assert!(run(&fixture, line).unwrap().contains(&format!("floor: 0.2.0 before, {canary} after")));
+    }
+    assert!(run(&fixture, "upgrade finalize").unwrap_err().contains("requires --yes"));
+    assert_eq!(status(&fixture)["rollback_free"], true);
+    assert!(run(&fixture, "upgrade finalize --yes").unwrap().contains("flag enable canary"));
+    assert_eq!(status(&fixture)["rollback_floor"], canary);
+    run(&fixture, COMMAND).unwrap();
 }
 
 #[test]

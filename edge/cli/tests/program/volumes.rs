@@ -9,7 +9,7 @@ use crate::explain::wait_told;
 use crate::policies::malachi;
 use crate::process::node::{create_topic, runtime, start_cluster, three_nodes};
 use crate::process::raw::{self, RawClient};
-use crate::process::{Broker, Fixture, wait_for};
+use crate::process::{Broker, Fixture, TARGET_FAILED, wait_for};
 
 fn admin(fixture: &Fixture, line: &str) -> Result<String, String> {
     malachi(fixture, "admin", &line.split(' ').collect::<Vec<_>>())
@@ -18,8 +18,13 @@ fn admin(fixture: &Fixture, line: &str) -> Result<String, String> {
 /// Starts a broker whose storage warnings are expected.
 fn start(fixture: &Fixture) -> Broker {
     let mut broker = fixture.start();
-    broker.allow_log("malachi_server::log_events");
+    allow_storage_logs(&mut broker);
     broker
+}
+
+fn allow_storage_logs(broker: &mut Broker) {
+    broker.allow_log("malachi_server::log_events");
+    broker.allow_log(TARGET_FAILED);
 }
 
 #[test]
@@ -48,7 +53,7 @@ fn producers_on_every_node_are_told_that_the_cluster_is_full() {
     let (nodes, runtime) = (three_nodes(), runtime());
     let _volumes = nodes.each_ref().map(|node| Volume::new(&node.fixture.log_dir(), 64));
     let mut brokers = start_cluster(&nodes);
-    brokers.iter_mut().flatten().for_each(|broker| broker.allow_log("malachi_server::log_events"));
+    brokers.iter_mut().flatten().for_each(allow_storage_logs);
     create_topic(&nodes[0], "t", &runtime);
     let fillers = nodes.each_ref().map(|node| node.fixture.log_dir().join("filler"));
     assert!(fillers.iter().all(|path| std::fs::write(path, vec![0; 64 << 20]).is_err()));
@@ -100,7 +105,7 @@ fn on_a_full_volume_positions_are_committed_and_segments_expire() {
 fn deleted_replica_files_are_detected_and_rebuilt() {
     let nodes = three_nodes();
     let mut brokers = start_cluster(&nodes);
-    brokers.iter_mut().flatten().for_each(|broker| broker.allow_log("malachi_server::log_events"));
+    brokers.iter_mut().flatten().for_each(allow_storage_logs);
     let fixture = &nodes[0].fixture;
     create_topic(&nodes[0], "t", &runtime());
     admin(fixture, "produce t --sample 5").unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use types::cursor::Cursor;
 use types::{Instant, TopicId};
 use wire::request::{Fetch, Subscribe};
-use wire::{Payload, Reason, Request, features};
+use wire::{Payload, Reason, Request};
 
 use super::inbox::Ack;
 use super::{ACK_INTERVAL, Config, Delivery, Inbox, Outage, SILENCE_MAX};
@@ -23,8 +23,6 @@ const HAND_OVER_NOTICE_DELAY: Duration = Duration::from_secs(3);
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new stream may be silent before the member asks whether the topic exists.
 const TOPIC_CHECK_DELAY: Duration = Duration::from_secs(1);
-/// The silence that counts as caught up with a broker that does not report it.
-const ASSUMED_END_DELAY: Duration = Duration::from_secs(2);
 
 /// What outlasts a connection.
 pub struct Member {
@@ -36,7 +34,6 @@ pub struct Member {
 /// A member's state on one connection.
 pub struct Stream {
     id: u32,
-    has_notices: bool,
     /// Whether the broker has accepted the stream.
     is_open: bool,
     is_leaving: bool,
@@ -53,8 +50,6 @@ pub struct Stream {
     refused_since: Option<Instant>,
     /// Since when the member has been waiting for ranges, until that is reported.
     pending_since: Option<Instant>,
-    /// When records last arrived or were still buffered. `None` once the end has been assumed.
-    busy_at: Option<Instant>,
 }
 
 enum InFlight {
@@ -132,7 +127,7 @@ impl Member {
         {
             return Err(Error::TopicDeleted);
         }
-        (stream.needs_topic_check, stream.busy_at) = (false, Some(now));
+        stream.needs_topic_check = false;
         self.outage.end(inbox);
         if let Some(assignment) = &delivery.notices.assignment {
             stream.pending_since = (assignment.pending > 0).then_some(now);
@@ -148,18 +143,23 @@ impl Member {
         now: Instant,
     ) -> Result<(), Error> {
         match (stream.in_flight.take(), response) {
-            (Some(InFlight::TopicCheck), Ok(Payload::Page(page)))
+            (Some(InFlight::TopicCheck), Ok(Payload::CompressedBatches(page)))
                 if !stream.has_pushed && page.next_cursor == Cursor::for_missing_topic().encode() =>
             {
                 if self.topic.is_some() {
                     return Err(Error::TopicDeleted);
                 }
-                stream.busy_at = None;
                 self.outage.end(inbox);
                 inbox.report(Event::WaitingForTopic);
             }
             (Some(InFlight::TopicCheck), _) => {}
-            (Some(InFlight::Ack(ack)), Ok(_)) => self.on_acked(stream, &ack, inbox, now),
+            (Some(InFlight::Ack(ack)), Ok(_)) => {
+                stream.refused_since = None;
+                if ack.checkpoint.is_some() {
+                    stream.commit_at = now.plus(ACK_INTERVAL);
+                }
+                inbox.on_acked(&ack);
+            }
             (Some(InFlight::Ack(_)), Err(Error::Refused(reason))) if reason.is_retriable() => {
                 if now.since(*stream.refused_since.get_or_insert(stream.sent_at)) >= COMMIT_TIMEOUT {
                     return Err(Error::Refused(reason));
@@ -169,35 +169,15 @@ impl Member {
         }
         Ok(())
     }
-
-    fn on_acked(&mut self, stream: &mut Stream, ack: &Ack, inbox: &mut Inbox, now: Instant) {
-        stream.refused_since = None;
-        if ack.checkpoint.is_some() {
-            stream.commit_at = now.plus(ACK_INTERVAL);
-        }
-        inbox.on_acked(ack);
-        if stream.has_notices {
-            return;
-        }
-        // An older broker pushes nothing but records.
-        self.outage.end(inbox);
-        if ack.credit > 0 || !inbox.is_drained() {
-            stream.busy_at = Some(now);
-        } else if stream.busy_at.take_if(|at| now.since(*at) >= ASSUMED_END_DELAY).is_some() {
-            inbox.report(Event::CaughtUp);
-        }
-    }
 }
 
 impl Stream {
-    /// Joins the group on a new connection to a broker with these `features`.
-    pub fn open<T>(link: &mut Link<T>, features: u64, inbox: &mut Inbox, now: Instant) -> Self {
-        let has_notices = features & features::READER_NOTICES != 0;
+    /// Joins the group on a new connection.
+    pub fn open<T>(link: &mut Link<T>, inbox: &mut Inbox, now: Instant) -> Self {
         let Config { topic, group, member, max, .. } = inbox.config.clone();
-        let window = inbox.open_window(has_notices);
+        let window = inbox.open_window();
         Self {
             id: link.open_stream(Subscribe { topic: Some(topic.into()), group, member, window, max }),
-            has_notices,
             is_open: false,
             is_leaving: false,
             has_pushed: false,
@@ -209,7 +189,6 @@ impl Stream {
             commit_at: now,
             refused_since: None,
             pending_since: None,
-            busy_at: Some(now),
         }
     }
 
@@ -243,7 +222,7 @@ impl Stream {
         } else if std::mem::take(&mut self.needs_topic_check) {
             // Unlike `describe_topic`, a fetch never takes a topic for missing because of stale metadata.
             let fetch = Fetch { topic: Some(inbox.config.topic.clone().into()), max: 1, ..Fetch::default() };
-            (Request::Fetch(fetch), InFlight::TopicCheck, COMMIT_TIMEOUT)
+            (Request::FetchCompressed(fetch), InFlight::TopicCheck, COMMIT_TIMEOUT)
         } else {
             let ack = inbox.next_ack(self.commit_at <= now);
             let cursor = ack.checkpoint.as_ref().map(|checkpoint| checkpoint.cursor.clone());

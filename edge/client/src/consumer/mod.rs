@@ -22,9 +22,9 @@ pub use self::poller::Poller;
 pub const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Minimum interval between acknowledgements while the stream has spare credit. Each one costs the brokers an
 /// fsync that competes with appends.
-pub(crate) const ACK_INTERVAL: Duration = Duration::from_millis(20);
+const ACK_INTERVAL: Duration = Duration::from_millis(20);
 /// The default time between a member's heartbeats: half of the shortest session timeout that brokers allow.
-pub(crate) const MEMBER_HEARTBEAT: Duration = Duration::from_secs(1);
+const MEMBER_HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// When a [`StreamConsumer`](crate::StreamConsumer) in a group commits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -102,6 +102,9 @@ impl<T> Link<T> {
 
     /// Opens a push stream that takes over the connection. Until the stream ends and the ticket is returned,
     /// the broker accepts only [`ack`](Self::ack). Panics if such a stream is already open.
+    ///
+    /// Our consumers use [`open_stream`](Self::open_stream). The simulator uses this to check that the broker
+    /// still serves older clients.
     pub fn subscribe(&mut self, subscribe: &Subscribe, ticket: T) {
         assert!(self.stream.is_none(), "connection is already subscribed");
         let id = self.next_id();

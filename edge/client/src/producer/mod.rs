@@ -7,7 +7,7 @@
 //! - After an error, nothing new is sent until all in-flight requests complete. Retries are then sent one at
 //!   a time, in order.
 //! - Each request names its predecessor in the same range, and the broker rejects it if the predecessor is
-//!   missing. Without idempotence, or with an older broker, later requests can be stored before a failed one;
+//!   missing. Without idempotence, later requests can be stored before a failed one;
 //!   [`Progress::reordered`] counts them.
 //! - Without idempotence, only requests that were definitely not stored are retried. With it, unknown
 //!   outcomes and lost connections are retried too: the broker detects the duplicate or reports that it
@@ -122,7 +122,7 @@ impl<R> Pipeline<R> {
         }
     }
 
-    /// A reconnect may reach a broker with other features.
+    /// A reconnect may reach a broker with another frame limit.
     pub fn set_encoding(&mut self, encoding: Encoding) {
         self.encoding = encoding;
     }
@@ -165,7 +165,7 @@ impl<R> Pipeline<R> {
         newest.batch_id - oldest.batch_id + 1 < self.in_flight_max as u64
             && self.in_flight.len() < limits::PRODUCER_REQUESTS_MAX
             && !has_new_routes
-            && (can_chain || !self.encoding.enforces_order())
+            && (can_chain || !self.encoding.idempotent)
     }
 
     /// The broker of the oldest request in flight, if the request would survive the loss of its connection.
@@ -224,7 +224,8 @@ impl<R> Pipeline<R> {
     fn assign_sequence(&mut self, delivery: &mut Delivery<R>, now: Instant) -> bool {
         if delivery.sequence.is_some()
             || delivery.maybe_stored
-            || !self.encoding.can_sequence(&delivery.produce)
+            || !self.encoding.idempotent
+            || delivery.produce.count == 0
         {
             return true;
         }
@@ -241,7 +242,7 @@ impl<R> Pipeline<R> {
     /// locally with `out_of_order` and is retried later.
     fn link_to_predecessor(&self, delivery: &mut Delivery<R>) -> Result<(), Error> {
         let predecessor = self.in_flight.iter().rfind(|other| other.range == delivery.range);
-        let predecessor = predecessor.filter(|_| delivery.range.is_some() && self.encoding.enforces_order());
+        let predecessor = predecessor.filter(|_| delivery.range.is_some() && self.encoding.idempotent);
         match (&mut delivery.sequence, predecessor.map(|predecessor| predecessor.sequence)) {
             (None, None) => {}
             (Some(sequence), None) => sequence.after = None,
@@ -283,7 +284,7 @@ impl<R> Pipeline<R> {
             }
             Ok(count) => {
                 let overtook = self.failed.iter().any(|failed| failed.delivery.range == delivery.range);
-                self.complete(delivery, count, overtook && !self.encoding.enforces_order());
+                self.complete(delivery, count, overtook && !self.encoding.idempotent);
             }
             Err(error) => self.failed.push_back(delivery.fail(error)),
         }

@@ -14,8 +14,7 @@ pub struct Progress {
     pub unknown: u64,
     /// Records in failed requests that were definitely not stored.
     pub refused: u64,
-    /// Records stored ahead of earlier records whose first attempt failed. Nonzero only without idempotence
-    /// or with an older broker.
+    /// Records stored ahead of earlier records whose first attempt failed. Nonzero only without idempotence.
     pub reordered: u64,
 }
 

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
-    Grant, GroupInfo, GroupLag, GroupNames, RangeInfo, TopicInfo, TopicSummaries, TopicSummary, User,
-    UserDetails, UserDetailsPage, UserPage, UserV2,
+    Grant, GroupInfo, GroupLag, GroupNames, RangeInfo, TopicInfo, TopicSummaries, TopicSummary, UserDetails,
+    UserDetailsPage, UserPage, UserV2,
 };
 use wire::{Payload, Reason, Request, Str};
 
@@ -259,9 +259,9 @@ impl Client {
     }
 
     /// Deletes a consumer group and its committed position. Fails with `group_active` if the group has
-    /// members. Only brokers of release 0.1.0 let `force` override that.
-    pub async fn delete_group(&self, topic: &str, group: &[u8], force: bool) -> Result<(), Error> {
-        self.call_empty(Request::DeleteGroup { topic: text(topic), group: string(group), force }).await
+    /// members.
+    pub async fn delete_group(&self, topic: &str, group: &[u8]) -> Result<(), Error> {
+        self.call_empty(Request::DeleteGroup { topic: text(topic), group: string(group), force: false }).await
     }
 
     /// Creates a user with any of the permissions `admin`, `produce` and `consume`. Without TLS, the password
@@ -338,21 +338,6 @@ impl Client {
             }
             from = page.next;
         }
-    }
-
-    /// Returns all users and their permissions in one unsorted response.
-    pub async fn list_users(&self) -> Result<Vec<User>, Error> {
-        let Payload::Users(users) = self.call(Request::ListUsers).await? else {
-            return Err(unexpected_payload());
-        };
-        Ok(users)
-    }
-
-    /// Returns all users with their roles and permissions in one unsorted response.
-    pub async fn list_users_v2(&self) -> Result<Vec<UserV2>, Error> {
-        let payload = self.call(Request::ListUsersV2).await?;
-        let Payload::UsersV2(users) = payload else { return Err(unexpected_payload()) };
-        Ok(users)
     }
 
     /// Returns one page of users with their roles, sorted by name. `after` is exclusive; a `max` of 0 uses

@@ -1,22 +1,22 @@
-//! [`Client`]: request dispatch, produce and fetch calls, and constructors for producers and consumers.
+//! [`Client`]: request dispatch, produce and fetch calls, and constructors for producers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use types::limits;
 use wire::request::{Commit, Fetch};
-use wire::response::{BatchPage, Hello, Page};
-use wire::{Payload, Request, Str, features};
+use wire::response::{Hello, Page};
+use wire::{Payload, Request, Str};
 
 use super::connection::{Connection, PendingResponse, Session};
 use super::routes::RouteCache;
-use super::{BufferOptions, BufferedProducer, ConsumerBuilder, Options, Producer, SubscriptionBuilder};
+use super::{BufferOptions, BufferedProducer, Options, Producer};
+use crate::consumer::Delivery;
 use crate::link::{into_payload, stored_count, unexpected_payload};
 use crate::producer::Encoding;
-use crate::{Batch, ClusterId, Error, ProducerEvent, Record, batch_codec, link};
+use crate::{Batch, ClusterId, Error, ProducerEvent, Record, link};
 
 /// An authenticated connection to a broker.
 ///
@@ -27,8 +27,6 @@ pub struct Client {
     connection: Connection,
     options: Arc<Options>,
     routes: Arc<RouteCache>,
-    /// The connection shared by subscriptions, opened on first use.
-    stream_connection: Arc<OnceCell<Connection>>,
 }
 
 impl Client {
@@ -44,11 +42,9 @@ impl Client {
 
     pub(super) async fn open(mut options: Arc<Options>) -> Result<Self, Error> {
         let connection = Connection::open(Options::clone(&options)).await?;
-        // Direct routes, consumers and subscriptions connect with these options, and so check the same id.
-        if let Some(hello) = connection.hello() {
-            Arc::make_mut(&mut options).learn_cluster(&hello);
-        }
-        Ok(Self { connection, options, routes: Arc::default(), stream_connection: Arc::default() })
+        // Direct routes and consumers connect with these options, and so check the same id.
+        Arc::make_mut(&mut options).learn_cluster(&connection.hello());
+        Ok(Self { connection, options, routes: Arc::default() })
     }
 
     /// Returns a clone that sends its requests on `connection`.
@@ -68,18 +64,16 @@ impl Client {
         &self.options
     }
 
-    /// Returns the broker's version, features and limits from the latest handshake, or `None` if the broker
-    /// predates `hello`.
+    /// Returns the broker's version, features and limits from the latest handshake.
     #[must_use]
-    pub fn server_info(&self) -> Option<Hello> {
+    pub fn server_info(&self) -> Hello {
         self.connection.hello()
     }
 
-    /// Returns the cluster id that this client requires on all its connections, or `None` if the first broker
-    /// was too old to report one.
+    /// Returns the cluster id that this client requires on all its connections.
     #[must_use]
-    pub fn cluster_id(&self) -> Option<ClusterId> {
-        self.options.cluster_id
+    pub fn cluster_id(&self) -> ClusterId {
+        self.options.cluster_id.expect("learned from the first broker")
     }
 
     /// Appends records in one request, without retries. Returns the number of records stored durably.
@@ -129,78 +123,22 @@ impl Client {
         BufferedProducer::start(self, topic, producer, options)
     }
 
-    /// Starts building a consumer. It opens its own connection, because a long poll blocks the requests
-    /// queued after it.
-    #[must_use]
-    pub fn consumer(&self, topic: &str) -> ConsumerBuilder {
-        ConsumerBuilder::new(Arc::clone(&self.options), topic)
-    }
-
-    /// Starts building a push subscription for a consumer group. A client's subscriptions share one extra
-    /// connection; those that the broker cannot multiplex open their own.
-    #[must_use]
-    pub fn subscription(&self, topic: &str, group: &[u8]) -> SubscriptionBuilder {
-        let shared = self.connection.supports(features::STREAMS).then(|| Arc::clone(&self.stream_connection));
-        SubscriptionBuilder::new(Arc::clone(&self.options), shared, topic, group)
-    }
-
-    /// Fetches one page of records without checksums. See also [`read`](Self::read).
+    /// Fetches one page of records in one request, without retries. A long poll delays the requests that are
+    /// queued after it. To read a topic, use [`stream_consumer`](Self::stream_consumer).
     pub async fn fetch(&self, fetch: Fetch) -> Result<Page, Error> {
-        let wait = Duration::from_millis(fetch.wait_ms_effective().into());
-        let payload =
-            self.call_with_timeout(Request::Fetch(fetch), self.options.request_timeout + wait).await?;
-        let Payload::Page(page) = payload else { return Err(unexpected_payload()) };
-        Ok(page)
+        Ok(self.fetch_with_notices(fetch).await?.page)
     }
 
-    /// Fetches records as batches with their append times. Returns [`Error::Protocol`] on a checksum
-    /// mismatch.
-    pub async fn fetch_batches(&self, fetch: Fetch) -> Result<BatchPage, Error> {
+    pub(super) async fn fetch_with_notices(&self, fetch: Fetch) -> Result<Delivery, Error> {
         let wait = Duration::from_millis(fetch.wait_ms_effective().into());
-        let request = Request::FetchBatches(fetch);
-        let payload = self.call_with_timeout(request, self.options.request_timeout + wait).await?;
-        let Payload::Batches(page) = payload else { return Err(unexpected_payload()) };
-        if page.batches.iter().all(wire::response::Batch::has_valid_checksum) {
-            Ok(page)
-        } else {
-            Err(Error::Protocol("batch checksum mismatch".to_owned()))
-        }
-    }
-
-    /// Fetches one page of records, verifying checksums if the broker supports them and
-    /// [`Options::checksums`] is set.
-    pub async fn read(&self, fetch: Fetch) -> Result<Page, Error> {
-        if !self.options.checksums || !self.connection.supports(features::BATCHES) {
-            return self.fetch(fetch).await;
-        }
-        if self.connection.supports(features::COMPRESSION) {
-            let wait = Duration::from_millis(fetch.wait_ms_effective().into());
-            let Payload::CompressedBatches(page) =
-                self.call_with_extra_timeout(Request::FetchCompressed(fetch), wait).await?
-            else {
-                return Err(unexpected_payload());
-            };
-            return batch_codec::decompress(page, self.options.frame_bytes_max);
-        }
-        let page = self.fetch_batches(fetch).await?;
-        Ok(Page {
-            count: page.batches.iter().map(|batch| batch.count).sum(),
-            records: page.batches.into_iter().map(|batch| batch.records).collect(),
-            next_cursor: page.next_cursor,
-            lost: page.lost,
-        })
+        let payload = self.call_with_extra_timeout(Request::FetchCompressed(fetch), wait).await?;
+        Delivery::decode(payload, self.options.frame_bytes_max)
     }
 
     /// Durably commits `cursor` as the consumer group's position.
     pub async fn commit(&self, topic: &str, group: &[u8], cursor: Bytes) -> Result<(), Error> {
         let commit = Commit { topic: string(topic.as_bytes()), group: string(group), cursor: Some(cursor) };
         self.call_empty(Request::Commit(commit)).await
-    }
-
-    /// Removes a member from its consumer group, which triggers a rebalance.
-    pub async fn leave_group(&self, topic: &str, group: &[u8], member: &[u8]) -> Result<(), Error> {
-        let (topic, group, member) = (string(topic.as_bytes()), string(group), string(member));
-        self.call_empty(Request::LeaveGroup { topic, group, member }).await
     }
 
     /// Returns a cursor at the first record in each range that was appended at or after `at_ms` (Unix
@@ -233,14 +171,14 @@ impl Client {
 
     async fn call_with_timeout(&self, request: Request, limit: Duration) -> Result<Payload, Error> {
         if link::is_stream_api(request.api_key()) {
-            return Err(Error::InvalidUsage("stream requests require a Subscription"));
+            return Err(Error::InvalidUsage("stream requests require a StreamConsumer"));
         }
         across_expiry(|| self.call_once(request.clone(), limit)).await
     }
 
     async fn call_once(&self, request: Request, limit: Duration) -> Result<Payload, Error> {
         let session = self.session();
-        let exchange = async { await_payload(self.submit(request, session).await?).await };
+        let exchange = async { await_payload(self.connection.submit(request, session).await?).await };
         timeout(limit, exchange).await.unwrap_or_else(|_| {
             // Responses arrive in order, so later requests are blocked too. Fail over to another broker.
             if !self.options.fallback_addresses.is_empty() && self.session() == session {
@@ -255,14 +193,6 @@ impl Client {
         self.connection.session()
     }
 
-    /// Sends a request without waiting for its response.
-    async fn submit(&self, request: Request, session: Session) -> Result<PendingResponse, Error> {
-        if let Request::Produce(produce) = &request {
-            self.encoding().check_size(produce)?;
-        }
-        self.connection.submit(request, session).await
-    }
-
     /// Sends a produce request. On return, it is queued after all earlier requests.
     pub(super) async fn submit_produce(
         &self,
@@ -275,10 +205,10 @@ impl Client {
 
     /// How to build produce requests for the broker of the latest connection.
     pub(super) fn encoding(&self) -> Encoding {
-        let Options { idempotent, checksums, compression, frame_bytes_max, .. } = *self.options;
-        let (features, broker_limit) = self.connection.features_and_frame_limit();
-        let frame_bytes_max = frame_bytes_max.min(limits::FRAME_BYTES_MAX).min(broker_limit);
-        Encoding { idempotent, checksums, compression, features, frame_bytes_max }
+        let Options { idempotent, compression, frame_bytes_max, .. } = *self.options;
+        let frame_bytes_max =
+            frame_bytes_max.min(limits::FRAME_BYTES_MAX).min(self.connection.frame_bytes_max());
+        Encoding { idempotent, compression, frame_bytes_max }
     }
 
     /// Drops the connection and fails its in-flight requests. The next request reconnects.
@@ -307,7 +237,7 @@ async fn across_expiry<T, F: Future<Output = Result<T, Error>>>(send: impl Fn() 
     }
 }
 
-pub(super) async fn await_payload(pending: PendingResponse) -> Result<Payload, Error> {
+async fn await_payload(pending: PendingResponse) -> Result<Payload, Error> {
     // The sender is dropped if the connection task has exited.
     into_payload(pending.await.unwrap_or(Err(Error::Closed))?)
 }

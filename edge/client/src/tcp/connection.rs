@@ -4,16 +4,13 @@
 //! later request tagged with that session, so that it cannot overtake a lost request on the new connection.
 //! An idle connection is replaced transparently.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
-use wire::request::Subscribe;
 use wire::response::Hello;
 use wire::{Request, Response};
 
@@ -28,9 +25,6 @@ use crate::link::Received;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Send buffer size at which backpressure applies.
 const OUTGOING_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Queued messages of a stream that use no credit: its confirmation, notices and final error. A notice can
-/// follow each push of the largest window.
-const STREAM_NOTICES_MAX: usize = 16 * 1024;
 
 /// The destination of a response.
 #[derive(Debug, Default)]
@@ -39,20 +33,13 @@ pub(super) enum Ticket {
     #[default]
     None,
     Response(oneshot::Sender<Result<Response, Error>>),
-    /// Receives every message of a stream.
-    Stream(mpsc::Sender<StreamEvent>),
 }
-
-/// A stream id and a message for that stream, or the error that ended the connection.
-pub(super) type StreamEvent = Result<(u32, Response), Error>;
 
 impl Ticket {
     /// Delivers the result, unless the caller has timed out or been dropped.
     fn complete(self, result: Result<Response, Error>) {
-        match (self, result) {
-            (Self::Response(sender), result) => drop(sender.send(result)),
-            (Self::Stream(sender), Err(error)) => drop(sender.try_send(Err(error))),
-            (Self::Stream(_) | Self::None, _) => {}
+        if let Self::Response(sender) = self {
+            drop(sender.send(result));
         }
     }
 }
@@ -75,7 +62,7 @@ pub(super) struct Connection {
     commands: mpsc::Sender<Command>,
     /// The current [`Session`] number.
     session: Arc<AtomicU64>,
-    hello: Arc<Mutex<Option<Hello>>>,
+    hello: Arc<Mutex<Hello>>,
     /// Signals the task to drop the socket.
     reset: Arc<Notify>,
 }
@@ -97,10 +84,10 @@ impl Connection {
     async fn start(options: Options, reconnect_error: fn(Error) -> Error) -> Result<Self, Error> {
         let in_flight_max = options.in_flight_max.max(1);
         let mut brokers = Brokers::new(options);
-        let socket = brokers.connect().await?;
+        let (socket, hello) = brokers.connect().await?;
         let (commands, receiver) = mpsc::channel(in_flight_max);
         let session = Arc::new(AtomicU64::new(0));
-        let hello = Arc::new(Mutex::new(socket.hello.clone()));
+        let hello = Arc::new(Mutex::new(hello));
         let reset = Arc::new(Notify::new());
         let task = Task {
             brokers,
@@ -112,33 +99,19 @@ impl Connection {
             session: Arc::clone(&session),
             hello: Arc::clone(&hello),
             last_error: Error::Closed,
-            streams: BTreeMap::new(),
         };
         tokio::spawn(task.run(Some(socket)));
         Ok(Self { commands, session, hello, reset })
     }
 
     /// The broker's `hello` response on the latest connection.
-    pub(super) fn hello(&self) -> Option<Hello> {
+    pub(super) fn hello(&self) -> Hello {
         self.hello.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether the broker supports every bit in `features`.
-    pub(super) fn supports(&self, features: u64) -> bool {
-        self.features_and_frame_limit().0 & features == features
-    }
-
-    pub(super) fn features_and_frame_limit(&self) -> (u64, usize) {
-        let hello = self.hello.lock().unwrap_or_else(PoisonError::into_inner);
-        hello.as_ref().map_or((0, usize::MAX), |hello| (hello.features, hello.frame_bytes_max as usize))
-    }
-
-    /// Whether the `other` broker has all of this broker's features and at least its frame limit.
-    pub(super) fn is_subset_of(&self, other: &Self) -> bool {
-        let (own, other) = (self.hello(), other.hello());
-        own.zip(other).is_some_and(|(own, other)| {
-            own.features & !other.features == 0 && own.frame_bytes_max <= other.frame_bytes_max
-        })
+    /// The frame limit of the broker on the latest connection.
+    pub(super) fn frame_bytes_max(&self) -> usize {
+        self.hello.lock().unwrap_or_else(PoisonError::into_inner).frame_bytes_max as usize
     }
 
     /// Whether both handles refer to the same connection.
@@ -163,20 +136,6 @@ impl Connection {
         self.commands.send(command).await.map_err(|_| Error::Closed)?;
         Ok(pending)
     }
-
-    /// Opens a push stream, which ends with its session at the latest.
-    pub(super) async fn open_stream(
-        &self,
-        subscribe: Subscribe,
-        session: Session,
-    ) -> Result<mpsc::Receiver<StreamEvent>, Error> {
-        // The window bounds the pushes that hold records.
-        let (sender, receiver) = mpsc::channel(subscribe.window_effective() as usize + STREAM_NOTICES_MAX);
-        let command =
-            Command { request: Request::OpenStream(subscribe), ticket: Ticket::Stream(sender), session };
-        self.commands.send(command).await.map_err(|_| Error::Closed)?;
-        Ok(receiver)
-    }
 }
 
 struct Task {
@@ -188,11 +147,9 @@ struct Task {
     reset: Arc<Notify>,
     commands: mpsc::Receiver<Command>,
     session: Arc<AtomicU64>,
-    hello: Arc<Mutex<Option<Hello>>>,
+    hello: Arc<Mutex<Hello>>,
     /// The error that ended the previous session.
     last_error: Error,
-    /// Open streams. They count as work in flight.
-    streams: BTreeMap<u32, mpsc::Sender<StreamEvent>>,
 }
 
 impl Task {
@@ -229,7 +186,7 @@ impl Task {
                 return Ok(());
             }
             // Only an idle connection moves, so no request fails or is overtaken because of it.
-            if self.is_idle(socket) && self.brokers.has_alternative() && self.outage.take_move() {
+            if in_flight == 0 && self.brokers.has_alternative() && self.outage.take_move() {
                 self.brokers.advance();
                 return Err(Error::Closed);
             }
@@ -250,7 +207,7 @@ impl Task {
                     transferred?;
                 },
                 () = &mut reset_requested => return Err(Error::TimedOut),
-                () = &mut idle, if in_flight == 0 && self.streams.is_empty() => {
+                () = &mut idle, if in_flight == 0 => {
                     // The connection may have been used since the timer was armed.
                     if last_used + IDLE_TIMEOUT <= Instant::now() {
                         return Err(Error::Closed);
@@ -259,10 +216,6 @@ impl Task {
                 }
             }
         }
-    }
-
-    fn is_idle(&self, socket: &Socket) -> bool {
-        socket.link.in_flight() == 0 && self.streams.is_empty()
     }
 
     fn has_capacity(&self, socket: &mut Socket) -> bool {
@@ -285,56 +238,24 @@ impl Task {
         if !self.is_current(&command) {
             return command.ticket.complete(Err(self.last_error.clone()));
         }
-        if self.is_idle(socket) {
+        if socket.link.in_flight() == 0 {
             self.outage.on_busy(Instant::now());
         }
-        match (command.request, command.ticket) {
-            (Request::OpenStream(subscribe), Ticket::Stream(sender)) => {
-                self.streams.insert(socket.link.open_stream(subscribe), sender);
-            }
-            (request, ticket) => socket.link.send(&request, ticket),
-        }
+        socket.link.send(&command.request, command.ticket);
     }
 
     /// Delivers all decoded messages. Returns whether there were any.
     fn dispatch_responses(&mut self, socket: &mut Socket) -> Result<bool, Error> {
         let mut received_any = false;
         while let Some(received) = socket.link.receive()? {
-            if let Received::Response(_, response) | Received::StreamResponse(_, response) = &received {
-                self.outage.on_response(response, Instant::now());
-            }
-            match received {
-                Received::Response(ticket, response) => ticket.complete(Ok(response)),
-                Received::StreamResponse(stream, response) => {
-                    self.on_stream_response(socket, stream, response)?
-                }
-                Received::Push(_) | Received::StreamEnded(..) | Received::AckRefused(..) => {
-                    unreachable!("`subscribe` uses a dedicated connection")
-                }
-            }
+            let Received::Response(ticket, response) = received else {
+                unreachable!("a member streams on a socket of its own")
+            };
+            self.outage.on_response(&response, Instant::now());
+            ticket.complete(Ok(response));
             received_any = true;
         }
         Ok(received_any)
-    }
-
-    fn on_stream_response(
-        &mut self,
-        socket: &mut Socket,
-        stream: u32,
-        response: Response,
-    ) -> Result<(), Error> {
-        let Some(sender) = self.streams.remove(&stream) else { return Ok(()) };
-        let is_open = matches!(response, Response::Ok(_));
-        match sender.try_send(Ok((stream, response))) {
-            _ if !is_open => {}
-            Ok(()) => drop(self.streams.insert(stream, sender)),
-            // The subscriber was dropped before it learned the stream id.
-            Err(TrySendError::Closed(_)) => socket.link.send(&Request::CloseStream { stream }, Ticket::None),
-            Err(TrySendError::Full(_)) => {
-                return Err(Error::Protocol("push exceeds the credit window".to_owned()));
-            }
-        }
-        Ok(())
     }
 
     async fn reconnect(&mut self, command: Command) -> Option<Socket> {
@@ -343,8 +264,8 @@ impl Task {
             return None;
         }
         match self.brokers.connect().await.map_err(self.reconnect_error) {
-            Ok(mut socket) => {
-                *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = socket.hello.clone();
+            Ok((mut socket, hello)) => {
+                *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = hello;
                 self.send(&mut socket, command);
                 Some(socket)
             }
@@ -357,15 +278,14 @@ impl Task {
     }
 
     fn on_disconnect(&mut self, socket: &mut Socket, error: Error) {
-        if self.is_idle(socket) {
+        if socket.link.in_flight() == 0 {
             return;
         }
         self.fail_session(error.clone());
         if error.reason() != Some(wire::Reason::SessionExpired) {
             self.brokers.advance();
         }
-        let streams = std::mem::take(&mut self.streams).into_values().map(Ticket::Stream);
-        for ticket in socket.link.abandon().into_iter().chain(streams) {
+        for ticket in socket.link.abandon() {
             ticket.complete(Err(error.clone()));
         }
     }

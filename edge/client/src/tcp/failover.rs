@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use wire::response::Hello;
 use wire::{Payload, Reason, Response};
 
 use super::Options;
@@ -35,18 +36,17 @@ impl Brokers {
     }
 
     /// Connects to the first broker that responds, and replaces the discovered addresses with its list.
-    pub(super) async fn connect(&mut self) -> Result<Socket, Error> {
-        let (index, socket) = Socket::open_any(&self.options, self.index, self.session.as_ref()).await?;
+    pub(super) async fn connect(&mut self) -> Result<(Socket, Hello), Error> {
+        let (index, socket, hello) =
+            Socket::open_any(&self.options, self.index, self.session.as_ref()).await?;
         self.session.clone_from(&socket.session);
         let discovered = self.options.fallback_addresses.split_off(self.initial_fallbacks);
         // A broker does not list itself.
         let current = index.checked_sub(self.initial_fallbacks + 1).map(|index| discovered[index].clone());
         self.options.fallback_addresses.extend(current);
         self.index = index.min(self.initial_fallbacks + 1);
-        if let Some(hello) = &socket.hello {
-            self.options.learn_cluster(hello);
-        }
-        Ok(socket)
+        self.options.learn_cluster(&hello);
+        Ok((socket, hello))
     }
 
     /// Makes the next connection attempt start with another broker.
@@ -85,7 +85,7 @@ impl OutageDetector {
             Response::Error(reason) if is_outage(*reason) => self.failed_at = Some(now),
             // A broker that cannot reach a group's coordinator, or whose disk has failed.
             Response::Error(Reason::NotOwner | Reason::Storage) => self.failed_at = Some(now),
-            // A broker gives these from its local state: routes, producer ids and stream confirmations.
+            // A broker gives these from its local state: routes, producer ids and empty pages.
             Response::Ok(Payload::Routes(_) | Payload::Producer { .. }) => {}
             Response::Ok(Payload::CompressedBatches(page)) if page.batches.is_empty() => {}
             Response::Ok(_) => *self = Self::new(now),

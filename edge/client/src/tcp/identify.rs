@@ -6,47 +6,34 @@
 use std::sync::Arc;
 
 use types::limits;
-use wire::{Payload, Reason, Request, features};
+use wire::{Request, Response, features};
 
 use super::client::string;
 use super::{Credentials, Options, Transport};
 use crate::Error;
-use crate::link::{Link, Received, into_payload, unexpected_payload};
+use crate::link::{Link, Received};
 
 impl Transport {
     /// Connects, performs the TLS handshake if configured, and checks that the broker may see the
     /// credentials. The caller must apply a timeout.
     ///
     /// # Errors
-    /// Besides network errors: [`Error::WrongCluster`] and [`Error::CredentialsRequired`].
+    /// Besides network errors: [`Error::BrokerTooOld`], [`Error::WrongCluster`] and
+    /// [`Error::CredentialsRequired`].
     pub async fn open(options: &Options) -> Result<Self, Error> {
         let mut transport = Self::connect(options).await?;
         let needs_development = matches!(options.credentials, Credentials::DevelopmentPassword { .. });
         if options.cluster_id.is_none() && !needs_development {
             return Ok(transport);
         }
-        let hello = match transport.early_hello(options).await {
-            Ok(Payload::Hello(hello)) => hello,
-            Ok(_) => return Err(unexpected_payload()),
-            Err(Error::Refused(Reason::AuthRequired)) if needs_development => {
-                return Err(Error::CredentialsRequired);
-            }
-            // An older broker, as during a rolling upgrade. Its cluster id can be checked only after the
-            // login.
-            Err(Error::Refused(Reason::AuthRequired)) => {
-                drop(transport);
-                return Self::connect(options).await;
-            }
-            Err(error) => return Err(error),
-        };
-        options.check_cluster_id(hello.cluster_id)?;
+        let hello = options.check_broker(transport.early_hello(options).await?, features::EARLY_HELLO)?;
         if needs_development && hello.features & features::DEVELOPMENT == 0 {
             return Err(Error::CredentialsRequired);
         }
         Ok(transport)
     }
 
-    async fn early_hello(&mut self, options: &Options) -> Result<Payload, Error> {
+    async fn early_hello(&mut self, options: &Options) -> Result<Response, Error> {
         let mut link = Link::new(limits::FRAME_BYTES_UNAUTHENTICATED_MAX);
         let features = features::EARLY_HELLO | features::CLUSTER_ID;
         link.send(&Request::Hello { client: string(options.client_name.as_bytes()), features }, ());
@@ -55,7 +42,7 @@ impl Transport {
             let read =
                 self.transfer(outgoing, incoming).await.map_err(|error| Error::Network(Arc::new(error)))?;
             if let Some(Received::Response((), response)) = link.receive()? {
-                return into_payload(response);
+                return Ok(response);
             }
             if read == Some(0) {
                 return Err(Error::Closed);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use wire::Reason;
+use wire::response::Hello;
 
 use super::Options;
 use super::socket::Socket;
@@ -38,13 +39,16 @@ impl From<Error> for LoginFailure {
 }
 
 /// Connects to `options.address`. Retries a login that is refused for now, within `reconnect_timeout`.
-pub(super) async fn connect(options: &Options, session: Option<SessionToken>) -> Result<Socket, Error> {
+pub(super) async fn connect(
+    options: &Options,
+    session: Option<SessionToken>,
+) -> Result<(Socket, Hello), Error> {
     let mut token = session.filter(|session| session.address == options.address).map(|session| session.token);
     let (started, mut backoff) = (Instant::now(), Backoff::new(options.seed));
     loop {
         let is_resuming = token.is_some();
         let LoginFailure { error, retry_after } = match Socket::open(options, token.take()).await {
-            Ok(socket) => return Ok(socket),
+            Ok(opened) => return Ok(opened),
             Err(failure) => failure,
         };
         match error {

@@ -6,21 +6,17 @@ mod client;
 mod clock;
 mod cluster;
 mod connection;
-mod consumer;
 mod credentials;
 mod failover;
 mod identify;
 mod inspect;
 mod login;
-mod multiplexed;
 mod policies;
 mod producer;
 mod routes;
 mod scan;
 mod socket;
-mod stream;
 mod stream_consumer;
-mod subscription;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;
@@ -28,12 +24,10 @@ mod transport;
 pub use admin::{GroupReset, ResetTarget};
 pub use buffered_producer::{BufferOptions, BufferedProducer, Receipt};
 pub use client::Client;
-pub use consumer::{Consumer, ConsumerBuilder, RetryState};
 pub use credentials::{Credentials, TokenSource};
 pub use producer::Producer;
 pub use scan::{Scanner, Selection};
 pub use stream_consumer::{Start, StreamConsumer, StreamConsumerBuilder};
-pub use subscription::{Push, Subscription, SubscriptionBuilder};
 #[cfg(feature = "tls")]
 pub use tls::{Tls, TlsConfigError, TlsFiles};
 pub use transport::Transport;
@@ -45,7 +39,9 @@ use std::time::Duration;
 
 use types::{Compression, limits};
 use wire::response::Hello;
+use wire::{Payload, Reason, Response, features};
 
+use crate::link::{into_payload, unexpected_payload};
 use crate::{ClusterId, ClusterMismatch, Error};
 
 /// Connection settings and credentials. Start from [`Options::new`].
@@ -71,22 +67,18 @@ pub struct Options {
     pub connect_timeout: Duration,
     /// Timeout for a response, in addition to a fetch's long-poll wait. Default: 30 s.
     pub request_timeout: Duration,
-    /// How long a [`Consumer`] or [`Subscription`] keeps reconnecting before it returns an error. Zero
-    /// disables reconnecting. Direct [`Client`] calls always return the error. It also bounds how long any
-    /// login is retried after `rate_limit_exceeded` or `overloaded`. Default: 30 s.
+    /// How long a [`StreamConsumer`] or [`Scanner`] that does not follow keeps reconnecting before it returns
+    /// an error. Zero disables reconnecting. Direct [`Client`] calls always return the error. It also bounds
+    /// how long any login is retried after `rate_limit_exceeded` or `overloaded`. Default: 30 s.
     pub reconnect_timeout: Duration,
     /// Called with the refusal before the client waits to retry a login. Default: does nothing.
     pub on_login_retry: fn(&Error),
     /// Seed for the retry jitter. Default: random.
     pub seed: u64,
-    /// Whether to checksum produced and fetched records, if the broker supports it. Costs one pass over the
-    /// data. Default: `true`.
-    pub checksums: bool,
-    /// Codec for produced batches, if the broker supports it. Batches are stored compressed, transparently to
-    /// consumers. Default: none.
+    /// Codec for produced batches. Batches are stored compressed, transparently to consumers. Default: none.
     pub compression: Compression,
-    /// Whether [`Producer`] and [`BufferedProducer`] attach sequence numbers, if the broker supports them, so
-    /// that retries cannot create duplicates. Default: `true`.
+    /// Whether [`Producer`] and [`BufferedProducer`] attach sequence numbers, so that retries cannot create
+    /// duplicates. Default: `true`.
     pub idempotent: bool,
     /// How long an idempotent producer retries a batch, measured from the first attempt. Default: 120 s.
     pub delivery_timeout: Duration,
@@ -127,7 +119,6 @@ impl Options {
             on_login_retry: |_| {},
             // The standard library seeds `RandomState` from the operating system.
             seed: RandomState::new().build_hasher().finish(),
-            checksums: true,
             compression: Compression::None,
             idempotent: true,
             delivery_timeout: Duration::from_secs(120),
@@ -148,12 +139,25 @@ impl Options {
         }
     }
 
-    /// Checks the cluster id that the broker at `address` reported in `hello`. [`Client`] does this on every
-    /// connection; call it yourself only when you use a [`Transport`] directly.
-    pub fn check_cluster_id(&self, found: Option<ClusterId>) -> Result<(), Error> {
-        let Some(expected) = self.cluster_id.filter(|expected| found != Some(*expected)) else {
-            return Ok(());
+    /// Checks the release and the cluster of the broker at `address`, given its response to a `hello` that
+    /// follows the login and asks for the cluster id. [`Client`] does this on every connection; call it
+    /// yourself only when you use a [`Transport`] directly.
+    pub fn check_hello(&self, response: Response) -> Result<Hello, Error> {
+        self.check_broker(response, features::BASELINE)
+    }
+
+    fn check_broker(&self, response: Response, required_features: u64) -> Result<Hello, Error> {
+        let too_old = || Error::BrokerTooOld(self.address.clone());
+        let hello = match into_payload(response) {
+            Ok(Payload::Hello(hello)) => hello,
+            Ok(_) => return Err(unexpected_payload()),
+            // The broker has no `hello` at all, or none before the login.
+            Err(Error::Refused(Reason::UnknownApiKey | Reason::AuthRequired)) => return Err(too_old()),
+            Err(error) => return Err(error),
         };
+        let has_features = hello.features & required_features == required_features;
+        let found = hello.cluster_id.filter(|_| has_features).ok_or_else(too_old)?;
+        let Some(expected) = self.cluster_id.filter(|expected| found != *expected) else { return Ok(hello) };
         Err(Error::WrongCluster(Arc::new(ClusterMismatch { address: self.address.clone(), expected, found })))
     }
 }

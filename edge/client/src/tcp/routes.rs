@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use wire::{Payload, Reason, Request, features, response};
+use wire::{Payload, Reason, Request, response};
 
 use super::connection::Connection;
 use super::{Client, Options};
@@ -115,8 +115,10 @@ impl RouteCache {
         let connection = Connection::open_direct(options).await;
         let is_foreign = matches!(connection, Err(Error::WrongCluster(_)));
         let cooldown = if is_foreign { FOREIGN_COOLDOWN } else { BROKER_COOLDOWN };
-        // Requests are built for the bootstrap broker's features and frame limit.
-        let connection = connection.ok().filter(|connection| client.connection().is_subset_of(connection));
+        // Requests are built for the bootstrap broker's frame limit.
+        let connection = connection
+            .ok()
+            .filter(|direct| direct.frame_bytes_max() >= client.connection().frame_bytes_max());
         let mut brokers = lock(&self.brokers);
         if brokers.len() >= CACHE_ENTRIES_MAX {
             brokers.clear();
@@ -205,8 +207,8 @@ impl Client {
 
     /// Spawns a background refresh of the topic's routes if one is due.
     pub(super) fn refresh_routes_if_due(&self, topic_routes: &Arc<TopicRoutes>) {
-        let needed = self.options().direct_routing || self.encoding().enforces_order();
-        if needed && self.connection().supports(features::ROUTES) && topic_routes.try_start_refresh() {
+        let needed = self.options().direct_routing || self.options().idempotent;
+        if needed && topic_routes.try_start_refresh() {
             let (client, topic_routes) = (self.clone(), Arc::clone(topic_routes));
             tokio::spawn(async move {
                 let fetched = client.fetch_routes(&topic_routes.topic).await;

@@ -1,24 +1,24 @@
 //! Moves bytes between an authenticated transport and its [`Link`].
 //!
-//! Every socket passes the cluster id check before it carries any request other than `auth` and `hello`.
+//! Every socket passes `Options::check_hello` before it carries any request other than `auth` and `hello`.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use wire::response::{Hello, LoginRefusal, Reply};
-use wire::{Payload, Request, Response, features, frame};
+use wire::{Payload, Request, features, frame};
 
 use super::Options;
 use super::connection::Ticket;
 use super::login::{self, LoginFailure, SessionToken};
 use super::transport::Transport;
+use crate::Error;
 use crate::link::{Link, Received, protocol_error};
-use crate::{ClusterId, Error};
 
 /// Buffer capacity reserved for one read.
 const READ_BYTES: usize = 64 * 1024;
@@ -38,11 +38,9 @@ const SILENT_INTERVALS_MAX: u32 = 5;
 pub(super) struct Socket {
     transport: Transport,
     pub(super) link: Link<Ticket>,
-    /// The broker's `hello` response, or `None` if it predates that request.
-    pub(super) hello: Option<Hello>,
     /// Present if the next connection to this broker can resume the session.
     pub(super) session: Option<SessionToken>,
-    /// Present if the broker sends keepalive frames and the client knows another broker.
+    /// Present if the client knows another broker.
     watchdog: Option<Watchdog>,
 }
 
@@ -53,7 +51,7 @@ impl Socket {
         options: &Options,
         from: usize,
         session: Option<&SessionToken>,
-    ) -> Result<(usize, Self), Error> {
+    ) -> Result<(usize, Self, Hello), Error> {
         let addresses: Vec<_> =
             std::iter::once(&options.address).chain(&options.fallback_addresses).collect();
         let mut untried = from..from + addresses.len();
@@ -72,7 +70,7 @@ impl Socket {
             };
             let Some(finished) = finished else { return Err(foreign_bootstrap.unwrap_or(last_error)) };
             match finished.map_err(|_| Error::Closed)? {
-                (index, Ok(socket)) => return Ok((index, socket)),
+                (index, Ok((socket, hello))) => return Ok((index, socket, hello)),
                 (0, Err(error @ Error::WrongCluster(_))) => foreign_bootstrap = Some(error),
                 // A broker that started while the token provider was down has no keys, but the others may.
                 (_, Err(error @ Error::Refused(wire::Reason::OidcMisconfigured))) => last_error = error,
@@ -88,47 +86,34 @@ impl Socket {
 
     /// Connects, authenticates and checks the cluster id within `connect_timeout`. A session `token` takes
     /// the place of the credentials.
-    pub(super) async fn open(options: &Options, token: Option<Bytes>) -> Result<Self, LoginFailure> {
+    pub(super) async fn open(options: &Options, token: Option<Bytes>) -> Result<(Self, Hello), LoginFailure> {
         match timeout(options.connect_timeout, Self::handshake(options, token)).await {
             Ok(result) => result,
             Err(_) => Err(Error::ConnectFailed(Arc::new(io::ErrorKind::TimedOut.into())).into()),
         }
     }
 
-    async fn handshake(options: &Options, token: Option<Bytes>) -> Result<Self, LoginFailure> {
+    async fn handshake(options: &Options, token: Option<Bytes>) -> Result<(Self, Hello), LoginFailure> {
         let login = match token {
             Some(_) => Request::ResumeSession { token },
             None => options.credentials.login_request().await?,
         };
         let transport = Transport::open(options).await?;
-        let mut socket = Self {
-            transport,
-            link: Link::new(options.frame_bytes_max),
-            hello: None,
-            session: None,
-            watchdog: None,
-        };
+        let mut socket =
+            Self { transport, link: Link::new(options.frame_bytes_max), session: None, watchdog: None };
         let token = socket.authenticate(&login, options).await?;
-        socket.hello = socket.read_hello().await?;
-        options.check_cluster_id(socket.cluster_id())?;
-        let supported = socket.hello.as_ref().map_or(0, |hello| hello.features);
-        if supported & features::LOGIN_RETRY != 0
-            && matches!(login, Request::Auth { .. } | Request::ResumeSession { .. })
-        {
+        let Received::Response(_, response) = socket.read(Link::receive).await? else {
+            unreachable!("no stream is open")
+        };
+        let hello = options.check_hello(response)?;
+        if matches!(login, Request::Auth { .. } | Request::ResumeSession { .. }) {
             socket.session = Some(SessionToken { address: options.address.clone(), token });
         }
-        if supported & features::KEEPALIVE != 0 {
-            socket.link.accept_keepalives();
-            // Without another broker to move to, giving up early would only fail requests that may succeed.
-            let has_alternative = !options.fallback_addresses.is_empty()
-                || socket.hello.as_ref().is_some_and(|hello| !hello.brokers.is_empty());
-            socket.watchdog = has_alternative.then(Watchdog::new);
-        }
-        Ok(socket)
-    }
-
-    pub(super) fn cluster_id(&self) -> Option<ClusterId> {
-        self.hello.as_ref()?.cluster_id
+        socket.link.accept_keepalives();
+        // Without another broker to move to, giving up early would only fail requests that may succeed.
+        let has_alternative = !options.fallback_addresses.is_empty() || !hello.brokers.is_empty();
+        socket.watchdog = has_alternative.then(Watchdog::new);
+        Ok((socket, hello))
     }
 
     /// Returns the session token. `hello` goes in the same write, which asks for the delay in a refusal.
@@ -153,14 +138,6 @@ impl Socket {
         Ok(Bytes::copy_from_slice(&token))
     }
 
-    /// An older broker rejects `hello` but keeps the connection open.
-    async fn read_hello(&mut self) -> Result<Option<Hello>, Error> {
-        match self.read(Link::receive).await? {
-            Received::Response(_, Response::Ok(Payload::Hello(hello))) => Ok(Some(hello)),
-            _ => Ok(None),
-        }
-    }
-
     /// Transfers bytes until `decode` finds a message. One that arrived before an I/O error is still
     /// returned.
     pub(super) async fn read<T>(
@@ -174,21 +151,6 @@ impl Socket {
             }
             transferred?;
             transferred = self.transfer().await;
-        }
-    }
-
-    /// Flushes, half-closes and reads until EOF, which shows that the broker received everything. The caller
-    /// must apply a timeout.
-    pub(super) async fn close(mut self) {
-        let (outgoing, _) = self.link.buffers();
-        if self.transport.write_all_buf(outgoing).await.is_err() || self.transport.shutdown().await.is_err() {
-            return;
-        }
-        loop {
-            self.link.incoming().clear();
-            if !matches!(self.transport.read_buf(self.link.incoming()).await, Ok(1..)) {
-                return;
-            }
         }
     }
 

@@ -93,8 +93,8 @@ async fn user_and_acl_lifecycle() {
     assert!(matches!(duplicate, Err(Error::Refused(Reason::UserExists))));
     client.change_password("alice", "another-pass-1").await.unwrap();
     client.set_role("alice", Some("viewer")).await.unwrap();
-    assert_eq!(client.list_users().await.unwrap()[0].permissions.len(), 2);
-    assert_eq!(client.list_users_v2().await.unwrap()[0].role.as_deref(), Some(&b"viewer"[..]));
+    assert_eq!(client.users().await.unwrap()[0].permissions.len(), 2);
+    assert_eq!(client.users().await.unwrap()[0].role.as_deref(), Some(&b"viewer"[..]));
     client.grant_acl("alice", "produce", "orders.*").await.unwrap();
     let invalid = client.grant_acl("alice", "read", "orders.*").await;
     assert!(matches!(invalid, Err(Error::Refused(Reason::InvalidOperation))));
@@ -102,7 +102,7 @@ async fn user_and_acl_lifecycle() {
     client.revoke_acl("alice", "produce", "orders.*").await.unwrap();
     assert_eq!(client.list_acls("alice").await.unwrap(), []);
     client.delete_user("alice").await.unwrap();
-    assert_eq!(client.list_users().await.unwrap(), []);
+    assert_eq!(client.users().await.unwrap(), []);
 }
 
 #[tokio::test]

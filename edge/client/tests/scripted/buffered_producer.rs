@@ -3,15 +3,17 @@
 use std::sync::{Arc, Mutex, mpsc};
 
 use crate::fake::{FakeBroker, ScriptAction};
-use client::{BufferOptions, Client, Effect, Error, Reason, Record};
+use client::{BufferOptions, Client, Effect, Error, Options, Reason, Record};
 use wire::Request;
 
 fn record(value: impl ToString) -> Record {
     Record { key: None, value: value.to_string().into(), timestamp: 1, headers: Vec::new() }
 }
 
+/// Connects without idempotence, so that only requests that stored nothing are retried.
 async fn connect(fake: &FakeBroker) -> Client {
-    Client::connect(&fake.address, "user", "password").await.unwrap()
+    let options = Options { idempotent: false, ..Options::new(&fake.address, "user", "password") };
+    Client::connect_with(options).await.unwrap()
 }
 
 /// Starts a broker that logs the record count of each produce request.
@@ -21,7 +23,7 @@ fn counting_broker(
     let counts = Arc::new(Mutex::new(Vec::new()));
     let shared = Arc::clone(&counts);
     let fake = FakeBroker::scripted(move |request| {
-        let Request::Produce(produce) = request else { return ScriptAction::Serve };
+        let Request::ProduceBatch(produce) = request else { return ScriptAction::Serve };
         let nth = {
             let mut counts = shared.lock().unwrap();
             counts.push(produce.count);
@@ -140,7 +142,6 @@ async fn permanent_failure_fails_all_later_records() {
 #[tokio::test]
 async fn oversized_record_does_not_affect_others() {
     let (fake, _) = counting_broker(|_| ScriptAction::Serve);
-    let fake = fake.features(0);
     let buffered = connect(&fake).await.buffered_producer("t");
     // The fake broker's frame limit is 1 MiB.
     let refused = buffered.send(record("x".repeat(1 << 20))).await;
@@ -156,7 +157,7 @@ async fn a_reconnect_is_reported_to_the_hook() {
         client::Request::ProduceIdempotent(_) if std::mem::take(&mut is_first) => ScriptAction::ServeAndClose,
         _ => ScriptAction::Serve,
     });
-    let fake = fake.topic("t").features(client::features::BATCHES | client::features::IDEMPOTENCE);
+    let fake = fake.topic("t");
     let client = Client::connect(&fake.address, "user", "password").await.unwrap();
     let (sender, events) = std::sync::mpsc::channel();
     let producer = client.buffered_producer_observed("t", BufferOptions::default(), move |event| {

@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use crate::fake::{FakeBroker, ScriptAction};
-use client::{Batch, Client, Effect, Error, Options, Record};
-use client::{Reason, Request, features};
+use client::{Batch, Client, Effect, Error, Event, Options, Producer, Reason, Record, Request};
 use wire::ApiKey;
-
-const FEATURES: u64 = features::BATCHES | features::IDEMPOTENCE;
 
 fn record(value: &str) -> Record {
     Record { key: None, value: value.to_owned().into(), timestamp: 1, headers: Vec::new() }
@@ -29,7 +26,7 @@ fn on_nth(n: usize, action: impl Fn() -> ScriptAction + Send + 'static) -> FakeB
         seen += 1;
         if seen == n { action() } else { ScriptAction::Serve }
     };
-    FakeBroker::scripted(script).topic("t").features(FEATURES)
+    FakeBroker::scripted(script).topic("t")
 }
 
 #[tokio::test]
@@ -63,6 +60,10 @@ async fn in_flight_batches_are_retried_in_order() {
     producer.flush().await.unwrap();
     assert_eq!(fake.values("t"), values);
     assert_eq!((producer.progress().stored, producer.progress().stored_prefix), (20, 20));
+    assert!(
+        fake.with(|state| state.sequences.iter().any(|sequence| sequence.after.is_some())),
+        "not pipelined"
+    );
 }
 
 #[tokio::test]
@@ -82,8 +83,8 @@ async fn producer_fails_over_to_a_fallback_address() {
         Request::ProduceIdempotent(_) => ScriptAction::Close,
         _ => ScriptAction::Serve,
     });
-    let failing = failing.topic("t").features(FEATURES);
-    let other = FakeBroker::start().topic("t").features(FEATURES);
+    let failing = failing.topic("t");
+    let other = FakeBroker::start().topic("t");
     let options = Options {
         fallback_addresses: vec![other.address.clone()],
         ..Options::new(&failing.address, "app", "app123")
@@ -103,17 +104,17 @@ async fn producer_and_consumer_leave_a_broker_that_is_cut_off() {
         Request::NewProducer { .. } => ScriptAction::Serve,
         _ => ScriptAction::Refuse(Reason::Unavailable),
     });
-    let [cut_off, other] = [cut_off, FakeBroker::start()].map(|fake| fake.topic("t").features(FEATURES));
+    let [cut_off, other] = [cut_off, FakeBroker::start()].map(|fake| fake.topic("t"));
     let options = Options {
         fallback_addresses: vec![other.address.clone()],
         ..Options::new(&cut_off.address, "app", "app123")
     };
     let client = Client::connect_with(options).await.unwrap();
-    let mut consumer = client.consumer("t").open().await.unwrap();
+    let mut consumer = client.stream_consumer("t").open().await.unwrap();
     let mut producer = client.producer("t", 1);
     producer.send(batch(&["a"])).await.unwrap();
-    let (flushed, page) = tokio::join!(producer.flush(), consumer.poll());
-    flushed.and(page).unwrap();
+    let read = async { while !matches!(consumer.next().await.unwrap().unwrap(), Event::Records(_)) {} };
+    tokio::join!(producer.flush(), read).0.unwrap();
     assert_eq!(other.values("t"), ["a"]);
 }
 
@@ -138,7 +139,7 @@ async fn forgotten_producer_does_not_resend_a_possibly_stored_batch() {
             _ => ScriptAction::Refuse(Reason::ProducerForgotten),
         }
     });
-    let fake = fake.topic("t").features(FEATURES);
+    let fake = fake.topic("t");
     let mut producer = connect(&fake).await.producer("t", 1);
     producer.send(batch(&["a"])).await.unwrap();
     let error = producer.flush().await.unwrap_err();
@@ -155,7 +156,7 @@ async fn retries_stop_at_the_delivery_timeout() {
         Request::ProduceIdempotent(_) => ScriptAction::Refuse(Reason::NoQuorum),
         _ => ScriptAction::Serve,
     });
-    let fake = fake.topic("t").features(FEATURES);
+    let fake = fake.topic("t");
     let options = Options {
         delivery_timeout: Duration::from_millis(1),
         ..Options::new(&fake.address, "app", "app123")
@@ -168,20 +169,30 @@ async fn retries_stop_at_the_delivery_timeout() {
 }
 
 #[tokio::test]
-async fn no_sequence_numbers_when_disabled_or_unsupported() {
-    let old = FakeBroker::start().topic("t").features(features::BATCHES);
-    let new = FakeBroker::start().topic("t").features(FEATURES);
-    for (fake, idempotent) in [(&old, true), (&new, false)] {
-        let options = Options { idempotent, ..Options::new(&fake.address, "app", "app123") };
-        let mut producer = Client::connect_with(options).await.unwrap().producer("t", 2);
-        producer.send(batch(&["a"])).await.unwrap();
-        producer.flush().await.unwrap();
-        assert_eq!(fake.with(|state| state.seen.clone()), [ApiKey::ProduceBatch]);
+async fn batch_without_room_for_its_sequence_is_refused() {
+    let fake = FakeBroker::start().topic("t");
+    // The fake broker's frame limit is 1 MiB.
+    let largest = (1 << 20) - Producer::REQUEST_OVERHEAD_BYTES - "t".len() - record("").encoded_len();
+    let mut producer = connect(&fake).await.producer("t", 1);
+    for len in [largest, largest + 1] {
+        producer.send(batch(&[&"x".repeat(len)])).await.unwrap();
     }
-    let buffered = connect(&new).await.buffered_producer("t");
+    assert!(matches!(producer.flush().await, Err(Error::TooLarge { .. })));
+    assert_eq!((fake.values("t").len(), producer.progress().refused), (1, 1));
+}
+
+#[tokio::test]
+async fn no_sequence_numbers_when_disabled() {
+    let fake = FakeBroker::start().topic("t");
+    let options = Options { idempotent: false, ..Options::new(&fake.address, "app", "app123") };
+    let mut producer = Client::connect_with(options).await.unwrap().producer("t", 2);
+    producer.send(batch(&["a"])).await.unwrap();
+    producer.flush().await.unwrap();
+    assert!(fake.with(|state| state.sequences.is_empty() && state.producers == 0));
+    let buffered = connect(&fake).await.buffered_producer("t");
     buffered.send(record("b")).await.unwrap().stored().await.unwrap();
     assert!(
-        new.with(|state| state.seen.contains(&ApiKey::ProduceIdempotent)),
+        fake.with(|state| state.seen.contains(&ApiKey::ProduceIdempotent)),
         "the buffered producer is idempotent too"
     );
 }

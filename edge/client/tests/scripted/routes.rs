@@ -5,11 +5,9 @@ use std::time::{Duration, Instant};
 
 use crate::fake::{FakeBroker, ScriptAction};
 use bytes::Bytes;
-use client::{Batch, Client, ClusterId, Error, Options, Producer, Record, Request, features};
+use client::{Batch, Client, Options, Producer, Record, Request, features};
 use wire::ApiKey;
 use wire::response::{Route, Routes};
-
-const FEATURES: u64 = features::BATCHES | features::IDEMPOTENCE | features::ROUTES;
 
 fn record(key: &str, value: usize) -> Record {
     let (key, value) = (Some(key.to_owned().into()), value.to_string().into());
@@ -23,7 +21,7 @@ fn batch(key: &str, value: usize) -> Batch {
 /// Starts a broker that serves `routes`. Each entry is an exclusive end token (out of 16) and its broker's
 /// address.
 fn bootstrap_broker(routes: &[(u64, Option<&str>)]) -> FakeBroker {
-    let fake = FakeBroker::start().topic("t").features(FEATURES);
+    let fake = FakeBroker::start().topic("t");
     set_routes(&fake, routes);
     fake
 }
@@ -41,7 +39,7 @@ fn set_routes(fake: &FakeBroker, routes: &[(u64, Option<&str>)]) {
 }
 
 fn plain_broker() -> FakeBroker {
-    FakeBroker::start().topic("t").features(FEATURES)
+    FakeBroker::start().topic("t")
 }
 
 async fn connect(fake: &FakeBroker) -> Client {
@@ -116,7 +114,7 @@ async fn lost_request_is_retried_via_bootstrap_with_the_same_sequence() {
         }
         _ => ScriptAction::Serve,
     });
-    let failing = failing.topic("t").features(FEATURES);
+    let failing = failing.topic("t");
     let bootstrap = bootstrap_broker(&[(16, Some(&failing.address))]);
     let mut producer = connect(&bootstrap).await.producer("t", 1);
     let before = send_until(&mut producer, 0, "k", || failing.values("t").len() >= 2).await;
@@ -148,7 +146,7 @@ async fn unresponsive_broker_is_abandoned_after_a_route_change() {
         }
         _ => ScriptAction::Serve,
     });
-    let stuck = stuck.topic("t").features(FEATURES);
+    let stuck = stuck.topic("t");
     let bootstrap = bootstrap_broker(&[(16, Some(&stuck.address))]);
     // Far longer than the test's deadline, so that a request timeout cannot make the test pass.
     let options = Options {
@@ -188,7 +186,8 @@ async fn unreachable_or_older_broker_is_skipped() {
     // The listener is dropped immediately, which leaves a closed port.
     let closed_address =
         std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let old = FakeBroker::start().topic("t").features(features::BATCHES);
+    let old = FakeBroker::start().topic("t");
+    old.with(|state| state.missing_features = features::ORDERED_PRODUCE);
     let bootstrap = bootstrap_broker(&[(8, Some(&closed_address)), (16, Some(&old.address))]);
     let client = connect(&bootstrap).await;
     let mut producer = client.producer("t", 4);
@@ -227,22 +226,12 @@ async fn direct_routing_is_optional_and_applies_to_buffered_producers() {
         producer.send(batch("k", number)).await.unwrap();
     }
     producer.flush().await.unwrap();
-    assert!(bootstrap.with(|state| !state.seen.contains(&ApiKey::Routes)));
+    assert_eq!(primary.with(|state| state.logins), 0);
     assert_eq!(bootstrap.values("t").len(), 20);
     let buffered = connect(&bootstrap).await.buffered_producer("t");
     let deadline = Instant::now() + Duration::from_secs(20);
     while primary.values("t").is_empty() {
         assert!(Instant::now() < deadline);
         buffered.send(record("k", 99)).await.unwrap().stored().await.unwrap();
-    }
-}
-
-#[tokio::test]
-async fn broker_without_a_cluster_id_does_not_satisfy_a_pin() {
-    for fake in [FakeBroker::start(), plain_broker()] {
-        let options =
-            Options { cluster_id: Some(ClusterId(1)), ..Options::new(&fake.address, "app", "app123") };
-        let error = Client::connect_with(options).await.unwrap_err();
-        assert!(matches!(&error, Error::WrongCluster(mismatch) if mismatch.found.is_none()), "{error}");
     }
 }

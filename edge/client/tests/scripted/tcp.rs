@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::fake::{FakeBroker, ScriptAction};
 use bytes::Bytes;
 use client::{Batch, Client, Effect, Error, Fetch, Options, Progress, Reason, Record};
-use wire::Request;
+use wire::{Request, features};
 
 fn record(value: &str) -> Record {
     Record { key: None, value: Bytes::copy_from_slice(value.as_bytes()), timestamp: 1, headers: Vec::new() }
@@ -18,12 +18,14 @@ fn batch(value: &str) -> Batch {
     [&record(value)].into_iter().collect()
 }
 
+/// Connects without idempotence, so that only requests that stored nothing are retried.
 async fn connect(fake: &FakeBroker) -> Client {
-    Client::connect(&fake.address, "user", "password").await.unwrap()
+    let options = Options { idempotent: false, ..Options::new(&fake.address, "user", "password") };
+    Client::connect_with(options).await.unwrap()
 }
 
 fn value_of(request: &Request) -> Option<String> {
-    let Request::Produce(produce) = request else { return None };
+    let Request::ProduceBatch(produce) = request else { return None };
     let record = Record::decode(&mut types::codec::Reader::new(produce.records.clone())).unwrap();
     Some(String::from_utf8(record.value.to_vec()).unwrap())
 }
@@ -54,6 +56,23 @@ async fn wrong_password_and_closed_port_give_distinct_errors() {
     let error = Client::connect(&port.to_string(), "user", "password").await.unwrap_err();
     assert!(error.is_network() && error.effect() == Effect::None);
     assert!(error.to_string().contains("refused"), "{error}");
+}
+
+#[tokio::test]
+async fn broker_before_release_0_2_is_refused() {
+    for (hello_refusal, missing_features, cluster_id) in [
+        (Some(Reason::UnknownApiKey), 0, None),
+        (None, features::READER_NOTICES, None),
+        // A pinned cluster id is checked with a `hello` before the login.
+        (Some(Reason::AuthRequired), 0, Some(client::ClusterId(1))),
+    ] {
+        let fake = FakeBroker::start();
+        fake.with(|state| (state.hello_refusal, state.missing_features) = (hello_refusal, missing_features));
+        let options = Options { cluster_id, ..Options::new(&fake.address, "user", "password") };
+        let error = Client::connect_with(options).await.unwrap_err();
+        assert!(matches!(&error, Error::BrokerTooOld(address) if *address == fake.address), "{error}");
+        assert_eq!(fake.with(|state| state.logins), usize::from(cluster_id.is_none()));
+    }
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ impl ClockSteps {
         let path = log_dir.join(FILE_NAME);
         let saved = match atomic_file::read(&path) {
             Ok(None) => Some(History::default()),
-            Ok(Some(bytes)) => decode(&bytes, now),
+            Ok(Some(bytes)) => decode(&bytes),
             Err(_) => None,
         };
         let saved = saved.unwrap_or_else(|| {
@@ -70,17 +70,12 @@ fn encode(history: &History) -> String {
     format!("{}\n{body}", crc32fast::hash(body.as_bytes()))
 }
 
-fn decode(bytes: &[u8], now: WallTime) -> Option<History> {
+fn decode(bytes: &[u8]) -> Option<History> {
     let pair = |line: &str| -> Option<(WallTime, u64)> {
         let (first, second) = line.split_once(' ')?;
         Some((WallTime(first.parse().ok()?), second.parse().ok()?))
     };
     let (head, body) = str::from_utf8(bytes).ok()?.split_once('\n')?;
-    if body.is_empty() {
-        // Earlier releases saved one step, which had no end while it was disputed.
-        let (to, by_ms) = pair(head)?;
-        return Some(History { steps: vec![Step { to: to.min(now), by_ms }], ..History::default() });
-    }
     let mut pairs = body.lines().map(pair);
     let (last, highest) = pairs.next()??;
     let steps = pairs.map(|pair| pair.map(|(to, by_ms)| Step { to, by_ms })).collect::<Option<_>>()?;
@@ -103,16 +98,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_formats_load_and_damage_is_detected() {
-        let (now, steps) = (WallTime(90), vec![Step { to: WallTime(70), by_ms: 20 }]);
-        assert_eq!(decode(b"70 20\n", now), Some(History { steps: steps.clone(), ..History::default() }));
+    fn history_loads_and_damage_is_detected() {
+        let steps = vec![Step { to: WallTime(70), by_ms: 20 }];
         let history = History { steps, last: WallTime(80), highest: WallTime(85) };
         let bytes = encode(&history).into_bytes();
-        assert_eq!(decode(&bytes, now), Some(history));
+        assert_eq!(decode(&bytes), Some(history));
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
-            assert_eq!((decode(&damaged, now), decode(&bytes[..at], now)), (None, None));
+            assert_eq!((decode(&damaged), decode(&bytes[..at])), (None, None));
         }
     }
 }

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //! format=2
-//! written_by=0.2.0
+//! written_by=0.3.0
 //! requires=0.2.0
 //! ```
 //!
 //! `requires` is the oldest release that reads the format. The owning node's id is in `malachi.node`, which is
 //! written first and means nothing without a marker.
 //!
-//! In format 1 the marker has the lines `malachi 1` and `node ID` instead. Release 0.1.0 accepts nothing else,
-//! so such a marker stays until a feature flag raises the format.
+//! In format 1 the marker has the lines `malachi 1` and `node ID` instead. Such a marker stays until the
+//! feature flag `format-2` is enabled.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +23,7 @@ pub(crate) const NODE_FILE: &str = "malachi.node";
 const LEGACY_PREFIX: &str = "malachi 1\nnode ";
 const LEGACY_FORMAT: u16 = 1;
 /// The format of new directories. A node that joins a cluster raises them to that of its flags.
-const BASELINE_FORMAT: u16 = 2;
+pub(super) const BASELINE_FORMAT: u16 = 2;
 
 /// The markers of a running node's two directories.
 #[derive(Clone, Debug)]
@@ -44,11 +44,6 @@ impl Markers {
         tracing::info!(format, requires = requires(format, self.build), "on-disk format raised");
         Ok(())
     }
-}
-
-/// The format for new directories. A node that is pinned to version 1 must be able to return to 0.1.0.
-pub(super) fn initial_format(pin: Option<MachineVersion>) -> u16 {
-    if pin == Some(MachineVersion::FIRST) { LEGACY_FORMAT } else { BASELINE_FORMAT }
 }
 
 /// Returns the directory's format, or `None` without a marker. Fails unless `build` can open the directory.
@@ -100,9 +95,6 @@ pub(super) fn write(dir: &Path, node: NodeId, format: u16, build: Build) -> Resu
             ))
         })
     };
-    if format == LEGACY_FORMAT {
-        return replace(MARKER, format!("{LEGACY_PREFIX}{node}\n"));
-    }
     replace(NODE_FILE, format!("{node}\n"))?;
     replace(
         MARKER,
@@ -147,9 +139,11 @@ mod tests {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let paths = dirs.each_ref().map(|dir| dir.path().to_owned());
         let markers = Markers { dirs: paths.clone(), node: NodeId(7), build: Build::CANARY };
-        paths.iter().for_each(|dir| write(dir, NodeId(7), 1, Build::CANARY).unwrap());
+        for dir in &paths {
+            std::fs::write(dir.join(MARKER), "malachi 1\nnode 00000000000000000000000000000007\n").unwrap();
+            assert_eq!((check(dir, Build::CURRENT), owner(dir)), (Ok(Some(1)), Ok(Some(NodeId(7)))));
+        }
         let text = || std::fs::read_to_string(paths[0].join(MARKER)).unwrap();
-        assert_eq!(text(), "malachi 1\nnode 00000000000000000000000000000007\n");
         markers.raise(2).unwrap();
         assert_eq!(text(), format!("format=2\nwritten_by={}\nrequires=0.2.0\n", Build::CANARY.release));
         markers.raise(Build::CANARY.format()).unwrap();

@@ -114,9 +114,8 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
     if should_adopt()? {
         adoption::adopt(log_dir, raft_dir)?;
     }
-    let initial_format = marker::initial_format(config.cluster.machine_version_pin);
-    let node = load_or_create_node_id(log_dir, raft_dir, initial_format, build)?;
-    let format = check_format()?.unwrap_or(initial_format);
+    let node = load_or_create_node_id(log_dir, raft_dir, build)?;
+    let format = check_format()?.unwrap_or(marker::BASELINE_FORMAT);
     let markers = marker::Markers { dirs: [raft_dir.clone(), log_dir.clone()], node, build };
     // Check again now that the directories are locked.
     let has_log = has_raft_log(raft_dir)?;
@@ -178,12 +177,7 @@ pub(crate) fn is_raft_file(name: &str) -> bool {
 ///
 /// The Raft directory's marker is written first. A marker in the log directory therefore proves that a Raft
 /// directory existed.
-fn load_or_create_node_id(
-    log_dir: &Path,
-    raft_dir: &Path,
-    format: u16,
-    build: Build,
-) -> Result<NodeId, FatalError> {
+fn load_or_create_node_id(log_dir: &Path, raft_dir: &Path, build: Build) -> Result<NodeId, FatalError> {
     // Check again now that the directories are locked.
     let node = match check_ownership(log_dir, raft_dir)? {
         Ownership::Node(node) => return Ok(node),
@@ -193,11 +187,11 @@ fn load_or_create_node_id(
             getrandom::fill(&mut bytes)
                 .map_err(|error| FatalError::General(format!("cannot generate random bytes: {error}")))?;
             let node = NodeId(u128::from_be_bytes(bytes));
-            marker::write(raft_dir, node, format, build)?;
+            marker::write(raft_dir, node, marker::BASELINE_FORMAT, build)?;
             node
         }
     };
-    marker::write(log_dir, node, format, build)?;
+    marker::write(log_dir, node, marker::BASELINE_FORMAT, build)?;
     Ok(node)
 }
 
@@ -295,7 +289,7 @@ mod tests {
     use super::*;
 
     fn load_or_create_node_id(log_dir: &Path, raft_dir: &Path) -> Result<NodeId, FatalError> {
-        super::load_or_create_node_id(log_dir, raft_dir, marker::initial_format(None), Build::CURRENT)
+        super::load_or_create_node_id(log_dir, raft_dir, Build::CURRENT)
     }
 
     fn dirs() -> (tempfile::TempDir, tempfile::TempDir) {

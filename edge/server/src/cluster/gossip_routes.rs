@@ -1,13 +1,10 @@
 //! Carries gossip inside the peer connections when they use TLS, so that no peer traffic bypasses it.
-//!
-//! A build without [`PeerIdentity::CARRIES_GOSSIP`] would declare this node dead. UDP therefore stays in use
-//! for as long as such a peer is connected, that is, during a rolling upgrade.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use peer::{Message, PeerIdentity};
+use peer::Message;
 use tokio::sync::mpsc;
 use types::NodeId;
 
@@ -25,8 +22,8 @@ pub(super) enum Route {
 
 pub(super) struct GossipRoutes {
     has_tls: bool,
-    /// The advertised address of each connected peer, and its route.
-    peers: Mutex<BTreeMap<NodeId, (String, Route)>>,
+    /// The advertised address of each connected peer.
+    peers: Mutex<BTreeMap<NodeId, String>>,
     packets: mpsc::Sender<Bytes>,
 }
 
@@ -44,11 +41,7 @@ impl GossipRoutes {
                 drop(self.packets.try_send(packet.clone()));
                 return None;
             }
-            PeerEvent::Up { node, peer } => {
-                let carries_gossip = peer.identity.features & PeerIdentity::CARRIES_GOSSIP != 0;
-                let route = if carries_gossip { Route::Connection(*node) } else { Route::Udp };
-                self.lock().insert(*node, (peer.identity.address.clone(), route));
-            }
+            PeerEvent::Up { node, peer } => drop(self.lock().insert(*node, peer.identity.address.clone())),
             PeerEvent::Down { node, .. } => drop(self.lock().remove(node)),
             _ => {}
         }
@@ -60,14 +53,14 @@ impl GossipRoutes {
         if !self.has_tls {
             return Some(Route::Udp);
         }
-        self.lock().values().find(|(address, _)| address == to).map(|(_, route)| *route)
+        self.lock().iter().find(|(_, address)| *address == to).map(|(node, _)| Route::Connection(*node))
     }
 
     pub(super) fn accepts_udp(&self) -> bool {
-        !self.has_tls || self.lock().values().any(|(_, route)| *route == Route::Udp)
+        !self.has_tls
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (String, Route)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -77,25 +70,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_with_tls_uses_udp_only_while_an_older_peer_is_connected() {
-        let (routes, _packets) = GossipRoutes::new(true);
-        let connect = |node, address: &str, features| {
-            let identity = PeerIdentity {
-                control_plane: None,
-                node,
-                incarnation: types::Incarnation(1),
-                features,
-                name: "n".to_owned(),
-                build: String::new(),
-                address: address.to_owned(),
-            };
-            routes.intercept(PeerEvent::Up { node, peer: peer::Peer { identity, version: 2 } });
+    fn node_with_tls_gossips_only_over_connections() {
+        let ((routes, _packets), node) = (GossipRoutes::new(true), NodeId(1));
+        let identity = peer::PeerIdentity {
+            control_plane: None,
+            node,
+            incarnation: types::Incarnation(1),
+            features: 0,
+            name: "n".to_owned(),
+            build: String::new(),
+            address: "n:1".to_owned(),
         };
-        connect(NodeId(1), "new:1", PeerIdentity::CARRIES_GOSSIP);
-        connect(NodeId(2), "old:1", 0);
-        assert_eq!(routes.route("new:1"), Some(Route::Connection(NodeId(1))));
-        assert_eq!((routes.route("old:1"), routes.accepts_udp()), (Some(Route::Udp), true));
-        routes.intercept(PeerEvent::Down { node: NodeId(2), reason: String::new() });
-        assert_eq!((routes.route("old:1"), routes.accepts_udp()), (None, false));
+        routes.intercept(PeerEvent::Up { node, peer: peer::Peer { identity, version: 2 } });
+        assert_eq!((routes.route("n:1"), routes.accepts_udp()), (Some(Route::Connection(node)), false));
+        routes.intercept(PeerEvent::Down { node, reason: String::new() });
+        assert_eq!(routes.route("n:1"), None);
     }
 }

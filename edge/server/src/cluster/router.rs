@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use broker::{CallId, Event, PeerEvent as CorePeerEvent, RpcId};
-use peer::message::Heartbeat;
 use peer::{Message, PeerIdentity};
 use tokio::sync::watch;
 use types::NodeId;
@@ -185,12 +184,6 @@ impl PeerRouter {
         match from {
             PeerInput::Events(events) => {
                 for event in events {
-                    let older = match &event {
-                        PeerEvent::Up { node, peer } if peer.identity.features & Heartbeat::FEATURE == 0 => {
-                            Some(*node)
-                        }
-                        _ => None,
-                    };
                     if let PeerEvent::Up { node, peer } = &event {
                         out.push(Event::PeerRelayed(
                             *node,
@@ -198,7 +191,6 @@ impl PeerRouter {
                         ));
                     }
                     out.extend(self.translate_event(event));
-                    out.extend(older.map(Event::PeerWithoutHeartbeats));
                 }
             }
             PeerInput::StatusChanged { node, incarnation, status } => {

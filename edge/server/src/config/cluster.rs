@@ -148,7 +148,7 @@ pub(super) fn cluster(
         repair_bytes_per_second: values.number("REPAIR_BYTES_PER_SECOND"),
         vnode_replicas: values.count("VNODE_REPLICATION_FACTOR"),
         replace_after: values.millis("REPLACE_AFTER_MS"),
-        // Versions start at 1, so 0 holds the cluster there too.
+        // On the wire, a pin of 0 means no pin.
         machine_version_pin: values
             .optional_number("RA_MACHINE_VERSION")
             .map(|pin| broker::MachineVersion(u16::try_from(pin.max(1)).unwrap_or(u16::MAX))),

@@ -9,23 +9,34 @@ use super::setting::{Effect, Setting, ValueType};
 const INTRO: &str = "\
 # Settings reference
 
-This page lists every broker setting. It is generated from
-[`edge/server/src/config/list.rs`](../../edge/server/src/config/list.rs); do not edit it by hand.
+This page lists the [basic](#basic-settings) and the [advanced](#advanced-settings) settings. It is generated
+from [`edge/server/src/config/list.rs`](../../edge/server/src/config/list.rs); do not edit it by hand.
 [Configuration](../operators/configuration.md) explains where settings come from and how to write values.
 
 A duration or size without a unit is in the unit shown with its type. Older names, marked *Alias*, keep
 working.
 ";
 
+const BASIC: &str = "Most production deployments set or review these, and need no others.";
+const ADVANCED: &str = "\
+These tune internals or enable optional features, such as login by certificate or token. Keep their defaults
+unless a guide or a measurement gives you a reason. `malachi config show --all` prints them.";
+
 fn page() -> String {
     let mut page = INTRO.to_owned();
     let is_legacy = |setting: &Setting| setting.effect == Effect::Ignored;
-    for section in SECTIONS.iter().filter(|section| !section.settings.iter().all(is_legacy)) {
-        page += &format!(
-            "\n## {}\n\n| Variable | Type | Default | Description |\n|---|---|---|---|\n",
-            section.title
-        );
-        page.extend(section.settings.iter().map(row));
+    for (title, note, advanced) in [("Basic", BASIC, false), ("Advanced", ADVANCED, true)] {
+        page += &format!("\n## {title} settings\n\n{note}\n");
+        for section in SECTIONS {
+            let is_listed = |setting: &&Setting| setting.advanced == advanced && !is_legacy(setting);
+            let rows: String = section.settings.iter().filter(is_listed).map(row).collect();
+            if !rows.is_empty() {
+                page += &format!(
+                    "\n### {}\n\n| Variable | Type | Default | Description |\n|---|---|---|---|\n{rows}",
+                    section.title
+                );
+            }
+        }
     }
     page += "\n## Ignored legacy names\n\nThese names come from an earlier implementation and have no effect. \
              Each one that is set logs a warning.\n\n| Variable | Note |\n|---|---|\n";

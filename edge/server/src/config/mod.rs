@@ -42,7 +42,7 @@ use crate::identity::{DefaultUsers, PasswordPolicy, Rate, SessionPolicy};
 
 use maintenance::Maintenance;
 pub use probe::ProbeTarget;
-pub use report::{check, show};
+pub use report::{Listing, check, show};
 use setting::Value;
 use sources::Sources;
 pub(crate) use values::Values;

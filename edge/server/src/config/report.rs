@@ -41,20 +41,34 @@ pub fn check(file: Option<&Path>, out: &mut dyn Write) -> std::io::Result<ExitCo
     }
 }
 
-/// Prints the name, value and source of every setting, as tab-separated lines or as a JSON array.
+/// What [`show`] prints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listing {
+    /// The basic settings and any others that are set, as tab-separated lines.
+    Basic,
+    /// Every setting, as tab-separated lines.
+    All,
+    /// Every setting, as a JSON array.
+    Json,
+}
+
+/// Prints the name, value and source of each setting in `listing`.
 ///
 /// An unset or invalid value is empty (`null` in JSON). Problems go to standard error and make the status 1.
 ///
 /// # Errors
 /// Fails if writing to `out` fails.
-pub fn show(file: Option<&Path>, as_json: bool, out: &mut dyn Write) -> std::io::Result<ExitCode> {
+pub fn show(file: Option<&Path>, listing: Listing, out: &mut dyn Write) -> std::io::Result<ExitCode> {
     let (_, values) = evaluate(&Sources::read(environment_variables(), file));
-    if as_json {
+    if listing == Listing::Json {
         let settings: Vec<_> = values.visible().map(view).collect();
         serde_json::to_writer_pretty(&mut *out, &settings)?;
         writeln!(out)?;
     } else {
-        for resolved in values.visible() {
+        let is_listed = |resolved: &&Resolved| {
+            listing == Listing::All || !resolved.setting.advanced || resolved.origin() != Origin::Default
+        };
+        for resolved in values.visible().filter(is_listed) {
             let value = resolved.display_value().unwrap_or_default();
             writeln!(out, "{}\t{value}\t{}", resolved.setting.variable(), resolved.origin().as_str())?;
         }
@@ -80,6 +94,7 @@ pub(super) fn view(resolved: &Resolved) -> Setting {
         default: setting.default_value().to_text(),
         accepts: setting.value_type.accepts(),
         secret: setting.secret,
+        advanced: setting.advanced,
         section: section.title.to_owned(),
         description: setting.doc.to_owned(),
         effect: match setting.effect {
@@ -120,13 +135,25 @@ mod tests {
     #[test]
     fn show_prints_value_and_origin_and_masks_secrets() {
         let (_dir, path) = file("app_pass = \"s3cret\"\nshutdown_grace_ms = 7\n");
-        let (text, _) = capture(|out| show(Some(&path), false, out));
+        let (text, _) = capture(|out| show(Some(&path), Listing::Basic, out));
         assert!(text.contains("MALACHI_SHUTDOWN_GRACE_MS\t7\tfile\n"), "{text}");
         assert!(text.contains("MALACHI_APP_PASS\t***\tfile\n") && !text.contains("s3cret"), "{text}");
-        let (text, _) = capture(|out| show(Some(&path), true, out));
+        let (text, _) = capture(|out| show(Some(&path), Listing::Json, out));
         let settings: Vec<serde_json::Value> = serde_json::from_str(&text).unwrap();
         let find = |name: &str| settings.iter().find(|setting| setting["name"] == name).unwrap().clone();
         assert_eq!(find("MALACHI_SHUTDOWN_GRACE_MS")["value"], "7");
         assert_eq!(find("MALACHI_RETENTION_MAX_BYTES")["value"], serde_json::Value::Null);
+    }
+
+    #[test]
+    fn show_omits_advanced_settings_unless_they_are_set_or_requested() {
+        let (_dir, path) = file("scrub_interval_ms = 7\n");
+        let listed = |listing| {
+            let (text, _) = capture(|out| show(Some(&path), listing, out));
+            ["MALACHI_SPREAD_BY\t", "MALACHI_SCRUB_INTERVAL_MS\t", "MALACHI_LEASE_DURATION_MS\t"]
+                .map(|name| text.contains(name))
+        };
+        assert_eq!(listed(Listing::Basic), [true, true, false]);
+        assert_eq!(listed(Listing::All), [true, true, true]);
     }
 }

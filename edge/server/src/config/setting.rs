@@ -24,6 +24,8 @@ pub(crate) struct Setting {
     pub(crate) doc: &'static str,
     /// Whether the value is masked in all output.
     pub(crate) secret: bool,
+    /// Whether the default suits most deployments. Listings show these settings last, or only on request.
+    pub(crate) advanced: bool,
     pub(crate) effect: Effect,
     /// Another setting. This one has no effect while that one is false or unset.
     pub(crate) needs: Option<&'static str>,

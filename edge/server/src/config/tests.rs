@@ -125,6 +125,32 @@ fn declarations_are_consistent() {
 }
 
 #[test]
+fn the_basic_settings_are_few() {
+    let count = list::all().filter(|setting| !setting.advanced).count();
+    assert!(count <= 45, "{count} settings are basic; declare a new one as `advanced`, or demote another");
+}
+
+#[test]
+fn the_deployment_files_use_only_basic_settings() {
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    for file in [
+        "Dockerfile",
+        "deploy/compose/cluster.yaml",
+        "deploy/compose/single.yaml",
+        "deploy/helm/malachi/templates/_helpers.tpl",
+        "deploy/helm/malachi/values.yaml",
+        "deploy/systemd/malachi.toml",
+    ] {
+        let text = std::fs::read_to_string(root.join(file)).unwrap().to_uppercase();
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let used: Vec<_> =
+            words.filter_map(|word| list::find(word.trim_start_matches(list::PREFIX))).collect();
+        assert!(!used.is_empty(), "{file} names no setting");
+        used.iter().for_each(|setting| assert!(!setting.advanced, "{file} uses {}", setting.name));
+    }
+}
+
+#[test]
 fn two_names_must_agree_within_a_source_and_the_environment_overrides_the_file() {
     let (new, old) = ("IDLE_TIMEOUT_MS", "TCP_RECV_TIMEOUT");
     assert_eq!(outcome(&[(new, "1m"), (old, "60000")], ""), Ok(String::new()));

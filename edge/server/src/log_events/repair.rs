@@ -25,11 +25,18 @@ pub(super) fn log(event: &RepairLogEvent, names: &mut Names<'_>) {
                 "segment replica repaired"
             );
         }
-        RepairLogEvent::RepairFailed { segment, node, failure, suppressed } => {
+        RepairLogEvent::RepairFailed { segment, node, failure, error, suppressed } => {
             tracing::warn!(
                 topic = names.topic(segment.range), %segment, %node, node_name = names.node(*node),
-                reason = failure_label(*failure), suppressed,
+                reason = failure_label(*failure), error, suppressed,
                 "failed to repair segment replica; will retry"
+            );
+        }
+        RepairLogEvent::RepairInterrupted { segment, node, suppressed } => {
+            tracing::info!(
+                topic = names.topic(segment.range), %segment, %node, node_name = names.node(*node),
+                suppressed,
+                "repair interrupted: the node did not answer; will retry"
             );
         }
         RepairLogEvent::Moved { segment, replicas } => {
@@ -66,6 +73,7 @@ pub(super) fn kind(event: &RepairLogEvent) -> &'static str {
         RepairLogEvent::Unavailable { .. } => "segment_unavailable",
         RepairLogEvent::Repaired { .. } => "replica_repaired",
         RepairLogEvent::RepairFailed { .. } => "replica_repair_failed",
+        RepairLogEvent::RepairInterrupted { .. } => "replica_repair_interrupted",
         RepairLogEvent::Moved { .. } => "segment_moved",
         RepairLogEvent::NoReplacement { .. } => "no_replacement_node",
     }

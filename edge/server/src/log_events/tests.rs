@@ -36,7 +36,13 @@ fn line(event: &LogEvent, source: &Metadata) -> String {
 #[test]
 fn ids_are_logged_with_names() {
     let (segment, node) = (SEGMENT, NODE);
-    let failed = RepairLogEvent::RepairFailed { segment, node, failure: Failure::NoSource, suppressed: 0 };
+    let failed = RepairLogEvent::RepairFailed {
+        segment,
+        node,
+        failure: Failure::NoSource,
+        error: None,
+        suppressed: 0,
+    };
     let moved = RepairLogEvent::Moved { segment, replicas: vec![NodeId(1), node] };
     for (event, expected) in [
         (STORE_EVENT, " segment="),

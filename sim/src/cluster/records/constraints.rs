@@ -50,7 +50,6 @@ pub(super) struct ChangingConstraints {
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Outcome {
     let mut world = World::new(seed, options);
-    world.build = broker::Build::CURRENT;
     world.administrators = Administrators::default();
     world.records = Records { constraints: Some(ChangingConstraints::default()), ..Records::new(seed) };
     // Fewer records, because every policy change moves all of them.

@@ -14,7 +14,7 @@ use types::codec::Reader as ByteReader;
 use types::cursor::{Cursor, SpanPosition};
 use types::record::Record;
 use types::{Compression, Instant, NodeId, Offset, RangeId, RangeSeq, TopicName, limits};
-use wire::{Payload, Request};
+use wire::{Payload, Reason, Request};
 
 use super::model::{Progress, RecordId, record_label};
 use super::sockets::{Client, check_error};
@@ -131,9 +131,9 @@ impl World {
                 }
                 Ok(())
             }
-            Reply::Failed(reason @ (wire::Reason::InternalError | wire::Reason::PermissionDenied)) => {
-                Err(Violation::new("READS", format!("node {id} failed a valid fetch with {reason:?}")))
-            }
+            Reply::Failed(
+                reason @ (Reason::InternalError | Reason::PermissionDenied | Reason::InvalidCursor),
+            ) => Err(Violation::new("READS", format!("node {id} failed a valid fetch with {reason:?}"))),
             Reply::Failed(_) => {
                 self.summary.reads_failed += 1;
                 Ok(())

@@ -7,8 +7,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use storage::disk::Disk;
+use storage::disk::{Disk, Path};
 use storage::format::batch::Batch;
+use storage::format::meta::META_BYTES;
 use storage::segment::layout;
 use storage::store::{Action, Config, Extent, Reply, Request, RequestId, SegmentStore, State, Status, Store};
 use types::{Instant, SegmentId};
@@ -16,7 +17,7 @@ use types::{Instant, SegmentId};
 use super::consume::decode_records;
 use super::model::{RecordId, parse_record_id};
 use crate::cluster::node::Node;
-use crate::disk::SimDisk;
+use crate::disk::{Layer, SimDisk};
 use crate::invariants::{Violation, ensure, repair};
 
 /// Size of each read, in bytes.
@@ -80,9 +81,8 @@ pub(super) fn replica(node: &Node, segment: SegmentId) -> Result<Option<Rc<Repli
         return Ok(Some(entry.image.clone()));
     }
     // The names of replica directories and their marker files end with the segment's name.
-    let durable = disk.durable_snapshot(|name| {
-        name.ends_with(dir.as_str()) || !(name.contains("-r") && name.contains("-s"))
-    });
+    // All other names are shorter than a topic id.
+    let durable = disk.durable_snapshot(|name| name.len() < 32 || name.ends_with(dir.as_str()));
     Ok(recover(disk, durable, &mut cache)?.remove(&segment))
 }
 
@@ -110,14 +110,21 @@ fn recover(
     let mut all = BTreeMap::new();
     for segment in segments {
         let Some(image) = inspector.read(segment)?.map(Rc::new) else { continue };
-        if image.is_intact() && image.extent.state == State::Sealed {
+        // Do not cache a replica that needed journal replay, because it depends on more than its own files.
+        // Recovery may only have trimmed the padding behind the seal, which the store does not fsync.
+        let is_unchanged = |path: Path, len: usize| {
+            let [before, after] = [disk, &inspector.disk]
+                .map(|disk| disk.bytes(&path.to_string(), Layer::Durable).and_then(|bytes| bytes.get(..len)));
+            before == after
+        };
+        if image.is_intact()
+            && image.extent.state == State::Sealed
+            && is_unchanged(layout::meta(segment), META_BYTES)
+            && is_unchanged(layout::log(segment, image.extent.base), image.extent.bytes as usize)
+        {
             let dir = layout::dir(segment).as_str().to_owned();
-            let original_digest = digest(disk, &dir);
-            // Do not cache a replica that needed journal replay, because it depends on more than its own
-            // files.
-            if original_digest == digest(&inspector.disk, &dir) {
-                cache.insert(dir, CacheEntry { segment, digest: original_digest, image: image.clone() });
-            }
+            let entry = CacheEntry { segment, digest: digest(disk, &dir), image: image.clone() };
+            cache.insert(dir, entry);
         }
         all.insert(segment, image);
     }

@@ -102,7 +102,7 @@ impl World {
     }
 
     /// Creates the topics that could not be created during the fault phase.
-    fn create_missing_topics(&mut self) -> Result<(), Violation> {
+    pub(super) fn create_missing_topics(&mut self) -> Result<(), Violation> {
         for topic in self.records.topics.clone() {
             let deadline = self.clock.now + TIMEOUT;
             while self.latest_state_of(&topic).is_none() {
@@ -145,7 +145,7 @@ impl World {
     }
 
     /// Describes a required record that some reader has not received, if any.
-    fn find_unread(&self) -> Option<String> {
+    pub(super) fn find_unread(&self) -> Option<String> {
         let records = &self.records;
         records.readers.iter().enumerate().find_map(|(index, reader)| {
             let required: &BTreeSet<_> = records.model.required(reader.topic);

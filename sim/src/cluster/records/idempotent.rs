@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::{Compression, Instant, NodeId, limits};
 use wire::response::Routes;
-use wire::{Effect, Payload, Reason, Request, features};
+use wire::{Effect, Payload, Reason, Request};
 
 use super::bytes;
 use super::produce::sample;
@@ -32,7 +32,7 @@ const ROUTES: u64 = 0;
 pub(super) struct IdempotentProducers {
     clients: BTreeSet<usize>,
     drivers: BTreeMap<usize, Driver>,
-    /// Otherwise the producers act as they do with a broker that lacks `produce_after`.
+    /// Otherwise requests do not name their predecessors, like those of a client without `produce_after`.
     keeps_order: bool,
     delivery_timeout: Duration,
     /// How often a producer asks for routes. With stale ones, a request spans several ranges.
@@ -68,6 +68,17 @@ impl IdempotentProducers {
         }
     }
 
+    /// Makes exactly these clients idempotent.
+    pub(super) fn among(clients: std::ops::Range<usize>, rng: &mut SmallRng) -> Self {
+        Self {
+            clients: clients.collect(),
+            drivers: BTreeMap::new(),
+            keeps_order: true,
+            delivery_timeout: Duration::from_secs(20),
+            refresh_chance: [0.0, 0.0, 0.02, 0.2][rng.random_range(0..4)],
+        }
+    }
+
     pub(super) fn is_idempotent(&self, client: usize) -> bool {
         self.clients.contains(&client)
     }
@@ -78,9 +89,7 @@ impl World {
         let (run, rng) = (&self.records.idempotent, &mut self.records.rng);
         let encoding = Encoding {
             idempotent: true,
-            checksums: true,
             compression: Compression::ALL[rng.random_range(0..3)],
-            features: if run.keeps_order { u64::MAX } else { !features::ORDERED_PRODUCE },
             frame_bytes_max: limits::FRAME_BYTES_MAX,
         };
         let window = self.records.producers[index].window;
@@ -230,7 +239,10 @@ impl World {
             Action::Send { broker, request } => {
                 driver.sent.push_back(ticket);
                 match request {
-                    Ok(request) => {
+                    Ok(mut request) => {
+                        if let Request::ProduceIdempotent(produce) = &mut request {
+                            produce.sequence.after.take_if(|_| !self.records.idempotent.keeps_order);
+                        }
                         self.with_link((client, driver.brokers[broker]), |link| link.send(&request, ticket))
                     }
                     Err(error) => drop(driver.responses.insert(ticket, Err(error))),

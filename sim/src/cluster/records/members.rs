@@ -14,7 +14,7 @@ use rand::Rng;
 use types::{Instant, limits};
 
 use super::model::{Progress, record_label};
-use super::sockets::{Client, FEATURES, Socket, check_error};
+use super::sockets::{Client, Socket, check_error};
 use crate::cluster::world::World;
 use crate::invariants::Violation;
 
@@ -100,8 +100,7 @@ impl World {
             && let Some(node) = self.random_serving_node()
         {
             self.records.sockets.drop_broken(client);
-            let stream =
-                self.with_link((client, node), |link| Stream::open(link, FEATURES, &mut consumer.inbox, now));
+            let stream = self.with_link((client, node), |link| Stream::open(link, &mut consumer.inbox, now));
             consumer.joined = Some(((client, node), stream));
         }
         if let Err(error) = self.exchange(&mut consumer, now)

@@ -24,7 +24,9 @@ mod lasting_partition;
 mod loss;
 mod members;
 mod model;
+pub mod pipelines;
 mod produce;
+pub mod reads;
 mod scattered_damage;
 pub mod scenarios;
 mod segment_history;
@@ -128,6 +130,7 @@ pub(super) struct Records {
     members: members::Members,
     sockets: sockets::Sockets,
     groups: Groups,
+    reads: reads::Reads,
     pub(super) targeted: TargetedFaults,
     pub(super) loss: Loss,
     constraints: Option<constraints::ChangingConstraints>,
@@ -166,6 +169,7 @@ impl Default for Records {
             members: members::Members::default(),
             sockets: sockets::Sockets::default(),
             groups: Groups::default(),
+            reads: reads::Reads::default(),
             targeted: TargetedFaults::default(),
             loss: Loss::default(),
             constraints: None,

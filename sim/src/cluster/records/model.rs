@@ -8,6 +8,8 @@
 //! - Acknowledged records of a key are stored in send order, because a client either waits for the previous
 //!   reply or uses the same connection. For idempotent producers this holds only if each request names its
 //!   predecessor. Otherwise a retry may land after a later request.
+//! - A record with an unknown outcome may land late, but never before an earlier, acknowledged one.
+//! - A request's records of one key are stored together and in order, or not at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +45,10 @@ pub(super) struct Model {
     order: BTreeMap<Bytes, Vec<RecordId>>,
     /// The index in `order` of each record that has been read.
     order_index: BTreeMap<RecordId, usize>,
+    /// The last record in send order that has been read of each key.
+    latest_read: BTreeMap<Bytes, RecordId>,
+    /// Records that were stored after one that was sent later, with that one. None may be acknowledged.
+    overtaken: BTreeMap<RecordId, RecordId>,
     /// The records that a complete read of each topic must return.
     required: BTreeMap<usize, BTreeSet<RecordId>>,
     /// Expired or destroyed records, which readers may or may not receive.
@@ -237,22 +243,47 @@ impl Model {
             });
         }
         self.order_index.insert(id, order.len());
+        let previous = order.last().copied();
         order.push(id);
+        self.check_atomic(&key, previous, id)?;
+        let latest = self.latest_read.entry(key.clone()).or_insert(id);
+        if *latest > id {
+            self.overtaken.insert(id, *latest);
+        }
+        *latest = id.max(*latest);
         self.check_order(&key, id)
+    }
+
+    /// Checks that `id`, which is stored right after `previous`, neither interrupts a request nor starts in
+    /// the middle of one.
+    fn check_atomic(&self, key: &Bytes, previous: Option<RecordId>, id: RecordId) -> Result<(), Violation> {
+        let siblings = |request: u64| {
+            let records = (0..).zip(&self.requests[&request].records);
+            let of_key = records.filter(|(_, record)| record.key.as_ref() == Some(key));
+            of_key.map(move |(index, _)| (request, index)).filter(|id| !self.dropped.contains(id))
+        };
+        let rest = previous.and_then(|previous| siblings(previous.0).find(|sibling| *sibling > previous));
+        let expected = rest.or_else(|| siblings(id.0).next()).unwrap_or(id);
+        ensure(id == expected, "INV-10", || {
+            format!("{} was read in place of {}", record_label(id), record_label(expected))
+        })
     }
 
     /// Checks that a key's acknowledged records were read in send order with no gaps. This held before `id`
     /// was acknowledged or read, so only its neighbours need checking.
     fn check_order(&self, key: &Bytes, id: RecordId) -> Result<(), Violation> {
         let Some(acknowledged) = self.acknowledged.get(key) else { return Ok(()) };
-        let (mut last, mut missing) = (None, None);
+        if let Some(later) = self.overtaken.get(&id).filter(|_| acknowledged.contains(&id)) {
+            let (id, later) = (record_label(id), record_label(*later));
+            let detail = format!("{id} was acknowledged, but is stored after {later}, which was sent later");
+            return Err(Violation::new("INV-10", detail));
+        }
+        let mut missing = None;
         let before = acknowledged.range(..id).next_back();
         for id in before.into_iter().chain(acknowledged.range(id..).take(2)) {
-            let Some(order_index) = self.order_index.get(id) else {
+            if !self.order_index.contains_key(id) {
                 missing = missing.or(Some(id));
-                continue;
-            };
-            if let Some(missing) = missing {
+            } else if let Some(missing) = missing {
                 ensure(false, "INV-10", || {
                     format!(
                         "{} was acknowledged, but a reader skipped it for a later record of its key",
@@ -260,10 +291,6 @@ impl Model {
                     )
                 })?;
             }
-            ensure(last.is_none_or(|last| last <= order_index), "INV-10", || {
-                format!("{} was read after a record that was sent later", record_label(*id))
-            })?;
-            last = Some(order_index);
         }
         Ok(())
     }

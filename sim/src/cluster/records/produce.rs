@@ -47,6 +47,16 @@ impl Producer {
         }
     }
 
+    /// A producer of the first topic, with few keys, so that any two requests are likely to share one.
+    pub(super) fn pipelined(number: usize, window: usize, rng: &mut SmallRng) -> Self {
+        Self {
+            window,
+            keys: rng.random_range(1..5),
+            batch_max: rng.random_range(1..5),
+            ..Self::new(number, 1, rng)
+        }
+    }
+
     pub(super) fn on_send(&mut self, id: NodeId) {
         self.node = Some(id);
         self.in_flight += 1;

@@ -182,7 +182,8 @@ pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Outcome {
 pub fn stale_primary_of_empty_segment(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
     if let Some(settings) = &mut world.records.settings {
-        settings.segment_bytes = 4000;
+        // Only a prepared segment becomes active before it has a record. Any other is opened by a write.
+        (settings.segment_bytes, settings.prepares_segments, settings.split_rate) = (4000, true, None);
     }
     world.run_script(|world| {
         let (_, [primary, ..]) = world.setup_segment()?;

@@ -28,7 +28,7 @@ use jobs::{Coverage, Jobs, Request, Requester, Response, can_answer};
 
 pub(super) use question::{Findings, Question};
 
-/// First byte of the forwarded body. An older release answers `NotServed`.
+/// First byte of the forwarded body.
 pub(super) const TAG: u8 = 0x82;
 const QUERIES_MAX: usize = 1024;
 const ROUNDS_MAX: u8 = 8;

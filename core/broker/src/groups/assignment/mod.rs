@@ -39,6 +39,8 @@ pub(super) struct Hold {
 pub(super) struct Assignment {
     owners: Vec<Owned>,
     holds: Vec<Hold>,
+    /// Keys that a member has had for longer than the merged range that they are now in, and since when.
+    merged: BTreeMap<KeySpan, (MemberName, Generation)>,
 }
 
 fn overlapping<T>(items: &[T], span: KeySpan, span_of: impl Fn(&T) -> KeySpan) -> &[T] {
@@ -75,9 +77,11 @@ impl Assignment {
         let owned = self.ranges_of(member).filter_map(|owned| Some((owned.span, owned.since?)));
         let held =
             self.holds.iter().filter(|hold| hold.member == *member).map(|hold| (hold.span, hold.since));
-        let mut spans: Vec<_> =
-            owned.chain(held).filter(|(_, since)| *since <= generation).map(|(span, _)| span).collect();
-        spans.sort_unstable();
+        let merged = self.merged.iter().filter(|(_, (owner, _))| owner == member);
+        let all = owned.chain(held).chain(merged.map(|(span, (_, since))| (*span, *since)));
+        let mut spans: Vec<_> = all.filter(|(_, since)| *since <= generation).map(|(span, _)| span).collect();
+        spans.sort_unstable_by_key(|span| (span.start(), Reverse(span.end())));
+        spans.dedup_by(|inner, outer| outer.covers(*inner));
         spans
     }
 
@@ -114,6 +118,11 @@ impl Assignment {
             let read = previous.iter().filter(|old| old.member == *member && old.since.is_some());
             let is_kept = read.map(|old| old.span.size()).sum::<u64>() >= span.size();
             let since = previous.iter().filter_map(|old| old.since).max().filter(|_| is_kept);
+            for old in previous {
+                if let Some(earlier) = old.since.filter(|earlier| Some(*earlier) < since) {
+                    self.merged.entry(old.span).or_insert((member.clone(), earlier));
+                }
+            }
             if !is_kept {
                 self.holds.extend(previous.iter().filter_map(|old| {
                     let span = if old.span.covers(span) { span } else { old.span };
@@ -180,5 +189,12 @@ impl Assignment {
         for owned in self.owners.iter_mut().filter(|owned| owned.since.is_none()) {
             owned.since = overlapping(&self.holds, owned.span, |hold| hold.span).is_empty().then_some(next);
         }
+        self.merged.retain(|&span, (member, _)| {
+            let owners = overlapping(&self.owners, span, |owned| owned.span).iter();
+            let owned = owners.filter(|it| it.member == *member && it.since.is_some()).map(|it| it.span);
+            let holds = overlapping(&self.holds, span, |hold| hold.span).iter();
+            let held = holds.filter(|it| it.member == *member).map(|it| it.span);
+            owned.chain(held).map(KeySpan::size).sum::<u64>() >= span.size()
+        });
     }
 }

@@ -104,3 +104,23 @@ fn later_claim_wins_in_either_order() {
         assert_eq!(owners(&assignment).into_keys().collect::<Vec<_>>(), [RangeSeq(2)]);
     }
 }
+
+#[test]
+fn cursor_commits_the_keys_that_its_member_has_had_ever_since() {
+    let [a, b] = [b"a", b"b"].map(|name| MemberName::new(name).unwrap());
+    let whole = KeySpan::new(0, 16).unwrap();
+    let (low, high) = whole.split().unwrap();
+    let mut assignment = Assignment::default();
+    let mut step = |generation, ranges: &[_], members: &[_]| {
+        assignment.rebalance(ranges, members, Generation(generation), Instant(0));
+        assignment.release(Generation(generation), |_| true);
+        assignment.committable(&a, Generation(1))
+    };
+    let (halves, merged) = ([(low, RangeSeq(1)), (high, RangeSeq(2))], [(whole, RangeSeq(3))]);
+    assert_eq!(step(1, &halves, &[&a]), [low, high]);
+    assert_eq!(step(2, &halves, &[&a, &b]), [low]);
+    assert_eq!(step(3, &halves, &[&a]), [low], "the other half was lost and regained");
+    assert_eq!(step(4, &merged, &[&a]), [low]);
+    assert_eq!(step(5, &merged, &[&b]), []);
+    assert_eq!(step(6, &merged, &[&a]), []);
+}

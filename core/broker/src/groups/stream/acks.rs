@@ -12,6 +12,7 @@ use crate::api::reply::Reply;
 use crate::groups::Deps;
 use crate::groups::commit::{Committer, Error, Origin, StreamCommit};
 use crate::groups::members::{Members, has_positions, positions_of};
+use crate::probe::probe;
 use crate::read::positions;
 
 impl Streams {
@@ -156,6 +157,7 @@ impl Streams {
         }
         let cursor =
             Cursor { topic: key.topic, member: Some(member.clone()), positions: positions.clone() }.encode();
+        probe!("groups: a stream commits again in a new generation");
         let origin = Origin::Stream(StreamCommit::Recommit(member.generation));
         commits.submit(deps, members, (id, origin), key.clone(), Some(&cursor));
     }

@@ -37,6 +37,7 @@ use crate::api::session::Session;
 use crate::auth;
 use crate::budget::Charge;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::read::end_check::is_cut_off_from_topic;
 use crate::read::skipped_records::earliest_positions;
 use crate::read::state::{Read, ReadLimits, ReadPurpose};
@@ -287,6 +288,7 @@ impl Streams {
         read: Read,
     ) {
         let Some(stream) = self.streams.get(&id) else { return };
+        probe!("groups: a stream drops its records after a rebalance", stream.reassigned && !read.is_empty());
         let reason = match read.failed() {
             _ if !read.is_empty() && stream.is_denied(deps.ctx) => Reason::PermissionDenied,
             // The assignment changed during the read, so these records may now belong to another member.
@@ -352,6 +354,7 @@ impl Streams {
             let share = members.member_assignment(deps.ctx, key, &old.member);
             let is_reset = is_fenced(old.generation, share.standing.reset_after);
             if is_reset {
+                probe!("groups: a stream restarts after a reset");
                 members.local.attach(key, &old.member, id.connection);
             }
             // Keep the progress of a waiting read, which may have skipped records.

@@ -300,7 +300,7 @@ impl SealJob {
     }
 }
 
-/// Only a corrupt replica that knows its true end reports the end of data there. Older builds never do.
+/// Only a corrupt replica that knows its true end reports the end of data there.
 fn end_check_reply(status: ReplicaStatus, reply: &ReplicaResponse) -> FenceReply {
     match reply {
         ReplicaResponse::Store(store::Reply::Failed(store::Error::EndOfData { .. })) => {

@@ -19,6 +19,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ThrottleKey {
     RepairFailed(NodeId, Failure),
+    RepairInterrupted(NodeId),
     NoReplacement(NodeId),
     Unavailable,
 }

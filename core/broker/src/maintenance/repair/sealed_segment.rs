@@ -88,6 +88,8 @@ pub(super) struct RepairJob {
     backfill: Option<Backfill>,
     /// Whether the current repair created the replica or copied records to it.
     backfilled: bool,
+    /// The last request of the current repair that its target did not carry out.
+    target_error: Option<ReplicaResponse>,
     /// Broken replicas that have been queued for an in-place rebuild.
     rebuilt: BTreeSet<NodeId>,
     /// Nodes already tried as replacements, successfully or not.
@@ -177,6 +179,7 @@ impl RepairJob {
             current: None,
             backfill: None,
             backfilled: false,
+            target_error: None,
             rebuilt: BTreeSet::new(),
             tried: BTreeSet::new(),
             proposed_set: None,
@@ -197,6 +200,9 @@ impl RepairJob {
         step: RepairStep,
         reply: ReplicaResponse,
     ) -> Progress {
+        if self.current.as_ref().is_some_and(|(target, _)| *target == node) && is_error(&reply) {
+            self.target_error = Some(reply.clone());
+        }
         let reply = match step {
             RepairStep::Probe => return self.on_probed(ctx, limits, node, reply),
             RepairStep::Verify => return self.on_verified(ctx, limits, node, &reply),
@@ -222,6 +228,10 @@ impl RepairJob {
             }
         };
         self.backfill = None;
+        // The nodes remove the replicas of a deleted segment. That is no failure, and must not be repaired.
+        if ctx.meta.segment(self.segment).is_none() {
+            return Progress::Unresolved;
+        }
         let (_, repair) = self.current.as_mut().expect("a repair outlives its actions");
         let action = repair.on_reply(reply);
         self.run(ctx, limits, action)
@@ -289,7 +299,7 @@ impl RepairJob {
         let mut repair = if self.rebuilt.contains(&target) { repair.rebuild_in_place() } else { repair };
         let action = repair.start();
         self.current = Some((target, repair));
-        self.backfilled = false;
+        (self.backfilled, self.target_error) = (false, None);
         self.run(ctx, limits, action)
     }
 
@@ -352,12 +362,24 @@ impl RepairJob {
         match failure {
             None if backfilled => ctx.log(LogEvent::Repair(RepairLogEvent::Repaired { segment, node })),
             None => {}
-            Some(failure) => {
-                let event = |suppressed| RepairLogEvent::RepairFailed { segment, node, failure, suppressed };
-                limits.log.log(ctx, ThrottleKey::RepairFailed(node, failure), event);
-            }
+            Some(failure) => self.log_failure(ctx, limits, node, failure),
         }
         self.repair_next_replica(ctx, limits)
+    }
+
+    /// A node that does not answer has reported nothing about its replica, and every restart causes that.
+    fn log_failure(&mut self, ctx: &mut Context, limits: &mut Limits, node: NodeId, failure: Failure) {
+        let segment = self.segment;
+        let error = match self.target_error.take().filter(|_| failure == Failure::Target) {
+            Some(ReplicaResponse::Unreachable | ReplicaResponse::NoReply) => {
+                let event = |suppressed| RepairLogEvent::RepairInterrupted { segment, node, suppressed };
+                return limits.log.log(ctx, ThrottleKey::RepairInterrupted(node), event);
+            }
+            Some(ReplicaResponse::Store(Reply::Failed(error))) => Some(error.to_string()),
+            _ => None,
+        };
+        let event = |suppressed| RepairLogEvent::RepairFailed { segment, node, failure, error, suppressed };
+        limits.log.log(ctx, ThrottleKey::RepairFailed(node, failure), event);
     }
 
     fn is_overdue(&self, now: Instant) -> bool {
@@ -558,6 +580,15 @@ impl RepairJob {
             ctx.log(LogEvent::Repair(RepairLogEvent::Moved { segment, replicas: set }));
         }
         Progress::Changed
+    }
+}
+
+/// `OutOfSync` does not count: it only follows the append that really failed, or asks for a resync.
+fn is_error(reply: &ReplicaResponse) -> bool {
+    match reply {
+        ReplicaResponse::Store(Reply::Failed(error)) => !matches!(error, Error::OutOfSync { .. }),
+        ReplicaResponse::Store(_) => false,
+        ReplicaResponse::Unreachable | ReplicaResponse::NoReply => true,
     }
 }
 

@@ -37,6 +37,7 @@ use crate::api::action::LogEvent;
 use crate::api::event::{ConnectionId, RequestId};
 use crate::budget::Limits;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::read::ReadTimer;
 use crate::write::Writer;
@@ -106,6 +107,7 @@ impl Collector {
             if read.final_deadline.is_some()
                 && writer.unpublished(range).is_some_and(|offsets| offsets.contains(&position.next))
             {
+                probe!("read: a fetch waits for the local primary's fsync");
                 self.watermarks.skip_unavailable_range(ctx, range, &mut read);
                 continue;
             }
@@ -185,6 +187,10 @@ impl Collector {
             )
         };
         if !consumed(read.positions[index]) {
+            probe!(
+                "read: a reader stays in an unsealed parent",
+                !vnode.children_of(RangeId { topic, seq: read.positions[index].range }).is_empty()
+            );
             return read.next_position();
         }
         match positions::advance_to_children(vnode, topic, &mut read.positions, index, consumed) {
@@ -275,6 +281,7 @@ impl Collector {
             };
             // Stop at the sealed end or the high watermark, even if the replica holds more.
             if !may_read(position.next) {
+                probe!("read: a replica returns records beyond the readable end");
                 return;
             }
             let inside =

@@ -23,6 +23,7 @@ use types::{Instant, NodeId, Offset, RangeId, SegmentId, TopicId, limits};
 use super::state::Read;
 use crate::api::event::{RequestId, RpcId};
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::tags::read::{ReadRpc, ReadTimer};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -159,6 +160,7 @@ impl Watermarks {
         let watermark = self.ranges.get_mut(&segment.range)?;
         let (is_query, is_poll) = (watermark.query == Some(rpc), watermark.poll == Some(rpc));
         if !is_query && !is_poll {
+            probe!("read: a watermark reply is for a replaced segment");
             return None;
         }
         let end = match reply {
@@ -167,6 +169,7 @@ impl Watermarks {
         };
         let before = watermark.end;
         if let Some(end) = end {
+            probe!("read: a watermark reply predates a waiting reader", is_query && ticket < self.ticket);
             // Only the reply to a query is sure to cover every acknowledged record.
             let ticket = if is_query { ticket } else { 0 };
             let (highest, fetched_at) = before.unwrap_or((end, ticket));
@@ -198,10 +201,11 @@ impl Watermarks {
     pub(super) fn on_active_segment_changed(&mut self, ctx: &Context, range: RangeId) -> Release {
         let active = remote_active_segment(ctx, range).map(|(segment, _)| segment);
         let outdated = self.ranges.get(&range).is_some_and(|watermark| active != Some(watermark.segment));
-        let was_unavailable = self.unavailable.remove(&range).is_some();
+        self.unavailable.remove(&range);
         let removed = if outdated { self.ranges.remove(&range) } else { None };
         let waiters = removed.map(|watermark| watermark.waiters).unwrap_or_default();
-        Release { waiters, succeeded: true, wakes_polls: outdated || was_unavailable || active.is_some() }
+        // Even without an active segment: one batch of entries may both register and seal it.
+        Release { waiters, succeeded: true, wakes_polls: true }
     }
 
     /// Marks `range` as unavailable and moves the reader to its next position.

@@ -12,6 +12,7 @@ use types::{Instant, NodeId, Offset, RangeId, SegmentId, limits};
 
 use crate::api::event::CallId;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::read::end_check::WATERMARK_WAIT;
 use crate::runtime::tags::read::ReadTimer;
 use crate::write::Writer;
@@ -79,6 +80,7 @@ impl Publisher {
             WatermarkReply::Committed { end } if end <= known && !wait.is_zero() => {
                 if self.count < limits::WATERMARK_SUBSCRIBERS_MAX {
                     let deadline = ctx.rt.now.plus(wait);
+                    probe!("read: a watermark query waits for the primary's fsync", is_query);
                     let subscriber = Subscriber { node, call, segment, known, deadline, is_query };
                     self.by_range.entry(segment.range).or_default().push(subscriber);
                     self.count += 1;

@@ -9,6 +9,8 @@ pub(crate) enum ReadTimer {
     /// Expires unused readahead.
     Caches,
     LongPoll(RequestId),
+    /// Fails a seek that waits for the local primary's fsync.
+    Seek(RequestId),
     /// Checks that the node is not cut off from the topics that reads wait on.
     IdleCheck,
     /// Checks the reads that wait for memory or for their quota.

@@ -29,7 +29,7 @@ fn moved_topic(cluster: &Cluster) -> &'static str {
     TOPICS.into_iter().find(has_moved).expect("a topic has moved")
 }
 
-fn carries_entries(message: &Message) -> bool {
+pub(super) fn carries_entries(message: &Message) -> bool {
     matches!(message, Message::Raft(_) | Message::RaftBulk(_) | Message::ObserveReply(_))
 }
 
@@ -47,7 +47,7 @@ fn deliver_only(cluster: &mut Cluster, select: fn(RaftEnvelope) -> bool) {
     cluster.deliver_all();
 }
 
-fn make_leader(cluster: &mut Cluster, group: VnodeId, node: usize) {
+pub(super) fn make_leader(cluster: &mut Cluster, group: VnodeId, node: usize) {
     let leader = cluster.leader(group).unwrap();
     let ctx = &mut cluster.nodes[leader].node.ctx;
     ctx.meta.transfer_leadership(&mut ctx.rt, group, Some(id(node)));
@@ -248,6 +248,25 @@ fn coordinator_deposed_during_its_initial_delay_drops_no_fetch_and_no_range() {
             assert!(matches!(reply, Some(Reply::Fetched(Fetched { count: 60, .. }))), "{reply:?}");
         }
     }
+}
+
+#[test]
+fn coordinator_paused_past_the_end_of_its_initial_delay_resumes() {
+    let mut cluster = cluster_with_four_ranges(InMemory);
+    let leader = coordinator(&cluster);
+    let next = (leader + 1) % 3;
+    produce_numbered(&mut cluster, leader, 0..60);
+    make_leader(&mut cluster, FIRST_VNODE, next);
+    // The member's first heartbeat is due at once, so after the pause it precedes the delay's own timer.
+    let request = cluster.nodes[next].send_without_flush(Request::Fetch(as_member("a")));
+    let key = GroupKey { topic: topic_id(&cluster, "t"), group: GroupName::new(b"g").unwrap() };
+    let node = &mut cluster.nodes[next];
+    let delay = node.node.groups.coordinator().rebalance_delay_remaining(&node.node.ctx, &key).unwrap();
+    node.now = node.now.plus(delay + SECOND / 10);
+    node.step(Event::Timer);
+    cluster.advance(2 * SECOND);
+    let reply = cluster.nodes[next].reply(request);
+    assert!(matches!(reply, Some(Reply::Fetched(Fetched { count: 60, .. }))), "{reply:?}");
 }
 
 #[test]

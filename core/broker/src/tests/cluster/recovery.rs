@@ -50,6 +50,15 @@ fn for_each_hole(old: &TestBroker, more: u64, mut check: impl FnMut(SalvagedLog)
 }
 
 #[test]
+fn survivor_without_the_cluster_raft_group_starts_at_a_version_that_it_serves() {
+    let mut old = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(old.call(produce("t", &["a"])), produced(1));
+    let mut log = salvage(&old);
+    log.groups.remove(&CLUSTER);
+    assert_eq!(recover(&old, log, None).read_all(0, "t"), ["a"]);
+}
+
+#[test]
 fn segments_behind_lost_entries_are_registered_from_their_replicas() {
     let mut old = TestBroker::with_topic_on(OnDisk);
     for value in ["a", "b", "c"] {

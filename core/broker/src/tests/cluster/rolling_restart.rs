@@ -25,7 +25,12 @@ impl Cluster {
 }
 
 #[test]
-fn each_record_reaches_one_member_within_two_seconds() {
+fn each_record_reaches_one_member_exactly_once_within_two_seconds() {
+    // The pause decides where commits fall among the new coordinator's heartbeats and first assignment.
+    [140, 300, 560].map(Duration::from_millis).into_iter().for_each(restart_each_node_under_load);
+}
+
+fn restart_each_node_under_load(pause: Duration) {
     let mut cluster = cluster_with_four_ranges(InMemory);
     let (mut members, mut next) = (MEMBERS, 0);
     join(&mut cluster, &members);
@@ -34,13 +39,10 @@ fn each_record_reaches_one_member_within_two_seconds() {
             let (sent_at, batch) = (cluster.nodes[via].now, next..next + 20);
             next = batch.end;
             produce_numbered(cluster, via, batch.clone());
-            let mut received = numbers(&consume_round(cluster, members));
-            // A commit that races with the first new assignment is ignored, so its page recurs once.
-            received.retain(|number| !batch.contains(&(number + batch.len())));
-            assert_eq!(received, batch.collect::<Vec<_>>());
+            assert_eq!(numbers(&consume_round(cluster, members)), batch.collect::<Vec<_>>());
             let delay = cluster.nodes[via].now.since(sent_at);
             assert!(delay < Duration::from_secs(2), "{delay:?}");
-            cluster.advance(Duration::from_millis(300));
+            cluster.advance(pause);
         }
     };
     let first = coordinator(&cluster);

@@ -90,15 +90,11 @@ fn silent_core_is_excluded_even_if_it_reconnects() {
 }
 
 #[test]
-fn silence_of_an_older_build_or_during_a_local_pause_is_no_fault() {
+fn silence_during_a_local_pause_is_no_fault() {
     let mut cluster = Cluster::with_nodes(3);
     cluster.nodes[0].now = cluster.nodes[0].now.plus(Duration::from_secs(60));
     cluster.nodes[0].step(Event::Timer);
     assert!(cluster.nodes[0].node.ctx.rt.liveness.is_up(id(1)));
-    mute(&mut cluster, 1);
-    cluster.nodes[0].step(Event::PeerWithoutHeartbeats(id(1)));
-    cluster.advance(Duration::from_secs(15));
-    assert_eq!([0, 2].map(|node| cluster.nodes[node].node.health.is_excluded(id(1))), [false, true]);
 }
 
 #[test]

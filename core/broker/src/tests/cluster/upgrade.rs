@@ -1,19 +1,47 @@
-//! Rolling upgrades from this build to the canary, and back.
+//! Rolling upgrades from the previous release to this build and to the canary, and back.
 
 use wire::response::{UpgradeBlocker, UpgradeStatus};
 
 use super::*;
-use crate::{Build, MachineVersion};
+use crate::{Build, MachineVersion, StopReason};
 
 const OLD: MachineVersion = Build::CURRENT.version();
 const FINALIZE: Request = Request::Wire(wire::Request::FinalizeUpgrade);
 
-fn install(cluster: &mut Cluster, node: usize, build: Build, pin: Option<MachineVersion>) {
-    let config = &mut cluster.nodes[node].config;
+const NOT_FINALIZED: Option<StopReason> = Some(StopReason::NotFinalized { version: 1, needed: 2 });
+
+fn set_build(config: &mut Config, build: Build, pin: Option<MachineVersion>) {
     (config.build, config.machine_version_pin) = (build, pin);
     config.identity.flags = build.flags().map(|(flag, _)| flag.into()).collect();
+}
+
+fn restart_as(cluster: &mut Cluster, node: usize, build: Build, pin: Option<MachineVersion>) {
+    set_build(&mut cluster.nodes[node].config, build, pin);
+    cluster.nodes[node].stop = None;
     cluster.restart(node);
+}
+
+fn install(cluster: &mut Cluster, node: usize, build: Build, pin: Option<MachineVersion>) {
+    restart_as(cluster, node, build, pin);
     cluster.advance(Duration::from_secs(10));
+}
+
+/// A cluster of the previous release at machine version 1 and format 1, with a record in topic `t`.
+fn unfinalized(nodes: usize) -> Cluster {
+    let mut cluster =
+        Cluster::new_with(|config| set_build(config, Build::PREVIOUS, Some(MachineVersion::FIRST)));
+    for node in 0..nodes {
+        if node > 0 {
+            cluster.join();
+        }
+        cluster.nodes[node].config.format = 1;
+        install(&mut cluster, node, Build::PREVIOUS, None);
+    }
+    cluster.wait_until("all nodes vote", |cluster| cluster.voters(CLUSTER) == nodes);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    assert!(all_run(&cluster, MachineVersion::FIRST));
+    cluster
 }
 
 fn status(cluster: &mut Cluster, stop: Option<NodeId>) -> UpgradeStatus {
@@ -35,10 +63,118 @@ fn all_run(cluster: &Cluster, version: MachineVersion) -> bool {
 }
 
 #[test]
+fn unfinalized_cluster_is_refused_unchanged_until_the_previous_release_finalizes_it() {
+    for nodes in [1, 3] {
+        let mut cluster = unfinalized(nodes);
+        let hashes = |cluster: &Cluster| {
+            let meta = &cluster.nodes[0].node.ctx.meta;
+            // The lease is renewed all the time, so the cluster state cannot be compared as a whole.
+            let registered: Vec<_> = meta.cluster().nodes().map(|(_, node)| node.clone()).collect();
+            (registered, meta.vnode_state(FIRST_VNODE).state_hash())
+        };
+        cluster.advance(Duration::from_secs(1));
+        let before = hashes(&cluster);
+        (0..nodes).for_each(|node| restart_as(&mut cluster, node, Build::CURRENT, None));
+        cluster.advance(Duration::from_secs(20));
+        assert!(cluster.nodes.iter().all(|node| !node.ready && node.stop == NOT_FINALIZED));
+        assert_eq!(hashes(&cluster), before);
+
+        (0..nodes).for_each(|node| install(&mut cluster, node, Build::PREVIOUS, None));
+        assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
+        (0..nodes).for_each(|node| install(&mut cluster, node, Build::CURRENT, None));
+        assert!(all_run(&cluster, OLD) && cluster.nodes.iter().all(|node| node.ready));
+        assert_eq!(cluster.read_all(0, "t"), ["a"]);
+        assert_eq!(status(&mut cluster, None).flags[0].name, "format-2");
+    }
+}
+
+#[test]
+fn node_that_is_upgraded_or_added_too_early_does_not_block_finalizing() {
+    let mut cluster = unfinalized(3);
+    let added = cluster.join();
+    install(&mut cluster, 2, Build::CURRENT, None);
+    for node in [2, added] {
+        assert!(!cluster.nodes[node].ready && cluster.nodes[node].stop == NOT_FINALIZED);
+        cluster.isolate(node);
+    }
+    let releases: Vec<_> = status(&mut cluster, None).nodes.into_iter().map(|node| node.release).collect();
+    assert_eq!(releases, [Build::PREVIOUS.release; 3]);
+    install(&mut cluster, 2, Build::PREVIOUS, None);
+    assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
+    install(&mut cluster, added, Build::CURRENT, None);
+    assert_eq!(cluster.read_all(added, "t"), ["a"]);
+}
+
+#[test]
+fn node_that_missed_the_finalization_waits_and_catches_up() {
+    let mut cluster = unfinalized(3);
+    let behind = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
+    cluster.hold(move |_, to, message| to == behind && !matches!(message, peer::Message::Heartbeat(_)));
+    assert_eq!(cluster.call(cluster.leader(CLUSTER).unwrap(), FINALIZE), Reply::DONE);
+    install(&mut cluster, behind, Build::CURRENT, None);
+    let node = &cluster.nodes[behind];
+    assert!(node.node.ctx.meta.cluster().version() == MachineVersion::FIRST && node.stop.is_none());
+    (cluster.hold, cluster.held) = (None, Vec::new());
+    cluster.isolate(behind);
+    cluster.reconnect(behind);
+    cluster.wait_until("the node is ready", |cluster| cluster.nodes[behind].ready);
+    assert_eq!(cluster.read_all(behind, "t"), ["a"]);
+}
+
+#[test]
+fn first_start_of_either_release_can_be_interrupted_anywhere() {
+    for first in [Build::PREVIOUS, Build::CURRENT] {
+        for jobs in 0.. {
+            let mut cluster = Cluster::new_with(|config| set_build(config, first, None));
+            let node = &mut cluster.nodes[0];
+            node.raft = Disk::default();
+            node.restart_and_run_jobs(0);
+            // The control loop runs on a timer.
+            let mut left = jobs;
+            for _ in 0..200 {
+                left = node.run_jobs(left);
+                node.now = node.now.plus(Duration::from_millis(10));
+                node.step(Event::Timer);
+            }
+            install(&mut cluster, 0, Build::CURRENT, None);
+            let node = &cluster.nodes[0];
+            assert!(node.ready && node.node.vnode_count() == Some(1), "after {jobs} jobs: {:?}", node.stop);
+            assert!(all_run(&cluster, OLD), "after {jobs} jobs");
+            if left > 0 {
+                assert!(jobs > 10, "the first start took only {jobs} disk jobs");
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn previous_release_upgrades_rolls_back_and_upgrades_to_the_canary() {
+    let mut cluster = Cluster::new_with(|config| set_build(config, Build::PREVIOUS, None));
+    for _ in 1..3 {
+        let node = cluster.join();
+        install(&mut cluster, node, Build::PREVIOUS, None);
+    }
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let builds = [Build::CURRENT, Build::PREVIOUS, Build::CURRENT, Build::CANARY];
+    for build in builds {
+        (0..3).for_each(|node| install(&mut cluster, node, build, None));
+        assert_eq!(cluster.call(0, produce("t", &[build.release])), produced(1));
+        let status = status(&mut cluster, None);
+        assert!(status.nodes.iter().all(|node| node.release == build.release));
+        assert_eq!(status.floor, Build::PREVIOUS.release);
+    }
+    assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
+    cluster.wait_until("all groups follow", |cluster| all_run(cluster, Build::CANARY.version()));
+    assert_eq!(cluster.read_all(1, "t"), builds.map(|build| build.release));
+}
+
+#[test]
 fn new_cluster_starts_at_the_builds_version_or_its_pin() {
-    for (pin, expected) in [(None, OLD.0), (Some(1), 1), (Some(99), OLD.0)] {
+    let (new, min) = (Build::CANARY.version().0, Build::CANARY.version_min.0);
+    for (pin, expected) in [(None, new), (Some(OLD.0), OLD.0), (Some(1), min), (Some(99), new)] {
         let mut cluster = Cluster::new_with(|config| {
-            config.machine_version_pin = pin.map(MachineVersion);
+            set_build(config, Build::CANARY, pin.map(MachineVersion));
             config.bootstrap = BootstrapMode::Create { vnodes: 3 };
         });
         assert_eq!(status(&mut cluster, None).machine_version, expected);

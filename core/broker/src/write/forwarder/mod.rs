@@ -22,6 +22,7 @@ use crate::api::action::Action;
 use crate::api::event::RpcId;
 use crate::api::trace::TraceEvent;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::Runtime;
 use crate::runtime::tags::write::{WriteRpc, WriteTimer};
 
@@ -215,6 +216,10 @@ impl Forwarders {
         let oldest_rpc = forwarder.sent.front().map(|sent| sent.rpc);
         let window_open = forwarder.last_stored.is_some()
             || oldest_rpc == self.outgoing.get(&id).map(|outgoing| outgoing.rpc);
+        probe!(
+            "write: a second RPC waits until the primary has stored something",
+            !window_open && sub_batches > 0
+        );
         let window = if window_open { limits::FORWARD_SUB_BATCHES_MAX } else { 1 };
         let fits = sub_batches < window
             && range_bytes.saturating_add(bytes) <= limits::FORWARD_BYTES_MAX
@@ -313,6 +318,7 @@ impl Forwarder {
         let queued = self.take_sent(index).expect("the index is in range");
         if !matches!(outcome, Outcome::NotStored(_)) {
             for earlier in self.mark_stored(queued.order) {
+                probe!("write: a refused sub-batch fails because a later one may be stored");
                 earlier.complete(ctx, admission, Err(Error::Unavailable));
             }
         }
@@ -346,6 +352,7 @@ impl Forwarder {
         self.last_stored = None;
         self.resume_at = resume_at;
         self.sent_bytes = 0;
+        probe!("write: refused sub-batches are retried before queued ones", !self.queue.is_empty());
         while let Some(sent) = self.sent.pop_back() {
             self.queue.push_front(sent.queued);
         }
@@ -374,19 +381,28 @@ impl Forwarders {
         loop {
             let forwarder = self.ranges.get(&id)?;
             let (first, is_idle) = (forwarder.queue.front()?, forwarder.sent.is_empty());
+            probe!("write: a refusal stops the pipeline", forwarder.refused && !is_idle);
             if forwarder.resume_at > ctx.rt.now || (forwarder.refused && !is_idle) {
                 return None;
             }
             if !ctx.meta.is_range_active(id) {
                 // Requests in the local range are older, so they must reach its children first.
                 let is_handed_back = ranges.get(id).is_none_or(|range| range.waiting.is_empty());
+                probe!("write: a retired range's queue waits for its forwarded sub-batches", !is_idle);
                 return (is_idle && is_handed_back).then(|| Released::Retired(self.remove(id)));
             }
             let to = match ranges.primary_of(ctx, id) {
-                _ if self.has_retired(ctx, id.topic) => return None,
+                _ if self.has_retired(ctx, id.topic) => {
+                    probe!("write: a child's queue waits for a parent's sub-batches");
+                    return None;
+                }
                 PrimaryLocation::Local if is_idle => return Some(Released::Local(self.remove(id))),
                 PrimaryLocation::Remote(node) if is_idle || forwarder.target == Some(node) => node,
-                _ => return None,
+                PrimaryLocation::Local | PrimaryLocation::Remote(_) => {
+                    probe!("write: a queue waits for the previous primary's responses");
+                    return None;
+                }
+                PrimaryLocation::Unavailable => return None,
             };
             let (bytes, requester) = (first.bytes(), first.request.requester);
             if !ctx.rt.liveness.is_up(to) || !self.can_send(id, to, bytes) {
@@ -425,8 +441,10 @@ impl Forwarders {
     ) {
         // A disconnect also fails an RPC that is still staged.
         if self.outgoing.get(&id).is_some_and(|outgoing| outgoing.rpc == rpc) {
+            probe!("write: an RPC fails before it is sent");
             self.outgoing.remove(&id);
         }
+        probe!("write: forwarded sub-batches get no response", response.is_none());
         let outcomes =
             if let Some(Message::AppendReply(AppendReply(all))) = response { all } else { Vec::new() };
         let mut outcomes = outcomes.into_iter();

@@ -16,6 +16,7 @@ use super::{Env, Error, FollowUp, InFlightAppend, PendingAppend, RangeWriter, Wr
 use crate::api::action::SealCause;
 use crate::api::trace::TraceEvent;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
@@ -42,25 +43,25 @@ impl RangeWriter {
             _ if env.ctx.meta.topic_lacks_quorum(self.id.topic) || self.is_awaiting_failover() => {
                 env.complete(&request, Err(Error::Unavailable));
             }
-            WriterState::Idle => {
-                self.waiting.push_back(request);
-                env.follow_up(self.id, FollowUp::OpenNext);
+            WriterState::Sealing(ref sealer) if sealer.is_stuck() => {
+                env.complete(&request, Err(Error::Storage))
             }
-            WriterState::CreateFailed { segment, base, retry_at } if retry_at <= env.ctx.rt.now => {
-                self.waiting.push_back(request);
-                self.create_segment(env, segment, base);
-            }
-            WriterState::Stale { .. } => {
-                self.waiting.push_back(request);
-                self.seal_stale_segment(env);
-            }
-            WriterState::Blocked | WriterState::Registering | WriterState::Creating { .. } => {
-                self.waiting.push_back(request)
-            }
-            WriterState::Sealing(ref sealer) if !sealer.is_stuck() => self.waiting.push_back(request),
-            WriterState::Sealing(_) | WriterState::CreateFailed { .. } | WriterState::Stopped => {
+            WriterState::CreateFailed { retry_at, .. } if retry_at > env.ctx.rt.now => {
                 env.complete(&request, Err(Error::Storage));
             }
+            WriterState::Stopped => env.complete(&request, Err(Error::Storage)),
+            _ => self.await_segment(env, request),
+        }
+    }
+
+    /// Queues a request last, and starts whatever must happen before a segment is open.
+    fn await_segment(&mut self, env: &mut Env<'_>, request: PendingAppend) {
+        self.waiting.push_back(request);
+        match self.state {
+            WriterState::Idle => env.follow_up(self.id, FollowUp::OpenNext),
+            WriterState::CreateFailed { segment, base, .. } => self.create_segment(env, segment, base),
+            WriterState::Stale { .. } => self.seal_stale_segment(env),
+            _ => {}
         }
     }
 
@@ -72,6 +73,10 @@ impl RangeWriter {
         {
             deferred.extend(self.append_deduplicated(env, next));
         }
+        probe!(
+            "write: a segment fills while requests await producer state",
+            !deferred.is_empty() && !self.waiting.is_empty()
+        );
         deferred.append(&mut self.waiting);
         self.waiting = deferred;
     }
@@ -225,19 +230,28 @@ impl RangeWriter {
         let (Ok(end) | Err(end)) = stored;
         let mut retries = VecDeque::new();
         for mut append in in_flight {
+            probe!("write: a seal decides that an append is stored", append.end <= end);
             let result = match append.records.take() {
                 _ if append.end <= end => stored.map(drop).map_err(|_| Error::NoQuorum),
                 None => Err(Error::Storage),
                 Some(records) if env.ctx.meta.is_range_active(self.id) => {
                     retries.push_back(PendingAppend { requester: append.requester, records });
+                    probe!("write: a duplicate is retried with its original", !append.duplicates.is_empty());
                     retries.extend(append.duplicates);
                     continue;
                 }
                 // Later requests may already be in the child ranges, so a retry could reorder records.
-                Some(_) => Err(Error::Unavailable),
+                Some(_) => {
+                    probe!("write: a retired range is sealed without an append");
+                    Err(Error::Unavailable)
+                }
             };
             env.complete_append(self.id, &append, result);
         }
+        probe!(
+            "write: a retry is queued before waiting requests",
+            !retries.is_empty() && !self.waiting.is_empty()
+        );
         retries.append(&mut self.waiting);
         self.waiting = retries;
     }

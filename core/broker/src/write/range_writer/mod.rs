@@ -32,6 +32,7 @@ use crate::api::stats::{DedupStats, Gauges, QuorumStats};
 use crate::api::trace::{Requester, TraceEvent};
 use crate::context::Context;
 use crate::metadata::MetadataError;
+use crate::probe::probe;
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -369,6 +370,7 @@ impl Ranges {
                 // Another node must seal the ancestor. Do not hold requests here while it does.
                 Error::Unavailable
             } else {
+                probe!("write: a child waits for its parent's seal");
                 return self.update(ctx, id, RangeWriter::block);
             }
         };
@@ -463,6 +465,10 @@ impl Ranges {
     pub(super) fn primary_of(&self, ctx: &Context, id: RangeId) -> PrimaryLocation {
         let known = self.get(id);
         if known.is_some_and(RangeWriter::is_writing) {
+            probe!(
+                "write: a request joins local ones although another node is the primary",
+                ctx.meta.has_remote_primary(id)
+            );
             return PrimaryLocation::Local;
         }
         if known.is_some_and(RangeWriter::is_awaiting_failover) {

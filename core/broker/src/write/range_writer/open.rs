@@ -15,6 +15,7 @@ use super::{
 };
 use crate::api::action::{LogEvent, SealCause};
 use crate::context::Context;
+use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep};
 
@@ -53,6 +54,7 @@ impl RangeWriter {
     pub(super) fn on_registration_failed(&mut self, env: &mut Env<'_>, error: Error) {
         self.state = WriterState::Idle;
         if env.ctx.meta.has_remote_primary(self.id) {
+            probe!("write: another node registers the segment first", !self.waiting.is_empty());
             self.hand_back(env);
         } else {
             self.fail_waiting(env, error);
@@ -81,7 +83,17 @@ impl RangeWriter {
         }
         let (segment, base) = match self.state {
             WriterState::Creating { segment, base } if segment == created => (segment, base),
-            _ => return,
+            _ => {
+                probe!("write: the local replica is created after its segment was opened or abandoned");
+                // The followers alone may have opened the segment. If it stays empty, no append reports the
+                // local replica, for which its seal waits.
+                let is_created = self.segment() == Some(created) && !matches!(reply, store::Reply::Failed(_));
+                if let Some(replica_set) = self.replica_set.as_mut().filter(|_| is_created) {
+                    replica_set.primary.on_local_created();
+                    self.advance_commit(env);
+                }
+                return;
+            }
         };
         let store::Reply::Failed(error) = reply else {
             if let Some(replica_set) = &mut self.replica_set {
@@ -133,6 +145,7 @@ impl RangeWriter {
         env.ctx.log(LogEvent::SegmentOpened { segment, base, replicas, paused, rolled });
         self.rewind_if_ahead(env);
         self.append_waiting(env);
+        probe!("write: a segment opens in a retired range", !env.ctx.meta.is_range_active(self.id));
         // The range may have been split while the segment was being created.
         self.seal_if_retired(env);
     }

@@ -22,6 +22,7 @@ use types::{Instant, Offset, RangeId, SegmentId, SegmentSeq};
 use super::{Env, OpenSegment, RangeWriter, ReplicaSet, WriterState, open, placement};
 use crate::api::action::LogEvent;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
@@ -92,6 +93,7 @@ impl RangeWriter {
     pub(super) fn activate_prepared(&mut self, env: &mut Env<'_>, next: PreparedSegment) {
         let PreparedSegment { segment, base, replica_set, create_reply } = next;
         if super::sealer::own_active_segment(env.ctx, self.id) != Some((segment, base)) {
+            probe!("write: a seal discards the prepared segment");
             env.ctx.emit(InternalEvent::ReplicaUnused(segment));
             return self.reopen_if_needed(env);
         }

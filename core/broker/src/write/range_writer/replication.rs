@@ -28,6 +28,7 @@ use super::{
 };
 use crate::api::action::SealCause;
 use crate::context::Context;
+use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -173,6 +174,7 @@ impl RangeWriter {
         if self.segment() == Some(segment) {
             return self.replica_set.as_deref_mut();
         }
+        probe!("write: a follower replies for an earlier segment", self.segment() > Some(segment));
         self.prepared_mut()?.replica_set.as_deref_mut().filter(|set| set.segment == segment)
     }
 
@@ -287,6 +289,7 @@ impl RangeWriter {
             }
             _ => false,
         };
+        probe!("write: a primary finds its segment fenced", status.superseded && self.open().is_some());
         if timed_out || status.superseded || (!can_commit && can_seal) {
             if env.ctx.rt.space.was_cluster_full && matches!(self.state, WriterState::Creating { .. }) {
                 // The next segment would fail in the same way and restart the wait, without end.

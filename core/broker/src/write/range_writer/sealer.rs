@@ -39,6 +39,7 @@ use super::{
 use crate::api::action::{LogEvent, SealCause};
 use crate::context::Context;
 use crate::metadata::MetadataError;
+use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::Proposal;
@@ -248,6 +249,10 @@ impl RangeWriter {
             return;
         };
         let is_committed = self.replica_set.as_ref().is_none_or(|set| set.primary.is_fully_committed());
+        probe!(
+            "write: a seal waits for records that no request awaits",
+            sealer.in_flight.is_empty() && !is_committed
+        );
         if !sealer.in_flight.is_empty() || !is_committed {
             return;
         }
@@ -410,6 +415,7 @@ impl RangeWriter {
             // The segment was deleted and the range has moved on, so its contents are unknown.
             (None, Some(_)) => Err(Offset(u64::MAX)),
         };
+        probe!("write: a primary learns of a seal after the segment was deleted", entry.is_none());
         let replica_set = self.replica_set.take();
         // Only the node that proposed the seal logs it and cleans up.
         if let Some(&Sealer { step: SealStep::Committing(proposed), cause, .. }) = self.sealer()
@@ -434,6 +440,10 @@ impl RangeWriter {
             index.remove(&self.id);
         }
         let is_quorum = replica_set.is_none_or(|replica_set| replica_set.seal_implies_quorum());
+        probe!(
+            "write: a seal leaves appends on fewer replicas than a quorum",
+            !is_quorum && !in_flight.is_empty()
+        );
         self.resolve_in_flight(
             env,
             in_flight,

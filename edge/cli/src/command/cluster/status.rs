@@ -11,7 +11,7 @@ use crate::source::Remote;
 pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let status = client.cluster().await?;
-    let view = Cluster::gather(&mut Remote(&client), &status, client.cluster_id()).await?;
+    let view = Cluster::gather(&mut Remote(&client), &status, Some(client.cluster_id())).await?;
     if args.json {
         return Ok(print::json(&view)?);
     }

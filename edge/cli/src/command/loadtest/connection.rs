@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::link::{Link, Received};
-use client::{Error, Options, Payload, Request, Response, Transport, features};
+use client::{Error, Options, Request, Response, Transport, features};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -32,7 +32,7 @@ impl<T> RawConnection<T> {
         }
     }
 
-    /// Connects, authenticates and checks the cluster id.
+    /// Connects, authenticates and checks the release and the cluster id.
     async fn open_one(options: &Options) -> Result<Self, Error> {
         let stream = Transport::open(options).await?;
         let mut connection = Self { stream, link: Link::new(options.frame_bytes_max) };
@@ -43,10 +43,7 @@ impl<T> RawConnection<T> {
         }
         let features = features::CLUSTER_ID | features::STORAGE_FULL;
         let hello = Request::Hello { client: string(&options.client_name), features };
-        options.check_cluster_id(match connection.handshake_step(&hello).await? {
-            Response::Ok(Payload::Hello(hello)) => hello.cluster_id,
-            Response::Ok(_) | Response::Error(_) | Response::UnknownError(_) => None,
-        })?;
+        options.check_hello(connection.handshake_step(&hello).await?)?;
         Ok(connection)
     }
 

@@ -121,8 +121,8 @@ pub(crate) struct Args {
     /// Produce without sequence numbers, like a non-idempotent producer
     #[arg(long)]
     no_idempotence: bool,
-    /// Use the checksummed produce and fetch requests
-    #[arg(long)]
+    /// Ignored; accepted for compatibility, because all records are checksummed
+    #[arg(long, hide = true)]
     checksums: bool,
     /// Skip reading back and verifying the acknowledged records
     #[arg(long)]
@@ -308,8 +308,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let run = Arc::new(run);
 
     let mut workloads: Vec<Workload> = (0..run.args.connections).map(|n| Workload::new(&run, n)).collect();
-    let idempotent = !run.args.no_idempotence
-        && client.server_info().is_some_and(|server| server.features & client::features::IDEMPOTENCE != 0);
+    let idempotent = !run.args.no_idempotence;
     for workload in workloads.iter_mut().filter(|workload| idempotent && workload.is_producer()) {
         let response = client.call(Request::NewProducer { topic: Some(run.topics[0].clone().into()) }).await;
         if let Payload::Producer { id, now_ms } = response? {

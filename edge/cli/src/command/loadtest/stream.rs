@@ -1,10 +1,10 @@
 //! Load test connections that receive push streams.
 
-use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use client::{Client, Error, Subscription};
+use client::{Client, Error, Event, Records, StreamConsumer};
 use load::{Recorder, Tag};
+use tokio::time::timeout_at;
 use types::record::RecordScanner;
 
 use super::stats::Tally;
@@ -14,23 +14,14 @@ use super::{Run, Scenario};
 /// records. The tail scenario records each record's end-to-end latency.
 pub(super) async fn run(run: &Run, connection: u32, deadline: Instant) -> Tally {
     let mut tally = Tally::default();
-    let (retry, retried) = mpsc::channel();
-    if let Err(error) = receive(run, connection, deadline, &mut tally, retry).await {
+    if let Err(error) = receive(run, connection, deadline, &mut tally).await {
         tally.record_error(error.to_string());
     }
-    retried.try_iter().for_each(|reason| tally.record_error(reason));
     tally.lost_connections = u64::from(tally.error_count() > 0);
     tally
 }
 
-/// Subscriptions reconnect automatically, so their errors are reported through `retry`.
-async fn receive(
-    run: &Run,
-    connection: u32,
-    deadline: Instant,
-    tally: &mut Tally,
-    retry: mpsc::Sender<String>,
-) -> Result<(), Error> {
+async fn receive(run: &Run, connection: u32, deadline: Instant, tally: &mut Tally) -> Result<(), Error> {
     let client = Client::connect_with(run.options.clone()).await?;
     let mut recorder = Recorder::new(&run.latencies);
     let is_tail = run.args.scenario == Scenario::Tail;
@@ -39,16 +30,14 @@ async fn receive(
         // warm-up.
         let nonce = if is_tail { 0 } else { run.epoch.elapsed().as_nanos() };
         let group = format!("loadtest-{:08x}-{connection}-{round}-{nonce}", run.id);
-        let builder = client.subscription(run.read_topic(connection), group.as_bytes()).all_ranges();
-        let retry = retry.clone();
-        let on_retry = move |error: &Error| drop(retry.send(error.to_string()));
-        let mut subscription = builder.window(run.args.window).max(run.args.max).open_with(on_retry);
+        let builder = client.stream_consumer(run.read_topic(connection)).group(group);
+        let mut consumer = builder.window(run.args.window).max(run.args.max).open().await?;
         let (mut received, mut open_at) = (0, None);
         while is_tail || received < run.prepopulated_count(connection).max(1) {
-            let Some(push) = next(&mut subscription, deadline).await? else {
-                subscription.close().await;
-                return Ok(());
+            let Some(records) = next(&mut consumer, deadline, tally).await? else {
+                return consumer.close().await;
             };
+            let push = records.page();
             received += u64::from(push.count);
             if is_tail {
                 // The producing connection counts these records.
@@ -64,18 +53,27 @@ async fn receive(
             tally.records += u64::from(push.count);
             tally.bytes += super::workload::value_bytes(&push.records);
         }
-        subscription.close().await;
+        consumer.close().await?;
     }
     Ok(())
 }
 
-/// Returns the next push, or `None` at the deadline.
-async fn next(subscription: &mut Subscription, deadline: Instant) -> Result<Option<client::Push>, Error> {
-    let remaining = deadline.saturating_duration_since(Instant::now());
-    if remaining == Duration::ZERO {
-        return Ok(None);
+/// Returns the next push, or `None` at the deadline. An outage counts as one error.
+async fn next(
+    consumer: &mut StreamConsumer,
+    deadline: Instant,
+    tally: &mut Tally,
+) -> Result<Option<Records>, Error> {
+    while Instant::now() < deadline
+        && let Ok(Some(event)) = timeout_at(deadline.into(), consumer.next()).await
+    {
+        match event? {
+            Event::Records(records) => return Ok(Some(records)),
+            Event::Reconnecting(error) => tally.record_error(error.to_string()),
+            _ => {}
+        }
     }
-    tokio::time::timeout(remaining, subscription.next()).await.ok().transpose()
+    Ok(None)
 }
 
 /// Records the latency of this run's records. Skips those sent before `open_at`, whose latency includes the

@@ -71,7 +71,7 @@ impl Reader<'_> {
         };
         let mut read_at = Instant::now();
         loop {
-            let page = match client.read(fetch.clone()).await {
+            let page = match client.fetch(fetch.clone()).await {
                 Ok(page) => page,
                 Err(error)
                     if read_at.elapsed() < RETRY_TIMING.0

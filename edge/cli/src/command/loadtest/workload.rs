@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use client::{Fetch, Payload, Produce, ProduceIdempotent, Request, Response, batch_codec};
+use client::consumer::Delivery;
+use client::link::into_payload;
+use client::{Error, Fetch, Payload, Produce, ProduceIdempotent, Request, Response, batch_codec};
 use load::{Ledger, Tag};
 use types::record::RecordScanner;
 use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime};
@@ -94,9 +96,7 @@ impl Workload {
             max: self.run.args.max,
             ..Fetch::default()
         };
-        let fetch =
-            if self.run.args.checksums { Request::FetchBatches(fetch) } else { Request::Fetch(fetch) };
-        (fetch, Ticket { sent_at, first: 0 })
+        (Request::FetchCompressed(fetch), Ticket { sent_at, first: 0 })
     }
 
     fn produce(&mut self, sent_at: Instant) -> (Request, Ticket) {
@@ -111,15 +111,10 @@ impl Workload {
         }
         let topic = Some(Bytes::copy_from_slice(self.run.topic_of(self.connection, first).as_bytes()));
         let produce = Produce { topic, records: records.freeze(), count: args.batch };
-        let request = if let Some(sequence) = self.producer_sequence(first) {
-            Request::ProduceIdempotent(ProduceIdempotent {
-                sequence,
-                batch: batch_codec::compress(produce, args.compression),
-            })
-        } else if args.checksums || !args.compression.is_none() {
-            Request::ProduceBatch(batch_codec::compress(produce, args.compression))
-        } else {
-            Request::Produce(produce)
+        let batch = batch_codec::compress(produce, args.compression);
+        let request = match self.producer_sequence(first) {
+            Some(sequence) => Request::ProduceIdempotent(ProduceIdempotent { sequence, batch }),
+            None => Request::ProduceBatch(batch),
         };
         self.in_flight.insert(first);
         (request, Ticket { sent_at, first })
@@ -128,42 +123,30 @@ impl Workload {
     /// Counts a response in `tally`. Returns whether the request succeeded.
     pub(super) fn on_response(&mut self, ticket: Ticket, response: Response, tally: &mut Tally) -> bool {
         self.in_flight.remove(&ticket.first);
-        match response {
-            Response::Ok(payload) => {
-                let (records, bytes) = self.on_success(ticket, payload);
+        match into_payload(response).and_then(|payload| self.on_success(ticket, payload)) {
+            Ok((records, bytes)) => {
                 tally.operations += 1;
                 tally.records += records;
                 tally.bytes += bytes;
                 true
             }
-            Response::Error(reason) => {
-                tally.record_error(reason.to_string());
-                false
-            }
-            Response::UnknownError(token) => {
-                tally.record_error(String::from_utf8_lossy(&token).into_owned());
+            Err(error) => {
+                tally.record_error(error.to_string());
                 false
             }
         }
     }
 
     /// Updates the ledger or cursor, and returns the response's record count and value bytes.
-    fn on_success(&mut self, ticket: Ticket, payload: Payload) -> (u64, u64) {
+    fn on_success(&mut self, ticket: Ticket, payload: Payload) -> Result<(u64, u64), Error> {
         if let Payload::Stored(count) = payload {
             self.ledger.acknowledge(ticket.first, count);
-            return (u64::from(count), u64::from(count) * self.run.args.record_size as u64);
+            return Ok((u64::from(count), u64::from(count) * self.run.args.record_size as u64));
         }
-        let (count, slices, next_cursor) = if let Payload::Page(page) = payload {
-            (u64::from(page.count), page.records, page.next_cursor)
-        } else if let Payload::Batches(page) = payload {
-            let count = page.count();
-            (count, page.batches.into_iter().map(|batch| batch.records).collect(), page.next_cursor)
-        } else {
-            return (0, 0);
-        };
+        let page = Delivery::decode(payload, self.run.options.frame_bytes_max)?.page;
         // Restart from the beginning after reaching the end of the topic.
-        self.cursor = (count > 0).then_some(next_cursor);
-        (count, value_bytes(&slices))
+        self.cursor = (page.count > 0).then_some(page.next_cursor);
+        Ok((u64::from(page.count), value_bytes(&page.records)))
     }
 }
 

@@ -7,8 +7,8 @@ use client::{
 use futures_util::{FutureExt, TryStreamExt};
 use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime};
 
-use super::Topic;
 use super::relay::{Direction, Relay};
+use super::{SESSION_TIMEOUT, Topic};
 use crate::process::{DEADLINE, Fixture, wait_for};
 
 impl Topic {
@@ -66,7 +66,7 @@ fn numbers(event: &Event) -> Vec<u32> {
 
 #[test]
 fn a_group_resumes_after_exactly_what_was_processed() {
-    let fixture = Fixture::new();
+    let fixture = Fixture::new().with(SESSION_TIMEOUT, "1h");
     let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
     topic.produce(0..5);
     assert!(topic.read_to_end(topic.member().start(Start::End)).is_empty());
@@ -97,8 +97,10 @@ fn cancelled_calls_and_a_join_neither_lose_nor_repeat_records() {
     let mut members = [first, topic.run(topic.member().open()).unwrap()];
     topic.wait_for_members(&[2, 2]);
     wait_for("all records", || {
-        for event in members.iter_mut().filter_map(|member| member.next().now_or_never()) {
-            seen.extend(numbers(&event.unwrap().unwrap()));
+        for member in &mut members {
+            while let Some(event) = member.next().now_or_never() {
+                seen.extend(numbers(&event.unwrap().unwrap()));
+            }
         }
         seen.len() >= 2000
     });

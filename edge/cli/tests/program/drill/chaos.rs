@@ -94,7 +94,7 @@ impl Fault {
                 for index in 0..3 {
                     let began = Instant::now();
                     rig.stop(index);
-                    pause_for(random.between(200, 1000));
+                    assert_available_during(load, random.between(200, 1000), "a node is stopped");
                     rig.start_node(index);
                     let description = format!("{} restarted", rig.nodes[index].name);
                     rig.await_recovery(load, description, began.elapsed(), Duration::ZERO);

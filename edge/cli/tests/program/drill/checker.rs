@@ -5,30 +5,37 @@
 //! acknowledged. Its records must therefore appear without gaps, even when a replica is corrupt.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
-use client::Page;
+use client::{Page, Record};
 
 /// Bytes of each record's value.
 const VALUE_BYTES: usize = 256;
 
+/// Random bytes to pad values with. Copying and comparing them is fast in a debug build too, where a reader
+/// must outpace the writers many times over.
+static PADDING: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let mut random = super::Random::new(0);
+    (0..8192).flat_map(|_| random.next().to_be_bytes()).collect()
+});
+
 /// Generates the value of a writer's record.
 pub(crate) fn value(writer: &str, number: u64) -> Vec<u8> {
-    let mut value = format!("{writer} {number:010} ").into_bytes();
-    let mut random = super::Random::new(number ^ u64::from(writer.bytes().map(u32::from).sum::<u32>()) << 40);
-    while value.len() < VALUE_BYTES {
-        value.extend(random.next().to_be_bytes());
-    }
-    value.truncate(VALUE_BYTES);
-    value
+    let number = number.to_be_bytes();
+    [writer.as_bytes(), &number, padding(writer, number)].concat()
 }
 
-/// Returns a value's writer and sequence number, or `None` if no writer could have produced it.
-fn parse_value(bytes: &[u8]) -> Option<(String, u64)> {
-    let mut words = bytes.splitn(3, |byte| *byte == b' ');
-    let (writer, number) = (words.next()?, words.next()?);
-    let writer = std::str::from_utf8(writer).ok()?.to_owned();
-    let number = std::str::from_utf8(number).ok()?.parse().ok()?;
-    (value(&writer, number) == bytes).then_some((writer, number))
+fn padding(writer: &str, number: [u8; 8]) -> &'static [u8] {
+    let start = super::Random::new(u64::from_be_bytes(number)).below(PADDING.len() - VALUE_BYTES);
+    &PADDING[start..][..VALUE_BYTES - writer.len() - number.len()]
+}
+
+/// Returns a record's writer and sequence number, or `None` if no writer could have produced it.
+fn parse(record: &Record) -> Option<(&str, u64)> {
+    let writer = std::str::from_utf8(record.key.as_deref()?).ok()?;
+    let (number, rest) = record.value.strip_prefix(writer.as_bytes())?.split_first_chunk()?;
+    (record.value.len() == VALUE_BYTES && rest == padding(writer, *number))
+        .then_some((writer, u64::from_be_bytes(*number)))
 }
 
 /// Tracks which records one reader has received from each writer.
@@ -46,22 +53,16 @@ impl ReadChecker {
     pub(crate) fn check_page(&mut self, page: &Page) -> Result<(), String> {
         let records = page.decode_records().map_err(|error| format!("a page does not decode: {error}"))?;
         for record in records {
-            let Some((writer, number)) = parse_value(&record.value) else {
-                return Err(format!(
-                    "received a record that was never written: {:?}",
-                    &record.value[..record.value.len().min(32)]
-                ));
+            let Some((writer, number)) = parse(&record) else {
+                return Err(format!("received a record that was never written: {record:?}"));
             };
-            if record.key.as_deref() != Some(writer.as_bytes()) {
-                return Err(format!("record {number} of {writer} has the wrong key {:?}", record.key));
-            }
             self.records += 1;
-            let (below, above) = self.writers.entry(writer.clone()).or_default();
-            if number < *below || !above.insert(number) {
+            let (below, above) = self.writers.entry(writer.to_owned()).or_default();
+            if number == *below {
+                *below += 1;
+            } else if number < *below || !above.insert(number) {
                 self.duplicates += 1;
-                continue;
-            }
-            if is_serial(&writer) && number != *below {
+            } else if is_serial(writer) {
                 return Err(format!("{writer}: record {number} arrived before record {below}"));
             }
             while above.remove(below) {
@@ -75,6 +76,11 @@ impl ReadChecker {
     pub(crate) fn first_missing(&self, writer: &str) -> u64 {
         self.writers.get(writer).map_or(0, |(below, _)| *below)
     }
+
+    /// One more than the writer's highest sequence number that has been received.
+    pub(crate) fn received_end(&self, writer: &str) -> u64 {
+        self.writers.get(writer).map_or(0, |(below, above)| above.last().map_or(*below, |last| last + 1))
+    }
 }
 
 /// Whether the named writer waits for each batch before sending the next.
@@ -85,7 +91,6 @@ pub(crate) fn is_serial(writer: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::Record;
 
     fn page(records: &[(&str, u64)]) -> Page {
         let mut bytes = bytes::BytesMut::new();
@@ -113,6 +118,7 @@ mod tests {
             ),
             (2, 0, 0)
         );
+        assert_eq!(["serial-0", "many-0", "serial-1"].map(|writer| checker.received_end(writer)), [2, 4, 0]);
         assert!(checker.clone().check_page(&page(&[("serial-0", 3)])).is_err());
         let mut corrupt = page(&[("serial-0", 2)]);
         let mut bytes = corrupt.records[0].to_vec();

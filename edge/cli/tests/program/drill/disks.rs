@@ -8,7 +8,7 @@ use super::load::Load;
 use super::rig::{Rig, Volumes, assert_available_during};
 use super::{DrillConfig, Random, log, pause_for};
 use crate::explain::wait_told;
-use crate::process::wait_for;
+use crate::process::{TARGET_FAILED, wait_for};
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -26,7 +26,8 @@ const ALL: [Fault; 4] = [Fault::PowerCutAll, Fault::PowerCut, Fault::DeadDisk, F
 const DIRECT_IO: &str = "MALACHI_LOG_DIRECT_IO";
 
 /// Log messages caused by failed and blocked I/O. A checksum mismatch or lost records fail the drill.
-const EXPECTED_LOGS: [&str; 8] = [
+const EXPECTED_LOGS: [&str; 9] = [
+    TARGET_FAILED,
     "data directory is unusable",
     "withdrawing from the cluster",
     "Input/output error",

@@ -13,12 +13,15 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use client::{Batch, Client, Error, Options};
+use client::{Batch, Client, Error, Fetch, Options, Reason};
+use futures_util::FutureExt;
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use super::checker::{ReadChecker, is_serial, value};
-use super::pause_for;
+use super::rig::RECOVERY_TIMEOUT;
+use super::{pause_for, wait_until_clear};
+use crate::process::consume::next_records;
 
 const BATCH_RECORDS: u64 = 10;
 const BATCH_INTERVAL: Duration = Duration::from_millis(25);
@@ -39,6 +42,8 @@ pub(crate) struct Writer {
     pub(crate) topic: String,
     /// All of this writer's sequence numbers below this value are acknowledged.
     acked: AtomicU64,
+    /// No sequence number from this value on has been sent.
+    sent: AtomicU64,
 }
 
 impl Writer {
@@ -63,8 +68,10 @@ struct Shared {
     violations: Mutex<Vec<String>>,
     /// Client error counts by role and message.
     errors: Mutex<BTreeMap<String, u64>>,
-    /// Scans that reached the end of a topic.
+    /// Scans that received every record acknowledged before they began.
     full_scans: AtomicU64,
+    /// Those of them that a drill made during a fault.
+    fault_scans: AtomicU64,
     resent: AtomicU64,
 }
 
@@ -82,6 +89,7 @@ pub(crate) struct Outcome {
     pub(crate) writers: Vec<Arc<Writer>>,
     pub(crate) errors: BTreeMap<String, u64>,
     pub(crate) full_scans: u64,
+    pub(crate) fault_scans: u64,
     pub(crate) resent: u64,
 }
 
@@ -90,7 +98,7 @@ impl Load {
     /// topic.
     pub(crate) fn start(addresses: Addresses, topics: &[String]) -> Self {
         let writer = |topic: &String, name: String| {
-            Arc::new(Writer { name, topic: topic.clone(), acked: AtomicU64::new(0) })
+            Arc::new(Writer { name, topic: topic.clone(), acked: AtomicU64::new(0), sent: AtomicU64::new(0) })
         };
         let writers = topics.iter().enumerate().flat_map(|(index, topic)| {
             let serial = |n: usize| writer(topic, format!("serial-{index}-{n}"));
@@ -105,6 +113,7 @@ impl Load {
             violations: Mutex::default(),
             errors: Mutex::default(),
             full_scans: AtomicU64::new(0),
+            fault_scans: AtomicU64::new(0),
             resent: AtomicU64::new(0),
         });
         let logs = tempfile::tempdir().unwrap();
@@ -161,6 +170,33 @@ impl Load {
         assert!(violations.is_empty(), "{}", violations.join("\n"));
     }
 
+    /// Scans every topic in full. Call it while a fault is in effect. Each scan starts on node `via`, or by
+    /// default on a node of its own, and starts again on the next node after an error.
+    #[track_caller]
+    pub(crate) fn assert_complete_during(&self, description: &str, via: Option<usize>) {
+        let shared = &*self.shared;
+        let topics: Vec<String> = shared.pauses.lock().unwrap().keys().cloned().collect();
+        std::thread::scope(|scope| {
+            for (index, topic) in topics.iter().enumerate() {
+                scope.spawn(move || {
+                    let (runtime, mut nodes) = (runtime(), (0..3).cycle().skip(via.unwrap_or(index)));
+                    let took = wait_until_clear(RECOVERY_TIMEOUT, || {
+                        runtime
+                            .block_on(scan(shared, topic, nodes.next().unwrap()))
+                            .err()
+                            .map(|it| it.to_string())
+                    });
+                    match took {
+                        Ok(_) => drop(shared.fault_scans.fetch_add(1, Ordering::Relaxed)),
+                        Err(error) => shared.record_violation(format!("cannot scan {topic}: {error}")),
+                    }
+                });
+            }
+        });
+        let violations = shared.violations.lock().unwrap();
+        assert!(violations.is_empty(), "while {description}: {}", violations.join("\n"));
+    }
+
     /// Stops the workload. Writers finish their in-flight records, and consumer groups read to the end.
     pub(crate) fn stop(self) -> Outcome {
         self.shared.is_stopping.store(true, Ordering::SeqCst);
@@ -169,7 +205,10 @@ impl Load {
         }
         let violations = std::mem::take(&mut *self.shared.violations.lock().unwrap());
         assert!(violations.is_empty(), "{}", violations.join("\n"));
+        let fault_scans = self.shared.fault_scans.load(Ordering::SeqCst);
+        assert!(fault_scans > 0, "the drill never checked completeness during a fault");
         Outcome {
+            fault_scans,
             writers: self.shared.writers.clone(),
             errors: self.shared.errors.lock().unwrap().clone(),
             full_scans: self.shared.full_scans.load(Ordering::SeqCst),
@@ -273,6 +312,7 @@ async fn write_to(
                 let value = value(&writer.name, number);
                 batch.push_parts(Some(writer.name.as_bytes()), &value, number);
             }
+            writer.sent.fetch_max(next + BATCH_RECORDS, Ordering::SeqCst);
             producer.send(batch).await?;
             if in_flight == 1 { producer.flush().await } else { Ok(()) }
         };
@@ -298,40 +338,52 @@ async fn write_to(
     }
 }
 
-/// Scans a topic from the beginning on each node in turn, until the workload stops.
+/// Scans a topic on each node in turn, until the workload stops. This covers the starts and ends of faults.
 fn scan_repeatedly(shared: &Shared, topic: &str, first_node: usize) {
     let runtime = runtime();
-    let mut node = first_node;
-    while !shared.is_stopping() {
-        let before = shared.acked_in(topic);
-        let read = runtime.block_on(read_to_end(shared.options(node), topic, || shared.is_stopping()));
-        match read {
-            Ok(Some(checker)) => {
-                shared.full_scans.fetch_add(1, Ordering::Relaxed);
-                for (writer, acked) in before {
-                    let first_missing = checker.first_missing(&writer.name);
-                    if first_missing < acked {
-                        let name = &writer.name;
-                        shared.record_violation(format!(
-                            "scan of {topic} on node {node} ended without record {first_missing} of \
-                             {name}, although {acked} were acknowledged before it started"
-                        ));
-                    }
-                }
-            }
-            Ok(None) => {}
-            Err(ReadError::Client(error)) => shared.record_error("reader", &error),
-            Err(ReadError::Violation(violation)) => {
-                shared.record_violation(format!("a reader of {topic} on node {node}: {violation}"))
-            }
-        }
-        node = (node + 1) % 3;
-        pause_for(Duration::from_millis(200));
+    for node in (0..3).cycle().skip(first_node).take_while(|_| !shared.is_stopping()) {
+        let began = Instant::now();
+        let is_complete = runtime.block_on(scan(shared, topic, node)).is_ok();
+        // Scans grow with the topic, and must leave most of the CPU to the brokers and writers.
+        let pause =
+            Duration::from_millis(200) + if is_complete { 4 * began.elapsed() } else { Duration::ZERO };
+        drop(wait_until_clear(pause, || (!shared.is_stopping()).then(String::new)));
     }
 }
 
+/// Reads a topic through `node` until every record has arrived that was acknowledged before the scan began,
+/// and records a violation if one is missing. It cannot wait for an empty page: the writers never pause.
+async fn scan(shared: &Shared, topic: &str, node: usize) -> Result<(), Error> {
+    let acked = shared.acked_in(topic);
+    let sent: Vec<u64> = acked.iter().map(|(writer, _)| writer.sent.load(Ordering::SeqCst)).collect();
+    let missing = |checker: &ReadChecker| {
+        let mut writers = acked.iter().zip(&sent);
+        writers.find(|((writer, acked), _)| checker.first_missing(&writer.name) < *acked)
+    };
+    // A writer has one key, so a record that it sends from now on follows all that are acknowledged.
+    let is_decided = |checker: &ReadChecker| {
+        missing(checker).is_none_or(|((writer, _), sent)| checker.received_end(&writer.name) > *sent)
+    };
+    let violation = match read_until(shared.options(node), topic, is_decided).await {
+        Ok(checker) => missing(&checker).map(|((writer, acked), _)| {
+            let (name, number) = (&writer.name, checker.first_missing(&writer.name));
+            format!("record {number} of {name} is missing, although {acked} were acknowledged before")
+        }),
+        Err(ReadError::Violation(violation)) => Some(violation),
+        Err(ReadError::Client(error)) => {
+            shared.record_error("reader", &error);
+            return Err(error);
+        }
+    };
+    match violation {
+        Some(violation) => shared.record_violation(format!("a scan of {topic} on node {node}: {violation}")),
+        None => drop(shared.full_scans.fetch_add(1, Ordering::Relaxed)),
+    }
+    Ok(())
+}
+
 #[derive(Debug)]
-pub(crate) enum ReadError {
+enum ReadError {
     Client(Error),
     Violation(String),
 }
@@ -342,25 +394,42 @@ impl From<Error> for ReadError {
     }
 }
 
-/// Reads a topic from the beginning to the first empty page. Returns `None` if stopped early.
-pub(crate) async fn read_to_end(
+/// Reads a topic from the beginning, until `is_enough` holds or an empty page marks the end.
+async fn read_until(
     options: Options,
     topic: &str,
-    mut should_stop: impl FnMut() -> bool,
-) -> Result<Option<ReadChecker>, ReadError> {
+    is_enough: impl Fn(&ReadChecker) -> bool,
+) -> Result<ReadChecker, ReadError> {
     let client = Client::connect_with(options).await?;
-    let consumer = client.consumer(topic).max(1000).wait(Duration::from_millis(300));
-    let mut consumer = consumer.open().await?;
+    let mut fetch = Fetch { topic: Some(topic.to_owned().into()), max: 1000, ..Fetch::default() };
     let mut checker = ReadChecker::default();
-    while !should_stop() {
-        // `poll` retries transient errors indefinitely, so it needs an outer timeout.
-        let page = timeout(4 * REQUEST_TIMEOUT, consumer.poll()).await.unwrap_or(Err(Error::TimedOut))?;
+    while !is_enough(&checker) {
+        let page = client.fetch(fetch.clone()).await?;
         if page.count == 0 {
-            return Ok(Some(checker));
+            break;
         }
         checker.check_page(&page).map_err(ReadError::Violation)?;
+        fetch.cursor = Some(page.next_cursor);
     }
-    Ok(None)
+    Ok(checker)
+}
+
+/// Reads all of a topic that nobody writes to, through the broker at `address`.
+#[track_caller]
+pub(crate) fn read_to_end(address: &str, topic: &str) -> ReadChecker {
+    let (runtime, mut checker) = (runtime(), ReadChecker::default());
+    let took = wait_until_clear(RECOVERY_TIMEOUT, || {
+        match runtime.block_on(read_until(Options::new(address, "admin", "admin123"), topic, |_| false)) {
+            Ok(all) => checker = all,
+            Err(ReadError::Client(error)) if error.reason().is_some_and(Reason::is_retriable) => {
+                return Some(error.to_string());
+            }
+            Err(error) => panic!("{topic} on {address}: {error:?}"),
+        }
+        None
+    });
+    took.unwrap_or_else(|error| panic!("{topic} on {address}: {error}"));
+    checker
 }
 
 /// Consumes and commits as a group until the workload has stopped and every record is read.
@@ -400,18 +469,26 @@ async fn read_as_group(
     checker: &mut ReadChecker,
 ) -> Result<bool, ReadError> {
     let client = Client::connect_with(shared.options(node)).await?;
-    let consumer =
-        client.consumer(topic).group("drill").all_ranges().max(1000).wait(Duration::from_millis(500));
-    let mut consumer = consumer.open().await?;
+    // Under one name, the consumer does not wait for the eviction of its predecessor on a failed node.
+    let consumer = client.stream_consumer(topic).group("drill").member("drill");
+    let mut consumer = consumer.reconnect_timeout(Duration::ZERO).open().await?;
+    let mut read_at = Instant::now();
     loop {
         let is_stopping = shared.is_stopping();
-        let page = timeout(4 * REQUEST_TIMEOUT, consumer.poll()).await.unwrap_or(Err(Error::TimedOut))?;
-        checker.check_page(&page).map_err(ReadError::Violation)?;
-        if page.count > 0 {
-            timeout(4 * REQUEST_TIMEOUT, consumer.commit()).await.unwrap_or(Err(Error::TimedOut))?;
+        if let Ok(records) = timeout(Duration::from_millis(500), next_records(&mut consumer)).await {
+            checker.check_page(records?.page()).map_err(ReadError::Violation)?;
+            // A commit for each pushed batch could not keep up with the writers.
+            while let Some(records) = next_records(&mut consumer).now_or_never() {
+                checker.check_page(records?.page()).map_err(ReadError::Violation)?;
+            }
+            consumer.commit().await?;
+            read_at = Instant::now();
         } else if is_stopping {
             let all = shared.acked_in(topic);
-            return Ok(all.iter().all(|(writer, acked)| checker.first_missing(&writer.name) >= *acked));
+            let is_complete = all.iter().all(|(writer, acked)| checker.first_missing(&writer.name) >= *acked);
+            if is_complete || read_at.elapsed() > 4 * REQUEST_TIMEOUT {
+                return Ok(is_complete);
+            }
         }
     }
 }

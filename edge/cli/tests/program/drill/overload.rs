@@ -72,6 +72,7 @@ fn fixture(cgroup: Option<&Cgroup>) -> Fixture {
     let mut fixture = Fixture::new()
         .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false")
         // The production defaults.
+        .with("MALACHI_TCP_RECV_TIMEOUT", "30s")
         .with("MALACHI_PASSWORD_HASH", "full")
         .with("MALACHI_AUTH_RATE_LIMIT", "10");
     fixture.binary = std::env::var("DRILL_BINARY").ok().filter(|path| !path.is_empty());

@@ -80,11 +80,13 @@ fn section(name: &str, config: DrillConfig, faults: &[FaultRecord], final_check:
         out,
         "\n{acked} records were acknowledged, and all were read back from all three nodes. {records} are \
          stored, including {duplicates} duplicates from retries after unknown outcomes ({} records were \
-         resent). Readers completed {} full topic scans.\n\nAll replicas were in sync {:.1} s after the \
+         resent). Readers completed {} full topic scans, {} of them \
+         while a fault was held.\n\nAll replicas were in sync {:.1} s after the \
          load ended: {} segments ({} sealed), {:.1} MiB and {} records on each node, byte-identical. All \
          {raft_groups} Raft groups had equal states at equal applied indexes.\n",
         outcome.resent,
         outcome.full_scans,
+        outcome.fault_scans,
         convergence_time.as_secs_f64(),
         totals.segments,
         totals.sealed,

@@ -3,9 +3,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use client::Options;
-
-use super::load::{Load, ReadError, read_to_end};
+use super::load::{Load, read_to_end};
 use super::{DrillConfig, log, pause_for};
 use crate::backup::{command, json, ok};
 use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
@@ -99,6 +97,7 @@ pub(crate) fn run(config: DrillConfig) {
             for topic in &topics {
                 scope.spawn(move || ok(&node.fixture, &format!("range split {topic} {round}")));
             }
+            scope.spawn(|| load.assert_complete_during("ranges split and a backup runs", None));
             log(ok(&node.fixture, &format!("backup create {LOCATION}")).trim());
         });
     }
@@ -112,12 +111,7 @@ pub(crate) fn run(config: DrillConfig) {
         let (reader, mut records) = (&nodes[size - 1], 0);
         for topic in &topics {
             wait_for_topic(reader, topic, &runtime);
-            let options = Options::new(reader.fixture.address(), "admin", "admin123");
-            let checker = match runtime.block_on(read_to_end(options, topic, || false)) {
-                Ok(checker) => checker.expect("the scan is never stopped early"),
-                Err(ReadError::Client(error)) => panic!("{topic}: {error}"),
-                Err(ReadError::Violation(description)) => panic!("{topic}: {description}"),
-            };
+            let checker = read_to_end(&reader.fixture.address(), topic);
             for (writer, acked) in writers.iter().zip(&acked).filter(|(writer, _)| writer.topic == *topic) {
                 assert!(
                     checker.first_missing(&writer.name) >= *acked,

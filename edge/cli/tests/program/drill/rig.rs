@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use client::Options;
 use tokio::runtime::Runtime;
 
-use super::load::{Addresses, Load, Outcome, ReadError, read_to_end};
+use super::load::{Addresses, Load, Outcome, read_to_end};
 use super::replicas;
 use super::report::FaultRecord;
 use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
@@ -86,7 +85,8 @@ impl Rig {
         let others =
             [1, 2].map(|index| with_settings(hosts.node(index, Addressing::Ipv4)).with_seeds(&seeds));
         let [b, c] = others;
-        let nodes = [a, b, c];
+        // Both threading modes meet every fault.
+        let nodes = [a, b, c.with_shared_thread()];
         let (small_volume, disks) = match volumes {
             Volumes::Plain => (None, Vec::new()),
             Volumes::OneSmall { node, mib } => {
@@ -153,6 +153,7 @@ impl Rig {
     pub(crate) fn restart(&mut self, load: &Load, index: usize, how: &str) {
         let began = Instant::now();
         self.stop(index);
+        assert_available_during(load, Duration::from_millis(200), "a node is stopped");
         self.start_node(index);
         let description = format!("{} restarted {how}", self.nodes[index].name);
         self.await_recovery(load, description, began.elapsed(), Duration::ZERO);
@@ -231,8 +232,7 @@ impl Rig {
                 ("malachi_segments_unavailable", 0),
                 ("malachi_stopped_ranges", 0),
             ];
-            for (name, value) in expected {
-                let actual = node.metric(name);
+            for ((name, value), actual) in expected.into_iter().zip(node.metrics(expected.map(|it| it.0))) {
                 if actual != Some(value) {
                     return Some(format!("{}: {name} is {actual:?}", node.name));
                 }
@@ -310,14 +310,7 @@ impl Rig {
         for node in &self.nodes {
             totals = (0, 0);
             for topic in &self.topics {
-                let options = Options::new(node.fixture.address(), "admin", "admin123");
-                let checker = match self.runtime.block_on(read_to_end(options, topic, || false)) {
-                    Ok(checker) => checker.expect("the scan is never stopped early"),
-                    Err(ReadError::Client(error)) => panic!("{topic} on {}: {error}", node.name),
-                    Err(ReadError::Violation(description)) => {
-                        panic!("{topic} on {}: {description}", node.name)
-                    }
-                };
+                let checker = read_to_end(&node.fixture.address(), topic);
                 for writer in outcome.writers.iter().filter(|writer| writer.topic == *topic) {
                     let (first_missing, acked) = (checker.first_missing(&writer.name), writer.acked());
                     assert!(
@@ -334,7 +327,7 @@ impl Rig {
     }
 }
 
-/// Holds the fault for `duration`, and then until every topic has acknowledged a new write.
+/// Holds the fault for `duration`, and then until every topic has taken a write and been read in full.
 #[track_caller]
 pub(crate) fn assert_available_during(load: &Load, duration: Duration, description: &str) {
     // Wait first, so that acknowledgements of requests sent before the fault do not count.
@@ -342,6 +335,7 @@ pub(crate) fn assert_available_during(load: &Load, duration: Duration, descripti
     let before = load.acked();
     let took = wait_until_clear(RECOVERY_TIMEOUT, || load.stalled_topic(&before));
     took.unwrap_or_else(|topic| panic!("{topic} accepts no writes while {description}"));
+    load.assert_complete_during(description, None);
 }
 
 /// A size-limited tmpfs mounted over a directory.

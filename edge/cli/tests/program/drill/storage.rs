@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use super::load::Load;
 use super::replicas::{self, Damage};
-use super::rig::{RECOVERY_TIMEOUT, Rig, Volumes};
+use super::rig::{RECOVERY_TIMEOUT, Rig, Volumes, assert_available_during};
 use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
+use crate::process::{TARGET_FAILED, wait_for};
 
 /// Damage that is also injected while the broker is running.
 const LIVE_DAMAGE: [Damage; 5] =
@@ -25,7 +26,8 @@ const SMALL_VOLUME: (usize, u32) = (2, 384);
 const FULL_DURATION: Duration = Duration::from_secs(8);
 
 /// Log messages caused by corrupt replicas and a full volume.
-const EXPECTED_LOGS: [&str; 6] = [
+const EXPECTED_LOGS: [&str; 7] = [
+    TARGET_FAILED,
     "segment replica",
     "replica metadata is",
     "only replica of a segment",
@@ -50,11 +52,9 @@ pub(crate) fn run(config: DrillConfig) {
         damages.next().or_else(|| (began.elapsed() < config.duration).then(|| all[random.below(all.len())]))
     };
     while let Some((damage, is_live)) = next_damage(&mut random) {
-        // Give the workload time to seal enough segments.
-        let sealed: usize = rig.log_dirs().iter().map(|dir| replicas::sealed(dir).len()).min().unwrap_or(0);
-        if sealed < SEALED_REPLICAS_MAX {
-            pause_for(Duration::from_secs(4));
-        }
+        wait_for("sealed segments to damage", || {
+            rig.log_dirs().iter().all(|dir| replicas::sealed(dir).len() >= SEALED_REPLICAS_MAX)
+        });
         load.take_longest_pause();
         // Target the busiest primary half of the time.
         let target = if random.below(2) == 0 { rig.busiest() } else { random.below(3) };
@@ -72,11 +72,7 @@ pub(crate) fn run(config: DrillConfig) {
 fn damage_stopped(rig: &mut Rig, load: &Load, damage: Damage, target: usize, random: &mut Random) {
     let began = Instant::now();
     rig.kill(target);
-    // Wait first, so that acknowledgements of requests sent before the kill do not count.
-    pause_for(Duration::from_millis(200));
-    let before = load.acked();
-    let took = wait_until_clear(RECOVERY_TIMEOUT, || load.stalled_topic(&before));
-    took.unwrap_or_else(|topic| panic!("{topic} accepts no writes with one node down"));
+    assert_available_during(load, Duration::from_millis(200), "a node is down");
     let dir = rig.nodes[target].fixture.log_dir();
     let active = replicas::active(&dir);
     let mut names = sample(replicas::sealed(&dir), random);
@@ -89,7 +85,7 @@ fn damage_stopped(rig: &mut Rig, load: &Load, damage: Damage, target: usize, ran
         names.len(),
         rig.nodes[target].name
     );
-    await_repair(rig, load, description, began, &names);
+    await_repair(rig, load, target, description, began, &names);
 }
 
 /// Damages sealed replicas while the broker is running.
@@ -100,7 +96,7 @@ fn damage_live(rig: &mut Rig, load: &Load, damage: Damage, target: usize, random
     names.retain(|name| damage.inject(&dir.join(name), random));
     let description =
         format!("{damage:?}: {} replicas on {}, node running", names.len(), rig.nodes[target].name);
-    await_repair(rig, load, description, began, &names);
+    await_repair(rig, load, target, description, began, &names);
 }
 
 /// Picks up to `SEALED_REPLICAS_MAX` names at random.
@@ -111,10 +107,19 @@ fn sample(names: BTreeSet<String>, random: &mut Random) -> Vec<String> {
     names
 }
 
-/// Waits until the damaged segments and all other sealed ones are complete on every node.
+/// Reads every topic through the damaged node `target`. Then waits until the damaged segments and all other
+/// sealed ones are complete on every node.
 #[track_caller]
-fn await_repair(rig: &mut Rig, load: &Load, description: String, began: Instant, names: &[String]) {
+fn await_repair(
+    rig: &mut Rig,
+    load: &Load,
+    target: usize,
+    description: String,
+    began: Instant,
+    names: &[String],
+) {
     let duration = began.elapsed();
+    load.assert_complete_during(&description, Some(target));
     let dirs = rig.log_dirs();
     let mut pending: BTreeSet<String> = dirs.iter().flat_map(|dir| replicas::sealed(dir)).collect();
     pending.extend(names.iter().cloned());
@@ -137,8 +142,8 @@ fn await_repair(rig: &mut Rig, load: &Load, description: String, began: Instant,
         });
         problem
     });
-    let took = took.unwrap_or_else(|problem| panic!("after {description}: {problem}"));
-    rig.await_recovery(load, description, duration, took);
+    took.unwrap_or_else(|problem| panic!("after {description}: {problem}"));
+    rig.await_recovery(load, description, duration, began.elapsed().saturating_sub(duration));
 }
 
 /// Fills a running node's volume, then frees it.
@@ -162,6 +167,7 @@ fn run_full_volume(rig: &mut Rig, load: &Load) {
     }
     let took = wait_until_clear(RECOVERY_TIMEOUT, || load.stalled_writer(&acked));
     took.unwrap_or_else(|name| panic!("writer {name} is stalled while a volume is full"));
+    load.assert_complete_during("a volume is full", Some(target));
     drop(file);
     std::fs::remove_file(&filler).unwrap();
     let duration = began.elapsed();

@@ -1,7 +1,8 @@
-//! The upgrade drill: forward, back, forward, finalize, raise the format, and a refused rollback.
+//! The upgrade drill: from the previous release to this build, back, forward again and on to the canary. Then
+//! it finalizes, raises the format, and expects a rollback to be refused.
 //!
-//! `make drill-upgrade` builds the two binaries: an earlier commit, and this tree with the `canary` feature,
-//! which adds a machine version, a command, a cluster flag and an on-disk format.
+//! `make drill-upgrade` builds the other two binaries. The `canary` feature adds a machine version, a
+//! command, a cluster flag and an on-disk format.
 
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use super::rig::{Rig, Volumes, assert_available_during};
 use super::{DrillConfig, Random, metadata};
 use crate::process::wait_for;
 
+const CURRENT: &str = env!("CARGO_BIN_EXE_malachi");
 const PIN: &str = "MALACHI_RA_MACHINE_VERSION";
 const CANARY_COMMAND: &str = "flag enable canary-command";
 const CANARY_FLAG: &str = "flag enable canary";
@@ -24,11 +26,12 @@ pub(crate) fn run(config: DrillConfig) {
     let mut rig = Rig::start_with(&[], Volumes::Plain, |fixture| fixture.binary = Some(old.clone()));
     let load = rig.load();
     let original_formats = formats(&rig);
-
-    roll(&mut rig, &load, &order, &new);
     let version = status(&rig)["machine_version"].as_u64().unwrap();
+
+    roll(&mut rig, &load, &order, CURRENT);
     assert_rollback_is_free(&rig, version, &original_formats);
     roll(&mut rig, &load, &order, &old);
+    roll(&mut rig, &load, &order, CURRENT);
 
     rig.nodes[first].fixture.env.push((PIN.to_owned(), version.to_string()));
     roll(&mut rig, &load, &[first, second], &new);
@@ -43,7 +46,12 @@ pub(crate) fn run(config: DrillConfig) {
     // The old node now receives a command and a peer message that it does not know.
     assert!(rig.cli(second, CANARY_COMMAND).is_err());
     roll(&mut rig, &load, &[last], &new);
-    drop(rig.cli(second, "upgrade finalize --yes"));
+    for index in order {
+        for command in ["upgrade finalize --yes", CANARY_COMMAND] {
+            let refusal = rig.cli(index, command).unwrap_err();
+            assert!(refusal.contains("upgrade_pending"), "{command}: {refusal}");
+        }
+    }
     assert_rollback_is_free(&rig, version, &original_formats);
 
     rig.nodes[first].fixture.env.pop();
@@ -64,10 +72,9 @@ pub(crate) fn run(config: DrillConfig) {
 
     let began = Instant::now();
     rig.stop(last);
-    // The second binary is this tree without the canary.
-    for (binary, text) in [(Some(old), "REFUSING TO START (exit 78)"), (None, "-canary")] {
-        rig.nodes[last].fixture.binary = binary;
-        rig.assert_refuses_to_start(last, 78, text);
+    for binary in [&old, CURRENT] {
+        rig.nodes[last].fixture.binary = Some(binary.to_owned());
+        rig.assert_refuses_to_start(last, 78, "-canary or newer");
     }
     assert_available_during(&load, Duration::from_secs(1), "a rollback is refused");
     rig.nodes[last].fixture.binary = Some(new);
@@ -99,10 +106,6 @@ fn formats(rig: &Rig) -> Vec<String> {
 
 #[track_caller]
 fn assert_rollback_is_free(rig: &Rig, version: u64, original_formats: &[String]) {
-    for index in 0..3 {
-        let refusal = rig.cli(index, CANARY_COMMAND).unwrap_err();
-        assert!(refusal.contains("upgrade_pending"), "{refusal}");
-    }
     let status = status(rig);
     assert!(status["machine_version"] == version && status["rollback_free"] == true, "{status}");
     assert_eq!(formats(rig), original_formats);

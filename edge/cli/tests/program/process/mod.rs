@@ -2,6 +2,7 @@
 
 #![allow(dead_code)]
 
+pub(crate) mod consume;
 pub(crate) mod ext4;
 pub(crate) mod hostile;
 pub(crate) mod hosts;
@@ -16,8 +17,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// Timeout for every wait.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+/// Timeout for every wait. It allows for a dozen tests and a compiler on two cores.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+
+/// The warning that a node answered a repair with an error. Only a test that damages storage may allow it,
+/// and only by this name: a broad pattern such as `" WARN "` does not cover it.
+pub(crate) const TARGET_FAILED: &str = "reason=\"target_failed\"";
 
 /// Lines of broker output printed when a test fails.
 const SHOWN_LINES: usize = 60;
@@ -64,6 +69,11 @@ impl Fixture {
         self
     }
 
+    /// Runs client connections on the core thread, as a server with one or two CPUs does.
+    pub(crate) fn with_shared_thread(self) -> Self {
+        self.with("MALACHI_CONNECTION_THREADS", "0")
+    }
+
     pub(crate) fn log_dir(&self) -> PathBuf {
         self.dir.path().join("log")
     }
@@ -101,8 +111,10 @@ impl Fixture {
             .env("MALACHI_CONFIG_ENV", "test")
             // Tests log in far more often than the default limit allows.
             .env("MALACHI_AUTH_RATE_LIMIT", "100000")
-            // Cover both threading modes regardless of the CPU count. Nodes of one cluster usually differ.
-            .env("MALACHI_CONNECTION_THREADS", if (self.port / 2).is_multiple_of(3) { "2" } else { "0" })
+            // The threading mode of a server with many CPUs, however many this machine has.
+            .env("MALACHI_CONNECTION_THREADS", "2")
+            // A connection stays open while its test waits for something else.
+            .env("MALACHI_TCP_RECV_TIMEOUT", "10m")
             .env("MALACHI_TCP_PORT", self.port.to_string())
             .env("MALACHI_DASHBOARD_PORT", self.http_port.to_string())
             // Tests that need the console give it a free port.
@@ -249,11 +261,14 @@ impl Drop for Broker {
         }
         let is_problem =
             |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ") || line.contains("panicked");
-        let unexpected: Vec<&str> = output
-            .lines()
-            .filter(is_problem)
-            .filter(|line| !self.allowed_logs.iter().any(|pattern| line.contains(pattern)))
-            .collect();
+        let is_allowed = |line: &str| {
+            if line.contains(TARGET_FAILED) {
+                return self.allowed_logs.contains(&TARGET_FAILED);
+            }
+            self.allowed_logs.iter().any(|pattern| line.contains(pattern))
+        };
+        let unexpected: Vec<&str> =
+            output.lines().filter(is_problem).filter(|line| !is_allowed(line)).collect();
         assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
     }
 }
@@ -266,12 +281,14 @@ pub(crate) fn wait_for(description: &str, condition: impl FnMut() -> bool) {
 
 /// Polls until `condition` holds. Returns `false` after `DEADLINE`.
 pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + DEADLINE;
+    let began = Instant::now();
     while !condition() {
-        if Instant::now() >= deadline {
+        let waited = began.elapsed();
+        if waited >= DEADLINE {
             return false;
         }
-        std::thread::park_timeout(Duration::from_millis(5));
+        // Many conditions start a process or render all metrics, so a long wait polls less often.
+        std::thread::park_timeout((waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(250)));
     }
     true
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use client::{Client, ClusterStatus, Options};
 use tokio::runtime::Runtime;
 
-use super::{Broker, Fixture, ports, wait_for, wait_until};
+use super::{Broker, DEADLINE, Fixture, ports, wait_for, wait_until};
 
 /// The shared secret of all test clusters.
 pub(crate) const SECRET: &str = "shared secret of the test cluster";
-/// Logged for a peer that was killed or has not started yet, and for a repair of a follower that is slow.
-const TRANSIENT_WARNINGS: [&str; 2] = ["failed to connect to peer", "reason=\"target_failed\""];
+/// Logged for a peer that was killed or has not started yet.
+const PEER_ABSENT: &str = "failed to connect to peer";
 
 /// A cluster node. Peers reach it at `host` and `peer_port`.
 pub(crate) struct Node {
@@ -37,6 +37,11 @@ impl Node {
         Self { fixture: self.fixture.with("MALACHI_LOG_NODES", seeds), ..self }
     }
 
+    /// See [`Fixture::with_shared_thread`].
+    pub(crate) fn with_shared_thread(self) -> Self {
+        Self { fixture: self.fixture.with_shared_thread(), ..self }
+    }
+
     pub(crate) fn seed_entry(&self) -> String {
         format!("{}@{}:{}", self.name, self.host, self.peer_port)
     }
@@ -44,13 +49,13 @@ impl Node {
     /// Starts the node without waiting for readiness.
     pub(crate) fn spawn(&self) -> Broker {
         let mut broker = self.fixture.spawn();
-        TRANSIENT_WARNINGS.into_iter().for_each(|pattern| broker.allow_log(pattern));
+        broker.allow_log(PEER_ABSENT);
         broker
     }
 
     pub(crate) fn start(&self) -> Broker {
         let mut broker = self.fixture.start();
-        TRANSIENT_WARNINGS.into_iter().for_each(|pattern| broker.allow_log(pattern));
+        broker.allow_log(PEER_ABSENT);
         broker
     }
 
@@ -65,7 +70,8 @@ impl Node {
     }
 
     pub(crate) async fn admin(&self) -> Client {
-        Client::connect(&self.fixture.address(), "admin", "admin123").await.unwrap()
+        let options = Options::new(self.fixture.address(), "admin", "admin123");
+        Client::connect_with(Options { connect_timeout: DEADLINE, ..options }).await.unwrap()
     }
 
     /// Connects as admin with a custom connect and request timeout. Returns `None` if the node does not
@@ -93,8 +99,15 @@ impl Node {
 
     /// Reads one metric series by its exact name.
     pub(crate) fn metric(&self, name: &str) -> Option<u64> {
-        let text = self.fixture.http("/metrics")?;
-        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?.parse().ok()
+        self.metrics([name])[0]
+    }
+
+    /// Reads several series from one scrape.
+    pub(crate) fn metrics<const N: usize>(&self, names: [&str; N]) -> [Option<u64>; N] {
+        let text = self.fixture.http("/metrics").unwrap_or_default();
+        names.map(|name| {
+            text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?.parse().ok()
+        })
     }
 
     pub(crate) fn topics(&self, runtime: &Runtime) -> Vec<String> {
@@ -139,7 +152,7 @@ pub(crate) fn wait_converged(nodes: &[&Node]) {
     let count = nodes.len() as u64;
     let mut metrics = Vec::new();
     let converged = wait_until(|| {
-        metrics = nodes.iter().map(|node| SERIES.map(|name| node.metric(name))).collect();
+        metrics = nodes.iter().map(|node| node.metrics(SERIES)).collect();
         let sum = |index: usize| metrics.iter().map(|values| values[index]).sum::<Option<u64>>();
         let all_members = metrics.iter().all(|values| values[0] == Some(2));
         all_members && [0, 1, 2, 3].map(sum) == [Some(2 * count), Some(2), Some(0), Some(0)]

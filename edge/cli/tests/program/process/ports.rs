@@ -4,7 +4,7 @@
 //! outgoing connection while its broker is down. Each test process therefore claims a block below the
 //! ephemeral range, locks it by listening on its first port, and hands out each other port once.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
@@ -37,7 +37,8 @@ impl Block {
 pub(crate) fn allocate<const N: usize>() -> [u16; N] {
     static BLOCKS: Mutex<Vec<Block>> = Mutex::new(Vec::new());
     let mut blocks = BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    // Probing with a listener would leave the port taken in any child that another test has just forked.
+    let is_free = |port: &u16| TcpStream::connect(("127.0.0.1", *port)).is_err();
     std::array::from_fn(|_| {
         loop {
             match blocks.last_mut().and_then(|block| block.remaining.find(is_free)) {

@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use types::record::Record;
@@ -10,7 +9,7 @@ use wire::request::{Fetch, Produce, StreamAck, Subscribe};
 use wire::response::{Page, Reply};
 use wire::{ApiKey, Payload, Reason, Request, Response};
 
-use super::Fixture;
+use super::{DEADLINE, Fixture};
 
 /// A blocking connection that sends exactly the bytes it is given.
 pub(crate) struct RawClient(pub(crate) TcpStream);
@@ -18,7 +17,7 @@ pub(crate) struct RawClient(pub(crate) TcpStream);
 impl RawClient {
     pub(crate) fn open(fixture: &Fixture) -> Self {
         let stream = TcpStream::connect(fixture.address()).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.set_nodelay(true).unwrap();
         Self(stream)
     }

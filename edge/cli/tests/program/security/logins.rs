@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Client;
+use client::{Client, Event};
 use tokio::task::JoinSet;
 use wire::response::LoginRefusal;
 use wire::{ApiKey, Payload, Reason, Request, Response, features};
 
+use crate::process::consume::next_records;
 use crate::process::node::runtime;
 use crate::process::raw::{RawClient, auth, create, frame, produce, text};
 use crate::process::{DEADLINE, Fixture, ports, wait_for, wait_until};
@@ -106,8 +107,9 @@ fn two_hundred_consumers_from_one_address_return_after_a_restart_for_one_hash() 
     runtime.block_on(async {
         for _ in 0..200 {
             let client = Client::connect(&fixture.address(), "app", PASSWORD).await.unwrap();
-            let mut consumer = client.consumer("t").open().await.unwrap();
-            consumers.spawn(async move { while consumer.poll().await.unwrap().count == 0 {} });
+            let mut consumer = client.stream_consumer("t").open().await.unwrap();
+            assert!(matches!(consumer.next().await, Some(Ok(Event::CaughtUp))));
+            consumers.spawn(async move { next_records(&mut consumer).await.unwrap() });
         }
     });
     broker.kill();
@@ -178,7 +180,7 @@ fn the_cli_waits_out_the_limit() {
 
 #[test]
 fn the_client_reconnects_with_its_session_while_its_address_is_limited() {
-    let (fixture, runtime) = (limited("1").with("MALACHI_TCP_RECV_TIMEOUT", "300"), runtime());
+    let (fixture, runtime) = (limited("1").with("MALACHI_TCP_RECV_TIMEOUT", "1500"), runtime());
     let _broker = fixture.start();
     let client = runtime.block_on(Client::connect(&fixture.address(), "admin", "admin123")).unwrap();
     log_in(1, fixture.port, &auth("admin", "wrong")).unwrap_err();
@@ -207,7 +209,6 @@ fn a_session_ends_with_logout_password_change_deletion_and_expiry() {
         } else {
             fixture.http_with("/logout", &format!("Authorization: Bearer {}\r\n", token.escape_ascii()));
         }
-        resumed.0.set_read_timeout(Some(DEADLINE / 2)).unwrap();
         resumed.expect_closed();
         assert_eq!(log_in(1, fixture.port, &resume(&token)), Err(Reason::InvalidCredentials));
     }

@@ -156,8 +156,8 @@ impl Inbox {
     }
 
     /// Starts the accounting for a new stream, and returns its initial credit.
-    pub(super) fn open_window(&mut self, can_grow: bool) -> u32 {
-        self.window = Window::new(self.config.window, can_grow, self.remaining);
+    pub(super) fn open_window(&mut self) -> u32 {
+        self.window = Window::new(self.config.window, self.remaining);
         self.window.size()
     }
 
@@ -263,11 +263,6 @@ impl Inbox {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
-    }
-
-    /// Whether the broker has all its credit back.
-    pub(super) fn is_drained(&self) -> bool {
-        self.buffered == 0 && self.window.owed() == 0
     }
 
     pub(super) fn has_commit(&self) -> bool {

@@ -9,7 +9,7 @@ fn member(change: impl FnOnce(&mut Config)) -> Inbox {
     let mut config = Config { group: Some("g".into()), window: Some(10), ..Config::new("t") };
     change(&mut config);
     let mut inbox = Inbox::new(config);
-    inbox.open_window(true);
+    inbox.open_window();
     inbox
 }
 

@@ -20,10 +20,9 @@ pub(super) struct Window {
 
 impl Window {
     /// `remaining` is the number of records that the application still wants.
-    pub(super) fn new(fixed: Option<u32>, can_grow: bool, remaining: u64) -> Self {
-        let default = if can_grow { INITIAL_RECORDS } else { types::limits::FETCH_RECORDS_MAX };
-        let size = at_most(fixed.unwrap_or(default), remaining);
-        Self { size, is_adaptive: can_grow && fixed.is_none(), ..Self::default() }
+    pub(super) fn new(fixed: Option<u32>, remaining: u64) -> Self {
+        let size = at_most(fixed.unwrap_or(INITIAL_RECORDS), remaining);
+        Self { size, is_adaptive: fixed.is_none(), ..Self::default() }
     }
 
     pub(super) fn size(&self) -> u32 {
@@ -67,7 +66,7 @@ mod tests {
     #[test]
     fn size_follows_the_application_and_the_record_size() {
         let settled = |fixed, is_fast, record_bytes: usize| {
-            let mut window = Window::new(fixed, true, u64::MAX);
+            let mut window = Window::new(fixed, u64::MAX);
             for _ in 0..1000 {
                 window.was_starved = is_fast;
                 window.release(10, 10 * record_bytes, u64::MAX);

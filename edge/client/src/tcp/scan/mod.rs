@@ -11,8 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use types::Offset;
 use types::cursor::{Cursor, SpanPosition};
+use wire::Page;
 use wire::scan::Layout;
-use wire::{Page, Reason, features};
 
 use self::merge::{Direction, Merge, Plan};
 use self::source::{Source, decode};
@@ -51,12 +51,9 @@ impl Selection {
 impl Client {
     /// Starts reading the selected records on a connection of its own, without a consumer group.
     ///
-    /// Fails with `no_such_topic`, or with `unsupported` if the broker predates scans.
+    /// Fails with `no_such_topic`.
     pub async fn scan(&self, topic: &str, selection: Selection) -> Result<Scanner, Error> {
         let client = Self::open(self.options().clone()).await?;
-        if !client.connection().supports(features::SCANS) {
-            return Err(Error::Refused(Reason::Unsupported));
-        }
         let follows = selection.wait().is_some();
         let mut source = Source::new(client, topic, selection);
         let start = source.seek(source.selection.since_ms.unwrap_or(0)).await?;

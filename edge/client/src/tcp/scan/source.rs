@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use types::cursor::{Cursor, SpanPosition};
 use types::record::RecordScanner;
 use types::{Offset, TopicId, limits};
@@ -16,7 +17,7 @@ use crate::backoff::Backoff;
 use crate::consumer::SILENCE_MAX;
 use crate::link::unexpected_payload;
 use crate::tcp::client::string;
-use crate::{Client, Error, Event, Loss, LossCause, RetryState, batch_codec};
+use crate::{Client, Error, Event, Loss, LossCause, batch_codec};
 
 /// The most records that a broker returns for `fetch_span`.
 pub(super) const FETCH_RECORDS_MAX: u32 = 4096;
@@ -80,7 +81,7 @@ impl Source {
 
     /// A layout whose ranges include every record acknowledged so far.
     pub(super) async fn snapshot(&mut self) -> Result<Layout, Error> {
-        let mut retry = RetryState::default();
+        let mut failing_since = None;
         loop {
             let latest = self.seek(u64::MAX).await?;
             let request = Request::DescribeLayout { topic: self.topic.clone() };
@@ -90,7 +91,7 @@ impl Source {
             if layout.extend_to(&latest) {
                 return Ok(*layout);
             }
-            self.wait_before_retry(&mut retry, Error::Refused(Reason::Unavailable)).await?;
+            self.wait_before_retry(&mut failing_since, Error::Refused(Reason::Unavailable)).await?;
         }
     }
 
@@ -105,7 +106,7 @@ impl Source {
     ) -> Result<(Fetched, Offset), Error> {
         let cursor = Cursor { topic, member: None, positions: vec![from] }.encode();
         let fetch = FetchSpan { topic: self.topic.clone(), cursor, until: Some(until), max, wait_ms: 0 };
-        let mut retry = RetryState::default();
+        let mut failing_since = None;
         loop {
             let fetched = self.fetch(Request::FetchSpan(fetch.clone()), Duration::ZERO).await?;
             if let [reached] = decode(&fetched.page.next_cursor)?.positions[..]
@@ -117,7 +118,7 @@ impl Source {
             }
             // Either the topic is gone, which the seek reports, or this broker is behind.
             self.seek(0).await?;
-            self.wait_before_retry(&mut retry, Error::Refused(Reason::Unavailable)).await?;
+            self.wait_before_retry(&mut failing_since, Error::Refused(Reason::Unavailable)).await?;
         }
     }
 
@@ -188,7 +189,7 @@ impl Source {
     }
 
     async fn call(&mut self, request: Request, wait: Duration) -> Result<Payload, Error> {
-        let mut retry = RetryState::default();
+        let mut failing_since = None;
         loop {
             // A retry gets the full request timeout, in case the read is merely slow.
             let is_poll = !wait.is_zero() && !self.is_reconnecting;
@@ -200,15 +201,28 @@ impl Source {
             });
             match result {
                 Ok(payload) => return Ok(payload),
-                Err(error) => self.wait_before_retry(&mut retry, error).await?,
+                Err(error) => self.wait_before_retry(&mut failing_since, error).await?,
             }
         }
     }
 
-    async fn wait_before_retry(&mut self, retry: &mut RetryState, error: Error) -> Result<(), Error> {
+    /// Fails if the error is permanent, or if an outage has outlasted the reconnect timeout.
+    async fn wait_before_retry(
+        &mut self,
+        failing_since: &mut Option<Instant>,
+        error: Error,
+    ) -> Result<(), Error> {
         let limit =
             if self.selection.follow { Duration::MAX } else { self.client.options().reconnect_timeout };
-        let Some(delay) = retry.retry_delay(&error, limit, &mut self.backoff) else { return Err(error) };
+        let delay = if let Some(delay) = error.reason().and_then(|reason| self.backoff.retry_delay(reason)) {
+            // The broker responded, so any earlier outage is over.
+            *failing_since = None;
+            delay
+        } else if error.is_temporary() && failing_since.get_or_insert_with(Instant::now).elapsed() < limit {
+            self.backoff.next_delay()
+        } else {
+            return Err(error);
+        };
         if !std::mem::replace(&mut self.is_reconnecting, true) {
             (self.on_event)(&Event::Reconnecting(error));
         }

@@ -1,5 +1,6 @@
 //! Configures a stream consumer, resolves its start position and starts its task.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -7,13 +8,12 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use types::{TopicName, limits};
 use wire::request::ResetGroup;
-use wire::{Reason, Request, Str, features};
+use wire::{Reason, Request, Str};
 
 use super::{Shared, StreamConsumer};
 use crate::consumer::{CommitMode, Config, Inbox, Member, Outage, Poller};
 use crate::tcp::client::string;
 use crate::tcp::clock::Clock;
-use crate::tcp::consumer::generate_member_name;
 use crate::{Client, Error};
 
 /// Where a [`StreamConsumer`] starts, unless its group already exists.
@@ -184,10 +184,6 @@ impl StreamConsumerBuilder {
 
     async fn create_group_if_new(&self, group: &Bytes, cursor: Bytes) -> Result<(), Error> {
         let (client, topic) = (&self.client, &self.config.topic);
-        if !client.connection().supports(features::GROUP_CREATE) {
-            let exists = client.groups(topic).await?.contains(group);
-            return if exists { Ok(()) } else { client.commit(topic, group, cursor).await };
-        }
         let (topic, group, cursor) = (string(topic.as_bytes()), Some(group.clone()), Some(cursor));
         let create = ResetGroup { topic, group, cursor, source_group: None, force: false, dry_run: false };
         match client.call(Request::CreateGroup(create)).await {
@@ -195,4 +191,11 @@ impl StreamConsumerBuilder {
             Err(error) => Err(error),
         }
     }
+}
+
+/// A unique member name that tells an operator where the member runs.
+fn generate_member_name() -> Bytes {
+    let system = rustix::system::uname();
+    let random = RandomState::new().hash_one(()) >> 32;
+    format!("{:.64}-{}-{random:08x}", system.nodename().to_string_lossy(), std::process::id()).into()
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use wire::request::Fetch;
-use wire::{Request, features};
 
 use super::Shared;
 use crate::consumer::{Delivery, Poller, SILENCE_MAX};
@@ -54,18 +53,9 @@ async fn fetch(client: &mut Option<Client>, options: &Arc<Options>, fetch: Fetch
     };
     let wait = Duration::from_millis(fetch.wait_ms.into());
     let limit = if wait.is_zero() { Duration::MAX } else { wait + SILENCE_MAX };
-    let fetched = timeout(limit, read_page(client, fetch, wait)).await.unwrap_or(Err(Error::TimedOut));
+    let fetched = timeout(limit, client.fetch_with_notices(fetch)).await.unwrap_or(Err(Error::TimedOut));
     if matches!(fetched, Err(Error::TimedOut)) {
         client.reset_connection();
     }
     fetched
-}
-
-/// Ignores [`Options::checksums`], because only the checksummed response reports lost records.
-async fn read_page(client: &Client, fetch: Fetch, wait: Duration) -> Result<Delivery, Error> {
-    if !client.connection().supports(features::COMPRESSION) {
-        return Ok(Delivery { page: client.read(fetch).await?, ..Delivery::default() });
-    }
-    let payload = client.call_with_extra_timeout(Request::FetchCompressed(fetch), wait).await?;
-    Delivery::decode(payload, client.options().frame_bytes_max)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use wire::request::{Acl, list_max_effective};
 use wire::response::{
     Grant, GroupInfo, GroupLag, GroupNames, MemberInfo, RangeInfo, RangeLag, RangeState, TopicInfo,
-    TopicState, TopicSummaries, TopicSummary, User, UserV2,
+    TopicState, TopicSummaries, TopicSummary, UserPage, UserV2,
 };
 use wire::{Payload, Reason, Request, Response, Str};
 
@@ -143,8 +143,7 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
         Request::CreateUser { .. }
         | Request::DeleteUser { .. }
         | Request::ChangePassword { .. }
-        | Request::ListUsers
-        | Request::ListUsersV2
+        | Request::ListUsersPage { .. }
         | Request::SetRole { .. } => handle_user_request(request, &mut state.admin),
         Request::GrantAcl(acl) => {
             let (username, grant) = parse_acl(acl)?;
@@ -196,20 +195,13 @@ fn handle_user_request(request: Request, admin: &mut Admin) -> Result<Payload, R
             user.role = role;
             Ok(Payload::Empty)
         }
-        Request::ListUsers => {
-            let user = |(name, account): (&Bytes, &Account)| User {
-                username: Some(name.clone()),
-                permissions: account.permissions.clone(),
-            };
-            Ok(Payload::Users(admin.users.iter().rev().map(user).collect()))
-        }
-        Request::ListUsersV2 => {
+        Request::ListUsersPage { .. } => {
             let user = |(name, account): (&Bytes, &Account)| UserV2 {
                 username: Some(name.clone()),
                 role: account.role.clone(),
                 permissions: account.permissions.clone(),
             };
-            Ok(Payload::UsersV2(admin.users.iter().rev().map(user).collect()))
+            Ok(Payload::UserPage(UserPage { users: admin.users.iter().map(user).collect(), more: false }))
         }
         _ => unreachable!("not a user request"),
     }

@@ -101,6 +101,7 @@ fn execute(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
             let more = truncate_page(&mut nodes, max);
             Ok(Payload::ClusterStatus(Box::new(ClusterStatus { nodes, more, ..cluster.status() })))
         }
+        Request::UpgradeStatus { .. } => Ok(Payload::UpgradeStatus(Default::default())),
         Request::DescribeRing { from_token, max } => {
             let remaining = cluster.ring.iter().filter(|vnode| vnode.token >= from_token);
             let mut vnodes: Vec<VnodeInfo> = remaining.cloned().collect();

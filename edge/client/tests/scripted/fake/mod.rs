@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use types::record::RecordScanner;
-use wire::request::{Envelope, Fetch, Produce, checksum};
-use wire::response::{Batch, Hello, Routes};
-use wire::{ApiKey, BatchPage, Page, Payload, Reason, Request, Response, Str, VectoredBuf, frame};
+use wire::request::{Envelope, Fetch, ProduceBatch, checksum};
+use wire::response::{Batch, Hello, Route, Routes};
+use wire::{ApiKey, BatchPage, Payload, Reason, Request, Response, Str, VectoredBuf, features, frame};
 
 use admin::Admin;
 use cluster::Cluster;
@@ -52,15 +52,17 @@ pub struct State {
     pub logins: usize,
     /// Requests in arrival order, excluding the handshake.
     pub seen: Vec<ApiKey>,
-    /// Features advertised in `hello`. `None` imitates a broker that predates `hello`.
-    pub features: Option<u64>,
+    /// Features of release 0.2.0 that `hello` omits.
+    pub missing_features: u64,
+    /// The error that answers `hello`, before and after the login.
+    pub hello_refusal: Option<Reason>,
     /// Number of producer ids issued.
     pub producers: u64,
     /// Record counts of stored idempotent requests, by producer id and sequence number.
     pub stored: BTreeMap<(u64, u32), u32>,
     /// Sequence headers in arrival order.
     pub sequences: Vec<types::ProducerSequence>,
-    /// The response to routing requests.
+    /// The response to routing requests. By default, one range without a known primary.
     pub routes: Option<Routes>,
     /// Whether fetched batches carry a wrong checksum.
     pub corrupt_checksums: bool,
@@ -111,12 +113,6 @@ impl FakeBroker {
         self
     }
 
-    /// Enables `hello` and advertises these features.
-    pub fn features(self, features: u64) -> Self {
-        self.with(|state| state.features = Some(features));
-        self
-    }
-
     /// Runs `change` with the state locked.
     pub fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         change(&mut self.state.lock().expect("the state lock is not poisoned"))
@@ -153,8 +149,7 @@ impl Connection {
         loop {
             let (id, request) = self.next_request()??;
             if let Request::Hello { .. } = request {
-                let features = state.lock().ok()?.features;
-                self.send_hello(id, features)?;
+                self.send_hello(id, features::BASELINE, state)?;
                 continue;
             }
             state.lock().ok()?.seen.push(request.api_key());
@@ -164,11 +159,8 @@ impl Connection {
             let action = (script.lock().ok()?)(&request);
             match action {
                 ScriptAction::Serve => {
-                    if let Request::Subscribe(subscribe) = request {
-                        return self.push(id, subscribe, state, script);
-                    }
                     if let Request::OpenStream(subscribe) = request {
-                        return self.push_batches(id, &subscribe, state, script);
+                        return self.push(id, &subscribe, state, script);
                     }
                     let response = handle(request, &mut *state.lock().ok()?);
                     self.respond(id, &response)?;
@@ -215,13 +207,15 @@ impl Connection {
         Some(Some((envelope.correlation_id, request)))
     }
 
-    /// Handles an early `hello` or the `auth` request. `None` closes the connection.
+    /// Handles an early `hello` or the login. `None` closes the connection.
     fn login(&mut self, state: &Mutex<State>) -> Option<bool> {
         let (id, request) = self.next_request()??;
         if let Request::Hello { .. } = request {
-            return self.send_hello(id, Some(wire::features::DEVELOPMENT)).map(|()| false);
+            return self.send_hello(id, features::EARLY_HELLO | features::DEVELOPMENT, state).map(|()| false);
         }
-        let Request::Auth { password, .. } = request else { return None };
+        let (Request::Auth { password, .. } | Request::ResumeSession { token: password }) = request else {
+            return None;
+        };
         if password.as_deref() == Some(b"wrong") {
             self.respond(id, &Response::Error(Reason::InvalidCredentials))?;
             return None;
@@ -231,20 +225,20 @@ impl Connection {
         Some(true)
     }
 
-    fn send_hello(&mut self, id: u32, features: Option<u64>) -> Option<()> {
-        let hello = features.map(|features| Hello {
+    fn send_hello(&mut self, id: u32, features: u64, state: &Mutex<State>) -> Option<()> {
+        let (missing, refusal) =
+            state.lock().map(|state| (state.missing_features, state.hello_refusal)).ok()?;
+        let hello = Hello {
             server: "fake/1".into(),
-            features,
+            features: features & !missing,
             frame_bytes_max: 1024 * 1024,
             fetch_records_max: 1000,
             fetch_wait_ms_max: 30_000,
             stream_window_max: 10_000,
-            cluster_id: None,
+            cluster_id: Some(types::ControlPlaneId(1)),
             brokers: Vec::new(),
-        });
-        let response =
-            hello.map_or(Response::Error(Reason::UnknownApiKey), |h| Response::Ok(Payload::Hello(h)));
-        self.respond(id, &response)
+        };
+        self.respond(id, &refusal.map_or(Response::Ok(Payload::Hello(hello)), Response::Error))
     }
 
     fn respond(&mut self, id: u32, response: &Response) -> Option<()> {
@@ -264,24 +258,15 @@ fn handle(request: Request, state: &mut State) -> Response {
             state.topics.insert(topic, Vec::new());
             Response::Ok(Payload::Empty)
         }
-        Request::Produce(produce) => append(produce, state),
-        Request::ProduceBatch(batch) => {
-            if batch.flags != 0 {
-                return Response::Error(Reason::Unsupported);
-            }
-            if checksum(&batch.records) != batch.crc {
-                return Response::Error(Reason::MalformedRequest);
-            }
-            append(Produce { topic: batch.topic, records: batch.records, count: batch.count }, state)
-        }
+        Request::ProduceBatch(batch) => append(batch, state),
         Request::NewProducer { .. } => {
             state.producers += 1;
             Response::Ok(Payload::Producer { id: state.producers, now_ms: 1000 })
         }
         Request::Routes { .. } => {
-            let routes = state.routes.clone();
-            routes
-                .map_or(Response::Error(Reason::NoSuchTopic), |routes| Response::Ok(Payload::Routes(routes)))
+            let routes = vec![Route { key_end: 16, broker: None }];
+            let one_range = Routes { keyspace_bits: 4, key_hash: 1, routes, ..Routes::default() };
+            Response::Ok(Payload::Routes(state.routes.clone().unwrap_or(one_range)))
         }
         Request::ProduceIdempotent(idempotent) => {
             let (key, batch) =
@@ -290,40 +275,20 @@ fn handle(request: Request, state: &mut State) -> Response {
                 return Response::Ok(Payload::Stored(*count));
             }
             let count = batch.count;
-            let response = append(Produce { topic: batch.topic, records: batch.records, count }, state);
+            let response = append(batch, state);
             if let Response::Ok(_) = response {
                 state.stored.insert(key, count);
             }
             response
         }
-        Request::Fetch(fetch) => match read(&fetch, state) {
-            Ok((records, next_cursor)) => {
-                let count = u32::try_from(records.len()).expect("a page is small");
-                Response::Ok(Payload::Page(Page { count, records, next_cursor, lost: 0 }))
-            }
-            Err(reason) => Response::Error(reason),
-        },
-        Request::FetchBatches(fetch) => match read(&fetch, state) {
-            Ok((records, next_cursor)) => {
-                let corruption = u32::from(state.corrupt_checksums);
-                let batch = |records: Bytes| Batch {
-                    compression: types::Compression::None,
-                    append_time: 7,
-                    count: 1,
-                    crc: checksum(&records) ^ corruption,
-                    records,
-                };
-                let batches = records.into_iter().map(batch).collect();
-                Response::Ok(Payload::Batches(BatchPage { batches, next_cursor, ..BatchPage::default() }))
-            }
-            Err(reason) => Response::Error(reason),
-        },
+        Request::FetchCompressed(fetch) => read(&fetch, state)
+            .map_or_else(Response::Error, |page| Response::Ok(Payload::CompressedBatches(page))),
         Request::Commit(commit) => commit_to(commit.topic, commit.group, commit.cursor, state)
             .map_or_else(Response::Error, |()| Response::Ok(Payload::Empty)),
-        Request::LeaveGroup { member, .. } => {
-            state.departed_members.extend(member);
-            Response::Ok(Payload::Empty)
-        }
+        Request::CreateGroup(create) => commit_to(create.topic, create.group, create.cursor, state)
+            .map_or_else(Response::Error, |()| {
+                Response::Ok(Payload::GroupReset { lag_before: 0, lag_after: 0 })
+            }),
         Request::SeekTime { topic, at_ms } => {
             let Some(len) = state.topics.get(&topic.unwrap_or_default()).map(Vec::len) else {
                 return Response::Error(Reason::NoSuchTopic);
@@ -337,6 +302,10 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::TokenAuth { .. }
         | Request::ResumeSession { .. }
         | Request::Hello { .. }
+        | Request::Produce(_)
+        | Request::Fetch(_)
+        | Request::FetchBatches(_)
+        | Request::LeaveGroup { .. }
         | Request::Subscribe(_)
         | Request::StreamAck(_)
         | Request::ListSegments { .. }
@@ -345,13 +314,11 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ChangeOwnPassword { .. }
         | Request::ImportUser { .. }
         | Request::DescribeUsers { .. }
-        | Request::UpgradeStatus { .. }
         | Request::Backup(_)
         | Request::DescribeLayout { .. }
         | Request::FetchSpan(_)
         | Request::FinalizeUpgrade
         | Request::ResetGroup(_)
-        | Request::CreateGroup(_)
         | Request::GetPolicy { .. }
         | Request::DeleteGroup { .. } => Response::Error(Reason::UnknownApiKey),
         Request::ClusterStatus { .. }
@@ -359,13 +326,17 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::DescribeRing { .. }
         | Request::Reshard { .. }
         | Request::Rebalance { .. }
+        | Request::UpgradeStatus { .. }
         | Request::ListFlags
         | Request::EnableFlag { .. } => cluster::handle(request, &mut state.cluster),
         administrative => admin::handle(administrative, state),
     }
 }
 
-fn append(produce: Produce, state: &mut State) -> Response {
+fn append(produce: ProduceBatch, state: &mut State) -> Response {
+    if produce.flags != 0 || checksum(&produce.records) != produce.crc {
+        return Response::Error(Reason::MalformedRequest);
+    }
     let topic = produce.topic.unwrap_or_default();
     if state.admin.is_sealed(&topic) {
         return Response::Error(Reason::Unroutable);
@@ -388,10 +359,11 @@ fn parse_cursor(cursor: Option<&Bytes>) -> Option<usize> {
     std::str::from_utf8(cursor?).ok()?.strip_prefix('c')?.parse().ok()
 }
 
-fn read(fetch: &Fetch, state: &State) -> Result<(Vec<Bytes>, Bytes), Reason> {
+fn read(fetch: &Fetch, state: &State) -> Result<BatchPage, Reason> {
     let topic = fetch.topic.clone().unwrap_or_default();
     let Some(records) = state.topics.get(&topic) else {
-        return Ok((Vec::new(), types::cursor::Cursor::for_missing_topic().encode()));
+        let next_cursor = types::cursor::Cursor::for_missing_topic().encode();
+        return Ok(BatchPage { next_cursor, ..BatchPage::default() });
     };
     let position = |group: &Bytes| state.positions.get(&(topic.clone(), group.clone())).copied();
     let from = match (&fetch.member, &fetch.cursor, &fetch.group) {
@@ -399,7 +371,19 @@ fn read(fetch: &Fetch, state: &State) -> Result<(Vec<Bytes>, Bytes), Reason> {
         (_, _, Some(group)) => position(group).unwrap_or(0),
         (_, _, None) => 0,
     };
-    let page: Vec<Bytes> = records.iter().skip(from).take(fetch.max_effective() as usize).cloned().collect();
-    let next_cursor = format!("c{}", from + page.len()).into();
-    Ok((page, next_cursor))
+    Ok(page(records, from, fetch.max_effective() as usize, state.corrupt_checksums))
+}
+
+/// Up to `max` records from `offset`, each in its own batch.
+fn page(all: &[Bytes], offset: usize, max: usize, is_corrupt: bool) -> BatchPage {
+    let batch = |record: &Bytes| Batch {
+        compression: types::Compression::None,
+        append_time: 7,
+        count: 1,
+        crc: checksum(record) ^ u32::from(is_corrupt),
+        records: record.clone(),
+    };
+    let batches: Vec<Batch> = all.iter().skip(offset).take(max).map(batch).collect();
+    let next_cursor = format!("c{}", offset + batches.len()).into();
+    BatchPage { batches, next_cursor, ..BatchPage::default() }
 }

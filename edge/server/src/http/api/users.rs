@@ -88,14 +88,10 @@ pub(in crate::http) async fn create_user(
     let (username, password) = (Some(Bytes::from(user.username)), Some(user.password.into()));
     caller.request(Request::CreateUser { username: username.clone(), password, permissions }).await?;
     if let Some(role) = user.role {
-        let request = Request::SetRole { username: username.clone(), role: Some(role.into()) };
-        if let Err(error) = caller.request(request).await {
-            if !error.is(Reason::UpgradePending) {
-                return Err(error.with_message("The user was created, but may have no role. Set it again."));
-            }
-            caller.request(Request::DeleteUser { username }).await?;
-            return Err(error);
-        }
+        let result = caller.request(Request::SetRole { username, role: Some(role.into()) }).await;
+        result.map_err(|error| {
+            error.with_message("The user was created, but may have no role. Set it again.")
+        })?;
     }
     Ok((StatusCode::CREATED, ACKNOWLEDGED))
 }

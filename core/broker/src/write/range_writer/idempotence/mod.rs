@@ -23,8 +23,9 @@ use types::{KeySpan, Offset, ProducerSequence, RangeId, SegmentId, SegmentSeq, T
 pub(super) use self::quorum::QuorumChecks;
 use self::state_recovery::StateRecovery;
 use self::table::{ProducerTable, RequestStatus};
-use super::{Env, Error, InFlightAppend, PendingAppend, RangeWriter, Ranges, append_times};
+use super::{Env, Error, PendingAppend, RangeWriter, Ranges, append_times};
 use crate::context::Context;
+use crate::probe::probe;
 use crate::write::records::Records;
 
 /// The deduplication state of one range.
@@ -77,6 +78,7 @@ impl RangeWriter {
         if producers.last.replace(segment).is_some_and(ends_at_base) {
             return producers.table.truncate(base);
         }
+        probe!("write: another primary has outdated the producer table", producers.len().1 > 0);
         // No record below `base` is later than both the range's append time and this segment's registration.
         // A later bound would refuse the producers of nodes with slower clocks, which date them from it.
         let registered_at = ctx.meta.segment(segment).map_or(ctx.rt.wall, |entry| entry.opened_at);
@@ -126,6 +128,7 @@ impl RangeWriter {
         for segment in segments_with_original(env.ctx, self.id, &sequence, &status) {
             is_safe &= env.shared.quorum_checks.is_stored_on_quorum(env.ctx, segment);
         }
+        probe!("write: a duplicate's original is not known to be on a quorum", !is_safe);
         let (stats, recovery) = (&mut env.shared.dedup, &mut self.producers.recovery);
         match status {
             _ if !is_safe => env.complete(&request, Err(Error::NoQuorum)),
@@ -135,8 +138,10 @@ impl RangeWriter {
                 // The predecessor may be waiting for that read. A refusal would make the producer resend its
                 // whole window, one request at a time.
                 if recovery.is_reading() {
+                    probe!("write: a request waits with its predecessor for producer state");
                     return Some(request);
                 }
+                probe!("write: a request arrives without its predecessor");
                 env.complete(&request, Err(Error::OutOfOrder));
             }
             RequestStatus::New => self.append_batch(env, request, None),
@@ -155,6 +160,7 @@ impl RangeWriter {
                         env.complete(&request, Ok(()));
                     }
                     Some(rest) => {
+                        probe!("write: an ancestor has part of a retried request");
                         stats.partial_duplicates += 1;
                         self.append_batch(env, request, Some(rest));
                     }
@@ -184,22 +190,15 @@ impl RangeWriter {
     /// Completes a duplicate together with its original, which ends at `end`.
     fn wait_for_original(&mut self, env: &mut Env<'_>, end: Offset, request: PendingAppend) {
         let open = self.state.expect_open();
-        match open.in_flight.binary_search_by_key(&end, |append| append.end) {
-            _ if end <= open.committed_end => env.complete(&request, Ok(())),
-            Ok(index) => open.in_flight[index].duplicates.push(request),
-            // The original append failed and the segment is about to be sealed.
-            Err(_) if self.replica_set.is_none() => env.complete(&request, Err(Error::Storage)),
-            // The original timed out with an unknown outcome, but may still commit. Track its offsets again.
-            Err(index) => {
-                let (requester, count, bytes) = (request.requester, request.records.count, request.bytes());
-                let (at, duplicates) = (env.ctx.rt.now, Vec::new());
-                open.in_flight.insert(
-                    index,
-                    InFlightAppend { requester, count, bytes, end, at, records: None, duplicates },
-                );
-                self.advance_commit(env);
-            }
+        // The followers can commit an append before the local fsync raises the high watermark.
+        let on_quorum = self.replica_set.as_ref().and_then(|set| set.primary.committed());
+        if end <= open.committed_end.max(on_quorum.unwrap_or_default()) {
+            return env.complete(&request, Ok(()));
         }
+        probe!("write: a duplicate waits for its original");
+        let index = open.in_flight.binary_search_by_key(&end, |append| append.end);
+        let index = index.expect("an append that fails or times out closes its segment");
+        open.in_flight[index].duplicates.push(request);
     }
 }
 

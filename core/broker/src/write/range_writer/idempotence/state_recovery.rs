@@ -21,6 +21,7 @@ use types::{
 use super::table::FoundIn;
 use super::{Env, RangeWriter};
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
 
 /// Recovery progress for one range. The default value means that nothing is known and nothing can be read.
@@ -242,6 +243,10 @@ impl RangeWriter {
         };
         // An unsealed replica may hold batches beyond the sealed end. They are not part of the log.
         let end = recovery.frontiers[pending.frontier].end;
+        probe!(
+            "write: producer state is read beyond its frontier",
+            batches.last().is_some_and(|batch| batch.header.base_offset >= end)
+        );
         batches.retain(|batch| batch.header.base_offset < end);
         let (Some(first), Some(last)) = (batches.first(), batches.last()) else {
             pending.tried.push(node);

@@ -364,6 +364,18 @@ mod tests {
     }
 
     #[test]
+    fn predecessor_must_be_stored_in_full_and_in_the_same_epoch() {
+        let mut table = ProducerTable::default();
+        let (first, next) = (sequence(1, 0, 10), ProducerSequence { after: Some(0), ..sequence(1, 1, 11) });
+        table.record(&first, FoundIn::PartialAncestor(span(0, 4)), WallTime(10));
+        assert!(table.is_out_of_order(&next) && !table.is_next(&next, WallTime(0)));
+        table.record(&first, FoundIn::ThisRange(Offset(3)), WallTime(10));
+        assert!(!table.is_out_of_order(&next) && table.is_next(&next, WallTime(0)));
+        assert!(!table.is_next(&next, WallTime(11)), "the request may be in unrecovered data");
+        assert!(table.is_out_of_order(&ProducerSequence { epoch: ProducerEpoch(2), ..next }));
+    }
+
+    #[test]
     fn clock_jump_does_not_lock_out_new_producers() {
         let mut table = ProducerTable::default();
         table.record(&sequence(1, 0, 10), FoundIn::ThisRange(Offset(1)), WallTime(10));

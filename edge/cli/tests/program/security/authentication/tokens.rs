@@ -9,6 +9,7 @@ use wire::{Reason, Request};
 use super::provider::Provider;
 use super::{assert_cli_fails, cli, log_in, path};
 use crate::http::client::{Http, with_console};
+use crate::process::consume::next_records;
 use crate::process::raw::{self, text};
 use crate::process::{Broker, DEADLINE, Fixture, wait_for, write};
 
@@ -132,10 +133,12 @@ fn everything_ends_with_the_token_and_the_client_logs_in_again() {
         let metrics = bearer(&Http::dashboard(&fixture), &jwt).events("/stream");
         let clients = runtime.block_on(async {
             let client = Client::connect_with(options.clone()).await.unwrap();
-            let mut subscription = client.subscription("quiet", b"live").open();
+            let mut member = client.stream_consumer("quiet").group("live").open().await.unwrap();
             client.produce("quiet", &record).await.unwrap();
-            subscription.next().await.unwrap();
-            (client.consumer("busy").open().await.unwrap(), subscription, client)
+            next_records(&mut member).await.unwrap();
+            let mut consumer = client.stream_consumer("busy").open().await.unwrap();
+            consumer.next().await.unwrap().unwrap();
+            (consumer, member, client)
         });
         write(&file, &fresh);
         assert!(started_at.elapsed() < Duration::from_secs(seconds - 1));
@@ -145,7 +148,7 @@ fn everything_ends_with_the_token_and_the_client_logs_in_again() {
     let opened = [4, 10, 25]
         .into_iter()
         .find_map(|seconds| catch_unwind(AssertUnwindSafe(|| open_everything(seconds))).ok());
-    let (tokens, connections, tail, mut metrics, (mut consumer, mut subscription, client)) = opened.unwrap();
+    let (tokens, connections, tail, mut metrics, (mut consumer, mut member, client)) = opened.unwrap();
 
     let tail = std::thread::spawn(|| tail.last().unwrap());
     let work = async {
@@ -159,12 +162,12 @@ fn everything_ends_with_the_token_and_the_client_logs_in_again() {
         producer.flush().await.unwrap();
         let last = [Record { value: "last".into(), ..record[0].clone() }];
         client.produce("quiet", &last).await.unwrap();
-        while !subscription.next().await.unwrap().decode_records().unwrap().contains(&last[0]) {}
+        while !next_records(&mut member).await.unwrap().iter().any(|record| record == last[0]) {}
         client.produce("busy", &last).await.unwrap();
         loop {
-            let page = consumer.poll().await.unwrap();
-            received += page.count;
-            if page.decode_records().unwrap().contains(&last[0]) {
+            let records = next_records(&mut consumer).await.unwrap();
+            received += records.page().count;
+            if records.iter().any(|record| record == last[0]) {
                 break assert_eq!(received, sent + 1);
             }
         }

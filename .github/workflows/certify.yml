@@ -1,0 +1,36 @@
+# Runs `make certify` every night, and before a release. See docs/internals/certification.md.
+name: certify
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+  workflow_call:
+
+permissions:
+  contents: read
+
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
+
+jobs:
+  certify:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrade drill builds the previous release.
+          fetch-depth: 0
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
+      - name: Install MinIO, for the restore drill
+        run: |
+          conda create --yes --prefix "$RUNNER_TEMP/minio" --override-channels -c conda-forge minio-server
+          echo "$RUNNER_TEMP/minio/bin" >> "$GITHUB_PATH"
+      - name: Run as root, for network namespaces and loop devices
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make certify
+      - if: always()
+        run: cat target/certify/record.md >> "$GITHUB_STEP_SUMMARY"
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with: { name: certification, path: target/certify }

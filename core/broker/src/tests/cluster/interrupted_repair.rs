@@ -1,0 +1,90 @@
+//! Repair warns of a replica that fails, but not of a node that restarts or a segment that is deleted.
+
+use peer::Message;
+use peer::message::replica::{self, ReplicaRequest};
+use types::SegmentId;
+
+use super::repair::node_index;
+use super::*;
+use crate::api::repair_log::{Failure, RepairLogEvent};
+
+/// A follower has missed a whole segment, which is now sealed. The fence that begins its repair is held.
+/// Returns the vnode leader and the follower too.
+fn with_held_repair() -> (Cluster, SegmentId, usize, usize) {
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    cluster.advance(Duration::from_secs(15));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let request = |message: &Message| match message {
+        Message::Replica(ReplicaRequest { request, .. }) => Some(request.clone()),
+        _ => None,
+    };
+    // The first follower that is asked to create a replica, other than the leader.
+    let slow = std::cell::OnceCell::new();
+    cluster.hold(move |_, to, message| {
+        request(message).is_some_and(|request| request != replica::Request::Inspect)
+            && to != leader
+            && *slow.get_or_init(|| to) == to
+    });
+    assert_eq!(cluster.call(leader, produce("t", &["a"])), produced(1));
+    assert!(matches!(cluster.call(leader, split(0)), Reply::Ok(_)));
+    let is_fence = |(_, action): &(usize, Action)| {
+        matches!(action, Action::SendRequest { message, .. }
+            if matches!(request(message), Some(replica::Request::Fence { .. })))
+    };
+    cluster.wait_until("the repair begins", |cluster| cluster.held.iter().any(is_fence));
+    cluster.held.retain(is_fence);
+    let [(_, Action::SendRequest { to, .. })] = cluster.held[..] else { panic!("one fence is held") };
+    let (segment, entry) = cluster.segments(leader, "t").remove(0);
+    assert!(!entry.is_active());
+    (cluster, segment, leader, node_index(to))
+}
+
+/// The leader's log events about repairs that did not succeed.
+fn setbacks(cluster: &Cluster, leader: usize) -> Vec<RepairLogEvent> {
+    let setback = |event: &LogEvent| match event {
+        LogEvent::Repair(
+            event @ (RepairLogEvent::RepairFailed { .. } | RepairLogEvent::RepairInterrupted { .. }),
+        ) => Some(event.clone()),
+        _ => None,
+    };
+    cluster.nodes[leader].log_events.iter().filter_map(setback).collect()
+}
+
+#[test]
+fn restart_of_the_target_is_no_failure() {
+    let (mut cluster, segment, leader, slow) = with_held_repair();
+    (cluster.hold, cluster.held) = (None, Vec::new());
+    cluster.restart(slow);
+    cluster.wait_until("the repair is retried", |cluster| cluster.is_fully_replicated(leader, "t", 3));
+    let interrupted = RepairLogEvent::RepairInterrupted { segment, node: id(slow), suppressed: 0 };
+    assert_eq!(setbacks(&cluster, leader), [interrupted]);
+}
+
+#[test]
+fn repair_of_a_deleted_segment_ends_without_a_failure_or_a_new_replica() {
+    let (mut cluster, segment, leader, slow) = with_held_repair();
+    assert_eq!(cluster.call(leader, wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
+    cluster.release();
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!((setbacks(&cluster, leader), cluster.extent(slow, segment)), (Vec::new(), None));
+}
+
+#[test]
+fn error_from_the_target_is_a_failure_and_is_named() {
+    let (mut cluster, segment, leader, slow) = with_held_repair();
+    let Some((_, Action::SendRequest { to, rpc, .. })) = cluster.held.pop() else { unreachable!() };
+    let refusal = replica::Reply::Failed(replica::Error::Storage { detail: "bad sector".into() });
+    cluster.in_flight.push_back((
+        leader,
+        to,
+        PeerEvent::Response { rpc, message: Message::ReplicaReply(refusal) },
+    ));
+    cluster.deliver_all();
+    let events = setbacks(&cluster, leader);
+    let [RepairLogEvent::RepairFailed { segment: failed, node, failure, error, .. }] = &events[..] else {
+        panic!("{events:?}")
+    };
+    assert_eq!((*failed, *node, *failure), (segment, id(slow), Failure::Target));
+    assert!(error.as_ref().is_some_and(|error| error.contains("bad sector")), "{error:?}");
+}

@@ -1,0 +1,93 @@
+//! Stages: the parts of `make test` and `make certify`. A stage is another task of this program, run in a child
+//! process so that its output can go to a file while other stages run.
+
+use std::fs::{self, File};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use crate::shell::{Result, command, variable};
+
+#[derive(Clone, Copy)]
+pub(crate) struct Stage {
+    pub(crate) name: &'static str,
+    /// The arguments of `cargo xtask`.
+    pub(crate) task: &'static str,
+    /// Whether the stage yields the processors to the others. Tests with deadlines can then overlap it.
+    pub(crate) background: bool,
+}
+
+pub(crate) struct Outcome {
+    pub(crate) name: &'static str,
+    pub(crate) passed: bool,
+    pub(crate) seconds: u64,
+    pub(crate) output: String,
+}
+
+impl Stage {
+    pub(crate) const fn new(name: &'static str, task: &'static str) -> Self {
+        Self { name, task, background: false }
+    }
+
+    pub(crate) const fn in_background(self) -> Self {
+        Self { background: true, ..self }
+    }
+
+    /// Runs the stage with its output in `NAME.log` in `dir`. Prints its time, and its output if it fails.
+    pub(crate) fn run(self, dir: &str) -> Outcome {
+        let (name, started, log) = (self.name, Instant::now(), format!("{dir}/{}.log", self.name));
+        println!("{name}: started");
+        let result = self.run_into(&log);
+        let mut output = String::from_utf8_lossy(&fs::read(&log).unwrap_or_default()).into_owned();
+        output.extend(result.as_ref().err().map(|error| format!("error: {error}\n")));
+        let (passed, seconds) = (result.unwrap_or(false), started.elapsed().as_secs());
+        if passed {
+            println!("{name}: passed in {seconds} s");
+        } else {
+            println!("{output}{name}: FAILED after {seconds} s; this output is also in {log}");
+        }
+        Outcome { name, passed, seconds, output }
+    }
+
+    fn run_into(self, log: &str) -> Result<bool> {
+        let file = File::create(log)?;
+        // Not `current_exe`, which names a deleted file once a stage has rebuilt this program.
+        let program = std::env::args().next().ok_or("this program has no name")?;
+        let mut child = command("nice", if self.background { "-n 19" } else { "-n 0" });
+        child.arg(program).args(self.task.split_whitespace()).stdin(Stdio::null());
+        Ok(child.stdout(file.try_clone()?).stderr(file).status()?.success())
+    }
+}
+
+/// The names of those `stages` that the variable `STAGES` lists, or of all if it is not set.
+pub(crate) fn selected<'a>(stages: impl Iterator<Item = &'a Stage>) -> Result<Vec<&'static str>> {
+    let known: Vec<&str> = stages.map(|stage| stage.name).collect();
+    let Some(names) = variable("STAGES") else { return Ok(known) };
+    if let Some(name) = names.split(',').find(|name| !known.contains(name)) {
+        return Err(format!("unknown stage {name}; expected one of: {}", known.join(", ")).into());
+    }
+    Ok(known.into_iter().filter(|known| names.split(',').any(|name| name == *known)).collect())
+}
+
+pub(crate) fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Applies `work` to the items on up to `threads` threads. The items start in order, and the results keep it.
+pub(crate) fn in_parallel<T: Sync, R: Send>(
+    items: &[T],
+    threads: usize,
+    work: impl Fn(&T) -> R + Sync,
+) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let worker = || {
+        let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        indexes.map_while(|index| Some((index, work(items.get(index)?)))).collect::<Vec<_>>()
+    };
+    let mut results: Vec<(usize, R)> = std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().expect("a worker panicked")).collect()
+    });
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
