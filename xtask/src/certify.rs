@@ -82,7 +82,9 @@ pub(crate) fn stage(name: &str) -> Result {
         "seeds" => {
             // Far enough apart that no two runs share a seed.
             let fresh = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() * 100_000;
-            run(cargo(&format!("run {SIMULATOR} -- --world all --require-probes"))
+            // `cargo run` would resolve other features than `make test`, and compile the broker again.
+            run(&mut cargo(&format!("test --no-run {SIMULATOR}")))?;
+            run(command(&format!("{}/sim/malachi-sim", target_dir()?), "--world all --require-probes")
                 .args(["--from", &or_default("FROM", &fresh.to_string())])
                 .args(["--seconds", &or_default("SIM_SECONDS", SIM_SECONDS)]))
         }

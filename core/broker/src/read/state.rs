@@ -64,6 +64,10 @@ pub(crate) struct Read {
     pub(super) final_deadline: Option<Instant>,
     /// The node's count of wake-ups when the read was last handed to `groups`.
     pub(super) wakes_seen: u64,
+    /// Whether this pass has waited for a disk or a peer. No wake-up reaches a read meanwhile.
+    pub(super) was_suspended: bool,
+    /// Whether this pass only looks for what the previous one may have missed.
+    pub(super) is_recheck: bool,
     pub(crate) purpose: ReadPurpose,
 }
 
@@ -133,6 +137,8 @@ impl Read {
             waits: true,
             final_deadline: None,
             wakes_seen: 0,
+            was_suspended: false,
+            is_recheck: false,
             purpose,
         };
         read.rescan_all();
@@ -142,7 +148,7 @@ impl Read {
     /// Starts a new pass over the positions that overlap `span`, or over all of them.
     pub(crate) fn rescan(&mut self, span: Option<KeySpan>) {
         self.failed = None;
-        self.allowance.was_queued = false;
+        (self.allowance.was_queued, self.was_suspended, self.is_recheck) = (false, false, false);
         let Some(span) = span else { return self.rescan_all() };
         let indices = positions::overlapping(&self.positions, span);
         self.remaining = self.positions[indices.clone()].iter().map(|position| position.span.size()).sum();
@@ -153,6 +159,18 @@ impl Read {
 
     pub(super) fn rescan_all(&mut self) {
         self.remaining = self.positions.iter().map(|position| position.span.size()).sum();
+    }
+
+    /// Starts another pass, and returns its first range, if the read would otherwise wait for a wake-up that
+    /// it may have missed.
+    pub(super) fn recheck(&mut self) -> Option<(RangeId, SpanPosition)> {
+        let will_wait = self.waits && !self.has_news() && self.failed.is_none();
+        if !(std::mem::take(&mut self.was_suspended) && will_wait) {
+            return None;
+        }
+        self.is_recheck = true;
+        self.rescan_all();
+        self.current()
     }
 
     /// The state of a group member's fetch.

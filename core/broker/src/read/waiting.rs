@@ -238,6 +238,8 @@ impl Reader {
     /// Wakes readers of every topic in `vnode`, or in all vnodes. This node may have missed a topic's
     /// creation.
     pub(super) fn wake_all_readers(&mut self, ctx: &mut Context, writer: &Writer, vnode: Option<VnodeId>) {
+        // A read that `groups` has is not among the long polls.
+        self.wakes += 1;
         for name in self.long_polls.topics() {
             if ctx.meta.topic(&name).is_some_and(|topic| vnode.is_none() || ctx.meta.owner_of(topic) == vnode)
             {

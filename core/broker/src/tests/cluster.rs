@@ -35,8 +35,11 @@ mod ring;
 mod rolling_restart;
 mod scattered_damage;
 mod sick_nodes;
+mod stale_views;
 mod streams;
 mod upgrade;
+mod wake_ups;
+mod write_guards;
 mod write_order;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

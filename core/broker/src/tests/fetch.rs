@@ -280,3 +280,16 @@ fn full_batch_keeps_its_checksum_and_a_slice_has_none() {
         assert_eq!(slice.crc, is_full_batch.then(|| wire::request::checksum(&slice.records)));
     }
 }
+
+/// Only a read of its replica finds the end of a segment that a previous process has left.
+#[test]
+fn long_poll_parks_at_the_end_of_a_segment_that_is_not_sealed_yet() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    let cursor = Some(broker.fetch_page(fetch("t")).cursor);
+    let range = broker.root_range();
+    broker.node.writer.forget_open_segment(&mut broker.node.ctx, range);
+    broker.send(Request::Fetch(Fetch { cursor, wait_ms: 9000, ..fetch("t") }));
+    broker.run_jobs(100);
+    assert_eq!(broker.node.gauges().pending_fetches, 1);
+}

@@ -1,5 +1,6 @@
 //! Splits, merges, topic seals and deletes, and their effect on pending requests.
 
+use types::cursor::{Cursor, SpanPosition};
 use wire::response::TopicInfo;
 
 use super::*;
@@ -228,4 +229,21 @@ fn split_seals_a_parent_segment_learned_from_a_snapshot() {
     let mut values = broker.fetch_page(fetch("t")).values;
     values[1..].sort();
     assert_eq!(values, ["a", "b", "c"]);
+}
+
+/// A rebalance can leave a consumer with one half of a merged range read, and the other still in its parent.
+#[test]
+fn fetch_reads_a_merged_range_for_the_side_that_enters_it_last() {
+    let mut broker = two_ranges(InMemory);
+    assert!(matches!(broker.call(merge(1, 2)), Reply::Ok(_)));
+    assert_eq!(broker.call(produce_keyed("t", &[(&low_and_high_keys().1, "a")])), produced(1));
+    let mut cursor = Cursor::decode(&broker.fetch_page(fetch("t")).cursor).unwrap();
+    let end = cursor.positions[0];
+    let (low, high) = end.span.split().unwrap();
+    let in_parent = SpanPosition { range: types::RangeSeq(2), span: high, next: types::Offset::ZERO };
+    cursor.positions = vec![SpanPosition { span: low, ..end }, in_parent];
+    // Successive fetches start with different positions.
+    for _ in 0..2 {
+        assert_eq!(broker.fetch_page(Fetch { cursor: Some(cursor.encode()), ..fetch("t") }).values, ["a"]);
+    }
 }

@@ -6,6 +6,7 @@ use wire::request::{Acl, ResetGroup};
 
 use super::*;
 use crate::Subscribe;
+use crate::api::request::NewPassword;
 
 const CONSUMER: Permissions = Permissions { consume: true, ..NO_PERMISSIONS };
 
@@ -91,4 +92,17 @@ fn cursor_of_a_higher_generation_commits_nothing() {
     issued.generation = Generation(issued.generation.0 + (1 << 32));
     assert_eq!(broker.call(commit("t", "g", &cursor.encode())), Reply::DONE);
     assert_eq!(broker.fetch_page(as_member()).values, ["a"]);
+}
+
+/// A new password only asks the driver to close the user's connections, which takes time.
+#[test]
+fn stream_of_a_revoked_session_gets_no_more_records() {
+    let mut broker = TestBroker::with_topic();
+    let request = Subscribe { consumer: member("g", "m"), window: 0, max: 0, notices: false };
+    let id = broker.send_as(CONSUMER, Request::OpenStream(request));
+    let change = NewPassword::Change { username: user_with(CONSUMER).into() };
+    assert_eq!(broker.call(Request::SetPassword { change, hash: "$new$".into() }), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    assert!(broker.pushes.is_empty());
+    assert_eq!(broker.ended_streams, [(id, Reason::PermissionDenied)]);
 }

@@ -77,8 +77,6 @@ impl Writer {
             for id in self.forwarders.expire(ctx, &mut self.admission) {
                 self.drive_forwarder(ctx, id);
             }
-            // Flush before the other timers run, because one of them may fence the target.
-            self.flush(ctx);
         } else if !ctx.rt.is_suspended() {
             self.ranges.on_timer(ctx, timer);
         }

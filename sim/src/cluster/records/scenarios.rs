@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use broker::test_hooks::CLUSTER_GROUP;
+use broker::test_hooks::{CLUSTER_GROUP, TestHooks};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::segment::layout;
@@ -270,13 +270,15 @@ pub fn replica_of_unknown_topic(seed: u64, options: Options) -> Outcome {
             return Err(Violation::new("SCENARIO", format!("the vnode of {segment} has no leader")));
         };
         world.network.links.cut.extend([(leader, isolated), (isolated, leader), (isolated, other)]);
-        for number in 0..12 {
-            let topic = format!("t{seed}-{number}");
-            world.request(other, Op::Create(topic.clone()))?;
-            let until = world.clock.now + STEP;
-            world.run_until(until)?;
-            world.request(other, Op::Produce(topic))?;
-        }
+        // Only `other` reaches the isolated node, and it is the primary of about one topic in three.
+        let topics: Vec<String> = (0..40).map(|number| format!("t{seed}-{number}")).collect();
+        topics.iter().try_for_each(|topic| world.request(other, Op::Create(topic.clone())))?;
+        world.wait_until("the new topics", |world| {
+            let Some(process) = &world.nodes[&other].process else { return false };
+            let states = world.groups().into_iter().filter_map(|group| process.node.vnode_metadata(group));
+            states.map(|state| state.topics().count()).sum::<usize>() > topics.len()
+        })?;
+        topics.into_iter().try_for_each(|topic| world.request(other, Op::Produce(topic)))?;
         world.wait_until("a replica of an unknown topic", |world| {
             world.has_replica_of_unknown_topic(isolated)
         })?;

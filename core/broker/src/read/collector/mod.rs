@@ -91,7 +91,9 @@ impl Collector {
 
     /// Takes back a suspended read. Returns `None` if it was dropped.
     pub(super) fn resume(&mut self, id: RequestId) -> Option<Read> {
-        self.running.remove(&id)
+        let mut read = self.running.remove(&id)?;
+        read.was_suspended = true;
+        Some(read)
     }
 
     /// Collects records until the response is full or the data ends. Returns `None` if the read is suspended.
@@ -102,8 +104,12 @@ impl Collector {
         id: RequestId,
         mut read: Read,
     ) -> Option<Read> {
-        while let Some((range, position)) = read.current() {
-            read.unavailable.remove(&range.seq);
+        while let Some((range, position)) = read.current().or_else(|| read.recheck()) {
+            // Its retry has a backoff.
+            if read.unavailable.remove(&range.seq) && read.is_recheck {
+                self.watermarks.skip_unavailable_range(ctx, range, &mut read);
+                continue;
+            }
             if read.final_deadline.is_some()
                 && writer.unpublished(range).is_some_and(|offsets| offsets.contains(&position.next))
             {
@@ -136,6 +142,8 @@ impl Collector {
                     }
                     self.watermarks.skip_unavailable_range(ctx, range, &mut read);
                 }
+                // A previous process left this segment, so it has not grown since the read reached its end.
+                Location::Segment { known: false, .. } if read.is_recheck => read.next_position(),
                 Location::Segment { segment, from, .. } => {
                     if !self.budget.admit(id, &mut read, ctx.rt.now) {
                         if read.is_empty() {

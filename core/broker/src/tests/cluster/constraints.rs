@@ -133,3 +133,19 @@ fn topics_without_a_policy_expire_while_the_policies_are_unreadable() {
         |topic| racked.cluster.segments(0, topic).iter().filter(|(_, it)| it.sealed_bytes() > 0).count();
     assert_eq!((sealed("t"), sealed("unbound")), (1, 0));
 }
+
+/// As when a request was queued on the node before the policy changed.
+#[test]
+fn excluded_node_opens_no_segment() {
+    let mut racked = RackedCluster::new(&["a", "b", "c"], |_| {});
+    assert_eq!(racked.cluster.call(0, create("t")), Reply::DONE);
+    racked.constrain(require("rack in (b,c)"));
+    let broker = &mut racked.cluster.nodes[0];
+    let range = broker.root_range();
+    broker.node.writer.claim_range(&mut broker.node.ctx, range);
+    broker.step(Event::Timer);
+    racked.cluster.deliver_all();
+    // It would register one with another node as the primary, which would seal and delete it.
+    let entry = racked.cluster.nodes[0].node.ctx.meta.state_for(range.topic).range(range).unwrap();
+    assert_eq!(entry.next_segment_seq, types::SegmentSeq(0));
+}

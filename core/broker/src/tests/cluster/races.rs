@@ -24,7 +24,7 @@ fn topic_id(cluster: &Cluster, topic: &str) -> TopicId {
 }
 
 /// One of `TOPICS` that has left the first vnode.
-fn moved_topic(cluster: &Cluster) -> &'static str {
+pub(super) fn moved_topic(cluster: &Cluster) -> &'static str {
     let has_moved = |topic: &&str| meta(cluster, 0).owner_of(topic_id(cluster, topic)) != Some(FIRST_VNODE);
     TOPICS.into_iter().find(has_moved).expect("a topic has moved")
 }
@@ -57,7 +57,7 @@ pub(super) fn make_leader(cluster: &mut Cluster, group: VnodeId, node: usize) {
 }
 
 /// `TOPICS` on one vnode, and a node that is a member of no Raft group. No log is compacted.
-fn with_observer() -> (Cluster, usize) {
+pub(super) fn with_observer() -> (Cluster, usize) {
     let mut cluster = Cluster::with_nodes(3);
     for node in 0..3 {
         cluster.nodes[node].config.snapshot_entries = 1_000_000;

@@ -51,6 +51,16 @@ fn stream_ends_when_a_snapshot_deletes_its_topic() {
 
 #[test]
 fn ack_commits_across_a_coordinator_change() {
+    ack_after_a_coordinator_change(false);
+}
+
+/// The new coordinator knows only the member's latest assignment, and ignores older cursors.
+#[test]
+fn ignored_ack_is_committed_again() {
+    ack_after_a_coordinator_change(true);
+}
+
+fn ack_after_a_coordinator_change(rebalances_first: bool) {
     let mut cluster = cluster_with_four_ranges(InMemory);
     produce_numbered(&mut cluster, 0, 0..1);
     let before = coordinator(&cluster);
@@ -58,6 +68,10 @@ fn ack_commits_across_a_coordinator_change() {
     let stream = open(&mut cluster, node, name("m"));
     let cursor = Some(cluster.nodes[node].pushes.remove(0).1.cursor);
     cluster.nodes[node].step(Event::Pushed { stream });
+    if rebalances_first {
+        assert!(matches!(cluster.call(0, split(3)), Reply::Ok(_)));
+        cluster.advance(Duration::from_secs(1));
+    }
     cluster.restart(before);
     cluster.advance(Duration::from_secs(40));
     let ack = Request::AckStream { stream: stream.number, cursor, count: 1 };

@@ -9,7 +9,7 @@ const STORED: Outcome = Outcome::Stored { count: 1 };
 const REFUSED: Outcome = Outcome::NotStored(Refusal::Unavailable);
 
 /// A cluster with the record `first` in topic `t`, and the topic's primary.
-fn with_primary() -> (Cluster, usize) {
+pub(super) fn with_primary() -> (Cluster, usize) {
     let mut cluster = Cluster::with_nodes(3);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     assert_eq!(cluster.call(0, produce("t", &["first"])), produced(1));

@@ -1,0 +1,190 @@
+//! A reader must not miss a wake-up for one range while it is busy with another.
+
+use peer::Message;
+use types::{RangeId, RangeSeq};
+
+use super::members::{as_member, commit_cursor, coordinator, fetch_page};
+use super::races::carries_entries;
+use super::regressions::SECOND;
+use super::*;
+use crate::tests::ranges::low_and_high_keys;
+use crate::{SealCause, Subscribe};
+
+const LOW: RangeSeq = RangeSeq(1);
+const HIGH: RangeSeq = RangeSeq(2);
+
+/// Two ranges that only the vnode's leader stores, and a reader on another node.
+struct Fixture {
+    cluster: Cluster,
+    primary: usize,
+    node: usize,
+    reader: RequestId,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    LongPoll,
+    MemberPoll,
+    Stream,
+}
+
+impl Fixture {
+    /// The reader waits at the end. [`LOW`] has an active segment, and [`HIGH`] has none.
+    fn new(kind: Kind) -> Self {
+        let mut cluster = Cluster::with_nodes(3);
+        assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+        assert!(matches!(cluster.call(0, split(0)), Reply::Ok(_)));
+        cluster.advance(15 * SECOND);
+        let primary = coordinator(&cluster);
+        let node = (primary + 1) % 3;
+        let ctx = &mut cluster.nodes[primary].node.ctx;
+        ctx.rt.config.segment_replicas = 1;
+        [node, (primary + 2) % 3].into_iter().for_each(|other| avoid(ctx, id(other)));
+        assert_eq!(cluster.call(primary, produce_to(LOW, "old")), produced(1));
+        let cursor = fetch_page(&mut cluster, node, &fetch("t")).cursor;
+        commit_cursor(&mut cluster, primary, &cursor);
+        let consumer = Membership { member: None, ..member("g", "") };
+        let reader = cluster.nodes[node].send(match kind {
+            Kind::LongPoll => Request::Fetch(Fetch { cursor: Some(cursor), wait_ms: 20_000, ..fetch("t") }),
+            Kind::MemberPoll => Request::Fetch(Fetch { wait_ms: 20_000, ..as_member("a") }),
+            Kind::Stream => Request::OpenStream(Subscribe { consumer, window: 0, max: 0, notices: false }),
+        });
+        cluster.advance(SECOND);
+        assert_eq!(cluster.nodes[node].node.gauges().pending_fetches, 1);
+        Self { cluster, primary, node, reader }
+    }
+
+    fn produce(&mut self, range: RangeSeq) {
+        assert_eq!(self.cluster.call(self.primary, produce_to(range, "new")), produced(1));
+    }
+
+    fn on_primary(&mut self, seq: RangeSeq, action: fn(&mut Node, RangeId)) {
+        let broker = &mut self.cluster.nodes[self.primary];
+        let range = RangeId { seq, ..broker.root_range() };
+        action(&mut broker.node, range);
+        broker.step(Event::Timer);
+        self.cluster.deliver_all();
+    }
+
+    fn seal(&mut self, range: RangeSeq) {
+        self.on_primary(range, |node, id| node.writer.roll_active_segment(&mut node.ctx, id, SealCause::Age));
+    }
+
+    /// Leaves the reader waiting for the watermark of a new, empty segment in [`HIGH`].
+    fn suspend_reader(&mut self) {
+        self.cluster.hold(|_, _, it| matches!(it, Message::Watermark(it) if it.segment.range.seq == HIGH));
+        self.on_primary(HIGH, |node, id| node.writer.claim_range(&mut node.ctx, id));
+        self.cluster.wait_until("the reader asks for the watermark", |cluster| cluster.held.len() == 1);
+    }
+
+    fn fail_watermark_query(&mut self) {
+        let Some((from, Action::SendRequest { to, rpc, .. })) = self.cluster.held.pop() else { panic!() };
+        self.cluster.in_flight.push_back((from, to, PeerEvent::RpcFailed { rpc }));
+        self.cluster.deliver_all();
+    }
+
+    /// What the reader has received a second later.
+    fn received(&mut self) -> Vec<String> {
+        self.cluster.advance(SECOND);
+        let broker = &mut self.cluster.nodes[self.node];
+        match (broker.reply(self.reader), broker.pushes.pop()) {
+            (Some(Reply::Fetched(fetched)), _) | (_, Some((_, fetched))) => Page::decode(fetched).values,
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn produce_to(range: RangeSeq, value: &str) -> Request {
+    let (low, high) = low_and_high_keys();
+    produce_keyed("t", &[(if range == LOW { &low } else { &high }, value)])
+}
+
+/// The snapshot first wakes the reader for the range whose watermark it tracks, which has nothing new. So
+/// `groups` has the read when all other ranges are woken.
+fn after_a_snapshot(kind: Kind) -> Vec<String> {
+    let mut fixture = Fixture::new(kind);
+    let (node, primary) = (fixture.node, fixture.primary);
+    fixture.cluster.hold(move |_, to, message| {
+        to == node && (carries_entries(message) || matches!(message, Message::WatermarkReply(_)))
+    });
+    fixture.cluster.wait_until("the leader gives up on the follower", |cluster| {
+        cluster.nodes[primary].node.ctx.meta.group(FIRST_VNODE).unwrap().peers().any(|peer| !peer.is_active)
+    });
+    fixture.seal(LOW);
+    fixture.produce(HIGH);
+    fixture.seal(HIGH);
+    // Refused commands also add log entries, which forces a snapshot.
+    (0..30).for_each(|_| drop(fixture.cluster.call(primary, create("t"))));
+    fixture.cluster.hold = None;
+    fixture.cluster.wait_until("the node has caught up", |cluster| cluster.segments(node, "t").len() == 2);
+    fixture.received()
+}
+
+#[test]
+fn stream_sees_a_range_that_advances_just_before_it_parks() {
+    assert_eq!(after_a_snapshot(Kind::Stream), ["new"]);
+}
+
+#[test]
+fn member_sees_a_range_that_advances_just_after_another_has_woken_it() {
+    assert_eq!(after_a_snapshot(Kind::MemberPoll), ["new"]);
+}
+
+#[test]
+fn reader_sees_a_range_that_advances_while_it_queries_another() {
+    let kinds = [Kind::LongPoll, Kind::MemberPoll, Kind::Stream];
+    let received = kinds.map(|kind| {
+        [false, true].map(|query_fails| {
+            let mut fixture = Fixture::new(kind);
+            fixture.suspend_reader();
+            fixture.produce(LOW);
+            if query_fails {
+                fixture.fail_watermark_query()
+            } else {
+                fixture.cluster.release()
+            }
+            fixture.received()
+        })
+    });
+    assert!(received.as_flattened().iter().all(|values| *values == ["new"]), "{received:?}");
+}
+
+#[test]
+fn failed_watermark_query_is_repeated_only_after_a_backoff() {
+    let mut fixture = Fixture::new(Kind::Stream);
+    fixture.suspend_reader();
+    fixture.fail_watermark_query();
+    assert!(fixture.cluster.held.is_empty());
+    fixture.cluster.wait_until("the query is repeated", |cluster| cluster.held.len() == 1);
+}
+
+/// The late reply says that the segment is sealed, which is not true of the range's new one.
+#[test]
+fn reply_for_a_replaced_segment_does_not_end_the_poll_of_the_next_one() {
+    let mut fixture = Fixture::new(Kind::Stream);
+    fixture.cluster.hold(|_, _, message| matches!(message, Message::WatermarkReply(_)));
+    fixture.seal(LOW);
+    fixture.cluster.hold = None;
+    fixture.on_primary(LOW, |node, id| node.writer.claim_range(&mut node.ctx, id));
+    fixture.cluster.advance(SECOND);
+    fixture.cluster.rpc_log.clear();
+    fixture.cluster.release();
+    fixture.cluster.advance(SECOND);
+    assert!(!fixture.cluster.rpc_log.iter().any(|message| matches!(message, Message::Watermark(_))));
+    fixture.produce(LOW);
+    assert_eq!(fixture.received(), ["new"]);
+}
+
+/// The reader would look for the next segment's records in the one that it takes for active.
+#[test]
+fn primary_does_not_answer_for_a_sealed_segment_with_the_next_ones_watermark() {
+    let mut fixture = Fixture::new(Kind::LongPoll);
+    let node = fixture.node;
+    fixture.cluster.hold(move |_, to, message| to == node && carries_entries(message));
+    fixture.seal(LOW);
+    fixture.produce(LOW);
+    fixture.cluster.advance(SECOND / 2);
+    assert_eq!(fixture.cluster.nodes[node].reply(fixture.reader), None);
+    fixture.cluster.release();
+    assert_eq!(fixture.received(), ["new"]);
+}
