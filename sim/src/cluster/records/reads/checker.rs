@@ -1,7 +1,7 @@
 //! What a read may return, given what was acknowledged before it was sent.
 //!
 //! Always:
-//! - `FALSE-END`: a reader is told of the end only if it has every record acknowledged before its request.
+//! - `FALSE-END`: a reader gets an empty page only if it has every record acknowledged before its request.
 //! - `SEEK`: a seek to the end passes the records acknowledged before it, and none sent after its reply.
 //! - INV-42: a group's members process every record, and again after a reset to the start.
 //!
