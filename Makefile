@@ -16,11 +16,11 @@ make check-deploy   Run the image and the Helm chart (needs root, Podman and Kub
 make sim            Simulate every world, for about ten minutes: FROM=n
                     Or select a run: WORLD=name SEED=n SEEDS=n ARGS=...
 make mutants        Show that the simulator detects each bug in sim/mutants: ONLY=name,name
-make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DRILL_SECONDS=n RECORD=1
-make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n RECORD=1
-make drill-config   Roll out a good setting and several bad ones under load: SEED=n RECORD=1
-make drill-upgrade  Upgrade, roll back and finalize under load: FROM=commit SEED=n RECORD=1
-make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n RECORD=1
+make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DRILL_SECONDS=n
+make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n
+make drill-config   Roll out a good setting and several bad ones under load: SEED=n
+make drill-upgrade  Upgrade, roll back and finalize under load: FROM=commit SEED=n
+make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n
 make drill-restore  Back up to S3 under load, and restore to one node and five (needs minio): DRILL_SECONDS=n
 make drill-overload Run hostile clients against a broker with 512 MB: DRILL_SECONDS=n DRILL_BINARY=path
 make audit          Check the dependencies' licences and security advisories (needs cargo-deny)

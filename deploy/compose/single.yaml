@@ -16,7 +16,8 @@ services:
     cap_drop: [ALL]
     security_opt: [no-new-privileges]
     mem_limit: 1g
-    restart: unless-stopped
+    # Limited, because Compose cannot exempt exit status 78, which a restart does not change.
+    restart: on-failure:5
     stop_grace_period: 30s
 
 volumes:

@@ -177,6 +177,8 @@ tests:
     input_series:
       - series: malachi_retention_skips_total{job="malachi",instance="a",origin="cursor",topic="t",group="g"}
         values: _x10 1x60
+      - series: malachi_retention_skips_total{job="malachi",instance="a",origin="cursor",topic="t",group="ok"}
+        values: _x5 0x65
       - series: malachi_retention_skips_total{job="malachi",instance="a",origin="start",topic="t",group="g"}
         values: 0+1x70
     alert_rule_test:

@@ -87,8 +87,8 @@ groups:
         expr: |
           sum by (job, topic, group) (
             increase(malachi_retention_skips_total{origin="cursor"}[15m]) > 0
-            # The series appears with its first skip, which increase() does not see.
-            or (malachi_retention_skips_total{origin="cursor"}
+            # For a reader that the node did not know, the series appears at 1, which increase() does not see.
+            or (malachi_retention_skips_total{origin="cursor"} > 0
               unless last_over_time(malachi_retention_skips_total{origin="cursor"}[1h] offset 15m))
           )
         labels: { severity: critical }

@@ -13,6 +13,7 @@ const NOW: Instant = Instant(5);
 fn identity(side: u8) -> PeerIdentity {
     PeerIdentity {
         control_plane: Some(ControlPlaneId(1)),
+        cluster_name: None,
         node: NodeId(1 + u128::from(side)),
         incarnation: Incarnation(1),
         features: 0,

@@ -46,7 +46,7 @@ struct Arguments {
     #[arg(long, default_value_t = 0)]
     from: u64,
     /// Number of seeds to run in each world. Default: 1000, or no limit with `--seconds` or `--world all`.
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
     /// Stop after this many seconds, even if seeds remain. With `--world all`, the worlds share the time.
     #[arg(long)]

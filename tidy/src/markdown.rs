@@ -4,7 +4,7 @@ use crate::tree::{files, root};
 
 const COLUMNS_MAX: usize = 120;
 /// Benchmarks and drills write to these pages, and do not wrap their output.
-const REPORTS: [&str; 2] = ["docs/performance/comparison.md", "docs/internals/drills.md"];
+const REPORTS: [&str; 1] = ["docs/performance/comparison.md"];
 
 /// The lines outside fenced code blocks, numbered from 1.
 fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {

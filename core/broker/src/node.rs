@@ -27,6 +27,7 @@ use crate::api::stats::{Gauges, QuorumStats, TopicStats};
 use crate::api::trace::TraceEvent;
 use crate::auth::{self, Auth};
 use crate::context::Context;
+use crate::control::recovery::{self, Recovery};
 use crate::control::{self, Control, JoinCheck, Registration};
 use crate::groups::lag::GroupLags;
 use crate::groups::{self, Groups};
@@ -38,9 +39,12 @@ use crate::replica;
 use crate::runtime::tags::{Barrier, ClusterProposal, Io, Proposal, Rpc, Timer};
 use crate::runtime::{Completion, InternalEvent, Lifecycle, Phase};
 use crate::write::Writer;
-use gate::{Gate, Inbound};
+use gate::Inbound;
+use intake::Intake;
 
 mod gate;
+mod intake;
+mod recheck;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod test_hooks;
 
@@ -58,8 +62,9 @@ pub struct Node {
     pub(crate) groups: Groups,
     pub(crate) maintenance: Maintenance,
     pub(crate) control: Control,
+    recovery: Recovery,
     pub(crate) admin: Admin,
-    gate: Gate,
+    intake: Intake,
     wake_at: Option<Instant>,
 }
 
@@ -90,15 +95,16 @@ impl Node {
 
     pub fn with_store(config: Config, store: Box<dyn SegmentStore>) -> Self {
         Self {
-            auth: Auth::default(),
+            auth: Auth::new(),
             writer: Writer::new(&config),
             reader: Reader::new(&config),
             health: Health::new(&config),
             groups: Groups::new(&config),
             maintenance: Maintenance::default(),
             control: Control::new(&config),
+            recovery: Recovery::default(),
             admin: Admin::new(),
-            gate: Gate::default(),
+            intake: Intake::new(),
             wake_at: None,
             ctx: Context::new(config, store),
         }
@@ -187,7 +193,7 @@ impl Node {
                 ctx.emit(InternalEvent::ClockChecked);
             }
             Event::Request { id, session, request } => self.admit(Inbound::Client(id, session, request)),
-            Event::Login { id, login } => auth::login(ctx, id, login),
+            Event::Login { id, login } => self.auth.logins.on_step(ctx, id, login),
             Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),
             Event::Disconnected(connection) => ctx.emit(InternalEvent::ClientDisconnected(connection)),
             Event::Disk(volume, completion) => {
@@ -203,6 +209,7 @@ impl Node {
             Event::ForeignCluster(address) => observations.on_foreign_cluster(&ctx.rt, address),
             Event::PeerRelayed(node, is_relayed) => observations.on_peer_relayed(&ctx.rt, node, is_relayed),
             Event::Peer(node, event) => {
+                let Some(event) = self.recovery.screen(ctx, node, event) else { return };
                 for event in self.health.screen_peer_event(ctx, node, event).into_iter().flatten() {
                     self.on_peer_event(node, event);
                 }
@@ -216,7 +223,7 @@ impl Node {
     }
 
     fn admit(&mut self, request: Inbound) {
-        if let Some(request) = self.gate.admit(&mut self.ctx, request) {
+        if let Some(request) = self.intake.admit(&mut self.ctx, request) {
             self.on_request(request);
         }
     }
@@ -237,6 +244,7 @@ impl Node {
         }
         match request {
             Request::Produce(produce) => self.writer.produce(ctx, id, session, produce),
+            Request::CheckProduce { topic } => Writer::check_produce(ctx, id, session, topic),
             Request::Wire(Wire::NewProducer { topic }) => self.writer.new_producer(ctx, id, session, topic),
             Request::Fetch(fetch) if fetch.group.is_none() => {
                 self.reader.fetch(ctx, &self.writer, id, session, fetch)
@@ -295,6 +303,7 @@ impl Node {
             | Message::Readers(_) => {
                 self.groups.on_peer_request(deps!(self, groups), node, call, message);
             }
+            Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),
             Message::Forward(forward) => self.admin.on_forward(deps!(self, admin), node, call, forward),
             _ => ctx.meta.on_request(&mut ctx.rt, node, call, message),
         }
@@ -309,6 +318,7 @@ impl Node {
             Some(Rpc::Write(tag)) => self.writer.on_rpc(ctx, rpc, tag, response),
             Some(Rpc::Read(tag)) => self.reader.on_rpc(ctx, &self.writer, rpc, tag, response),
             Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), node, tag, response),
+            Some(Rpc::Recovery) => self.recovery.on_rpc(ctx, node, rpc, response),
             Some(Rpc::Admin(tag)) => self.admin.on_rpc(deps!(self, admin), node, tag, response),
             None => {}
         }
@@ -335,7 +345,8 @@ impl Node {
             Timer::Maintenance(tag) => self.maintenance.on_timer(deps!(self, maintenance), tag),
             Timer::Admin(tag) => self.admin.on_timer(deps!(self, admin), tag),
             Timer::Control => self.control.on_timer(ctx),
-            Timer::Gate => self.gate.release(ctx).into_iter().for_each(|request| self.on_request(request)),
+            Timer::Recovery(tag) => self.recovery.on_timer(ctx, tag),
+            Timer::Gate => self.intake.release(ctx).into_iter().for_each(|request| self.on_request(request)),
             Timer::EvictTopics | Timer::RestrictVnode => {
                 gate::evict(ctx, &self.writer, &self.reader, &self.groups, &timer)
             }
@@ -357,6 +368,7 @@ impl Node {
                 Io::Maintenance(tag) => {
                     self.maintenance.on_replica(deps!(self, maintenance), node, tag, response)
                 }
+                Io::Recovery => self.recovery.on_replica_opened(),
                 Io::Admin(tag) => self.admin.on_replica(ctx, node, tag, response),
             },
             Completion::Proposal(tag, result) => match tag {
@@ -378,6 +390,10 @@ impl Node {
             Completion::Commit(id, result) => self.groups.on_commit(deps!(self, groups), id, result),
             Completion::Barrier { tag, confirmed } => match tag {
                 Barrier::Quorum(_) => {}
+                Barrier::Access(scope) => self.intake.access.on_barrier(ctx, scope, confirmed),
+                Barrier::Name(scope) => self.intake.names.on_barrier(ctx, scope, confirmed),
+                Barrier::Login(scope) => self.auth.logins.on_barrier(ctx, scope, confirmed),
+                Barrier::Report(scope) => self.admin.on_report_barrier(deps!(self, admin), scope),
                 Barrier::DeferredRead(_) | Barrier::ReplicaLookup | Barrier::TopicEnd(_) => {
                     self.reader.on_barrier(ctx, &self.writer, tag, confirmed)
                 }
@@ -400,7 +416,7 @@ impl Node {
         self.maintenance.on_event(deps!(self, maintenance), event);
         self.control.on_event(&mut self.ctx, event);
         self.admin.on_event(deps!(self, admin), event);
-        self.gate.on_event(&mut self.ctx, event);
+        self.intake.on_event(&mut self.ctx, event);
     }
 
     fn on_lifecycle(&mut self, report: Lifecycle) {
@@ -482,6 +498,11 @@ impl Node {
         self.ctx.meta.candidates(CLUSTER)
     }
 
+    /// Whether every vnode is unloaded or lacks a quorum, as this node sees it.
+    pub fn has_no_usable_vnode(&self) -> bool {
+        self.ctx.meta.has_no_usable_vnode()
+    }
+
     /// Whether the Raft log has stopped accepting writes after a disk error.
     pub fn has_raft_log_failed(&self) -> bool {
         self.ctx.meta.has_log_failed()
@@ -490,6 +511,11 @@ impl Node {
     /// Runs a round of `check` and adds its requests to `queries`. Returns what the node is waiting for.
     pub fn poll_join(&self, check: &mut JoinCheck, queries: &mut Vec<(NodeId, Message)>) -> Option<String> {
         check.poll(&self.ctx, queries)
+    }
+
+    /// Starts the `request`, if there is one, by the next flush. Returns its outcome once.
+    pub fn poll_recovery(&mut self, request: Option<recovery::Request>) -> Option<recovery::Outcome> {
+        self.recovery.poll(&mut self.ctx, request)
     }
 
     /// Whether this node has left its work to the others, so that its clients must move to them.
@@ -593,6 +619,12 @@ impl Node {
         self.groups.group_lags()
     }
 
+    /// Up to `max` of the consumer groups that this node knows of, as (topic, group).
+    #[must_use]
+    pub fn group_names(&self, max: usize) -> Vec<(String, String)> {
+        self.groups.group_names(&self.ctx, max)
+    }
+
     /// Collects statistics in time linear in the number of ranges and replicas. Call it at most a few times a
     /// minute.
     pub fn gauges(&self) -> Gauges {
@@ -624,6 +656,11 @@ impl Node {
     /// The node's registered name. `None` if the node was removed or is not known here yet.
     pub fn lookup_node_name(&self, id: NodeId) -> Option<&str> {
         self.ctx.meta.cluster().node(id).map(|node| node.name.as_str())
+    }
+
+    /// The user's password hash, according to the local metadata.
+    pub fn lookup_password_hash(&self, user: &str) -> Option<&str> {
+        self.ctx.meta.cluster().user(user).map(|user| user.hash.as_str())
     }
 
     /// The Raft groups that this node leads.

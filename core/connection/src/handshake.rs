@@ -101,10 +101,15 @@ impl Handshake {
     pub fn refusal(mut self, reason: Reason, retry_after: Option<Duration>) -> (u32, LoginRefusal) {
         // Only a client whose `hello` behind the login asks for the delay can parse it.
         let next = frame::take(&mut self.buffer, limits::FRAME_BYTES_UNAUTHENTICATED_MAX).ok().flatten();
-        let wants_delay = next.and_then(|body| hello_with(features::LOGIN_RETRY, body)).is_some();
-        // The original protocol does not reveal the limit to `token_auth`.
-        let is_hidden = self.offered_jwt && reason == Reason::RateLimitExceeded && !wants_delay;
-        let reason = if is_hidden { Reason::InvalidCredentials } else { reason };
+        let has_feature = |feature| next.clone().and_then(|body| hello_with(feature, body)).is_some();
+        let wants_delay = has_feature(features::LOGIN_RETRY);
+        let reason = match reason {
+            // The original protocol does not reveal the limit to `token_auth`.
+            Reason::RateLimitExceeded if self.offered_jwt && !wants_delay => Reason::InvalidCredentials,
+            // An older client would not retry an error that it does not know.
+            Reason::StalePermissions if !has_feature(features::STALE_PERMISSIONS) => Reason::Unavailable,
+            reason => reason,
+        };
         (self.correlation_id, LoginRefusal { reason, retry_after: retry_after.filter(|_| wants_delay) })
     }
 }

@@ -66,6 +66,9 @@ pub trait Host {
     /// Also reports the errors with which the connection answers by itself.
     fn on_reply(&mut self, _: ApiKey, _: &Reply, _elapsed: Duration, _: Option<&Produced>) {}
 
+    /// A request of about this size was denied, and its response has not been written yet.
+    fn on_denied(&mut self, _bytes: usize) {}
+
     fn on_push(&mut self, _: &Fetched) {}
 
     /// A stream has opened, or the last one has ended.

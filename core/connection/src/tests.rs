@@ -69,7 +69,7 @@ fn empty_records(count: u32) -> Produce {
 }
 
 fn is_permission_check(request: &broker::Request) -> bool {
-    matches!(request, broker::Request::Wire(Request::NewProducer { topic: Some(topic) }) if topic == "t")
+    matches!(request, broker::Request::CheckProduce { topic: Some(topic) } if topic == "t")
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn costly_produce_is_denied_without_validating_its_records() {
             ProducerSequence { after, producer, epoch, first: 1, resolved_below: 0, first_sent_at };
         Request::ProduceIdempotent(ProduceIdempotent { sequence, batch: batch.clone() })
     };
-    let mut client = Client::new();
+    let (mut client, mut is_first) = (Client::new(), true);
     for request in [
         Request::Produce(empty_records(100_000)),
         // Validation would find the wrong count.
@@ -91,6 +91,13 @@ fn costly_produce_is_denied_without_validating_its_records() {
         idempotent(None),
         idempotent(Some(0)),
     ] {
+        // Permission for another topic must not count.
+        client.send(&Request::Produce(Produce { topic: Some("own".into()), ..empty_records(1000) }));
+        if std::mem::take(&mut is_first) {
+            client.reply(Reply::DONE);
+        }
+        assert!(matches!(client.reply(Payload::Stored(1000).into()), broker::Request::Produce(_)));
+        client.response(ApiKey::Produce);
         client.send(&request);
         assert!(is_permission_check(&client.reply(Reply::Failed(Reason::PermissionDenied))));
         assert_eq!(client.response(ApiKey::Produce), (ID, Response::Error(Reason::PermissionDenied)));
@@ -102,7 +109,7 @@ fn costly_produce_is_denied_without_validating_its_records() {
 fn permission_is_checked_once_and_again_after_a_denial() {
     let (mut client, large) = (Client::new(), Request::Produce(empty_records(100_000)));
     client.send(&large);
-    assert!(is_permission_check(&client.reply(Payload::Producer { id: 1, now_ms: 1 }.into())));
+    assert!(is_permission_check(&client.reply(Reply::DONE)));
     for reply in [Payload::Stored(100_000).into(), Reply::Failed(Reason::PermissionDenied)] {
         assert!(matches!(client.reply(reply), broker::Request::Produce(_)));
         client.send(&large);
@@ -112,6 +119,28 @@ fn permission_is_checked_once_and_again_after_a_denial() {
     assert!(is_permission_check(&client.reply(Reply::Failed(Reason::PermissionDenied))));
     assert_eq!(client.response(ApiKey::Produce), (ID, Response::Ok(Payload::Stored(100_000))));
     assert_eq!(client.jobs, 2);
+}
+
+#[test]
+fn unconfirmed_denial_skips_validation_and_is_retriable_for_every_client() {
+    let cases = [(wire::features::STALE_PERMISSIONS, Reason::StalePermissions), (0, Reason::Unavailable)];
+    for (features, expected) in cases {
+        let (mut client, hello) = (Client::new(), Request::Hello { client: None, features });
+        client.send(&hello);
+        client.response(ApiKey::Hello);
+        for count in [1, 100_000] {
+            client.send(&Request::Produce(empty_records(count)));
+            client.reply(Reply::Failed(Reason::StalePermissions));
+            assert_eq!(client.response(ApiKey::Produce), (ID, Response::Error(expected)));
+        }
+        assert_eq!(client.jobs, 0);
+
+        let settings =
+            Settings { frame_bytes_max: 1 << 24, cluster_id: ControlPlaneId(1), is_development: false };
+        let mut handshake = Handshake::new(settings);
+        hello.encode(ID, handshake.incoming());
+        assert_eq!(handshake.refusal(Reason::StalePermissions, None).1.reason, expected);
+    }
 }
 
 #[test]

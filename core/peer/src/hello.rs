@@ -6,8 +6,8 @@
 //!         name:blob build:blob address:blob expected_peer:opt<u128> extensions:blob
 //! ```
 //!
-//! The identity is untrusted until the peer has authenticated. Future versions may add data to the last
-//! field, which this version skips.
+//! The identity is untrusted until the peer has authenticated. `extensions` is empty, or starts with
+//! `cluster_name:opt<blob>`. This version skips the rest, and release 0.2.0 skips all of it.
 
 use bytes::{Bytes, BytesMut};
 use types::codec::{Codec, Error, Reader, Writer};
@@ -28,6 +28,9 @@ pub(crate) const NONCE_BYTES: usize = 32;
 pub struct PeerIdentity {
     /// The node's cluster; `None` if it has not joined one.
     pub control_plane: Option<ControlPlaneId>,
+    /// The configured name of the cluster, if any. It travels in the hello's extensions.
+    #[codec(absent = None)]
+    pub cluster_name: Option<String>,
     /// Identifies the node's data directory.
     pub node: NodeId,
     /// Increases with every restart.
@@ -104,7 +107,11 @@ impl Hello {
         bytes.put_raw(&self.nonce);
         self.identity.encode_to(&mut bytes);
         self.expected_peer.encode_to(&mut bytes);
-        bytes.put_blob(b"");
+        let mut extensions = BytesMut::new();
+        if self.identity.cluster_name.is_some() {
+            self.identity.cluster_name.encode_to(&mut extensions);
+        }
+        bytes.put_blob(&extensions);
         bytes.freeze()
     }
 
@@ -123,7 +130,8 @@ impl Hello {
         }
         let authentication = reader.read()?;
         let nonce = reader.take(NONCE_BYTES)?[..].try_into().expect("slice has NONCE_BYTES bytes");
-        let (identity, expected_peer, _extensions): (_, _, Bytes) = reader.read()?;
+        let (mut identity, expected_peer, extensions): (PeerIdentity, _, Bytes) = reader.read()?;
+        identity.cluster_name = Reader::new(extensions).read().unwrap_or(None);
         reader.finish()?;
         Ok(Self { versions, authentication, nonce, identity, expected_peer })
     }
@@ -150,6 +158,7 @@ mod tests {
     fn hello() -> Hello {
         let identity = PeerIdentity {
             control_plane: Some(ControlPlaneId(5)),
+            cluster_name: None,
             node: NodeId(7),
             incarnation: Incarnation(9),
             features: 3,
@@ -207,6 +216,14 @@ mod tests {
         let mut extended = BytesMut::from(&bytes[..bytes.len() - 4]);
         extended.put_blob(b"more");
         assert_eq!(Hello::decode(extended.freeze()), Ok(hello()));
+    }
+
+    #[test]
+    fn cluster_name_changes_only_the_extensions() {
+        let (plain, mut named) = (hello().encode(), hello());
+        named.identity.cluster_name = Some("blue".to_owned());
+        assert_eq!(named.encode(), [&plain[..plain.len() - 4], b"\0\0\0\x09\x01\0\0\0\x04blue"].concat());
+        assert_eq!(Hello::decode(named.encode()), Ok(named));
     }
 
     #[test]

@@ -7,6 +7,7 @@ extern crate malachi_peer as peer;
 use bytes::{Buf, Bytes};
 use peer::Message;
 use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
+use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
     ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
     ProposeReply, RaftGroupMessage, ReadIndexReply,
@@ -330,6 +331,12 @@ fn message() -> impl Strategy<Value = Message> {
                 }),
             }),
             Kind::FollowDropped => Message::FollowDropped,
+            Kind::Expelled => Message::Expelled,
+            Kind::Survey => Message::Survey(Survey { groups: [VnodeId(a)].into(), offset: b }),
+            Kind::SurveyReply => Message::SurveyReply(match variant {
+                0 => SurveyReply::Declined(a.to_string()),
+                _ => SurveyReply::Chunk { bytes: short, is_last: a < b },
+            }),
             Kind::TopicName => Message::TopicName(segment(a, b).range.topic),
             Kind::TopicNameReply => Message::TopicNameReply(types::TopicName::new(&short).ok()),
             Kind::Readers => Message::Readers(key(a, &short)),

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::{Buf, Bytes};
 use peer::Message;
+use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
     ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
     ProposeReply, RaftGroupMessage, ReadIndexReply,
@@ -410,6 +411,16 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (Message::FollowReply(FollowReply::NotServed { hint }), format!("01{NODE}")),
         (Message::FollowReply(FollowReply::TooLarge), "02".to_owned()),
         (Message::FollowDropped, String::new()),
+        (Message::Expelled, String::new()),
+        (
+            Message::Survey(Survey { groups: [VnodeId(1)].into(), offset: 2 }),
+            format!("00000001{}{}", n(1), n(2)),
+        ),
+        (
+            Message::SurveyReply(SurveyReply::Chunk { bytes: "a".into(), is_last: true }),
+            "00000000016101".to_owned(),
+        ),
+        (Message::SurveyReply(SurveyReply::Declined("a".to_owned())), "010000000161".to_owned()),
         (Message::TopicName(TopicId(1)), format!("{:032x}", 1)),
         (Message::TopicNameReply(types::TopicName::new(b"a").ok()), "010000000161".to_owned()),
         (Message::Gossip("a".into()), "0000000161".to_owned()),

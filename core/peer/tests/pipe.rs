@@ -16,6 +16,7 @@ use types::{ControlPlaneId, Incarnation, Instant, NodeId, VnodeId, limits};
 fn setup(node: u128) -> Setup {
     let identity = PeerIdentity {
         control_plane: Some(ControlPlaneId(1)),
+        cluster_name: None,
         node: NodeId(node),
         incarnation: Incarnation(1),
         features: 0,

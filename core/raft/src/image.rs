@@ -10,7 +10,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
 
-use crate::members::Members;
+use crate::members::{Member, Members, ReplicaId};
 
 const MAGIC: [u8; 4] = *b"MRSI";
 const VERSION: u8 = 1;
@@ -41,6 +41,12 @@ impl Image {
     #[must_use]
     pub fn encode_for_sole_voter(node: types::NodeId, state: &[u8]) -> Bytes {
         Self::encode(&Members::bootstrap(&[node]), state)
+    }
+
+    /// Encodes the image of a group from which all replicas up to `last_id`, except `voter`, are removed.
+    #[must_use]
+    pub fn encode_forced(voter: Member, last_id: ReplicaId, state: &[u8]) -> Bytes {
+        Self::encode(&Members::sole_voter(voter, last_id), state)
     }
 
     /// Verifies and decodes an image.

@@ -102,6 +102,12 @@ impl Members {
         Self { last_id: list.len() as u64, list }
     }
 
+    /// The only member of a recovered group. All other ids up to `last_id` count as removed.
+    pub(crate) fn sole_voter(voter: Member, last_id: ReplicaId) -> Self {
+        let list = [(voter.replica, (voter.node, MemberRole::Voter))].into();
+        Self { list, last_id: last_id.max(voter.replica).0 }
+    }
+
     /// Number of members, including learners.
     #[must_use]
     pub fn len(&self) -> usize {

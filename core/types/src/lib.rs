@@ -14,6 +14,7 @@ pub mod cursor;
 pub mod ids;
 pub mod keyspace;
 pub mod limits;
+pub mod lineage;
 pub mod name;
 pub mod offset;
 pub mod producer;

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use types::codec::Codec;
-use types::{NodeId, Offset, SegmentId, TopicId, WallTime};
+use types::{NodeId, Offset, SegmentId, TopicId, VnodeId, WallTime};
 
 use crate::Str;
 
@@ -31,6 +31,11 @@ pub enum Request {
     Stage { segment: SegmentId, node: NodeId, write: Write } = 5,
     /// Creates a topic from an export whose segments are all staged and sealed.
     Publish { topic: Bytes, export: Bytes } = 6,
+    /// Lists the topics of the vnodes that answer. Without `needs_quorum`, any member's last state counts.
+    ReachableTopics { needs_quorum: bool } = 7,
+    /// Predicts what the next retention sweep would delete of an export. `policy` is a definition in JSON that
+    /// takes the place of the topic's own.
+    PreviewExpiry { export: Bytes, policy: Str } = 8,
 }
 
 /// A change to a staged replica. The reply is the replica's end, even if the change does not fit there.
@@ -63,4 +68,22 @@ pub enum Response {
     Replicas(Vec<NodeId>) = 4,
     /// The exclusive end of a staged replica.
     End(#[codec(valid = Offset::is_bounded)] Offset) = 5,
+    ReachableTopics {
+        names: Vec<Bytes>,
+        missing: Vec<VnodeId>,
+    } = 7,
+    Expiry(Expiry) = 8,
+}
+
+/// What retention would delete of one topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct Expiry {
+    /// Records beyond an age limit.
+    pub by_age: u64,
+    /// Records beyond the size limit of their range or topic. They may count in `by_age` too.
+    pub by_size: u64,
+    /// The size limit of each range.
+    pub range_bytes_max: Option<u64>,
+    /// The size limit of each node, if the topic counts toward it. The client must add up all topics.
+    pub node_bytes_max: Option<u64>,
 }

@@ -69,6 +69,9 @@ pub const READER_NOTICES: u64 = 1 << 40;
 pub const GROUP_CREATE: u64 = 1 << 41;
 /// Reading a part of a topic: `describe_layout` and `fetch_span`.
 pub const SCANS: u64 = 1 << 45;
+/// The error `stale_permissions`, which only the client advertises. Other clients get `unavailable` instead. To
+/// get it for a login, a client sends its `hello` in the same write.
+pub const STALE_PERMISSIONS: u64 = 1 << 48;
 
 /// What every broker since release 0.2.0 announces after the login, and so what our clients require. Do not add
 /// to it: a client must check for each later bit.

@@ -120,7 +120,7 @@ reasons! {
     InvalidCredentials = "invalid_credentials", Retry::Never, Effect::None, closes: true =>
         "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--user` and `--password-stdin`. For a token or \
          certificate, the broker's audit log has the cause.",
-    /// The cursor (read position) is corrupt or was not issued for this topic.
+    /// The cursor (read position) is corrupt, was not issued for this topic, or lies beyond its end.
     InvalidCursor = "invalid_cursor", Retry::Never, Effect::None, closes: false =>
         "Restart the consumer without its saved cursor, or set a group's position with `malachi group \
          reset`.",
@@ -265,6 +265,10 @@ reasons! {
     /// The token that the connection logged in with has expired.
     SessionExpired = "session_expired", Retry::Soon, Effect::None, closes: true =>
         "Connect again with a new token. `--token-file` is read again for every connection.",
+    /// The broker cannot confirm its users and permissions with a majority of the cluster.
+    StalePermissions = "stale_permissions", Retry::BackOff, Effect::None, closes: false =>
+        "Use another broker, or restore the nodes that are down or unreachable. The broker's `/ready` needs \
+         no login and shows whether it has a quorum.",
     /// A broker disk is full, failing or corrupt.
     Storage = "storage", Retry::BackOff, Effect::Unknown, closes: false =>
         "Check the broker's log and `malachi explain node NODE`, then free space or replace the disk.",

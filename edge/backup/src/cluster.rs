@@ -4,17 +4,21 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::{Client, Options};
 use futures_util::future::try_join_all;
 use metadata::vnode::Export;
+use storage::format::batch::{Batch, Seed};
+use storage::format::portable;
 use tokio::time::{Instant, sleep};
+use types::{Offset, SegmentId};
 use wire::backup::{Request, Response};
-use wire::{Payload, Reason, Retry};
+use wire::{Payload, Reason};
 
 use crate::{Error, Result, WORKERS, text};
 
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// An administrator's connection to the cluster that is backed up or restored.
 #[derive(Debug)]
@@ -40,10 +44,37 @@ impl Cluster {
     }
 
     pub(crate) async fn step(&self, step: Request) -> Result<Response> {
-        match self.call(wire::Request::Backup(step)).await? {
+        self.step_within(RETRY_TIMEOUT, step).await
+    }
+
+    /// Accepts the broker's refusal after `timeout`.
+    pub(crate) async fn step_within(&self, timeout: Duration, step: Request) -> Result<Response> {
+        let request = wire::Request::Backup(step);
+        match retry_within(timeout, async || self.client.call(request.clone()).await).await? {
             Payload::Backup(response) => Ok(response),
             _ => Err(Error::bad_response()),
         }
+    }
+
+    /// Reads at least one batch, the first of which starts at `from`. They are slices of the returned frames.
+    pub(crate) async fn read(
+        &self,
+        segment: SegmentId,
+        from: Offset,
+        timeout: Duration,
+    ) -> Result<(Bytes, Vec<Batch>)> {
+        let Response::Frames(frames) = self.step_within(timeout, Request::Read { segment, from }).await?
+        else {
+            return Err(Error::bad_response());
+        };
+        let batches = portable::decode(frames.clone(), Seed::of(segment));
+        let batches = batches.filter(|batches| batches[0].header.base_offset == from);
+        Ok((frames, batches.ok_or_else(Error::bad_response)?))
+    }
+
+    /// Whether the broker is of release 0.2, which has no steps after `Publish`.
+    pub(crate) fn is_previous_release(&self) -> bool {
+        self.client.server_info().server.starts_with(b"malachi/0.2.")
     }
 
     pub(crate) async fn topics(&self) -> Result<BTreeSet<String>> {
@@ -96,14 +127,19 @@ impl Cluster {
 pub(crate) async fn retry<T, E: Into<Error>>(
     attempt: impl AsyncFn() -> std::result::Result<T, E>,
 ) -> Result<T> {
-    let is_temporary = |error: &client::Error| {
-        error.is_connection_lost()
-            || error.reason().is_some_and(|reason| matches!(reason.retry(), Retry::BackOff | Retry::Soon))
-    };
-    let deadline = Instant::now() + RETRY_TIMEOUT;
+    retry_within(RETRY_TIMEOUT, attempt).await
+}
+
+/// Like [`retry`], but accepts the broker's refusal after `timeout`.
+pub(crate) async fn retry_within<T, E: Into<Error>>(
+    timeout: Duration,
+    attempt: impl AsyncFn() -> std::result::Result<T, E>,
+) -> Result<T> {
+    let started = Instant::now();
     loop {
-        match Box::pin(attempt()).await.map_err(Into::into) {
-            Err(Error::Broker(error)) if is_temporary(&error) && Instant::now() < deadline => {}
+        match Box::pin(attempt()).await.map_err(Into::<Error>::into) {
+            Err(Error::Broker(error)) if error.is_connection_lost() && started.elapsed() < RETRY_TIMEOUT => {}
+            Err(error) if error.is_temporary_refusal() && started.elapsed() < timeout => {}
             result => return result,
         }
         sleep(RETRY_PAUSE).await;

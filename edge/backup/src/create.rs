@@ -1,19 +1,22 @@
 //! Takes a backup: fixes its ends, copies the batches that the location lacks, and writes the manifest.
 
-use std::time::SystemTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
 
-use storage::format::batch::Seed;
+use bytes::Bytes;
 use storage::format::portable;
 use types::{Offset, SegmentId};
 use wire::Reason;
-use wire::backup::{Request, Response};
 
+use crate::cluster::RETRY_TIMEOUT;
 use crate::location::id_at;
 use crate::manifest::{Chunk, Content, Manifest, Summary};
 use crate::{Cluster, Error, Location, Meter, Result, access, cut};
 
 /// A data object ends with the read that takes it to this size.
 const CHUNK_BYTES: u64 = 4 * 1024 * 1024;
+/// How long a partial backup waits for a segment. Many may have no reachable replica.
+const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Options of [`create`].
 #[derive(Clone, Copy, Debug)]
@@ -24,23 +27,36 @@ pub struct CreateOptions {
     pub allow_gaps: bool,
 }
 
-/// Backs up everything that was acknowledged before the call. Also returns the number of records that were new to the
-/// location.
+/// The result of [`create`].
+#[derive(Debug)]
+pub struct Created {
+    pub summary: Summary,
+    /// Records that were new to the location.
+    pub new_records: u64,
+    /// The damaged objects that were written again.
+    pub replaced: Vec<String>,
+}
+
+/// Backs up everything that was acknowledged before the call. During an outage, it backs up what is available, and
+/// [`Summary::partial`] says so.
 pub async fn create(
     cluster: &Cluster,
     location: &Location,
     options: CreateOptions,
     meter: &Meter,
-) -> Result<(Summary, u64)> {
-    let stored = location.chunks(&cluster.id()).await?;
-    let mut manifest = Manifest {
-        id: id_at(SystemTime::now()),
-        cluster: cluster.id(),
-        users: access::users(cluster).await?,
-        topics: cut::topics(cluster).await?,
-        // After the topics, so that each finds the policy that it is bound to.
-        policies: access::policies(cluster).await?,
-    };
+) -> Result<Created> {
+    let (mut stored, damaged) = location.inventory(&cluster.id()).await?;
+    let (id, users) = (id_at(SystemTime::now()), access::users(cluster).await?);
+    let (topics, omitted) = cut::topics(cluster).await?;
+    // After the topics, so that each finds the policy that it is bound to.
+    let policies = access::policies(cluster).await?;
+    let mut manifest = Manifest { id, cluster: cluster.id(), users, policies, topics, omitted };
+    let copier = Copier { location, meter, is_outage: !manifest.partial().is_empty() };
+    let replaced =
+        if options.dry_run { Vec::new() } else { copier.repair(cluster, &manifest, damaged).await? };
+    for (dir, chunk) in replaced.iter().filter_map(|path| Chunk::parse(path)) {
+        stored.entry(dir.to_owned()).or_default().push(chunk);
+    }
     let (mut jobs, mut new_records) = (Vec::new(), 0);
     for topic in manifest.topics.values_mut() {
         for ((id, row), content) in topic.export.segments().zip(&mut topic.contents) {
@@ -52,25 +68,19 @@ pub async fn create(
         }
     }
     if options.dry_run {
-        return Ok((Summary { gaps: Vec::new(), ..manifest.summary() }, new_records));
+        let summary = Summary { gaps: Vec::new(), ..manifest.summary() };
+        return Ok(Created { summary, new_records, replaced });
     }
     // Retention deletes the oldest segments first.
     jobs.sort_by_key(|(opened_at, ..)| *opened_at);
     meter.begin("copying", new_records);
-    cluster
-        .for_each(jobs, async |cluster, (_, id, content)| {
-            match copy(cluster, location, id, content, meter).await {
-                Err(error) if error.is(Reason::NoSuchRange) || error.is(Reason::DataLoss) => Ok(()),
-                result => result,
-            }
-        })
-        .await?;
+    cluster.for_each(jobs, async |cluster, (_, id, content)| copier.copy(cluster, id, content).await).await?;
     let summary = manifest.summary();
-    if !summary.gaps.is_empty() && !options.allow_gaps {
+    if !summary.gaps.is_empty() && !options.allow_gaps && !copier.is_outage {
         return Err(Error::Incomplete(summary.gaps));
     }
     location.put_manifest(&manifest).await?;
-    Ok((summary, new_records))
+    Ok(Created { summary, new_records, replaced })
 }
 
 /// Takes over the objects of earlier backups, finished or not, as far as they are contiguous.
@@ -83,33 +93,77 @@ fn reuse(content: &mut Content, stored: &[Chunk]) {
     }
 }
 
-/// Copies the rest of a segment. After an error, `content` lists the objects that were written.
-async fn copy(
-    cluster: &Cluster,
-    location: &Location,
-    segment: SegmentId,
-    content: &mut Content,
-    meter: &Meter,
-) -> Result<()> {
-    while content.copied_end() < content.end {
-        let mut chunk = Chunk { start: content.copied_end(), end: content.copied_end(), bytes: 0 };
-        let mut parts = Vec::new();
-        while chunk.end < content.end && chunk.bytes < CHUNK_BYTES {
-            let from = Offset(chunk.end);
-            let Response::Frames(frames) = cluster.step(Request::Read { segment, from }).await? else {
-                return Err(Error::bad_response());
+struct Copier<'a> {
+    location: &'a Location,
+    meter: &'a Meter,
+    /// Whether unreachable records are a gap instead of an error.
+    is_outage: bool,
+}
+
+impl Copier<'_> {
+    /// Replaces the `damaged` objects whose whole content is still available, and returns their paths.
+    async fn repair(
+        &self,
+        cluster: &Cluster,
+        manifest: &Manifest,
+        damaged: BTreeSet<String>,
+    ) -> Result<Vec<String>> {
+        self.meter.begin("replacing damaged objects", 0);
+        let segments = manifest.topics.values().flat_map(|topic| topic.segments());
+        let by_dir: BTreeMap<_, _> = segments.map(|(id, _, it)| (it.dir.as_str(), (id, it.end))).collect();
+        let mut replaced = Vec::new();
+        for path in damaged {
+            let parts = if let Some((dir, chunk)) = Chunk::parse(&path)
+                && let Some((segment, _)) = by_dir.get(dir).filter(|(_, end)| chunk.end <= *end)
+            {
+                let (found, parts) = self.fetch(cluster, *segment, chunk).await?;
+                (found.path(dir) == path).then_some(parts)
+            } else {
+                self.location.other_copy(&path).await?.map(|bytes| vec![bytes])
             };
-            let mut batches = portable::decode(frames.clone(), Seed::of(segment)).unwrap_or_default();
-            batches.retain(|batch| batch.header.end_offset().0 <= content.end);
-            let last = batches.last().filter(|_| batches[0].header.base_offset == from);
+            if let Some(parts) = parts {
+                self.location.replace(&path, parts.into_iter().collect()).await?;
+                replaced.push(path);
+            }
+        }
+        Ok(replaced)
+    }
+
+    /// Copies the rest of a segment, up to the first gap.
+    async fn copy(&self, cluster: &Cluster, segment: SegmentId, content: &mut Content) -> Result<()> {
+        loop {
+            let limit = Chunk { start: content.copied_end(), end: content.end, bytes: CHUNK_BYTES };
+            let (chunk, parts) = self.fetch(cluster, segment, limit).await?;
+            if parts.is_empty() {
+                return Ok(());
+            }
+            self.location.put(&chunk.path(&content.dir), parts.into_iter().collect()).await?;
+            content.chunks.push(chunk);
+        }
+    }
+
+    /// Reads frames from the start of `limit` until they reach its end, its size or a gap.
+    async fn fetch(
+        &self,
+        cluster: &Cluster,
+        segment: SegmentId,
+        limit: Chunk,
+    ) -> Result<(Chunk, Vec<Bytes>)> {
+        let timeout = if self.is_outage { OUTAGE_READ_TIMEOUT } else { RETRY_TIMEOUT };
+        let (mut chunk, mut parts) = (Chunk { end: limit.start, bytes: 0, ..limit }, Vec::new());
+        while chunk.end < limit.end && chunk.bytes < limit.bytes {
+            let from = chunk.end;
+            let (frames, mut batches) = match cluster.read(segment, Offset(from), timeout).await {
+                Err(error) if error.is_gone() || self.is_outage && error.is(Reason::Unavailable) => break,
+                read => read?,
+            };
+            batches.retain(|batch| batch.header.end_offset().0 <= limit.end);
             let len: usize = batches.iter().map(portable::len).sum();
-            chunk.end = last.ok_or_else(Error::bad_response)?.header.end_offset().0;
+            chunk.end = batches.last().ok_or_else(Error::bad_response)?.header.end_offset().0;
             chunk.bytes += len as u64;
             parts.push(frames.slice(..len));
-            meter.transfer(chunk.end - from.0, len as u64).await;
+            self.meter.transfer(chunk.end - from, len as u64).await;
         }
-        location.put(&chunk.path(&content.dir), parts.into_iter().collect()).await?;
-        content.chunks.push(chunk);
+        Ok((chunk, parts))
     }
-    Ok(())
 }

@@ -6,39 +6,107 @@
 //!
 //! All group positions are read before any end. A program that consumes one topic, produces to another and then
 //! commits therefore finds its output in the backup for every input that it has committed.
+//!
+//! An outage makes the backup partial instead of failing it, because that is when a backup is needed most.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use metadata::vnode::{Export, Segment};
+use tokio::time::{Instant, sleep};
 use types::cursor::Cursor;
-use types::{Offset, SegmentId};
+use types::{Offset, SegmentId, VnodeId};
 use wire::Reason;
+use wire::backup::{Request, Response};
 
-use crate::cluster::{Cluster, retry};
+use crate::cluster::{Cluster, RETRY_PAUSE, retry_within};
 use crate::manifest::{Content, Topic};
-use crate::{Error, Result};
+use crate::{Error, Result, text};
 
-/// Returns every topic with the ends of its segments, and no chunks yet.
-pub(crate) async fn topics(cluster: &Cluster) -> Result<BTreeMap<String, Topic>> {
-    let mut earlier = Vec::new();
-    for name in cluster.topics().await? {
-        earlier.extend(cluster.export(&name).await?.map(|export| (name, export)));
+/// A refusal that lasts this long is an outage, not an election or a failover.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the available topics with the ends of their segments and no chunks yet, and describes the others.
+pub(crate) async fn topics(cluster: &Cluster) -> Result<(BTreeMap<String, Topic>, Vec<String>)> {
+    let (names, omitted) = names(cluster).await?;
+    let mut pending = Vec::new();
+    for name in names {
+        pending.extend(cluster.export(&name).await?.map(|export| (name, export)));
     }
-    let mut topics = BTreeMap::new();
-    for (name, positions) in earlier {
-        if let Some(mut topic) = retry(async || topic(cluster, &name).await).await? {
-            topic.export.use_positions_of(positions);
-            topics.insert(name, topic);
+    // The topics share one timeout, which starts after each has had an attempt.
+    let (mut topics, mut deadline) = (BTreeMap::new(), None);
+    while !pending.is_empty() {
+        let is_outage = deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        for (name, positions) in std::mem::take(&mut pending) {
+            match retry_within(Duration::ZERO, async || topic(cluster, &name, is_outage).await).await {
+                Ok(Some(mut topic)) => {
+                    topic.export.use_positions_of(positions);
+                    topics.insert(name, topic);
+                }
+                Ok(None) => {}
+                Err(error) if error.is_temporary_refusal() && !is_outage => pending.push((name, positions)),
+                Err(error) => return Err(error),
+            }
+        }
+        if !pending.is_empty() {
+            deadline.get_or_insert(Instant::now() + OUTAGE_TIMEOUT);
+            sleep(RETRY_PAUSE).await;
         }
     }
-    Ok(topics)
+    Ok((topics, omitted))
 }
 
-/// Returns `None` if the topic was deleted, and a temporary error while a split or a failover hides an end.
-async fn topic(cluster: &Cluster, name: &str) -> Result<Option<Topic>> {
+/// Lists the topics of the vnodes that have a quorum, and describes the rest.
+async fn names(cluster: &Cluster) -> Result<(BTreeSet<String>, Vec<String>)> {
+    if cluster.is_previous_release() {
+        return Ok((cluster.topics().await?, Vec::new()));
+    }
+    let deadline = Instant::now() + OUTAGE_TIMEOUT;
+    let (names, missing) = loop {
+        // An attempt from the outage's first seconds also misses the vnodes that shared a read barrier.
+        let is_last = Instant::now() >= deadline;
+        match reachable(cluster, true).await? {
+            (names, missing) if missing.is_empty() => return Ok((names, Vec::new())),
+            found if is_last => break found,
+            _ => sleep(RETRY_PAUSE).await,
+        }
+    };
+    if names.is_empty() {
+        return Err(client::Error::Refused(Reason::Unavailable).into());
+    }
+    let (known, _) = reachable(cluster, false).await?;
+    let vnodes =
+        missing.iter().map(|vnode| format!("vnode {vnode} had no quorum, so all its topics are missing"));
+    let omitted =
+        vnodes.chain(known.difference(&names).map(|name| format!("topic {name} is missing"))).collect();
+    Ok((names, omitted))
+}
+
+async fn reachable(cluster: &Cluster, needs_quorum: bool) -> Result<(BTreeSet<String>, Vec<VnodeId>)> {
+    match cluster.step(Request::ReachableTopics { needs_quorum }).await? {
+        Response::ReachableTopics { names, missing } => {
+            Ok((names.iter().map(|name| text(name)).collect(), missing))
+        }
+        _ => Err(Error::bad_response()),
+    }
+}
+
+/// Returns `None` if the topic was deleted. An end that a split or a failover hides is a temporary error, except
+/// in an outage.
+async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<Topic>> {
     let Some(export) = cluster.export(name).await? else { return Ok(None) };
-    let has_active = export.segments().any(|(_, row)| row.is_active());
-    let ends = if has_active { committed_ends(cluster, name).await? } else { BTreeMap::new() };
+    let active = || export.segments().filter(|(_, row)| row.is_active());
+    let ends =
+        if active().next().is_some() { committed_ends(cluster, name).await } else { Ok(BTreeMap::new()) };
+    let mut ends = match ends {
+        Err(error) if is_outage && error.is_temporary_refusal() => BTreeMap::new(),
+        ends => ends?,
+    };
+    let unconfirmed: Vec<_> = active().filter(|(id, _)| is_outage && !ends.contains_key(id)).collect();
+    let is_end_unconfirmed = !unconfirmed.is_empty();
+    for (id, row) in unconfirmed {
+        ends.insert(id, readable_end(cluster, id, row.start).await?);
+    }
     let cluster_id = cluster.id();
     let content = |(id, row): (SegmentId, &Segment)| {
         let end = row.end().or_else(|| ends.get(&id).copied())?;
@@ -47,7 +115,11 @@ async fn topic(cluster: &Cluster, name: &str) -> Result<Option<Topic>> {
         Some(Content { dir, start: row.start.0, end: end.0, chunks: Vec::new() })
     };
     let contents = export.segments().map(content).collect::<Option<_>>();
-    Ok(Some(Topic { export, contents: contents.ok_or(client::Error::Refused(Reason::Unavailable))? }))
+    Ok(Some(Topic {
+        export,
+        is_end_unconfirmed,
+        contents: contents.ok_or(client::Error::Refused(Reason::Unavailable))?,
+    }))
 }
 
 /// The committed ends of the segments that existed before this call.
@@ -64,4 +136,16 @@ async fn committed_ends(cluster: &Cluster, name: &str) -> Result<BTreeMap<Segmen
         Some((id, row.end().or(committed)?))
     };
     Ok(later.iter().flat_map(Export::segments).filter_map(end).collect())
+}
+
+/// The end of a segment's longest reachable replica. Replicas differ only in length, so a later backup can share
+/// the objects that turn out to be committed.
+async fn readable_end(cluster: &Cluster, segment: SegmentId, mut end: Offset) -> Result<Offset> {
+    loop {
+        match cluster.read(segment, end, Duration::ZERO).await {
+            Ok((_, batches)) => end = batches.last().expect("a read has a batch").header.end_offset(),
+            Err(error) if error.is_gone() || error.is(Reason::Unavailable) => return Ok(end),
+            Err(error) => return Err(error),
+        }
+    }
 }

@@ -3,7 +3,7 @@
 //! Batches are copied as they are stored, so offsets, append times and group positions stay exact.
 //!
 //! - Objects never change, and a data object's name says what it holds. A backup copies only what the location
-//!   lacks, which makes it both incremental and resumable.
+//!   lacks, which makes it both incremental and resumable. It rewrites the objects that failed a verification.
 //! - The manifest is written last. Without one, there is no backup.
 //! - A restore verifies every object that it needs before it writes anything.
 //! - A restored topic appears at once, with all its records and positions, or not at all.
@@ -19,7 +19,7 @@ mod restore;
 mod verify;
 
 pub use cluster::Cluster;
-pub use create::{CreateOptions, create};
+pub use create::{CreateOptions, Created, create};
 pub use location::Location;
 pub use manifest::Summary;
 pub use meter::Meter;
@@ -42,12 +42,18 @@ pub enum Error {
     /// The location has no such backup, or the backup no such topic.
     #[error("{0}")]
     NotFound(String),
-    /// Names each missing or corrupt object.
+    /// Names each missing or corrupt object, and the records that are lost with it.
     #[error("the backup is damaged: {}", join(.0))]
     Damaged(Vec<String>),
     /// Names the records that were deleted or corrupt when the backup came to copy them.
     #[error("records were deleted or corrupt before they could be copied: {}", join(.0))]
     Incomplete(Vec<String>),
+    /// Says what an outage kept out of the backup.
+    #[error("the backup is partial: {}", join(.0))]
+    Partial(Vec<String>),
+    /// Names the records that the target cluster's retention would delete right after the restore.
+    #[error("nothing was restored, because retention would delete {}", join(.0))]
+    WouldExpire(Vec<String>),
     /// The target cluster's content or settings prevent the restore.
     #[error("{0}")]
     Target(String),
@@ -58,6 +64,19 @@ type Result<T> = std::result::Result<T, Error>;
 impl Error {
     fn is(&self, reason: wire::Reason) -> bool {
         matches!(self, Self::Broker(error) if error.reason() == Some(reason))
+    }
+
+    /// Whether a read failed because the cluster no longer has the records.
+    fn is_gone(&self) -> bool {
+        self.is(wire::Reason::NoSuchRange) || self.is(wire::Reason::DataLoss)
+    }
+
+    /// Whether the broker answered, and may answer differently soon.
+    fn is_temporary_refusal(&self) -> bool {
+        let Self::Broker(error) = self else { return false };
+        error
+            .reason()
+            .is_some_and(|reason| matches!(reason.retry(), wire::Retry::BackOff | wire::Retry::Soon))
     }
 
     fn bad_response() -> Self {

@@ -1,8 +1,10 @@
 //! The manifest: all metadata of one backup, and the data objects that it consists of.
 //!
-//! It is the line `malachi-backup 1 CRC`, and then the JSON that this CRC-32 covers.
+//! It is the line `malachi-backup 1 CRC`, and then the JSON that this CRC-32 covers. A partial backup has
+//! version 2, so that release 0.2 cannot take it for a complete one.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use metadata::vnode::{Export, Segment};
@@ -13,6 +15,7 @@ use types::SegmentId;
 use crate::access::{Policies, Users};
 
 const MAGIC: &str = "malachi-backup 1 ";
+const PARTIAL_MAGIC: &str = "malachi-backup 2 ";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -21,6 +24,9 @@ pub(crate) struct Manifest {
     pub(crate) users: Users,
     pub(crate) policies: Policies,
     pub(crate) topics: BTreeMap<String, Topic>,
+    /// Describes the vnodes and topics that were unavailable.
+    #[serde(default)]
+    pub(crate) omitted: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,6 +35,9 @@ pub(crate) struct Topic {
     pub(crate) export: Export,
     /// One for each segment of `export`, in the same order.
     pub(crate) contents: Vec<Content>,
+    /// Whether an active segment ends where its reachable replicas did, instead of at its committed end.
+    #[serde(default)]
+    pub(crate) is_end_unconfirmed: bool,
 }
 
 /// What a backup holds of one segment.
@@ -67,6 +76,8 @@ pub struct Summary {
     pub bytes: u64,
     /// Describes the records that the backup lacks.
     pub gaps: Vec<String>,
+    /// Describes what an outage kept out of the backup. Empty unless the backup is partial.
+    pub partial: Vec<String>,
 }
 
 impl Chunk {
@@ -102,16 +113,25 @@ impl Topic {
 impl Manifest {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string(self).expect("all keys are strings");
-        format!("{MAGIC}{:08x}\n{json}", crc32fast::hash(json.as_bytes())).into_bytes()
+        let magic = if self.partial().is_empty() { MAGIC } else { PARTIAL_MAGIC };
+        format!("{magic}{:08x}\n{json}", crc32fast::hash(json.as_bytes())).into_bytes()
     }
 
     /// The error completes a sentence about the object.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
-        let rest = bytes.strip_prefix(MAGIC.as_bytes()).ok_or("is corrupt, or from a newer release")?;
+        let rest = [MAGIC, PARTIAL_MAGIC].iter().find_map(|magic| bytes.strip_prefix(magic.as_bytes()));
+        let rest = rest.ok_or("is corrupt, or from a newer release")?;
         rest.split_at_checked(9)
             .filter(|(crc, json)| *crc == format!("{:08x}\n", crc32fast::hash(json)).as_bytes())
             .and_then(|(_, json)| serde_json::from_slice(json).ok())
             .ok_or("is corrupt")
+    }
+
+    pub(crate) fn partial(&self) -> Vec<String> {
+        let unconfirmed = self.topics.iter().filter(|(_, topic)| topic.is_end_unconfirmed).map(|(name, _)| {
+            format!("topic {name} had an unavailable range, so it may lack its latest records or end with unacknowledged ones")
+        });
+        self.omitted.iter().cloned().chain(unconfirmed).collect()
     }
 
     pub(crate) fn summary(&self) -> Summary {
@@ -120,14 +140,7 @@ impl Manifest {
             for (id, _, content) in topic.segments() {
                 records += content.end - content.start;
                 bytes += content.chunks.iter().map(|chunk| chunk.bytes).sum::<u64>();
-                let (range, gap) = (id.range.seq.0, content.copied_end()..content.end);
-                if !gap.is_empty() {
-                    gaps.push(format!(
-                        "topic {name}, range {range}, offsets {} to {}",
-                        gap.start,
-                        gap.end - 1
-                    ));
-                }
+                gaps.extend(describe_gap(name, id, content.copied_end()..content.end));
             }
         }
         let (topics, users, policies) = (self.topics.len(), self.users.len(), self.policies.len());
@@ -140,8 +153,16 @@ impl Manifest {
             records,
             bytes,
             gaps,
+            partial: self.partial(),
         }
     }
+}
+
+/// `None` if `gap` is empty.
+pub(crate) fn describe_gap(topic: &str, segment: SegmentId, gap: Range<u64>) -> Option<String> {
+    let range = segment.range.seq.0;
+    (!gap.is_empty())
+        .then(|| format!("topic {topic}, range {range}, offsets {} to {}", gap.start, gap.end - 1))
 }
 
 fn write_export<S: Serializer>(export: &Export, serializer: S) -> Result<S::Ok, S::Error> {

@@ -118,13 +118,13 @@ impl Error {
         }
     }
 
-    /// Returns `true` for network errors, timeouts and broker shutdown. An idempotent request may then be
-    /// retried on a new connection.
+    /// Returns `true` for network errors, timeouts, and a broker that shuts down or cannot confirm its
+    /// users. An idempotent request may then be retried on a new connection.
     #[must_use]
     pub fn is_connection_lost(&self) -> bool {
         match self {
             Self::Network(_) | Self::ConnectFailed(_) | Self::Closed | Self::TimedOut => true,
-            Self::Refused(reason) => *reason == Reason::ServerShutdown,
+            Self::Refused(reason) => matches!(reason, Reason::ServerShutdown | Reason::StalePermissions),
             Self::UnknownOutcome(last) | Self::NotSent(last) => last.is_connection_lost(),
             _ => false,
         }
@@ -139,7 +139,7 @@ impl Error {
 
 /// Whether brokers return `reason` during a failover, or while they cannot reach the rest of the cluster.
 pub(crate) fn is_outage(reason: Reason) -> bool {
-    matches!(reason, Reason::Unavailable | Reason::NoQuorum | Reason::Timeout)
+    matches!(reason, Reason::Unavailable | Reason::NoQuorum | Reason::StalePermissions | Reason::Timeout)
 }
 
 /// Whether `reason` refuses a connection because of other clients, so that reconnecting later can succeed.

@@ -255,24 +255,35 @@ fn merge(mut limits: [Option<Limit>; 3], policy: &Value) -> Result<[Option<Limit
 
 /// Defines the policy for `limits` and returns its name, or `None` if they are all defaults.
 async fn define_policy<R: Requester>(broker: &mut R, limits: [Option<Limit>; 3]) -> Result<Str, R::Error> {
-    let (mut parts, mut settings) = (Vec::new(), Map::new());
-    for ((key, label), limit) in SETTINGS.into_iter().zip(limits) {
-        let (value, shown) = match limit {
+    let mut settings = Map::new();
+    for ((key, _), limit) in SETTINGS.into_iter().zip(limits) {
+        let value = match limit {
             None | Some(Limit::Default) => continue,
-            Some(Limit::Off) => (Value::Null, "off".to_owned()),
-            Some(Limit::Max(millis)) if label == "age" => (millis.into(), in_largest_unit(millis)),
-            Some(Limit::Max(number)) => (number.into(), number.to_string()),
+            Some(Limit::Off) => Value::Null,
+            Some(Limit::Max(number)) => number.into(),
         };
-        parts.push(format!("{label}-{shown}"));
         settings.insert(key.to_owned(), value);
     }
-    if parts.is_empty() {
-        return Ok(None);
-    }
-    let name = text(&format!("{POLICY_PREFIX}{}", parts.join(".")));
+    let Some(name) = policy_name(&settings).as_deref().map(text) else { return Ok(None) };
     let json = Value::Object(settings).to_string().into();
     broker.send(Request::DefinePolicy { name: name.clone(), json }).await?;
     Ok(name)
+}
+
+/// The name under which [`alter`] manages a policy with these settings. `None` if there are none, or any that
+/// [`TopicSettings`] cannot express.
+#[must_use]
+pub fn policy_name(settings: &Map<String, Value>) -> Option<String> {
+    let part = |(key, label): (&str, &str)| {
+        Some(match settings.get(key)?.as_u64() {
+            None => format!("{label}-off"),
+            Some(millis) if label == "age" => format!("{label}-{}", in_largest_unit(millis)),
+            Some(number) => format!("{label}-{number}"),
+        })
+    };
+    let parts: Vec<_> = SETTINGS.into_iter().filter_map(part).collect();
+    (!parts.is_empty() && parts.len() == settings.len())
+        .then(|| format!("{POLICY_PREFIX}{}", parts.join(".")))
 }
 
 fn in_largest_unit(millis: u64) -> String {

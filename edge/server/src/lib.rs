@@ -30,6 +30,7 @@ pub mod offline;
 mod panics;
 pub mod peer;
 mod readiness;
+pub mod recovery;
 mod run;
 mod stderr;
 mod tcp;

@@ -221,8 +221,8 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             tracing::error!(reason = detail, "metadata is read-only until the node restarts");
         }
         LogEvent::RegistrationConflict(RegistrationConflict::Removed) => tracing::error!(
-            "this node was permanently removed from the cluster; restart it with empty data directories \
-             to join as a new node"
+            "this node was permanently removed from the cluster; to join as a new node, set its data \
+             directories aside: after a forced removal, `malachi data export` may still need them"
         ),
         LogEvent::RegistrationConflict(RegistrationConflict::NameTaken { by }) => tracing::error!(
             node = %by,
@@ -272,6 +272,9 @@ fn log_store(event: &store::LogEvent, names: &mut Names<'_>) {
         store::LogEvent::MetaRecovered { segment } => {
             tracing::info!(topic = names.topic(segment.range), %segment, "replica metadata is readable again")
         }
+        store::LogEvent::MetaCorrected { segment } => {
+            tracing::warn!(%segment, "corrected a flipped bit in copy.meta; check the disk");
+        }
         store::LogEvent::MetaRewritten { segment } => {
             tracing::warn!(
                 topic = names.topic(segment.range), %segment,
@@ -312,6 +315,9 @@ fn log_raft(event: &raft_log::LogEvent) {
         }
         raft_log::LogEvent::GroupDamaged { group, detail } => {
             tracing::error!(vnode = %group, detail, "raft group is corrupt")
+        }
+        raft_log::LogEvent::SnapshotCorrected { group, position } => {
+            tracing::warn!(vnode = %group, position, "corrected a flipped bit in a raft snapshot; check the disk");
         }
         raft_log::LogEvent::UnlistedGroupsPossible => {
             tracing::error!("raft log corruption may have erased entire raft groups");
@@ -377,12 +383,14 @@ fn kind(event: &LogEvent) -> &'static str {
             store::LogEvent::IndexRebuilt { .. } => "index_rebuilt",
             store::LogEvent::MetaRecovered { .. } => "replica_meta_readable",
             store::LogEvent::MetaRewritten { .. } => "replica_meta_rewritten",
+            store::LogEvent::MetaCorrected { .. } => "replica_meta_corrected",
             store::LogEvent::LeftoversRemoved { .. } => "partial_replicas_deleted",
         },
         LogEvent::RaftLog(event) => match event {
             raft_log::LogEvent::TornTail { .. } => "raft_torn_tail",
             raft_log::LogEvent::Damage { .. } => "raft_log_corrupt",
             raft_log::LogEvent::GroupDamaged { .. } => "raft_group_corrupt",
+            raft_log::LogEvent::SnapshotCorrected { .. } => "raft_snapshot_corrected",
             raft_log::LogEvent::UnlistedGroupsPossible => "raft_groups_possibly_lost",
             raft_log::LogEvent::Failed { .. } => "raft_failed",
             raft_log::LogEvent::RemovalFailed { .. } => "raft_file_delete_failed",

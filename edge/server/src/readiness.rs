@@ -2,7 +2,7 @@
 //!
 //! The check reads only published state, so it answers while the core or a disk is stuck. It keeps no
 //! verdict: the node is ready again as soon as the cause is gone. Feature flags play no part, and vnodes
-//! only while a new node catches up.
+//! only if none is usable or a new node is catching up.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -42,6 +42,7 @@ pub(crate) struct CoreReport {
     pub(crate) quorum_at: Instant,
     pub(crate) registration: Registration,
     pub(crate) raft_log_failed: bool,
+    pub(crate) has_no_usable_vnode: bool,
     /// Whether other nodes are registered, which clients could use instead.
     pub(crate) has_peers: bool,
 }
@@ -108,12 +109,15 @@ impl Readiness {
             Phase::Starting => fault().or_else(|| {
                 problem("starting", "the client listener opens once the data and metadata are recovered")
             }),
-            Phase::Serving if is_member => fault().or_else(|| self.listener_problem(now)).or_else(|| {
-                problem(
-                    "catching_up",
-                    self.catching_up.lock().unwrap_or_else(PoisonError::into_inner).clone()?,
-                )
-            }),
+            Phase::Serving if is_member => fault()
+                .or_else(|| self.listener_problem(now))
+                .or_else(|| core?.vnode_problem())
+                .or_else(|| {
+                    problem(
+                        "catching_up",
+                        self.catching_up.lock().unwrap_or_else(PoisonError::into_inner).clone()?,
+                    )
+                }),
             Phase::Serving => {
                 fault().or_else(|| problem("not_member", "the node is still joining the cluster"))
             }
@@ -200,6 +204,11 @@ impl CoreReport {
         problem("core_stuck", format!("the core thread has made no progress for {seconds} s"))
     }
 
+    fn vnode_problem(self) -> Option<Problem> {
+        let detail = "this node reaches a quorum of no vnode; run `malachi explain node`";
+        problem("no_vnode", self.has_no_usable_vnode.then_some(detail)?)
+    }
+
     fn cluster_problem(self, now: Instant) -> Option<Problem> {
         match self.registration {
             Registration::Removed => problem(
@@ -215,7 +224,11 @@ impl CoreReport {
             ),
             Registration::Member | Registration::Pending => {
                 let seconds = overdue_seconds(self.quorum_at, now, QUORUM_TIMEOUT)?;
-                problem("no_quorum", format!("no quorum of the cluster Raft group reached for {seconds} s"))
+                let next = "restore its nodes, or see `malachi cluster recover`";
+                problem(
+                    "no_quorum",
+                    format!("no quorum of the cluster Raft group reached for {seconds} s; {next}"),
+                )
             }
         }
     }
@@ -240,6 +253,7 @@ mod tests {
             quorum_at: start,
             registration: Registration::Member,
             raft_log_failed: false,
+            has_no_usable_vnode: false,
             has_peers: true,
         };
         ready.publish(healthy);
@@ -254,6 +268,7 @@ mod tests {
             (CoreReport { raft_log_failed: true, has_peers: false, ..healthy }, None),
             (CoreReport { registration: Registration::Pending, ..healthy }, Some("not_member")),
             (CoreReport { registration: Registration::Removed, ..healthy }, Some("not_member")),
+            (CoreReport { has_no_usable_vnode: true, ..healthy }, Some("no_vnode")),
             (healthy, None),
         ] {
             ready.publish(report);

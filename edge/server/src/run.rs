@@ -39,7 +39,7 @@ use crate::traces::{self, Traces};
 
 const DEVELOPMENT_HINT: &str =
     "\nTo try Malachi on this machine without any settings, run `malachi server --dev`.";
-const RECOVER_HINT: &str = "or run `malachi data recover --dry-run` to see what can be rebuilt from it";
+const RECOVER_HINT: &str = "run `malachi data recover --dry-run` to see what can be rebuilt";
 
 /// Options for [`run`].
 #[derive(Clone, Debug, Default)]
@@ -200,6 +200,7 @@ async fn serve_node(
         },
         (None, None) => unreachable!("a node that runs discovery has peer networking enabled"),
     };
+    boot::cluster_name::record(config)?;
     clients.cluster_id.get_or_init(|| cluster_identity.control_plane);
     let identity = Identity {
         node: data_dirs.node,
@@ -215,9 +216,11 @@ async fn serve_node(
         ready,
         CoreParts { queues, data_dirs, cluster_identity, peer_router, clock },
     )?;
+    let recovery = tokio::spawn(crate::recovery::serve(config.storage.raft_dir.clone(), running.core.weak()));
     let joined = cluster.map(|cluster| cluster.run(config, identity, clock, peers));
     let served =
         serve_clients(config, clients, running, cluster_identity, ready, &mut stop, &mut fatal_rx).await;
+    recovery.abort();
     if let Some(joined) = joined {
         joined.leave().await;
         tokio::time::sleep(ABSENCE_MIN.min(config.shutdown_grace)).await;
@@ -318,7 +321,7 @@ async fn serve_clients(
         cluster_id,
         is_development: config.identity.is_development,
         limits,
-        balancers: tcp::proxy::Balancers::new(&config.identity.balancers),
+        balancers: tcp::proxy::Balancers::new(&config.identity.balancers, fd_limit::SHARES.clients),
         auth,
         core: core.clone(),
         metrics,
@@ -470,16 +473,17 @@ fn start_core(
     node.group_hand_over_timeout = maintenance.group_hand_over_timeout.max(node.group_session_timeout);
     node.acl_strict = config.identity.acl_strict;
     node.group_acl_strict = config.identity.group_acl_strict;
+    node.permissions_age_max = config.identity.permissions_age_max;
     let lockout = config.identity.lockout;
     node.lockout.attempts_max = lockout.attempts_max;
     node.lockout.duration_ms = u64::try_from(lockout.base.as_millis()).unwrap_or(u64::MAX);
     node.lockout.progressive = lockout.progressive;
-    let seeds = config.identity.defaults.clone().into_seed_users(auth.passwords);
+    let seeds = config.identity.defaults.clone().into_seed_users(auth.passwords, &config.storage.raft_dir);
     let SeedUsers { users, generated: generated_password } =
         seeds.map_err(|error| FatalError::General(format!("default users: {error}")))?;
     node.seed_users = users;
-    let descriptors = fd_limit::raise();
-    node.store.open_replicas_max = fd_limit::open_replicas_max(descriptors);
+    let descriptors = fd_limit::SHARES.limit;
+    node.store.open_replicas_max = fd_limit::SHARES.replicas;
     node.store.seed = seed_word(16);
     node.raft_log.seed = seed_word(24);
     tracing::info!(
@@ -492,6 +496,7 @@ fn start_core(
         release = data_dirs.build.release,
         format = data_dirs.format,
         descriptors,
+        connections_max = fd_limit::SHARES.clients.connections_max(config.connections.total_max),
         memory_limit_bytes = config.memory.0,
         "starting"
     );
@@ -530,17 +535,17 @@ fn describe_stop(log_dir: &Path, raft_dir: &Path, stop: &StopReason) -> FatalErr
     match stop {
         StopReason::Unreadable { .. } => FatalError::General(stop.to_string()),
         StopReason::Damaged { .. } => FatalError::UnsafeData(format!(
-            "{stop} ({raft_dir}); replace the node, run `malachi restore` on a new cluster, \
-             {RECOVER_HINT}"
+            "{stop} ({raft_dir}); keep both directories, and {RECOVER_HINT}{}",
+            rejoin_hint()
         )),
         StopReason::Orphans { .. } => FatalError::UnsafeData(format!(
             "{stop}: {log_dir} holds records that are unknown to {raft_dir}; restore the matching Raft \
-             directory{}",
+             directory, or save the records with `malachi data export`{}",
             rejoin_hint()
         )),
         StopReason::StaleMetadata { .. } => FatalError::UnsafeData(format!(
             "{stop}: {raft_dir} is outdated or truncated; restore the Raft directory that matches {log_dir}, \
-             {RECOVER_HINT}"
+             or {RECOVER_HINT}"
         )),
         StopReason::UnknownFlag { .. } => {
             FatalError::UnsafeData(format!("{stop}; upgrade to a release that supports it"))
@@ -548,6 +553,9 @@ fn describe_stop(log_dir: &Path, raft_dir: &Path, stop: &StopReason) -> FatalErr
         StopReason::NotFinalized { .. } => FatalError::UnsafeData(format!(
             "{stop}; start release {} on every node, run `malachi upgrade finalize`, and then upgrade",
             broker::Build::PREVIOUS.release
+        )),
+        StopReason::Expelled => FatalError::UnsafeData(format!(
+            "{stop}; keep {log_dir} and {raft_dir} for `malachi data export`, and rejoin with new directories"
         )),
         StopReason::FormatNotRaised { .. } => FatalError::UnsafeData(stop.to_string()),
         StopReason::NewerFormat { .. } => {
@@ -602,7 +610,7 @@ mod tests {
             (flag, ["later", "old", "upgrade to a release that supports it"]),
             (StopReason::NotFinalized { version: 1, needed: 2 }, ["version 1", "0.2.0", "upgrade finalize"]),
             (StopReason::Orphans { replicas: 3 }, ["3", "/nowhere", "restore the matching Raft directory"]),
-            (StopReason::Damaged { detail: "d".to_owned() }, ["d", "/nowhere", "malachi restore"]),
+            (StopReason::Damaged { detail: "d".to_owned() }, ["d", "/nowhere", "malachi data recover"]),
         ] {
             let error = describe_stop(dir, dir, &stop);
             let line = error.to_string();

@@ -1,7 +1,7 @@
 //! The broker's only way to standard error: a bounded queue and one thread that writes it out.
 //!
-//! Standard error may be a closed pipe, an unread pipe or a file on a full or frozen volume. Callers never
-//! wait for it and never see it fail. A line that cannot be queued or written is dropped and counted.
+//! Standard error may be a closed pipe, an unread pipe or a file on a full or frozen volume. Logging never
+//! waits for it and never sees it fail. A line that cannot be queued or written is dropped and counted.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -30,6 +30,15 @@ pub(crate) fn start() -> io::Result<()> {
 /// Queues text that log lines must not crowd out, such as the reason for an exit.
 pub(crate) fn write_important(text: &str) {
     QUEUE.push(text.as_bytes(), QUEUE_BYTES_MAX + RESERVE_BYTES);
+}
+
+/// Writes past the queue, and returns whether someone can read the text. May block forever.
+pub(crate) fn write_confirmed(text: &str) -> bool {
+    use rustix::fs::{FileType, fstat, fsync, stat};
+    let Ok(target) = fstat(io::stderr()) else { return false };
+    let is_null = stat("/dev/null").is_ok_and(|null| null.st_rdev == target.st_rdev);
+    let is_file = FileType::from_raw_mode(target.st_mode) == FileType::RegularFile;
+    !is_null && io::stderr().write_all(text.as_bytes()).is_ok() && (!is_file || fsync(io::stderr()).is_ok())
 }
 
 /// Waits up to `FLUSH_TIMEOUT` for the queue to drain. Call before the process exits or replaces itself.

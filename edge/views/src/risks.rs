@@ -64,7 +64,7 @@ fn group_risk(group: &GroupHealth<'_>, node: NodeId, is_up: impl Fn(NodeId) -> b
     (voters.contains(&node) && 2 * left <= total).then(|| {
         format!(
             "{} has no majority without this node ({left} of {total} voters), and removal cannot restore one; \
-             bring voters back, or see `malachi data recover`",
+             bring voters back, or see `malachi cluster recover`",
             group.name
         )
     })

@@ -43,8 +43,8 @@ impl World {
     }
 
     fn check_request(&mut self, request: RequestId, received: &Request) -> Result<(), Violation> {
-        // No client of this world sends these two.
-        if matches!(received, Request::CheckAdmin | Request::Wire(wire::Request::NewProducer { .. })) {
+        // The connection sends these two by itself.
+        if matches!(received, Request::CheckAdmin | Request::CheckProduce { .. }) {
             self.permission_checks.insert(request, received.clone());
             return Ok(());
         }
@@ -71,7 +71,7 @@ impl World {
         check: &Request,
         reply: Reply,
     ) -> Result<(), Violation> {
-        if let (Request::Wire(_), Reply::Failed(Reason::PermissionDenied)) = (check, &reply)
+        if let (Request::CheckProduce { .. }, Reply::Failed(Reason::PermissionDenied)) = (check, &reply)
             && let Some(call) =
                 self.open_server(ConnId(id.connection.0)).and_then(|conn| conn.sent.pop_front())
         {

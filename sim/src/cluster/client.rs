@@ -54,10 +54,28 @@ pub(super) enum Op {
     Administer(Change),
 }
 
+impl Op {
+    /// The topic that must exist for the operation to succeed.
+    fn topic(&self) -> Option<&String> {
+        match self {
+            Self::Seal(topic)
+            | Self::Split(topic)
+            | Self::Merge(topic)
+            | Self::Seek(topic, _)
+            | Self::Commit(topic, _)
+            | Self::Describe(topic)
+            | Self::Produce(topic) => Some(topic),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct PendingRequest {
     op: Op,
     sent_at: u64,
+    /// Whether the creation of its topic was acknowledged before it was sent.
+    follows_creation: bool,
 }
 
 /// Client-side state of the metadata workload.
@@ -109,6 +127,20 @@ impl World {
         self.request(id, op)?;
         // The request may have ended the process.
         if self.nodes[&id].process.is_some() { self.administer(id) } else { Ok(()) }
+    }
+
+    /// Uses a topic through a random node, at once after its creation was acknowledged.
+    pub(super) fn use_new_topic(&mut self, topic: String) -> Result<(), Violation> {
+        let ready = self.nodes.iter().filter(|(_, node)| {
+            node.paused_until <= self.clock.now && node.process.as_ref().is_some_and(|process| process.ready)
+        });
+        let ids: Vec<NodeId> = ready.map(|(id, _)| *id).collect();
+        if ids.is_empty() || self.healing || self.is_scenario || records::is_record_topic(&topic) {
+            return Ok(());
+        }
+        let id = ids[self.rng.random_range(0..ids.len())];
+        let op = if self.rng.random_bool(0.3) { Op::Produce(topic) } else { Op::Describe(topic) };
+        self.request(id, op)
     }
 
     fn random_op(&mut self) -> Op {
@@ -241,7 +273,10 @@ impl World {
         let number = self.next_number();
         let request = RequestId { connection: ConnectionId(number % 5), number };
         self.clock.log(|| format!("client sends to node {id}: {op:?}"));
-        self.clients.pending.insert((id, request), PendingRequest { op, sent_at: self.clock.now });
+        let topic = op.topic().and_then(|topic| self.model.topics.get(topic));
+        let follows_creation = topic.is_some_and(|topic| topic.created.acked > 0);
+        let pending = PendingRequest { op, sent_at: self.clock.now, follows_creation };
+        self.clients.pending.insert((id, request), pending);
         request
     }
 
@@ -256,7 +291,8 @@ impl World {
         if let Some(result) = self.on_record_reply(id, request, &reply) {
             return result;
         }
-        let Some(PendingRequest { op, .. }) = self.clients.pending.remove(&(id, request)) else {
+        let Some(PendingRequest { op, follows_creation, .. }) = self.clients.pending.remove(&(id, request))
+        else {
             return Err(Violation::new(
                 "INV-5",
                 format!("node {id} sent a second reply to {request:?}: {reply:?}"),
@@ -268,6 +304,10 @@ impl World {
             let error = if let Reply::Failed(reason) = &reply { Some(*reason) } else { None };
             completed.push((id, op.clone(), error));
         }
+        let exists = follows_creation && op.topic().is_some_and(|it| !self.model.topics[it].delete_requested);
+        ensure(!exists || reply != Reply::Failed(Reason::NoSuchTopic), "ADMIN-ORDER", || {
+            format!("node {id} finds no topic for {op:?}, which followed its acknowledged creation")
+        })?;
         let outcome = match &reply {
             Reply::Failed(reason) => self.classify_error(id, &op, *reason)?,
             _ => Outcome::Acked,
@@ -376,6 +416,7 @@ impl World {
                     || self.ring.lists(topic) && self.ring.has_changed()
                     || self.model.topic(topic).delete_requested;
                 ensure(exists, "READS", || format!("node {id} created {topic}, but its metadata lacks it"))?;
+                self.clock.schedule_in(1, SimEvent::TopicCreated(topic.clone()));
                 self.acknowledge(owner);
             }
             (Op::Seal(topic) | Op::Delete(topic) | Op::Commit(topic, _), Reply::DONE) => {

@@ -47,6 +47,7 @@ impl End {
         let [name, build, address] = ["node", "simulated", "node:4043"].map(str::to_owned);
         let identity = PeerIdentity {
             control_plane: None,
+            cluster_name: None,
             node: id.node,
             incarnation: Incarnation(1),
             features: 0,

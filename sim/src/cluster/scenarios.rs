@@ -287,7 +287,7 @@ impl World {
             if delete {
                 disk.remove_all(path);
             } else {
-                disk.corrupt(path, bytes - 1, &[1]);
+                disk.corrupt(path, bytes - 1, &[3]);
             }
         }
         files.len()

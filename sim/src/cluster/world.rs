@@ -54,6 +54,8 @@ pub(super) enum SimEvent {
     PeerEvents(NodeId),
     /// The metadata workload sends a request.
     ClientTick,
+    /// The creation of this topic has just been acknowledged.
+    TopicCreated(String),
     /// Clients write and read records.
     RecordsTick,
     /// A consumer group member takes its next action.
@@ -279,6 +281,7 @@ impl World {
             SimEvent::LinkTimer(link) => self.on_link_timer(link),
             SimEvent::PeerEvents(id) => self.deliver_peer_events(id),
             SimEvent::ClientTick => self.client_tick(),
+            SimEvent::TopicCreated(topic) => self.use_new_topic(topic),
             SimEvent::RecordsTick => self.records_tick(),
             SimEvent::Socket(event) => self.on_socket_event(event),
             SimEvent::ConsumerTick => self.consumer_tick(),

@@ -29,6 +29,8 @@ impl SimDisk {
     }
 
     /// Flips a random durable bit in a random file whose path passes `filter`.
+    ///
+    /// A broker corrects one bit in a snapshot or `copy.meta`, so half of those flips take a second bit along.
     pub fn flip_random_durable(&mut self, filter: impl Fn(&str) -> bool) -> Option<BitFlip> {
         let volume = &self.volume;
         let files: Vec<_> = self
@@ -46,7 +48,9 @@ impl SimDisk {
         let (path, len) = files[rng.random_range(0..files.len())].clone();
         let at = u64::try_from(rng.random_range(0..len)).expect("a length fits");
         let flip = BitFlip { path, at, bit: rng.random_range(0..8) };
-        self.corrupt(&flip.path, at, &[1 << flip.bit]).then_some(flip)
+        let is_double = at % 2 == 1 && (flip.path.ends_with(".snap") || flip.path.ends_with("copy.meta"));
+        let mask: u8 = if is_double { 3 } else { 1 };
+        self.corrupt(&flip.path, at, &[mask.rotate_left(flip.bit.into())]).then_some(flip)
     }
 
     /// XORs `mask` into the file at offset `at`. Returns false if there is no durable byte there.

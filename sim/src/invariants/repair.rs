@@ -1,7 +1,7 @@
 //! Repair and placement of replicas.
 //!
 //! INV-29: a committed replica set contains only replicas that were complete at commit time or were already
-//! in the set.
+//! in the set. Only a segment that the simulator damaged on every replica may get a replica with gaps.
 //! Checked against the disks when a node first applies the set.
 //!
 //! INV-30: a quarantined or rebuilding replica never counts towards a quorum and is never a repair source.

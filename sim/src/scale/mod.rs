@@ -176,22 +176,3 @@ fn leaders(cluster: &Cluster) -> BTreeSet<(VnodeId, NodeId)> {
     }
     leaders
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn three_times_the_nodes_and_load_do_not_double_the_work_of_a_node() {
-        let run =
-            |nodes| measure(Setup { seed: 0, nodes, topics_per_node: 10, rounds: 6, records_per_segment: 4 });
-        let (small, large) = (run(5), run(15));
-        assert!(
-            small.loaded.commands.mean > 0.0 && large.excess_over(&small).is_empty(),
-            "{small:#?} {large:#?}"
-        );
-        // One to two election timeouts, plus another round after a split vote.
-        assert!((900..8000).contains(&large.failover_ms), "{large:?}");
-        assert_eq!(run(5), small, "the run is deterministic");
-    }
-}

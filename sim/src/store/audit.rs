@@ -531,7 +531,7 @@ impl World {
     /// The replica's `copy.meta`, unless it is missing or corrupt.
     pub(super) fn meta(&self, segment: SegmentId) -> Option<Meta> {
         let bytes = self.disk.bytes(&layout::meta(segment).to_string(), Layer::Cached)?;
-        Meta::decode(&bytes.to_vec().into()).ok()
+        Meta::decode_correcting(&bytes.to_vec().into()).ok().map(|(meta, _)| meta)
     }
 
     pub(super) fn log_path(&self, segment: SegmentId) -> Path {

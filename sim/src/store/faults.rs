@@ -6,7 +6,7 @@ use storage::disk::ErrorKind;
 use storage::format::batch::Seed;
 use storage::format::index::{self, Entry};
 use storage::format::journal::{FileHeader, HEADER_BYTES, Header, RECORDS_AT};
-use storage::format::meta::META_BYTES;
+use storage::format::meta::{META_BYTES, Meta};
 use storage::segment::layout;
 use types::{Offset, SegmentId, WallTime};
 
@@ -180,13 +180,16 @@ impl World {
             return;
         }
         if rng.random_bool(0.15) {
-            let flipped = self.disk.flip_bit(
-                &layout::meta(segment),
-                rng.random_range(0..META_BYTES as u64),
-                rng.random_range(0..8),
-            );
-            self.clock.log(|| format!("!! flipped a bit of copy.meta of {segment}: {flipped}"));
-            self.model.get_mut(&segment).expect("looked up above").meta_corrupt = flipped;
+            let path = layout::meta(segment).to_string();
+            let (at, bit) = (rng.random_range(0..META_BYTES as u64), rng.random_range(0..8));
+            // The store corrects one bit, so the model expects no change. It must refuse two.
+            let mask: u8 = if at % 2 == 1 { 3 } else { 1 };
+            // An earlier correction may not have been written back.
+            let bytes = self.disk.bytes(&path, Layer::Durable).unwrap_or_default().to_vec();
+            let flipped =
+                Meta::decode(&bytes.into()).is_ok() && self.disk.corrupt(&path, at, &[mask.rotate_left(bit)]);
+            self.clock.log(|| format!("!! flipped {} bit(s) of {path}: {flipped}", mask.count_ones()));
+            self.model.get_mut(&segment).expect("looked up above").meta_corrupt = flipped && mask != 1;
             self.summary.flips += u64::from(flipped);
             return;
         }

@@ -4,6 +4,7 @@ use malachi_sim::cluster::scenarios;
 use malachi_sim::consensus::idle::IdleCluster;
 use malachi_sim::harness::Options;
 use malachi_sim::membership::loss;
+use malachi_sim::scale::{Setup, measure};
 use malachi_sim::{SCENARIOS, World};
 
 use crate::seeds::run;
@@ -55,4 +56,19 @@ fn no_false_positives_at_ten_percent_packet_loss() {
         assert!(stats.first_detection < 20.0 && stats.last_detection < 20.0, "{stats:?}");
         assert!(stats.joined < 30.0 && stats.bytes_per_second < 6000.0, "{stats:?}");
     }
+}
+
+/// As a unit test, this would compile the cluster world a second time.
+#[test]
+fn three_times_the_nodes_and_load_do_not_double_the_work_of_a_node() {
+    let run =
+        |nodes| measure(Setup { seed: 0, nodes, topics_per_node: 10, rounds: 6, records_per_segment: 4 });
+    let (small, large) = (run(5), run(15));
+    assert!(
+        small.loaded.commands.mean > 0.0 && large.excess_over(&small).is_empty(),
+        "{small:#?} {large:#?}"
+    );
+    // One to two election timeouts, plus another round after a split vote.
+    assert!((900..8000).contains(&large.failover_ms), "{large:?}");
+    assert_eq!(run(5), small, "the run is deterministic");
 }

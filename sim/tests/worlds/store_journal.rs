@@ -168,7 +168,7 @@ fn retained_corrupt_journal_does_not_affect_newer_replicas() {
     // Corrupt the second journal record's header and the third replica's `copy.meta`.
     let record = 80 + 72 + "to the journal".len() as u64;
     assert!(disk.corrupt("journal/a.log", 1024 + record + 10, &[1]));
-    assert!(disk.flip_bit(&layout::meta(segment(2)), 50, 0));
+    assert!(disk.corrupt(&layout::meta(segment(2)).to_string(), 50, &[3]));
     let mut store = StoreHarness::start(disk, &config());
     for seq in [0, 1] {
         assert!(is_quarantined(&mut store, seq), "replica {seq} may have lost frames");

@@ -136,11 +136,35 @@ fn unproven_tail_is_dropped_as_torn_at_every_length() {
 }
 
 #[test]
-fn every_bit_flip_in_meta_disables_the_replica_and_preserves_its_log() {
+fn every_bit_flip_in_meta_is_corrected_and_keeps_the_fence_and_the_seal() {
+    let mut store = StoreHarness::start(disk_with_replica(&PAYLOADS, true), &config());
+    store.call(Request::Fence { segment: segment(0), epoch: Epoch(6) });
+    let (mut disk, path) = (store.disk, layout::meta(segment(0)));
+    disk.crash();
+    let durable = |disk: &SimDisk| disk.bytes(&path.to_string(), Layer::Durable).map(<[u8]>::to_vec);
+    for bit in 0..META_BYTES as u64 * 8 {
+        let mut damaged = disk.clone();
+        assert!(damaged.flip_bit(&path, bit / 8, (bit % 8) as u8));
+        let mut store = StoreHarness::start(damaged, &config());
+        let extent = store.inspect(segment(0)).unwrap();
+        assert_eq!((extent.epoch, extent.state), (Epoch(6), State::Sealed), "bit {bit}");
+        assert_eq!(store.read_all(segment(0)).0, PAYLOADS);
+        assert!(store.log_events.contains(&LogEvent::MetaCorrected { segment: segment(0) }));
+        store.idle();
+        assert_eq!(durable(&store.disk), durable(&disk), "bit {bit}");
+    }
+}
+
+#[test]
+fn two_flipped_bits_in_meta_disable_the_replica_and_preserve_its_log() {
     let disk = disk_with_replica(&PAYLOADS, false);
     for bit in 0..META_BYTES as u64 * 8 {
         let mut disk = disk.clone();
-        assert!(disk.flip_bit(&layout::meta(segment(0)), bit / 8, (bit % 8) as u8));
+        assert!(disk.corrupt(
+            &layout::meta(segment(0)).to_string(),
+            bit / 8,
+            &[3_u8.rotate_left(bit as u32)]
+        ));
         let log = disk.bytes(&log_of(segment(0)), Layer::Cached).map(<[u8]>::to_vec);
         let mut store = StoreHarness::start(disk, &config());
         let Err(Error::Damaged(damage)) = store.inspect(segment(0)) else {

@@ -17,7 +17,9 @@ use wire::{Payload, Reason};
 use super::{Outcome, PENDING, ready, text, topics};
 use crate::api::config::OrphanPolicy;
 use crate::api::event::RequestId;
+use crate::api::policy;
 use crate::context::Context;
+use crate::maintenance::preview_expiry;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::admin::{AdminIo, BackupRead, TopicChange};
@@ -28,7 +30,7 @@ const RESTORE_VERSION: Version = Version(2);
 /// Serves an authorized request from the local metadata.
 pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outcome {
     match request {
-        Request::Topics => unreachable!("a census lists the topics"),
+        Request::Topics | Request::ReachableTopics { .. } => unreachable!("a census lists the topics"),
         Request::PasswordHashes => {
             let users = ctx.meta.cluster().users();
             let hashes = users.map(|(name, user)| (text(name.as_str()), text(&user.hash.shared())));
@@ -49,6 +51,12 @@ pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outco
         }
         Request::Stage { segment, node, write } => stage(ctx, id, segment, node, write),
         Request::Publish { topic, export } => publish(ctx, id, &topic, export),
+        Request::PreviewExpiry { export, policy } => {
+            let export = Export::decode(export).map_err(|_| Reason::MalformedRequest)?;
+            let policy =
+                policy.as_deref().map(policy::parse).transpose().map_err(|_| Reason::InvalidPolicy)?;
+            reply(Response::Expiry(preview_expiry(ctx, export, policy.as_ref())))
+        }
     }
 }
 
@@ -121,12 +129,8 @@ fn stage(ctx: &mut Context, id: RequestId, segment: SegmentId, node: NodeId, wri
         }
         Write::Append { source, frames } => {
             let old = Seed::of(SegmentId { range: RangeId { topic: source, ..segment.range }, ..segment });
-            let new = Seed::of(segment);
             let mut batches = portable::decode(frames, old).ok_or(Reason::MalformedRequest)?;
-            for header in batches.iter_mut().map(|batch| &mut batch.header) {
-                let len = header.payload_len.into();
-                header.payload_crc = new.combine(old.unseeded(header.payload_crc, len), len);
-            }
+            portable::reseed(&mut batches, old, Seed::of(segment));
             store::Request::Append { segment, epoch, batches }
         }
         Write::Seal { end, at } => store::Request::Seal { segment, end, at },

@@ -1,7 +1,7 @@
 //! The requests and background tasks that need a [`Census`](super::census::Census): what each asks, and what
 //! it does with the answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +37,8 @@ pub(super) struct Call {
     request: R,
     /// The earlier pages of a backup's list of topics.
     names: Vec<Bytes>,
+    /// The vnodes that those pages lack.
+    missing: BTreeSet<VnodeId>,
 }
 
 /// When each vnode was last asked for its summary.
@@ -60,7 +62,9 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
             let (session, prefix, after) = (session.clone(), shorten(prefix), shorten(after));
             of_ring(Question::Topics { session, prefix, after, max: *max }, Barriers::Peers)
         }
-        R::Backup(Step::Topics) => Some(backup_page(session, None)),
+        R::Backup(step @ (Step::Topics | Step::ReachableTopics { .. })) => {
+            Some(backup_page(session, step, None))
+        }
         R::DeletePolicy { name, force: false } => {
             policies::bindable_policy(ctx, name.as_deref().unwrap_or_default())?;
             of_ring(Question::Policies, Barriers::Peers)
@@ -104,14 +108,16 @@ fn shorten(text: &Str) -> Str {
     text.as_ref().map(|text| Bytes::copy_from_slice(&text[..text.len().min(max)]))
 }
 
-fn backup_page(session: &Session, after: Str) -> Inquiry {
+fn backup_page(session: &Session, step: &Step, after: Str) -> Inquiry {
+    let may_be_stale = matches!(step, Step::ReachableTopics { needs_quorum: false });
+    let barriers = if may_be_stale { Barriers::None } else { Barriers::All };
     let (session, max) = (session.clone(), limits::LIST_ITEMS_MAX);
-    (Question::Topics { session, prefix: None, after, max }, Barriers::All, None)
+    (Question::Topics { session, prefix: None, after, max }, barriers, None)
 }
 
 impl Call {
     pub(super) fn new(session: &Session, request: R) -> Self {
-        Self { session: session.clone(), request, names: Vec::new() }
+        Self { session: session.clone(), request, names: Vec::new(), missing: BTreeSet::new() }
     }
 }
 
@@ -136,7 +142,7 @@ impl Admin {
         }
     }
 
-    fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, mut call: Call, tally: Tally) -> Outcome {
+    fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, call: Call, tally: Tally) -> Outcome {
         let (ctx, session) = (&mut *deps.ctx, &call.session);
         super::requirements::authorize(ctx, session, &call.request.clone().into())?;
         match call.request {
@@ -144,14 +150,9 @@ impl Admin {
                 let (topics, more) = page::take(tally.complete()?.topics.into_values(), max);
                 ready(Payload::Topics(TopicSummaries { topics, more }))
             }
-            R::Backup(Step::Topics) => {
-                let (names, more) = page::take(tally.complete()?.topics.into_keys(), limits::LIST_ITEMS_MAX);
-                call.names.extend(names);
-                if !more {
-                    return ready(Payload::Backup(Response::Topics(call.names)));
-                }
-                let next = backup_page(session, call.names.last().cloned());
-                self.ask(ctx, id, call, next)
+            R::Backup(ref step @ (Step::Topics | Step::ReachableTopics { .. })) => {
+                let step = step.clone();
+                self.on_backup_page(ctx, id, call, &step, tally)
             }
             R::DeletePolicy { name, .. } => {
                 let name = name.unwrap_or_default();
@@ -192,6 +193,30 @@ impl Admin {
             }
             other => unreachable!("{:?} needs no census", other.api_key()),
         }
+    }
+
+    fn on_backup_page(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        mut call: Call,
+        step: &Step,
+        mut tally: Tally,
+    ) -> Outcome {
+        if *step != Step::Topics && tally.failure == Some(Reason::Unavailable) && !tally.missing.is_empty() {
+            tally.failure = None;
+            call.missing.append(&mut tally.missing);
+        }
+        let (names, more) = page::take(tally.complete()?.topics.into_keys(), limits::LIST_ITEMS_MAX);
+        call.names.extend(names);
+        if more {
+            let next = backup_page(&call.session, step, call.names.last().cloned());
+            return self.ask(ctx, id, call, next);
+        }
+        ready(Payload::Backup(match step {
+            Step::Topics => Response::Topics(call.names),
+            _ => Response::ReachableTopics { names: call.names, missing: call.missing.into_iter().collect() },
+        }))
     }
 
     /// Asks a member of the vnode that has waited longest about all that member's vnodes.

@@ -22,6 +22,7 @@ use crate::write::Writer;
 #[derive(Clone, Debug)]
 pub struct RangeOutline {
     pub info: RangeInfo,
+    pub ancestor_count: usize,
     /// Each segment's first offset, in order, and its totals unless it is active.
     pub segments: Vec<(Offset, Option<Sealed>)>,
 }
@@ -41,12 +42,14 @@ pub(crate) fn topic_outline(
     }
     let Some((topic, _)) = ctx.meta.topic_by_name(&name) else { return Ok(None) };
     let vnode = ctx.meta.state_for(topic);
+    let ancestor_counts = vnode.ancestor_counts(topic);
     let ranges = vnode.ranges_of(topic).map(|(id, range)| {
         let segments = vnode.segments_of(id).map(|(_, segment)| match segment.state {
             SegmentState::Active => (segment.start, None),
             SegmentState::Sealed(sealed) => (segment.start, Some(sealed)),
         });
-        RangeOutline { info: range_info(ctx, writer, reader, id, range), segments: segments.collect() }
+        let info = range_info(ctx, writer, reader, id, range);
+        RangeOutline { info, ancestor_count: ancestor_counts[&id.seq], segments: segments.collect() }
     });
     Ok(Some(ranges.collect()))
 }

@@ -57,7 +57,9 @@ use raft_status::PartialReply;
 pub(crate) use explain::raft_group_names;
 pub use inspect::RangeOutline;
 pub(crate) use inspect::topic_outline;
-pub(crate) use requirements::{may_load, needs_unavailable_vnode, topic_of, topic_of_forward};
+pub(crate) use requirements::{
+    lacks_access, lacks_topic_or_range, may_load, needs_unavailable_vnode, topic_of, topic_of_forward,
+};
 pub(crate) use routes::other_brokers;
 pub(crate) use topics::on_proposal;
 
@@ -69,6 +71,8 @@ const PENDING: Outcome = Ok(None);
 #[derive(Debug)]
 pub(crate) struct Admin {
     deferred: Deferred<(Session, Request)>,
+    /// Like `deferred`, but these run even if their barrier fails.
+    reports: Deferred<(Session, Request)>,
     topic_reserve: Reserve<TopicName>,
     explainer: explain::Explainer,
     inspections: segments::Inspections,
@@ -107,6 +111,7 @@ impl Admin {
     pub(crate) fn new() -> Self {
         Self {
             deferred: Deferred::new(Barrier::DeferredAdmin),
+            reports: Deferred::new(Barrier::Report),
             topic_reserve: Reserve::default(),
             explainer: explain::Explainer::default(),
             inspections: segments::Inspections::default(),
@@ -136,11 +141,15 @@ impl Admin {
         request: Request,
     ) {
         let outcome = requirements::authorize(deps.ctx, session, &request).and_then(|()| {
-            let Some(needs) = requirements::freshness(deps.ctx, &request) else {
+            let (queue, needs) = if let Some(needs) = requirements::freshness(deps.ctx, &request) {
+                (&mut self.deferred, needs)
+            } else if let Some(needs) = requirements::reported_metadata(deps.ctx, &request) {
+                (&mut self.reports, needs)
+            } else {
                 return self.dispatch(deps, id, session, request);
             };
             let (ctx, entry) = (&mut *deps.ctx, (session.clone(), request.clone()));
-            let has_room = self.deferred.defer(&mut ctx.rt, &mut ctx.meta, id, needs, entry);
+            let has_room = queue.defer(&mut ctx.rt, &mut ctx.meta, id, needs, entry);
             if has_room { PENDING } else { Err(Reason::Overloaded) }
         });
         finish(deps.ctx, id, outcome);
@@ -154,6 +163,21 @@ impl Admin {
                 requirements::authorize(deps.ctx, &session, &request)
             } else {
                 Err(Reason::Unavailable)
+            };
+            let outcome = checked.and_then(|()| self.dispatch(deps, id, &session, request));
+            finish(deps.ctx, id, outcome);
+        }
+        self.drain_census(deps);
+    }
+
+    pub(crate) fn on_report_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope) {
+        let waiting = self.reports.on_barrier(&mut deps.ctx.rt, &mut deps.ctx.meta, scope, false);
+        for (id, (session, request), _) in waiting {
+            // The topic may have been evicted, or have moved to a vnode that is not loaded.
+            let checked = if needs_unavailable_vnode(deps.ctx, &session, &request) {
+                Err(Reason::Unavailable)
+            } else {
+                requirements::authorize(deps.ctx, &session, &request)
             };
             let outcome = checked.and_then(|()| self.dispatch(deps, id, &session, request));
             finish(deps.ctx, id, outcome);
@@ -252,7 +276,9 @@ impl Admin {
             R::DescribeUsers { from, max } => user_lists::details(ctx, &from, max),
             R::ListAcls { username } => user_lists::grants(ctx, &username),
 
-            R::DeletePolicy { name, force: true } => policies::delete(ctx, id, name.unwrap_or_default()),
+            R::DeletePolicy { name, force: true } => {
+                policies::force_delete(ctx, id, name.unwrap_or_default())
+            }
             R::BindTopicPolicy { topic, name } => policies::bind(ctx, id, &topic, name),
             R::GetPolicy { topic } => policies::get(ctx, &topic),
             R::ListPolicies => policies::list(ctx),
@@ -280,6 +306,7 @@ impl Admin {
         match event {
             InternalEvent::ClientDisconnected(connection) => {
                 self.deferred.forget(*connection);
+                self.reports.forget(*connection);
                 self.explainer.forget(*connection);
                 self.inspections.forget(*connection);
                 self.leader_calls.forget(*connection);
@@ -300,8 +327,8 @@ impl Admin {
                 deps.ctx.rt.timers.set_earliest(AdminTimer::Summaries, at);
             }
             InternalEvent::MetadataAdvanced => violations::Violations::wake(deps.ctx),
-            InternalEvent::LagMeasured { requester, key, lag } => {
-                self.explainer.on_lag_measured(deps, requester, key, lag)
+            InternalEvent::LagMeasured { requester, key, lag, past_end } => {
+                self.explainer.on_lag_measured(deps, requester, key, lag, *past_end)
             }
             _ => {}
         }

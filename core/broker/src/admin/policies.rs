@@ -4,8 +4,8 @@
 //! topic binds only to an existing policy, and deleting a policy in use requires `force`.
 //!
 //! - In a cluster, requests wait for a read barrier, so they see changes acknowledged by other nodes.
-//! - The checks precede the proposal, so a bind can race a delete. Deletion therefore only retires the
-//!   policy, which keeps applying to its topics (see `policy_purge`).
+//! - The checks precede the proposal, so a bind can race a delete. An unforced deletion therefore only
+//!   retires the policy, which keeps applying to such a topic (see `policy_purge`).
 
 use bytes::Bytes;
 use metadata::cluster::{Command, Policy, PolicyName, Setting};
@@ -39,10 +39,17 @@ pub(super) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Poli
     propose_cluster(ctx, id, &Command::DefinePolicy { name, policy }, ClusterChange::Plain)
 }
 
-/// The caller has checked that no topic uses the policy, unless the deletion is forced.
+/// The caller has checked that no topic uses the policy.
 pub(super) fn delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
     bindable_policy(ctx, &name)?;
     propose_cluster(ctx, id, &Command::RetirePolicy { name }, ClusterChange::Plain)
+}
+
+/// Removes the definition at once, even a retired one, so that it deletes no more records of its topics.
+pub(super) fn force_delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
+    let parsed = PolicyName::new(&name).map_err(|_| Reason::NoSuchPolicy)?;
+    ctx.meta.cluster().policy(parsed.as_str()).ok_or(Reason::NoSuchPolicy)?;
+    propose_cluster(ctx, id, &Command::DeletePolicy { name }, ClusterChange::Plain)
 }
 
 pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -> Outcome {
@@ -86,7 +93,8 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
     let policy = definition.unwrap_or(Policy::inherit());
     let mut warnings = ctx.meta.placement_warnings(policy);
     if definition.is_some() && name.as_ref().is_some_and(|name| !cluster.is_policy_bindable(name)) {
-        warnings.push("the policy was deleted; its settings apply until the topic is unbound".to_owned());
+        let text = "the policy was deleted, but applies until you unbind the topic or force the deletion";
+        warnings.push(text.to_owned());
     }
     // If the policy does not exist, only the fallback age limit applies, and placement uses the defaults.
     let is_undefined = name.is_some() && definition.is_none();

@@ -5,15 +5,15 @@
 
 use peer::message::Forward;
 use peer::message::follow::TopicKey;
-use types::TopicName;
 use types::codec::Codec;
+use types::{RangeId, RangeSeq, TopicName};
 use wire::backup::Request as Step;
 use wire::request::{Commit, Depth, ResetGroup, Subject};
 use wire::{Reason, Request as R, Str};
 
 use super::{group_key, resolve_topic};
 use crate::api::request::{NewPassword, Request};
-use crate::api::session::{Role, Session};
+use crate::api::session::{Operation, Role, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::groups;
@@ -32,7 +32,8 @@ pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> 
     if is_allowed { Ok(()) } else { Err(Reason::PermissionDenied) }
 }
 
-/// `None` if the handler checks access to the topic or group. An operation that is not listed needs `Admin`.
+/// `None` if the handler checks access to the topic or group, which `is_permitted` must then predict. An
+/// operation that is not listed needs `Admin`.
 fn required_role(request: &R) -> Option<Role> {
     match request {
         R::CreateTopic { .. } | R::ListTopics { .. } | R::DescribeTopic { .. } | R::Routes { .. } => None,
@@ -63,6 +64,114 @@ fn required_role(request: &R) -> Option<Role> {
     }
 }
 
+/// Predicts that the request's handler will deny it, for lack of a permission that may be new.
+pub(crate) fn lacks_access<'a>(
+    ctx: &mut Context,
+    session: &Session,
+    request: &'a Request,
+) -> Option<Freshness<'a>> {
+    // No change makes a revoked session valid again.
+    (!is_permitted(ctx, session, request) && auth::user_info(ctx, session).is_some())
+        .then_some(Freshness::Cluster)
+}
+
+fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
+    fn bytes(name: &Str) -> &[u8] {
+        name.as_deref().unwrap_or_default()
+    }
+    let produces = |topic: &Str| auth::is_authorized(ctx, session, Operation::Produce, bytes(topic));
+    let consumes = |topic: &Str, group: &Str| auth::can_consume(ctx, session, bytes(topic), group.as_deref());
+    let manages = |topic: &Str, group: &Str| auth::can_manage_group(ctx, session, bytes(topic), bytes(group));
+    let sees_topic = |topic: &Str| auth::can_access_topic(ctx, session, bytes(topic));
+    let sees_group = |group: &Str| group.is_none() || auth::can_describe_group(ctx, session, bytes(group));
+    let operates = || auth::has_role(ctx, session, Role::Operator);
+    match request {
+        Request::Produce(produce) => produces(&produce.topic),
+        Request::CheckProduce { topic } => produces(topic),
+        Request::Fetch(fetch) => consumes(&fetch.topic, &fetch.group),
+        Request::Subscribe(it) | Request::OpenStream(it) => consumes(&it.consumer.topic, &it.consumer.group),
+        // The stream was permitted when it opened.
+        Request::AckStream { .. } | Request::CloseStream { .. } | Request::Wire(R::StreamAck(_)) => true,
+        Request::Wire(operation) => match operation {
+            R::NewProducer { topic } => produces(topic),
+            R::CreateTopic { topic, .. } | R::Routes { topic } => produces(topic) || operates(),
+            R::DescribeLayout { topic } => consumes(topic, &None),
+            R::SeekTime { topic, .. } => consumes(topic, &None) || operates(),
+            R::Commit(Commit { topic, group, .. }) | R::LeaveGroup { topic, group, .. } => {
+                consumes(topic, group)
+            }
+            R::DescribeTopic { topic, .. } | R::ListGroups { topic, .. } => sees_topic(topic),
+            R::DescribeGroup { topic, group } | R::GroupLag { topic, group, .. } => {
+                sees_topic(topic) && sees_group(group)
+            }
+            R::DeleteGroup { topic, group, .. } => manages(topic, group),
+            R::ResetGroup(to) => manages(&to.topic, &to.group) && sees_group(&to.source_group),
+            R::CreateGroup(ResetGroup { topic, group, source_group, .. }) => {
+                (consumes(topic, group) || manages(topic, group)) && sees_group(source_group)
+            }
+            _ => authorize(ctx, session, request).is_ok(),
+        },
+        _ => authorize(ctx, session, request).is_ok(),
+    }
+}
+
+/// Predicts that the request's handler will not find its topic or range, which may be new.
+pub(crate) fn lacks_topic_or_range<'a>(
+    ctx: &mut Context,
+    session: &Session,
+    request: &'a Request,
+) -> Option<Freshness<'a>> {
+    let (name, range) = match (request, need_of(request)) {
+        // Readers wait for a missing topic, and run their own barrier when they give up.
+        (Request::Fetch(_) | Request::Subscribe(_) | Request::OpenStream(_), _) => return None,
+        (Request::Wire(R::CreateTopic { .. } | R::LeaveGroup { .. }), _) => return None,
+        (
+            Request::Wire(
+                R::Explain(Subject::Range { topic, range })
+                | R::DescribeTopic { topic, from_range: range, .. }
+                | R::ListSegments { topic, from_range: range, .. },
+            ),
+            _,
+        ) => (topic, Some(RangeSeq(*range))),
+        (Request::Wire(R::Explain(Subject::Group { topic, .. })), _)
+        | (_, Need::State(topic) | Need::Leader(topic)) => (topic, None),
+        _ => return None,
+    };
+    let is_missing = match resolve_topic(ctx, name) {
+        Ok(topic) => {
+            range.is_some_and(|seq| ctx.meta.state_for(topic).range(RangeId { topic, seq }).is_none())
+        }
+        // A request for an unavailable vnode is refused as such, or gets an explanation of the outage.
+        Err(_) => TopicName::new(name.as_deref()?).is_ok_and(|name| {
+            ctx.meta.is_name_loaded(&name) && !ctx.meta.lacks_quorum(ctx.meta.vnode_for_name(&name))
+        }),
+    };
+    (is_missing && is_permitted(ctx, session, request)).then_some(Freshness::Topic(name.as_deref()))
+}
+
+/// The metadata that a list or description shows. Operators need these during an outage too, so the local
+/// state answers if it cannot be brought up to date.
+pub(super) fn reported_metadata<'a>(ctx: &mut Context, request: &'a Request) -> Option<Freshness<'a>> {
+    let Request::Wire(request) = request else { return None };
+    match request {
+        _ if !ctx.meta.may_be_stale() => None,
+        R::DescribeTopic { topic, .. }
+        | R::DescribeLayout { topic }
+        | R::ListSegments { topic, .. }
+        | R::ListGroups { topic, .. } => {
+            resolve_topic(ctx, topic).ok().map(|_| Freshness::Topic(topic.as_deref()))
+        }
+        R::ListTopics { .. } => Some(Freshness::CompleteVnodes),
+        R::ListUsers
+        | R::ListUsersV2
+        | R::ListUsersPage { .. }
+        | R::DescribeUsers { .. }
+        | R::ListAcls { .. }
+        | R::ListFlags => Some(Freshness::Cluster),
+        _ => None,
+    }
+}
+
 /// The metadata in which the request must see the changes that were acknowledged by other nodes.
 pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<Freshness<'a>> {
     let Request::Wire(request) = request else { return None };
@@ -77,15 +186,17 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
                 matches!(request, R::DescribeGroup { .. }) && groups::has_positions(ctx, &key);
             (!reads_known_group).then_some(Freshness::Topic(topic.as_deref()))
         }
-        R::SeekTime { topic, .. } if resolve_topic(ctx, topic).is_err() => {
-            Some(Freshness::Topic(topic.as_deref()))
+        R::DescribeUsers { from: Some(user), .. } | R::ListAcls { username: Some(user) } => {
+            ctx.meta.cluster().user(str::from_utf8(user).ok()?).is_none().then_some(Freshness::Cluster)
         }
         R::BindTopicPolicy { topic, .. } | R::GetPolicy { topic } => {
             Some(Freshness::ClusterAndTopic(topic.as_deref()))
         }
-        R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::ClusterAndTopic(None)),
+        R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::Cluster),
         R::Backup(step) => match step {
             Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
+            Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } => None,
+            Step::PasswordHashes => Some(Freshness::Cluster),
             Step::Read { segment, .. } if ctx.meta.contains_segment(*segment) => None,
             Step::Export { topic } if TopicName::new(topic).is_ok() => Some(Freshness::Topic(Some(topic))),
             _ => Some(Freshness::Everything),
@@ -98,7 +209,9 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
 pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request: &Request) -> bool {
     let meta = &ctx.meta;
     // Explanations describe the outage instead.
-    if meta.has_partial_views() && !matches!(request, Request::Wire(R::Explain(_))) {
+    if meta.has_partial_views() && !matches!(request, Request::Wire(R::Explain(_)))
+        || !meta.is_fully_loaded() && matches!(request, Request::Wire(R::Backup(_)))
+    {
         match topic_of(request).filter(|topic| may_load(ctx, session, topic)) {
             Some(TopicKey::Name(name)) if !meta.is_name_loaded(&name) => return true,
             Some(TopicKey::Id(topic)) if !meta.is_topic_loaded(topic) => return true,
@@ -136,6 +249,7 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
                 return Some(TopicKey::Id(segment.range.topic));
             }
             Step::Topics | Step::PasswordHashes => return None,
+            Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } => return None,
         },
         _ => return None,
     };
@@ -196,7 +310,10 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::ResetGroup(ResetGroup { topic, .. })
             | R::CreateGroup(ResetGroup { topic, .. }),
         ) => Need::Leader(topic),
-        Request::Wire(R::ListTopics { .. } | R::Backup(_)) => Need::AllStates,
+        Request::Wire(
+            R::ListTopics { .. }
+            | R::Backup(Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. }),
+        ) => Need::AllStates,
         _ => Need::Nothing,
     }
 }

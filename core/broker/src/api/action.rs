@@ -122,6 +122,9 @@ pub enum StopReason {
     /// The cluster's last upgrade was never finalized, so this build does not serve its machine version.
     #[error("the cluster is at machine version {version}, but this release needs version {needed}")]
     NotFinalized { version: u16, needed: u16 },
+    /// A peer has refused this node, whose Raft replicas could revive a group that was forced.
+    #[error("this node was removed, and a cluster that was recovered admits no removed node")]
+    Expelled,
     /// The driver could not perform [`Action::RaiseFormat`].
     #[error("cannot raise the on-disk format: {detail}")]
     FormatNotRaised { detail: String },

@@ -124,6 +124,8 @@ pub struct Config {
     pub acl_strict: bool,
     /// Whether every consumer group needs a `group` grant, and not only those that a grant reserves.
     pub group_acl_strict: bool,
+    /// A node that has not confirmed its users and grants for this long refuses logins.
+    pub permissions_age_max: Duration,
     /// When failed logins lock an account.
     pub lockout: LockoutRules,
     pub store: storage::store::Config,
@@ -267,6 +269,7 @@ impl Config {
             seed_users: Vec::new(),
             acl_strict: false,
             group_acl_strict: false,
+            permissions_age_max: Duration::from_secs(30),
             lockout: LOCKOUT_RULES,
             store: storage::store::Config::default(),
             raft_log: storage::raft_log::Config::default(),

@@ -146,6 +146,8 @@ pub struct Credentials {
     pub revision: u64,
     /// Whether the user is currently locked out at this address.
     pub locked: bool,
+    /// `false` if the node may have missed the creation of the user or a new password.
+    pub is_fresh: bool,
 }
 
 impl std::fmt::Debug for Credentials {

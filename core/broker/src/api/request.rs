@@ -39,6 +39,11 @@ pub enum Request {
     /// Succeeds if the session may administer users. The driver asks before it hashes a password or reports
     /// an admin request as invalid.
     CheckAdmin,
+    /// Succeeds if the session may produce to the topic, which need not exist or be loaded. The driver asks
+    /// before it spends time on a request's records.
+    CheckProduce {
+        topic: Option<Bytes>,
+    },
     SetPassword {
         change: NewPassword,
         /// PHC string.
@@ -217,4 +222,6 @@ pub enum Login {
     /// Reports an identity that was proved without a password, and replies like `Succeeded`. Lockouts are
     /// neither checked nor cleared, because they protect only the password.
     Proven { username: Bytes },
+    /// Like `Proven`, for the token of an earlier login at this revision of the user.
+    Resumed { username: Bytes, revision: u64 },
 }

@@ -7,25 +7,68 @@
 //! - A failed login gets its reply only after the failure is durably recorded.
 //! - An attempt that is in progress when a lockout starts is refused even if its password is right. Guessing
 //!   in parallel therefore reveals no more than guessing sequentially.
+//! - In a cluster, a login reads its user after a read barrier. If that fails, the local users serve only
+//!   within `Config::permissions_age_max` of their last confirmation, and cannot show a credential to be wrong.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::cluster::{self, Address, Attempt, Command, UserName};
+use types::Instant;
 use wire::Reason;
 
 use crate::api::action::LogEvent;
-use crate::api::event::RequestId;
+use crate::api::event::{ConnectionId, RequestId};
 use crate::api::reply::{Credentials, Reply};
 use crate::api::request::Login;
 use crate::api::session::{LockedUser, Session};
 use crate::context::Context;
 use crate::metadata::cluster_error_reason;
+use crate::metadata::deferred::{Deferred, Freshness};
 use crate::runtime::ClusterResult;
 use crate::runtime::tags::auth::AuthProposal;
+use crate::runtime::tags::{Barrier, Scope};
 
-/// Handles one step of a login.
-pub(crate) fn login(ctx: &mut Context, id: RequestId, login: Login) {
+/// The steps that wait for a read barrier, with their arrival times.
+#[derive(Debug)]
+pub(crate) struct Logins(Deferred<(Login, Instant)>);
+
+impl Logins {
+    pub(super) fn new() -> Self {
+        Self(Deferred::new(Barrier::Login))
+    }
+
+    /// Handles one step of a login.
+    pub(crate) fn on_step(&mut self, ctx: &mut Context, id: RequestId, login: Login) {
+        let is_first_step = !matches!(login, Login::Failed { .. } | Login::Succeeded { .. });
+        if !is_first_step || !ctx.rt.is_serving() || !ctx.meta.may_be_stale() {
+            return run_step(ctx, id, login, true);
+        }
+        let entry = (login, ctx.rt.now);
+        if !self.0.defer(&mut ctx.rt, &mut ctx.meta, id, Freshness::Cluster, entry) {
+            ctx.reply(id, Reply::Failed(Reason::Overloaded));
+        }
+    }
+
+    pub(crate) fn on_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
+        for (id, (login, arrived_at), _) in self.0.on_barrier(&mut ctx.rt, &mut ctx.meta, scope, confirmed) {
+            if confirmed {
+                ctx.meta.confirm_cluster_metadata(arrived_at);
+            }
+            if confirmed || ctx.meta.cluster_metadata_age(ctx.rt.now) < ctx.rt.config.permissions_age_max {
+                run_step(ctx, id, login, confirmed);
+            } else {
+                ctx.reply(id, Reply::Failed(Reason::StalePermissions));
+            }
+        }
+    }
+
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
+        self.0.forget(connection);
+    }
+}
+
+fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
     match login {
         _ if !ctx.rt.is_serving() => ctx.reply(id, Reply::Failed(Reason::Unavailable)),
         Login::Credentials { username, address } => {
@@ -35,11 +78,17 @@ pub(crate) fn login(ctx: &mut Context, id: RequestId, login: Login) {
                 hash: user.map(|user| user.hash.shared()),
                 revision: user.map_or(0, |user| user.revision.0),
                 locked: name.is_some_and(|name| is_locked(ctx, &name, &address)),
+                is_fresh,
             };
             ctx.reply(id, Reply::Credentials(credentials));
         }
         Login::Proven { username } => {
-            ctx.reply(id, session_of(ctx, &username).map_or_else(Reply::Failed, Reply::Authenticated));
+            let refuse = |reason| Reply::Failed(if is_fresh { reason } else { Reason::StalePermissions });
+            ctx.reply(id, session_of(ctx, &username).map_or_else(refuse, Reply::Authenticated));
+        }
+        Login::Resumed { username, revision } => {
+            let session = session_of(ctx, &username).ok().filter(|session| session.revision == revision);
+            ctx.reply(id, session.map_or(Reply::Failed(Reason::InvalidCredentials), Reply::Authenticated));
         }
         Login::Failed { username, address } => record_failure(ctx, id, username, address),
         Login::Succeeded { username, address, revision } => {

@@ -23,19 +23,25 @@ use crate::runtime::{ClusterResult, InternalEvent};
 pub(crate) use access::{
     can_access_topic, can_consume, can_describe_group, can_manage_group, has_role, is_authorized, user_info,
 };
-pub(crate) use login::{locked_users, login};
+pub(crate) use login::locked_users;
 
 const LOCKOUT_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Auth {
     pub(crate) seeder: seed::Seeder,
+    pub(crate) logins: login::Logins,
 }
 
 impl Auth {
+    pub(crate) fn new() -> Self {
+        Self { seeder: seed::Seeder::default(), logins: login::Logins::new() }
+    }
+
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
         match event {
             InternalEvent::ClusterRecovered => self.seeder.start(ctx),
+            InternalEvent::ClientDisconnected(connection) => self.logins.forget(*connection),
             InternalEvent::Serving => ctx.rt.after(Duration::ZERO, Timer::Auth),
             // Before the node serves there are no sessions, and this event comes from log replay.
             InternalEvent::SessionsRevoked { user, revision } if ctx.rt.is_serving() => {

@@ -13,6 +13,7 @@ pub mod bootstrap;
 mod join_check;
 mod lease;
 mod members;
+pub mod recovery;
 mod register_node;
 mod ring;
 pub(crate) mod upgrade;

@@ -16,6 +16,7 @@ use wire::{Payload, Reason};
 
 use super::Deps;
 use super::admission::authorize_consumer;
+use super::bounds_check::{BoundsChecks, Held, unproven_positions};
 use super::coordinator_client::{CoordinatorClient, Outcome, Query, coordinator_hint};
 use super::members::Members;
 use crate::api::event::{CallId, ConnectionId, RequestId};
@@ -31,6 +32,7 @@ pub(super) const PEER_CONNECTION: ConnectionId = ConnectionId(u64::MAX);
 #[derive(Debug, Default)]
 pub(super) struct Committer {
     pending: BTreeMap<RequestId, Origin>,
+    pub(super) bounds: BoundsChecks,
     /// How many commits peers have forwarded, and how many of those are in progress.
     forwarded: u64,
     forwarded_pending: usize,
@@ -137,11 +139,40 @@ impl Committer {
         key: GroupKey,
         cursor: Option<&Bytes>,
     ) {
-        match propose_positions(deps, members, (id, &origin), key, cursor) {
+        // Any other cursor has been checked, here or by the peer, or is this node's own.
+        let is_from_client = matches!(origin, Origin::Client | Origin::Stream(StreamCommit::Ack { .. }));
+        let bounds = is_from_client.then_some(&mut self.bounds);
+        let is_pending = propose_positions(deps, members, bounds, (id, &origin), key, cursor);
+        self.track(deps.ctx, id, origin, is_pending);
+    }
+
+    /// Goes on with a pending commit whose positions have been checked.
+    pub(super) fn resume(
+        &mut self,
+        deps: &mut Deps<'_>,
+        members: &mut Members,
+        id: RequestId,
+        key: GroupKey,
+        cursor: &Bytes,
+    ) {
+        let origin = self.pending.remove(&id).expect("a held or forwarded commit is pending");
+        let is_pending = propose_positions(deps, members, None, (id, &origin), key, Some(cursor));
+        self.track(deps.ctx, id, origin, is_pending);
+    }
+
+    /// Drops a closed connection's unchecked commits, which could overwrite those of the client's next one.
+    pub(super) fn forget_held(&mut self, ctx: &mut Context, connection: ConnectionId) {
+        for id in self.bounds.forget(ctx, connection) {
+            self.pending.remove(&id);
+        }
+    }
+
+    fn track(&mut self, ctx: &mut Context, id: RequestId, origin: Origin, is_pending: Result<bool, Error>) {
+        match is_pending {
             Ok(true) => drop(self.pending.insert(id, origin)),
             // The positions are not stored, so the stream must try again later.
             _ if matches!(origin, Origin::Stream(StreamCommit::Recommit(_))) => {}
-            result => self.report_result(deps.ctx, id, origin, result.map(drop)),
+            result => self.report_result(ctx, id, origin, result.map(drop)),
         }
     }
 
@@ -168,10 +199,7 @@ impl Committer {
         outcome: Outcome,
     ) {
         let error = match outcome {
-            Outcome::Local => {
-                let origin = self.pending.remove(&id).expect("a forwarded commit is pending");
-                return self.submit(deps, members, (id, origin), key, Some(cursor));
-            }
+            Outcome::Local => return self.resume(deps, members, id, key, cursor),
             Outcome::Reply(Some(Message::CommitReply(CommitReply::Stored { as_of }))) => {
                 members.client.await_apply(deps.ctx, id, key.topic, as_of);
                 return self.finish_applied(deps.ctx, &mut members.client);
@@ -229,6 +257,7 @@ pub(super) fn commit_needs_fresh_metadata(ctx: &mut Context, request: &Commit) -
 fn propose_positions(
     deps: &mut Deps<'_>,
     members: &mut Members,
+    bounds: Option<&mut BoundsChecks>,
     (id, origin): (RequestId, &Origin),
     key: GroupKey,
     token: Option<&Bytes>,
@@ -247,15 +276,19 @@ fn propose_positions(
     if member.is_none() && !is_reset && deps.reader.has_fetched(id.connection) {
         members.local.attach_unnamed(key.clone(), id.connection);
     }
+    if let Some(bounds) = bounds {
+        let unproven = unproven_positions(deps, &key, &positions);
+        if !unproven.is_empty() || bounds.first_in_line(id, &key).is_some() {
+            return bounds.hold(deps, (id, &key), unproven, Held::Commit(token.clone())).map(|()| true);
+        }
+    }
     if (member.is_some() || is_reset) && !members.coordinator.is_coordinator(deps.ctx, &key) {
         let to = members.client.route(deps.ctx, topic)?;
         members.client.ask(deps.ctx, id, to, key, Query::Commit(token.clone()));
         return Ok(true);
     }
     // Checked after forwarding, because the coordinator may assign ranges that this node has not seen.
-    if !deps.ctx.meta.state_for(topic).are_at_range_boundaries(topic, &positions)
-        || deps.reader.is_past_end(deps.ctx, deps.writer, topic, &positions)
-    {
+    if !deps.ctx.meta.state_for(topic).are_at_range_boundaries(topic, &positions) {
         return Err(Error::InvalidCursor);
     }
     if let Some(identity) = &member {

@@ -13,6 +13,7 @@
 
 mod admission;
 mod assignment;
+mod bounds_check;
 mod commit;
 mod consumer_slots;
 mod coordinator;
@@ -46,6 +47,7 @@ use self::coordinator_client::{Outcome, Query};
 use self::fetch::{group_fetch, leave_group, on_checkpoint, start_group_fetch};
 use self::lag::LagTracker;
 use self::members::Members;
+use self::offset_reset::ResetMode;
 use self::position_queries::{Resume, stored_positions};
 use self::remote_members::Waiter;
 use self::reset_guard::ReaderProbes;
@@ -96,6 +98,7 @@ enum DeferredRequest {
     /// If the barrier fails, it starts at the locally known positions, which never skips records.
     Stream,
     Commit(Session, Commit),
+    BoundsCheck,
     Positions(NodeId, CallId, GroupKey),
 }
 
@@ -134,9 +137,12 @@ impl Groups {
     fn run_request(&mut self, deps: &mut Deps<'_>, id: RequestId, session: &Session, request: Request) {
         let result = match request {
             Request::Wire(wire::Request::CreateGroup(new)) => {
-                return self.create_group(deps, id, session, &new);
+                self.reset_group(deps, id, session, &new, ResetMode::Missing)
             }
-            Request::Wire(wire::Request::ResetGroup(to)) => return self.reset_group(deps, id, session, &to),
+            Request::Wire(wire::Request::ResetGroup(to)) => {
+                let mode = if to.force { ResetMode::Existing } else { ResetMode::Idle };
+                self.reset_group(deps, id, session, &to, mode)
+            }
             Request::Wire(wire::Request::DeleteGroup { topic, group, .. }) => {
                 return self.delete_group(deps, id, session, (topic.as_ref(), group.as_ref()));
             }
@@ -214,6 +220,7 @@ impl Groups {
                     let stored = stored_positions(deps.ctx, &key).filter(|_| is_fresh);
                     deps.ctx.rt.respond(node, call, Message::PositionsReply(stored));
                 }
+                DeferredRequest::BoundsCheck => self.commits.bounds.on_barrier(id, is_fresh),
                 _ if !is_fresh => deps.ctx.reply(id, Err(Reason::Unavailable)),
                 DeferredRequest::Commit(session, request) => {
                     if let Err(reason) = self.commits.commit(deps, &mut self.members, id, &session, &request)
@@ -283,6 +290,7 @@ impl Groups {
         // The reader has just reported the end of the connection's long polls.
         self.settle(deps);
         self.deferred.forget(connection);
+        self.commits.forget_held(deps.ctx, connection);
         self.members.proxy.positions.forget(connection);
         self.members.proxy.on_connection_closed(connection);
         self.streams.drop_streams_of(deps, &mut self.members, connection);
@@ -316,6 +324,7 @@ impl Groups {
                     self.on_outcome(deps, id, outcome);
                 }
             }
+            GroupsTimer::BoundsCheck(id) => self.commits.bounds.on_timer(id),
             GroupsTimer::CatchUp => self.catch_up(deps.ctx),
             GroupsTimer::Heartbeats => self.members.send_due_heartbeats(deps.ctx),
             GroupsTimer::Measurement(number) => self.lags.on_measurement_timeout(deps, number),
@@ -436,6 +445,8 @@ impl Groups {
                 self.on_released(deps, id, waiter, result);
             } else if let Some((id, resume)) = self.members.proxy.positions.refused.pop_front() {
                 self.resume(deps, id, resume, Err(Reason::Overloaded));
+            } else if let Some(id) = self.commits.bounds.due.pop_first() {
+                self.continue_bounds_check(deps, id);
             } else if let Some(report) = deps.reader.next_report() {
                 self.on_report(deps, report);
             } else {
@@ -492,6 +503,7 @@ impl Groups {
             Report::StreamUnavailable(id) => {
                 self.streams.end_stream(deps, &mut self.members, id, Reason::Unavailable)
             }
+            Report::EndRefreshed { id, may_repeat } => self.commits.bounds.on_end_refreshed(id, may_repeat),
             Report::Watermark { number, range, succeeded } => {
                 self.lags.on_lag_watermark(deps, number, range, succeeded)
             }

@@ -19,7 +19,8 @@ use wire::response::{GroupInfo, MemberInfo};
 use wire::{Payload, Reason};
 
 use super::admission::check_group_names;
-use super::commit::Origin;
+use super::bounds_check::Held;
+use super::commit::{Error, Origin};
 use super::coordinator_client::{Outcome, Query, coordinator_hint};
 use super::lag::estimate_lag;
 use super::members::positions_of;
@@ -63,56 +64,22 @@ pub(super) enum ResetMode {
 }
 
 impl Groups {
-    /// Resets a group's positions. Replies once they are committed, or after the checks in a dry run.
+    /// Sets a group's positions. Replies once they are committed, or after the checks in a dry run.
+    ///
+    /// Any consumer may give a new group its first positions, since a commit would do the same.
     pub(super) fn reset_group(
         &mut self,
         deps: &mut Deps<'_>,
         id: RequestId,
         session: &Session,
         request: &ResetGroup,
-    ) {
-        match self.plan_reset(
-            deps,
-            session,
-            request,
-            if request.force { ResetMode::Existing } else { ResetMode::Idle },
-        ) {
-            Err(reason) => deps.ctx.reply(id, Err(reason)),
-            Ok((key, operation)) if request.force && request.dry_run => {
-                self.start_group_operation(deps, id, key, operation)
-            }
-            Ok((key, operation)) => self.probe_readers(deps, id, key, operation),
-        }
-    }
-
-    /// Gives a new group its first positions. Any consumer may, since a commit would do the same.
-    pub(super) fn create_group(
-        &mut self,
-        deps: &mut Deps<'_>,
-        id: RequestId,
-        session: &Session,
-        request: &ResetGroup,
-    ) {
-        match self.plan_reset(deps, session, request, ResetMode::Missing) {
-            Err(reason) => deps.ctx.reply(id, Err(reason)),
-            Ok((key, operation)) => self.start_group_operation(deps, id, key, operation),
-        }
-    }
-
-    fn plan_reset(
-        &mut self,
-        deps: &mut Deps<'_>,
-        session: &Session,
-        request: &ResetGroup,
         mode: ResetMode,
-    ) -> Result<(GroupKey, GroupOperation), Reason> {
+    ) -> Result<(), Reason> {
         let ResetGroup { topic, group, cursor, source_group, dry_run, .. } = request;
         let key =
             authorize_group(deps.ctx, session, topic.as_ref(), group.as_ref(), mode == ResetMode::Missing)?;
         let positions = match (cursor, source_group) {
-            (Some(cursor), None) => {
-                reset_positions_from_cursor(deps.ctx, deps.writer, deps.reader, key.topic, cursor)?
-            }
+            (Some(cursor), None) => reset_positions_from_cursor(deps.ctx, key.topic, cursor)?,
             (None, Some(like)) if !auth::can_describe_group(deps.ctx, session, like) => {
                 return Err(Reason::PermissionDenied);
             }
@@ -120,7 +87,25 @@ impl Groups {
             (Some(_), Some(_)) | (None, None) => return Err(Reason::InvalidCursor),
         };
         self.commits.admit_group(deps.ctx, session, &key)?;
-        Ok((key, GroupOperation::Reset { positions, dry_run: *dry_run, mode }))
+        let reset = GroupOperation::Reset { positions: positions.clone(), dry_run: *dry_run, mode };
+        self.commits.bounds.hold(deps, (id, &key), positions, Held::Reset(reset)).map_err(Error::reason)
+    }
+
+    /// Goes on with a reset whose positions are within their ranges.
+    pub(super) fn continue_reset(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        key: GroupKey,
+        reset: GroupOperation,
+    ) {
+        match reset {
+            GroupOperation::Reset { mode: ResetMode::Missing, .. }
+            | GroupOperation::Reset { mode: ResetMode::Existing, dry_run: true, .. } => {
+                self.start_group_operation(deps, id, key, reset)
+            }
+            _ => self.probe_readers(deps, id, key, reset),
+        }
     }
 
     /// Deletes a group that has no consumers. Replies once the deletion is committed.
@@ -312,8 +297,6 @@ fn authorize_group(
 /// Decodes a cursor, which must cover the whole topic and belong to no member.
 fn reset_positions_from_cursor(
     ctx: &Context,
-    writer: &Writer,
-    reader: &Reader,
     topic: TopicId,
     token: &Bytes,
 ) -> Result<Vec<SpanPosition>, Reason> {
@@ -321,10 +304,7 @@ fn reset_positions_from_cursor(
     let full_span = ctx.meta.state_for(topic).full_span_of(topic).ok_or(Reason::NoSuchTopic)?;
     let covered: u64 = cursor.positions.iter().map(|position| position.span.size()).sum();
     let is_valid = cursor.topic == topic && cursor.member.is_none() && covered == full_span.size();
-    if is_valid
-        && ctx.meta.could_issue_positions(topic, &cursor.positions)
-        && !reader.is_past_end(ctx, writer, topic, &cursor.positions)
-    {
+    if is_valid && ctx.meta.could_issue_positions(topic, &cursor.positions) {
         Ok(cursor.positions)
     } else {
         Err(Reason::InvalidCursor)

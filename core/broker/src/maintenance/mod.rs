@@ -24,6 +24,7 @@ use crate::write::Writer;
 pub(crate) use auto_split::{SplitStatus, auto_split_status};
 pub(crate) use orphan_gc::check_stale_metadata;
 pub(crate) use repair::{SealProgress, quarantine_replica};
+pub(crate) use retention::preview_expiry;
 
 /// The lower owners that maintenance calls.
 pub(crate) struct Deps<'a> {

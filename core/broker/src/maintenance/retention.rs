@@ -16,14 +16,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metadata::vnode::{Command, Reply, Sealed, Segment, SegmentState, Topic};
+use metadata::cluster::Policy;
+use metadata::vnode::{Command, Export, Reply, Sealed, Segment, SegmentState, Topic};
 use types::{Instant, Offset, RangeId, SegmentId, TopicId, VnodeId, WallTime};
+use wire::backup::Expiry;
 
 use super::byte_budgets::Budgets;
 use super::consumed::consumed_by_all;
 use crate::api::maintenance_config::{ExpiryRefusal, LogEvent};
 use crate::context::Context;
-use crate::metadata::retention_rules::{Bounds, bounds};
+use crate::metadata::retention_rules::{Bounds, Limits, bounds, policy_bounds};
 use crate::metadata::{CLUSTER, MetadataError};
 use crate::runtime::VnodeResult;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
@@ -319,6 +321,36 @@ impl Retention {
     }
 }
 
+/// What the next sweep would delete of a topic that is about to be restored, under `policy` or else its own.
+/// Ages ignore a hold of the cluster time, which only postpones the deletion.
+pub(crate) fn preview_expiry(ctx: &Context, export: Export, policy: Option<&Policy>) -> Expiry {
+    let (defaults, (topic, row)) = (&ctx.rt.config.retention, export.topic());
+    let limits =
+        policy.map_or_else(|| bounds(defaults, ctx.meta.cluster(), row), |it| policy_bounds(defaults, it));
+    let (mut budgets, topic_budget) = (Budgets::default(), Limits { node: None, ..limits.budgets });
+    export.segments().for_each(|(id, segment)| budgets.measure(id, segment, topic_budget));
+    let sweep_ms = ctx.rt.wall.0.saturating_add(defaults.interval.as_millis().try_into().unwrap_or(u64::MAX));
+    let (vnode, mut by_age, mut by_size) = (export.into_vnode(), 0, 0);
+    for (range, row) in vnode.ranges_of(topic) {
+        let (ids, segments): (Vec<SegmentId>, Vec<&Segment>) = vnode.segments_of(range).unzip();
+        let read = limits.depends_on_groups().then(|| consumed_by_all(&vnode, range, row)).flatten();
+        let count = |limits| {
+            let age_ms = |_, at: WallTime| sweep_ms.saturating_sub(at.0);
+            count_expired(segments.iter().copied(), 0, limits, read.unwrap_or(Offset::ZERO), age_ms)
+        };
+        let add_records = |total: u64, count: usize| {
+            let lengths = segments[..count].iter().filter_map(|it| Some(it.end()?.since(it.start)));
+            lengths.fold(total, u64::saturating_add)
+        };
+        let evicted_end = budgets.evicted_end(&vnode, range, topic_budget, usize::MAX);
+        let evicted = ids.partition_point(|id| Some(id.seq) < evicted_end);
+        by_age = add_records(by_age, count(Bounds { bytes_max: None, ..limits }));
+        by_size =
+            add_records(by_size, count(Bounds { bytes_max: limits.bytes_max, ..Bounds::NONE }).max(evicted));
+    }
+    Expiry { by_age, by_size, range_bytes_max: limits.bytes_max, node_bytes_max: limits.budgets.node }
+}
+
 /// The time that has certainly passed since `at`, or `None` while retention is held.
 fn confirmed_age_ms(ctx: &Context, at: WallTime) -> Option<u64> {
     let now = ctx.rt.wall;
@@ -331,8 +363,7 @@ fn confirmed_age_ms(ctx: &Context, at: WallTime) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::api::maintenance_config::RetentionConfig;
-    use crate::metadata::retention_rules::policy_bounds;
-    use metadata::cluster::{Policy, Setting};
+    use metadata::cluster::Setting;
     use proptest::prelude::*;
     use types::NodeId;
 

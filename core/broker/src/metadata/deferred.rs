@@ -20,6 +20,9 @@ use crate::runtime::tags::{Barrier, Scope};
 pub(crate) enum Freshness<'a> {
     Topic(Option<&'a [u8]>),
     ClusterAndTopic(Option<&'a [u8]>),
+    Cluster,
+    /// The vnodes of which this node has all topics.
+    CompleteVnodes,
     Everything,
 }
 
@@ -62,11 +65,14 @@ impl<T> Deferred<T> {
         let (topic, cluster, all_vnodes) = match needs {
             Freshness::Topic(topic) => (topic, false, false),
             Freshness::ClusterAndTopic(topic) => (topic, true, false),
+            Freshness::Cluster => (None, true, false),
+            Freshness::CompleteVnodes => (None, false, true),
             Freshness::Everything => (None, true, true),
         };
         let topic = topic.and_then(|name| TopicName::new(name).ok());
-        let scope =
-            Scope { vnode: topic.as_ref().map(|name| meta.vnode_for_name(name)), cluster, all_vnodes };
+        let vnode = topic.as_ref().map(|name| meta.vnode_for_name(name));
+        let skips_partial = matches!(needs, Freshness::CompleteVnodes);
+        let scope = Scope { vnode, cluster, all_vnodes, skips_partial };
         probe!("read: a deferred request waits for the next barrier", self.rounds.contains_key(&scope));
         match self.rounds.get_mut(&scope) {
             Some(round) => round.queued.push((id, topic, request)),
@@ -77,7 +83,8 @@ impl<T> Deferred<T> {
 
     fn start(&mut self, rt: &mut Runtime, meta: &mut Metadata, scope: Scope, waiting: Vec<Entry<T>>) {
         self.rounds.insert(scope, Round { waiting, queued: Vec::new() });
-        let all = if scope.all_vnodes { meta.all_vnodes() } else { Vec::new() };
+        let mut all = if scope.all_vnodes { meta.all_vnodes() } else { Vec::new() };
+        all.retain(|vnode| !(scope.skips_partial && meta.is_partial(*vnode)));
         let groups = scope.vnode.into_iter().chain(all).chain(scope.cluster.then_some(CLUSTER));
         meta.start_read_barrier(rt, (self.tag)(scope), groups);
     }

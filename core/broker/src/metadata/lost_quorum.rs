@@ -32,6 +32,12 @@ impl Metadata {
         self.is_fully_loaded() && self.without_quorum.is_empty()
     }
 
+    /// Whether every vnode is unloaded or lacks a quorum.
+    pub(crate) fn has_no_usable_vnode(&self) -> bool {
+        let is_unusable = |vnode: &VnodeId| !self.is_loaded(*vnode) || self.lacks_quorum(*vnode);
+        self.cluster().topology().is_some_and(|ring| ring.placements.keys().all(is_unusable))
+    }
+
     pub(super) fn reaches_majority_of(&self, vnode: VnodeId) -> bool {
         let members = self.placement(vnode);
         let reached = members.iter().filter(|node| **node == self.node || self.is_connected(**node));
@@ -45,6 +51,7 @@ impl Metadata {
         for vnode in vnodes {
             if self.without_quorum.contains(&vnode)
                 || self.is_isolated_from(vnode)
+                || self.has_lost_replica(vnode)
                 || !self.reaches_majority_of(vnode)
             {
                 self.probe_quorum(rt, vnode);
@@ -73,6 +80,10 @@ impl Metadata {
             if self.placement(vnode).contains(&node) && self.reaches_majority_of(vnode) {
                 self.without_quorum.remove(&vnode);
                 self.read_barriers.remove(rt, Barrier::Quorum(vnode));
+                // The member may have returned without its replica, which only other members would notice.
+                if self.group(vnode).is_none() {
+                    self.probe_quorum(rt, vnode);
+                }
             }
         }
     }

@@ -12,9 +12,11 @@
 //! - Position commits that arrive while a commit entry is in flight are batched into the next entry.
 
 mod apply;
+mod cluster_age;
 pub(crate) mod deferred;
 mod error;
 mod feed;
+pub(crate) mod forced;
 mod forwarding;
 pub(crate) mod interest;
 mod isolated_replica;
@@ -107,6 +109,7 @@ pub(crate) struct Metadata {
     /// The first higher version that a group was seen to run at.
     left_behind: Option<Version>,
     cluster: StateMachine<Cluster>,
+    cluster_age: cluster_age::ClusterAge,
     shards: BTreeMap<VnodeId, Shard>,
     /// The vnode that owns each topic. May still contain deleted topics, so lookups check the vnode.
     topics: BTreeMap<TopicId, VnodeId>,
@@ -151,6 +154,8 @@ pub(crate) struct Metadata {
     extra_ticks: u8,
     /// Members that lost their data, to be removed once the host's actions are drained.
     lost_members: Vec<(VnodeId, NodeId)>,
+    /// Local replicas whose loss has not been reported yet.
+    lost_replicas: Vec<VnodeId>,
     isolation: isolated_replica::Isolation,
     startup_barrier: startup_barrier::StartupBarrier,
     read_barriers: read_barrier::ReadBarriers,
@@ -200,6 +205,7 @@ impl Metadata {
             unfinalized_since: None,
             left_behind: None,
             cluster: StateMachine::default(),
+            cluster_age: cluster_age::ClusterAge::default(),
             shards: BTreeMap::new(),
             topics: BTreeMap::new(),
             in_transit: BTreeMap::new(),
@@ -228,6 +234,7 @@ impl Metadata {
             now: Instant(0),
             extra_ticks: 0,
             lost_members: Vec::new(),
+            lost_replicas: Vec::new(),
             isolation: isolated_replica::Isolation::default(),
             startup_barrier: startup_barrier::StartupBarrier::default(),
             read_barriers: read_barrier::ReadBarriers::default(),
@@ -321,7 +328,26 @@ impl Metadata {
 
     /// Whether this is a single-node cluster, where no peer can restore lost state.
     fn is_alone(&self) -> bool {
-        self.bootstraps && self.connected.is_empty() && self.cluster().nodes().count() <= 1
+        self.bootstraps
+            && self.connected.is_empty()
+            && self.cluster().nodes().count() <= 1
+            && self.host.groups().all(|(_, group)| group.members().len() <= 1)
+    }
+
+    /// Stops a single node that has lost a replica. The founder of a larger cluster looks like one until its
+    /// other groups are loaded.
+    fn report_lost_replicas(&mut self, rt: &mut Runtime) {
+        let may_find_peers = || self.bootstrap != BootstrapState::AwaitingApproval && self.host.is_loading();
+        if self.lost_replicas.is_empty() || (self.is_alone() && may_find_peers()) {
+            return;
+        }
+        for group in std::mem::take(&mut self.lost_replicas).into_iter().map(group_name) {
+            if self.is_alone() {
+                let detail = format!("the log entries or the snapshot of {group} cannot be decoded");
+                return self.report(Lifecycle::Stop(StopReason::Damaged { detail }));
+            }
+            rt.log(LogEvent::RaftReplicaLost { group });
+        }
     }
 
     fn emit(&mut self, event: InternalEvent) {
@@ -351,6 +377,7 @@ impl Metadata {
             self.handle_host_action(rt, action);
             return self.drain(rt);
         }
+        self.report_lost_replicas(rt);
         self.report_new_leadership();
         self.report_recovery();
         self.complete_read_barriers(rt);
@@ -388,14 +415,7 @@ impl Metadata {
                 }
             }
             HostAction::Failed { detail } => rt.log(LogEvent::MetadataStopped { detail }),
-            HostAction::ReplicaLost { group, .. } if self.is_alone() => {
-                let detail =
-                    format!("the log entries or the snapshot of {} cannot be decoded", group_name(group));
-                self.report(Lifecycle::Stop(StopReason::Damaged { detail }));
-            }
-            HostAction::ReplicaLost { group, .. } => {
-                rt.log(LogEvent::RaftReplicaLost { group: group_name(group) });
-            }
+            HostAction::ReplicaLost { group, .. } => self.lost_replicas.push(group),
             HostAction::MemberLost { group, node } => self.lost_members.push((group, node)),
             // The host also reports the replica as lost, which is handled above.
             HostAction::Contradiction { contradiction: raft::SafetyViolation::MissingEntries, .. } => {}

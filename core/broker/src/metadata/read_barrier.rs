@@ -28,11 +28,14 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Outlasts the loss of a leader, and still lets the clients of a cut-off node move soon.
 const TOPIC_END_TIMEOUT: Duration = Duration::from_secs(3);
 const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(5);
+/// For requests that use the local metadata if their barrier fails.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn timeout(tag: Barrier) -> Duration {
     match tag {
         Barrier::TopicEnd(_) | Barrier::Quorum(_) => TOPIC_END_TIMEOUT,
         Barrier::Retention | Barrier::OrphanGc => BARRIER_TIMEOUT,
+        Barrier::Login(_) | Barrier::Report(_) => FALLBACK_TIMEOUT,
         _ => STALE_METADATA_TIMEOUT,
     }
 }

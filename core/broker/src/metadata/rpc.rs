@@ -230,6 +230,10 @@ impl Metadata {
             MetadataRpc::TopicName(topic) => self.on_topic_name(topic, response),
             MetadataRpc::ReadIndex(group) => {
                 let index = self.read_index_from(group, node, response);
+                // The observed member may be cut off from the leader, and logins must not depend on it.
+                if group == CLUSTER && index.is_some_and(|index| self.applied_index(group) < index) {
+                    self.observer.switch_source(group, node);
+                }
                 self.read_barriers.on_remote_read_index(group, rpc, index);
             }
             MetadataRpc::StartupIndex(group) => {

@@ -67,6 +67,7 @@ impl Metadata {
         if !self.ready.0 && self.startup_barrier.done.contains(&CLUSTER) && self.check_version_min() {
             self.ready.0 = true;
             self.startup_barrier.cluster_done_at = self.now;
+            self.confirm_cluster_metadata(self.now);
             self.cluster_changed = true;
             self.emit(InternalEvent::ClusterRecovered);
         }

@@ -29,6 +29,7 @@ impl Metadata {
                 self.host.mark_unreachable_leaders(is_unreachable);
                 self.host.tick();
                 self.check_isolation();
+                self.observe_lease_renewal(rt);
                 self.expire_requests(rt);
                 self.tick_feeds();
                 self.update_views(rt);

@@ -204,6 +204,7 @@ impl Reader {
                     self.on_read_completed(ctx, writer, (segment, from), result);
                 }
             }
+            ReadIo::Open(id) => self.report(ctx, Report::EndRefreshed { id, may_repeat: false }),
             ReadIo::Seek { id, segment } => self.seeks.on_seek_reply(
                 ctx,
                 writer,

@@ -36,6 +36,8 @@ pub(crate) enum Report {
     StreamTopicChanged(RequestId),
     /// This node can no longer tell whether a waiting stream has reached the end.
     StreamUnavailable(RequestId),
+    /// A commit's query has completed. Unless `may_repeat` is set, the next one needs a backoff.
+    EndRefreshed { id: RequestId, may_repeat: bool },
     /// A lag measurement's query has completed.
     Watermark { number: u64, range: RangeId, succeeded: bool },
 }

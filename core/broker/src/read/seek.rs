@@ -13,6 +13,7 @@ use bytes::Bytes;
 use metadata::vnode::{Range, Segment};
 use storage::store;
 use types::cursor::{Cursor, SpanPosition};
+use types::lineage::Walk;
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, WallTime, limits};
 use wire::{Payload, Reason};
 
@@ -39,8 +40,8 @@ struct Seek {
     at: WallTime,
     /// Final positions.
     found: Vec<SpanPosition>,
-    /// Positions from which the search must continue.
-    pending: Vec<SpanPosition>,
+    /// Positions from which the search must continue. A replica request is for the oldest.
+    pending: Walk,
     /// The search must see every record acknowledged before this ticket was issued.
     ticket: u64,
     /// The ranges whose local primary has been waited for. Later appends must not delay the search again.
@@ -121,8 +122,8 @@ impl Seeks {
         let mut seek = Seek { topic, at, found, pending, ticket, awaited, tried: None };
         match at_ms {
             0 => seek.found = beginning,
-            u64::MAX => seek.pending = writable_positions(ctx, topic),
-            _ => seek.pending = beginning,
+            u64::MAX => seek.pending.extend(writable_positions(ctx, topic)),
+            _ => seek.pending.extend(beginning),
         }
         self.continue_seek(ctx, writer, watermarks, id, seek);
     }
@@ -135,7 +136,7 @@ impl Seeks {
         id: RequestId,
         mut seek: Seek,
     ) {
-        while let Some(position) = seek.pending.pop() {
+        while let Some(position) = seek.pending.pop_oldest() {
             match seek_step(ctx, writer, watermarks, &seek, position) {
                 SeekStep::Found(position) => seek.found.push(position),
                 SeekStep::Descend(positions) => seek.pending.extend(positions),
@@ -229,7 +230,7 @@ impl Seeks {
         response: ReplicaResponse,
     ) {
         let mut seek = self.waiting.remove(&id).expect("a seek waits for its replica request");
-        let position = *seek.pending.last().expect("the request was sent for this position");
+        let position = seek.pending.pop_oldest().expect("the request was sent for this position");
         let result = match response.into_store_reply() {
             store::Reply::OffsetForTime(offset) => Ok(offset),
             store::Reply::Failed(error) => Err(error),
@@ -238,10 +239,10 @@ impl Seeks {
         if let Some(tried) = seek.tried.as_mut().filter(|_| result.is_err()) {
             tried.push(node);
             if let Some(next) = ctx.next_read_replica(segment, position.next, tried) {
+                seek.pending.push(position);
                 return self.send_seek(ctx, id, seek, next, segment);
             }
         }
-        seek.pending.pop();
         let offset = match result {
             Ok(offset) => offset,
             // The segment was sealed empty and deleted, or its topic was deleted. Search again without it.
@@ -356,7 +357,7 @@ fn seek_step(
         return SeekStep::Found(end);
     }
     let mut children = vec![end];
-    // Each parent of a merge continues independently. Both find the same offset in the child.
+    // Each parent of a merge continues independently. The walk joins them again in the child.
     match positions::advance_to_children(vnode, seek.topic, &mut children, 0, |_| true) {
         Some(_) => SeekStep::Descend(children),
         None => SeekStep::Found(end),

@@ -197,6 +197,9 @@ impl Reader {
                 WatermarkWaiter::Seek(id) => {
                     self.seeks.on_seek_watermark(ctx, writer, &mut self.collector.watermarks, id, succeeded)
                 }
+                WatermarkWaiter::Commit(id) => {
+                    self.report(ctx, Report::EndRefreshed { id, may_repeat: succeeded })
+                }
                 WatermarkWaiter::Lag(number) => {
                     self.report(ctx, Report::Watermark { number, range, succeeded })
                 }

@@ -1,6 +1,7 @@
 //! Converts store requests and replies to and from peer messages.
 //!
-//! Every batch received from a peer must pass both its header and payload checksums.
+//! Every batch received from a peer must pass both its header and payload checksums. The exception is an
+//! appended [`Batch::gap`], whose payload is never read.
 
 #![warn(clippy::wildcard_enum_match_arm, reason = "every store request, reply and error needs a peer form")]
 
@@ -57,7 +58,7 @@ pub(super) fn from_peer(message: ReplicaRequest) -> Result<Request, InvalidFrame
         replica::Request::Append { epoch, frames } => {
             let seed = Seed::of(segment);
             let batches =
-                frames.into_iter().map(|frame| decode_frame(frame, seed)).collect::<Result<_, _>>()?;
+                frames.into_iter().map(|frame| decode_frame(frame, seed, true)).collect::<Result<_, _>>()?;
             Request::Append { segment, epoch, batches }
         }
         replica::Request::Read { from, bytes_max } => {
@@ -107,7 +108,7 @@ pub(super) fn reply_from_peer(segment: SegmentId, reply: replica::Reply) -> Opti
         replica::Reply::Read(frames) => {
             let seed = Seed::of(segment);
             let batches: Result<Vec<Batch>, InvalidFrame> =
-                frames.into_iter().map(|frame| decode_frame(frame, seed)).collect();
+                frames.into_iter().map(|frame| decode_frame(frame, seed, false)).collect();
             match batches {
                 Ok(batches) => Reply::Read(batches),
                 Err(invalid) => Reply::Failed(storage_error(invalid.to_string())),
@@ -149,10 +150,10 @@ fn encode_frame(batch: &Batch, seed: Seed) -> Frame {
     Frame { header: batch.header.encode_shared(seed), payload: batch.payload.clone() }
 }
 
-fn decode_frame(frame: Frame, seed: Seed) -> Result<Batch, InvalidFrame> {
+fn decode_frame(frame: Frame, seed: Seed, may_be_gap: bool) -> Result<Batch, InvalidFrame> {
     let header = Header::decode_shared(&frame.header, seed).map_err(|_| InvalidFrame)?;
     let batch = Batch { header, payload: frame.payload };
-    if batch.is_intact(seed) { Ok(batch) } else { Err(InvalidFrame) }
+    if batch.is_intact(seed) || (may_be_gap && batch.is_gap()) { Ok(batch) } else { Err(InvalidFrame) }
 }
 
 fn error_to_peer(error: &Error) -> replica::Error {

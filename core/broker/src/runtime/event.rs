@@ -109,6 +109,8 @@ pub(crate) enum InternalEvent {
         requester: tags::groups::LagRequester,
         key: peer::message::group::GroupKey,
         lag: Box<wire::response::GroupLag>,
+        /// A committed position that is beyond the end of its range.
+        past_end: Option<types::cursor::SpanPosition>,
     },
 
     // From `control`.

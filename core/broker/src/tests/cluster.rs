@@ -1,6 +1,8 @@
 //! The multi-node test harness, and tests of joining and metadata replication.
 
+mod admin_order;
 mod census;
+mod commit_bounds;
 mod constraints;
 mod corruption;
 mod dead_nodes;
@@ -9,6 +11,7 @@ mod default_users;
 mod explain;
 mod explain_outages;
 mod false_end;
+mod forced;
 mod forwarding;
 mod freshness;
 mod hand_over;
@@ -328,6 +331,15 @@ impl Cluster {
     /// Sends a request to `node` and advances time until the reply arrives.
     fn call(&mut self, node: usize, request: impl Into<Request>) -> Reply {
         let request_id = self.nodes[node].send(request);
+        self.await_reply(node, request_id)
+    }
+
+    fn call_as(&mut self, node: usize, permissions: Permissions, request: impl Into<Request>) -> Reply {
+        let request_id = self.nodes[node].send_as(permissions, request.into());
+        self.await_reply(node, request_id)
+    }
+
+    fn await_reply(&mut self, node: usize, request_id: RequestId) -> Reply {
         for _ in 0..600 {
             self.deliver_all();
             if let Some(reply) = self.nodes[node].reply(request_id) {

@@ -34,7 +34,7 @@ impl Producer {
     }
 
     /// Makes `request` idempotent, with sequence numbers starting at `first`.
-    fn request(&self, first: u32, request: Request) -> Request {
+    pub(super) fn request(&self, first: u32, request: Request) -> Request {
         let Request::Produce(produce) = request else { unreachable!() };
         Request::Produce(Produce { sequence: Some(ProducerSequence { first, ..self.sequence }), ..produce })
     }

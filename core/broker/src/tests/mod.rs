@@ -14,6 +14,7 @@ mod groups;
 mod idempotence;
 mod lag;
 mod late_replies;
+mod long_history;
 mod members;
 mod misbehaving_consumers;
 mod orphan_gc;

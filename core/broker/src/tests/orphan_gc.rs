@@ -257,7 +257,7 @@ fn replica_with_corrupt_meta_is_kept() {
     let deleted = broker.send(delete("t"));
     broker.run_raft_disk();
     assert_eq!(broker.reply(deleted), Some(Reply::DONE));
-    broker.log.flip("copy.meta", 9);
+    broker.log.content_mut("copy.meta")[9] ^= 3;
     broker.restart();
     broker.advance(Duration::from_secs(5));
     assert!(broker.ready);

@@ -75,15 +75,18 @@ fn bound_policy_determines_the_effective_settings() {
     broker.advance(Duration::from_secs(900));
     let cluster = broker.node.ctx.meta.cluster();
     assert_eq!(metadata::cluster::Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
-    assert_eq!(get(&mut broker, "t").age_ms_max, bound.age_ms_max, "a bound topic keeps its limits");
+    let unresolved = get(&mut broker, "t");
+    assert_eq!(unresolved.age_ms_max, effective(None, SettingSource::Undefined));
+    assert_eq!(unresolved.bytes_max, effective(None, SettingSource::Undefined), "nor do the defaults apply");
     assert_eq!(broker.call(wire::Request::ListPolicies), Reply::Policies(Vec::new()));
     assert_eq!(broker.call(bind("t", Some("p"))), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(bind("t", None)), Reply::DONE);
     assert_eq!(get(&mut broker, "t").bytes_max, effective(Some(7), SettingSource::Default));
-    broker.advance(Duration::from_secs(900));
-    assert_eq!(broker.node.ctx.meta.cluster().policy("p"), None, "the unused definition is purged");
     assert_eq!(broker.call(define("p", Policy::default())), Reply::DONE);
     assert_eq!(broker.call(delete("p", false)), Reply::DONE, "no topic is bound to it");
+    assert!(broker.node.ctx.meta.cluster().policy("p").is_some());
+    broker.advance(Duration::from_secs(900));
+    assert_eq!(broker.node.ctx.meta.cluster().policy("p"), None, "the unused definition is purged");
 }
 
 #[test]
@@ -127,4 +130,6 @@ fn bind_that_races_a_delete_keeps_the_policy_in_effect() {
     assert_eq!(get(&mut broker, "t").topic_bytes_max, effective(Some(5), SettingSource::Policy));
     let cluster = broker.node.ctx.meta.cluster();
     assert_eq!(metadata::cluster::Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
+    assert_eq!(broker.call(delete("p", true)), Reply::DONE);
+    assert_eq!(get(&mut broker, "t").topic_bytes_max, effective(None, SettingSource::Undefined));
 }

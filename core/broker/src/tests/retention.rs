@@ -233,6 +233,49 @@ fn policy_overrides_defaults_and_an_undefined_one_keeps_everything() {
 }
 
 #[test]
+fn forced_deletion_of_a_policy_stops_all_expiry() {
+    let mut broker = new_broker(InMemory, |config| config.retention.node_bytes_max = Some(1));
+    broker.define(
+        "p",
+        Policy { age_ms_max: Setting::Value(1), bytes_max: Setting::Value(1), ..Policy::default() },
+    );
+    broker.bind(Some("p"));
+    assert_eq!(broker.call(wire::Request::DeletePolicy { name: name("p"), force: true }), Reply::DONE);
+    broker.produce_records(2);
+    broker.age(20 * MINUTE);
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b"]);
+}
+
+#[test]
+fn preview_for_a_restore_matches_the_next_sweep() {
+    use wire::backup::{Request as Step, Response};
+    for (json, expected) in [
+        ("{}", (0, 0)),
+        (r#"{"retention.max_age_ms":300000}"#, (3, 0)),
+        (r#"{"retention.max_age_ms":30000}"#, (5, 0)),
+        (r#"{"retention.read_max_age_ms":0,"retention.unread_max_age_ms":9000000}"#, (3, 0)),
+        (r#"{"retention.max_bytes":150}"#, (0, 4)),
+        (r#"{"retention.max_topic_bytes":150}"#, (0, 4)),
+    ] {
+        let mut broker = new_broker(InMemory, |_| {});
+        broker.produce_records(3);
+        let cursor = broker.fetch_page(fetch("t")).cursor;
+        assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::DONE);
+        broker.age(10 * MINUTE);
+        broker.produce_records(2);
+        let reply = broker.call(wire::Request::Backup(Step::Export { topic: "t".into() }));
+        let Reply::Ok(Payload::Backup(Response::Export(export))) = reply else { panic!("{reply:?}") };
+        let reply = broker.call(wire::Request::Backup(Step::PreviewExpiry { export, policy: name(json) }));
+        let Reply::Ok(Payload::Backup(Response::Expiry(expiry))) = reply else { panic!("{reply:?}") };
+        assert_eq!((expiry.by_age, expiry.by_size), expected, "{json}");
+        broker.define("p", crate::api::policy::parse(json.as_bytes()).unwrap());
+        broker.bind(Some("p"));
+        broker.age(2 * MINUTE);
+        assert_eq!(broker.expired() as u64, expected.0 + expected.1, "{json}");
+    }
+}
+
+#[test]
 fn undefined_policy_has_its_own_age_limit() {
     let mut broker = new_broker(InMemory, |config| config.retention.unresolved_age_ms_max = Some(600_000));
     broker.bind(Some("missing"));

@@ -432,7 +432,10 @@ fn correct_password_opens_a_session() {
     assert!(!format!("{credentials:?}").contains("first"));
     assert_eq!(broker.succeed_login("ann"), Reply::Authenticated(broker.session("ann")));
     for user in ["bob", "no name", ""] {
-        assert_eq!(broker.credentials(user), Credentials { hash: None, revision: 0, locked: false });
+        assert_eq!(
+            broker.credentials(user),
+            Credentials { hash: None, revision: 0, locked: false, is_fresh: true }
+        );
         assert_eq!(broker.succeed_login(user), failed(Reason::InvalidCredentials));
     }
     // The password changed after it was verified.

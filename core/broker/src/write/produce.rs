@@ -213,6 +213,12 @@ impl Writer {
         Ok(())
     }
 
+    /// Replies whether the session may produce to the topic.
+    pub(crate) fn check_produce(ctx: &mut Context, id: RequestId, session: &Session, topic: Option<Bytes>) {
+        let is_allowed = is_authorized(ctx, session, Operation::Produce, &topic.unwrap_or_default());
+        ctx.reply(id, if is_allowed { Reply::DONE } else { Reply::Failed(Error::Denied.reason()) });
+    }
+
     /// Allocates a producer id and a time base that is no earlier than any known append time in the topic.
     pub(crate) fn new_producer(
         &self,
@@ -227,7 +233,7 @@ impl Writer {
         };
         let clock = WallTime(ctx.rt.wall.0.saturating_sub(self.forwarders.clock_ahead(ctx.rt.now)));
         let active = ctx.meta.state_for(topic).active_ranges_of(topic);
-        let floor = active.map(|(range, _)| self.ranges.time_floor(ctx, range)).max().unwrap_or_default();
+        let floor = self.ranges.time_floor_of_all(ctx, topic, active.map(|(range, _)| range.seq).collect());
         // Append times stay at the floor until the clock catches up. A request that is first sent at exactly
         // that time might be one of the forgotten ones, and would be refused on every attempt.
         let now = if floor > clock { WallTime(floor.0.saturating_add(1)) } else { clock };

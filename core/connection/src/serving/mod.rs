@@ -17,6 +17,8 @@
 mod replies;
 mod requests;
 
+use std::collections::BTreeSet;
+
 use broker::budget::Charge;
 use broker::{ConnectionId, Event, RequestId, Session};
 use bytes::{Bytes, BytesMut};
@@ -48,8 +50,9 @@ pub struct Connection<H: Host> {
     session: Session,
     /// The feature bits from the client's `hello`.
     features: u64,
-    /// Whether the node's latest verdict on this connection was that its user may produce.
-    may_produce: bool,
+    /// The topics for which the node has confirmed the produce permission since it last denied a request.
+    /// This only saves asking again: the node still authorizes every produce.
+    permitted_topics: BTreeSet<Box<[u8]>>,
     buffer: BytesMut,
     last_read_at: Instant,
     input: InputState,
@@ -117,7 +120,7 @@ impl<H: Host> Connection<H> {
             id: first.connection,
             session,
             features: 0,
-            may_produce: false,
+            permitted_topics: BTreeSet::new(),
             buffer,
             last_read_at: now,
             input: InputState::Open,

@@ -55,12 +55,6 @@ impl<H: Host> Connection<H> {
     fn on_reply(&mut self, number: u64, mut reply: Reply, now: Instant) {
         let Some(mut slot) = self.in_flight.finish(number) else { return };
         match &mut reply {
-            Reply::Ok(Payload::Stored(_) | Payload::Producer { .. }) => self.may_produce = true,
-            Reply::Failed(Reason::PermissionDenied) => self.may_produce = false,
-            // An older client would not retry an error that it does not know.
-            Reply::Failed(reason @ Reason::StorageFull) if !self.has_feature(features::STORAGE_FULL) => {
-                *reason = Reason::Storage;
-            }
             Reply::Fetched(fetched) => self.prepare_records(fetched),
             Reply::Subscribed => {
                 self.streams.insert(number, slot.correlation_id, slot.operation == ApiKey::Subscribe);
@@ -82,7 +76,23 @@ impl<H: Host> Connection<H> {
         }
     }
 
-    fn respond(&mut self, slot: &Slot<H::Change>, reply: Reply, now: Instant) {
+    /// An older client would not retry an error that it does not know.
+    pub(super) fn known_reason(&self, reason: Reason) -> Reason {
+        match reason {
+            Reason::StorageFull if !self.has_feature(features::STORAGE_FULL) => Reason::Storage,
+            Reason::StalePermissions if !self.has_feature(features::STALE_PERMISSIONS) => Reason::Unavailable,
+            _ => reason,
+        }
+    }
+
+    fn respond(&mut self, slot: &Slot<H::Change>, mut reply: Reply, now: Instant) {
+        if let Reply::Failed(Reason::PermissionDenied | Reason::StalePermissions) = reply {
+            self.permitted_topics.clear();
+            self.host.on_denied(slot.bytes.max(slot.memory.amount()));
+        }
+        if let Reply::Failed(reason) = &mut reply {
+            *reason = self.known_reason(*reason);
+        }
         if let Some(change) = &slot.change {
             self.host.audit(change, &self.session.user, slot.operation, &reply);
         }

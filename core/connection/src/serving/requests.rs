@@ -1,13 +1,15 @@
 //! Takes one frame at a time from the read buffer to the node.
 //!
-//! Validating records takes time, and only the node knows permissions. So until the node has let this
-//! connection produce, and again after each denial, the connection asks before it validates a costly request.
+//! Validating records takes time, and only the node knows permissions. So before the connection validates a
+//! costly produce, it asks whether the user may write to that topic. It remembers a yes until the node denies
+//! a request, and never remembers a no, so a grant applies at once.
 
 use std::time::Duration;
 
 use broker::budget::Charge;
 use broker::{Dispatch, Event, NewPassword, Produce, Reply, Request, RequestId};
 use bytes::BytesMut;
+use types::limits;
 use wire::request::Envelope;
 use wire::{ApiKey, Payload, Reason, Response, Str, features, frame};
 
@@ -16,11 +18,14 @@ use crate::in_flight::{Continuation, Slot};
 use crate::parse::{Frame, Outcome, Parsed, Work};
 use crate::{Host, Job, JobResult, ORDINARY_REQUEST_BYTES_MAX, hello};
 
+/// Beyond this many topics, a connection asks again for some.
+const PERMITTED_TOPICS_MAX: usize = 512;
+
 /// What the oldest frame that has not started needs.
 pub(super) enum Next<C> {
     /// Ask the node whether the user may produce to this topic.
     Authorize(Frame, Str),
-    Authorizing(Frame),
+    Authorizing(Frame, Str),
     ParseLarge(Frame),
     Decompress(Slot<C>, Produce),
     /// The driver has a [`Job`]. A frame gets its slot once it is parsed.
@@ -60,9 +65,8 @@ impl<H: Host> Connection<H> {
             Next::Authorize(frame, topic) if self.in_flight.can_pipeline() => {
                 let slot = self.slot(frame.envelope, Charge::default()).then(Continuation::Parse);
                 let number = self.in_flight.start_internal(slot, true);
-                // It needs the same permission as a produce, and stores nothing.
-                self.send(number, wire::Request::NewProducer { topic }.into());
-                self.next = Some(Next::Authorizing(frame));
+                self.send(number, Request::CheckProduce { topic: topic.clone() });
+                self.next = Some(Next::Authorizing(frame, topic));
             }
             Next::ParseLarge(frame) => {
                 self.next = Some(Next::Running(None));
@@ -105,17 +109,30 @@ impl<H: Host> Connection<H> {
         });
     }
 
-    /// Any error but a denial is left for the produce itself to meet.
+    /// Any error but a denial, confirmed or not, is left for the produce itself to meet.
     pub(super) fn on_authorized(&mut self, slot: &Slot<H::Change>, reply: &Reply) {
-        let Some(Next::Authorizing(frame)) = self.next.take() else { panic!("no frame awaits permission") };
-        self.next = Some(if *reply != Reply::Failed(Reason::PermissionDenied) {
-            self.parse(frame)
-        } else if self.host.is_rate_limited(&self.session.user, self.last_read_at) {
-            self.refusal(slot, Reason::RateLimited)
-        } else {
-            self.host.on_request(slot.operation);
-            self.refusal(slot, Reason::PermissionDenied)
-        });
+        let Some(Next::Authorizing(frame, topic)) = self.next.take() else {
+            panic!("no frame awaits permission")
+        };
+        if let Reply::Failed(reason @ (Reason::PermissionDenied | Reason::StalePermissions)) = *reply {
+            self.host.on_denied(frame.payload.len());
+            self.next = Some(if self.host.is_rate_limited(&self.session.user, self.last_read_at) {
+                self.refusal(slot, Reason::RateLimited)
+            } else {
+                self.host.on_request(slot.operation);
+                self.refusal(slot, self.known_reason(reason))
+            });
+            return;
+        }
+        let topic = topic.unwrap_or_default();
+        if *reply == Reply::DONE && topic.len() <= limits::TOPIC_NAME_BYTES_MAX {
+            if self.permitted_topics.len() == PERMITTED_TOPICS_MAX {
+                self.permitted_topics.pop_first();
+            }
+            // A copy, because a slice would keep the whole frame in memory.
+            self.permitted_topics.insert(topic[..].into());
+        }
+        self.next = Some(self.parse(frame));
     }
 
     pub(super) fn submit(&mut self, slot: Slot<H::Change>, request: Request) {
@@ -147,8 +164,8 @@ impl<H: Host> Connection<H> {
         let frame = Frame { envelope, payload, memory };
         Some(if self.streams.is_exclusive() {
             self.parse_stream_ack(frame)
-        } else if !self.may_produce
-            && let Some(topic) = frame.topic_of_costly_produce()
+        } else if let Some(topic) = frame.topic_of_costly_produce()
+            && !self.permitted_topics.contains(topic.as_deref().unwrap_or_default())
         {
             Next::Authorize(frame, topic)
         } else {

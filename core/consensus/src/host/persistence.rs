@@ -15,6 +15,8 @@ pub(super) enum LogRequest {
     Persist(VnodeId, u64, PersistId),
     /// Saves a snapshot received from the leader.
     InstallSnapshot(VnodeId, u64),
+    /// Saves the snapshot that makes this node the only voter.
+    Force(VnodeId, u64),
     /// Saves a snapshot of the local state machine.
     SaveSnapshot(VnodeId, u64, RaftIndex),
     /// Loads the snapshot to send it to a lagging member.
@@ -157,11 +159,12 @@ impl Host {
             (LogRequest::Persist(group, ..) | LogRequest::Barrier(group, _), R::Failed(error)) => {
                 self.on_persist_failed(group, &error);
             }
-            (LogRequest::Barrier(group, _), R::Appended) => self.reload_replica(group),
+            (LogRequest::Barrier(group, _), R::Appended)
+            | (LogRequest::Force(group, _), R::SnapshotSaved) => self.reload_replica(group),
             (LogRequest::InstallSnapshot(group, incarnation), R::SnapshotSaved) => {
                 self.on_snapshot_installed(group, incarnation)
             }
-            (LogRequest::InstallSnapshot(group, _), R::Failed(error)) => {
+            (LogRequest::InstallSnapshot(group, _) | LogRequest::Force(group, _), R::Failed(error)) => {
                 self.on_install_failed(group, &error)
             }
             (LogRequest::SaveSnapshot(group, _, index), R::SnapshotSaved) => {
@@ -292,6 +295,7 @@ impl LogRequest {
         match self {
             Self::Persist(group, incarnation, _)
             | Self::InstallSnapshot(group, incarnation)
+            | Self::Force(group, incarnation)
             | Self::SaveSnapshot(group, incarnation, _)
             | Self::LoadSnapshot(group, incarnation, _)
             | Self::Recover(group, incarnation)

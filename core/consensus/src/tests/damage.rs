@@ -23,7 +23,7 @@ fn damage_snapshot(world: &mut World, id: NodeId) {
     let name = disk.names("snap").pop().unwrap();
     let bytes = disk.bytes(&name);
     let last = bytes.len() - 1;
-    bytes[last] ^= 1;
+    bytes[last] ^= 3;
 }
 
 #[test]

@@ -1,9 +1,14 @@
-//! Derives the state of a new one-node cluster from a survivor's state. No Raft command reaches this.
+//! Derives the state of a recovered cluster from a survivor's state. No Raft command reaches this.
 
-use types::{NodeId, RaftIndex, Ring, VnodeId};
+use std::collections::BTreeSet;
+
+use types::{FenceToken, NodeId, RaftIndex, Ring, VnodeId};
 
 use super::{Cluster, Lease, NodeState, Topology};
 use crate::machine::Version;
+
+/// More lease acquisitions than the lost entries can hold.
+const FENCE_JUMP: u64 = 1 << 20;
 
 impl Cluster {
     /// Keeps users, ACLs, policies and flags. Removes the other nodes and `unlisted` ones as if by force, and
@@ -30,6 +35,23 @@ impl Cluster {
             next_vnode: VnodeId(count as u64),
         });
         Self { version, applied, nodes, topology, lease: Lease::default(), ..self.clone() }
+    }
+
+    /// This state at `applied`, with the `lost` nodes removed as if by force and the lease released.
+    #[must_use]
+    pub fn forced(&self, lost: &BTreeSet<NodeId>, applied: RaftIndex) -> Self {
+        let mut nodes = self.nodes.clone();
+        nodes.by_id.retain(|id, _| !lost.contains(id));
+        nodes.removed.extend(lost);
+        nodes.revision.0 = nodes.revision.0.saturating_add(1);
+        // A vnode refuses tokens below the highest that it has seen.
+        let fence = FenceToken(self.lease.fence.0.saturating_add(FENCE_JUMP));
+        Self { applied, nodes, lease: Lease { holder: None, fence, ..self.lease }, ..self.clone() }
+    }
+
+    /// The ids of all nodes that were ever removed.
+    pub fn removed_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.removed.iter().copied()
     }
 
     /// Whether any node was ever removed.

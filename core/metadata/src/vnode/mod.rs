@@ -29,6 +29,7 @@
 //!   names.
 
 mod command;
+mod forced;
 mod migration;
 mod overlay;
 mod overview;
@@ -58,6 +59,7 @@ use types::{FenceToken, RaftIndex, TopicId, cursor};
 
 pub use command::Command;
 pub use cursor::SpanPosition;
+pub use forced::Inventory;
 pub use migration::{Export, Migration, MigrationId};
 pub use overview::{RangeDetail, SegmentDetail, TopicDetail, TopicOverview};
 pub use ownership::{Ownership, SetOwnership};

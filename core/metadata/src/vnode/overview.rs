@@ -95,6 +95,12 @@ impl Vnode {
         })
     }
 
+    /// The number of distinct ancestors of each range of a topic.
+    #[must_use]
+    pub fn ancestor_counts(&self, topic: TopicId) -> BTreeMap<RangeSeq, usize> {
+        ancestor_counts(&self.tables.ranges, topic)
+    }
+
     /// Returns `None` for an unknown topic.
     #[must_use]
     pub fn topic_detail(&self, id: TopicId) -> Option<TopicDetail> {

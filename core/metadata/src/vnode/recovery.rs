@@ -80,7 +80,13 @@ impl Tables {
         let Some(mut segment) = self.segments.get(id).cloned() else {
             let is_prepared = range.prepared.as_ref().is_some_and(|next| next.seq == id.seq);
             let is_deleted = id.seq < range.next_segment_seq && !is_prepared;
-            return if is_deleted { Some(()) } else { self.register_local(id, replicas, survivor) };
+            let peers = survivor.former_peers.into_iter().flatten();
+            let nodes: Vec<NodeId> = std::iter::once(survivor.node).chain(peers).collect();
+            return if is_deleted {
+                Some(())
+            } else {
+                self.register_found(id, replicas, &nodes, survivor.now)
+            };
         };
         if segment.end().is_some_and(|end| local.end >= end) {
             segment.replicas.clear();
@@ -91,17 +97,17 @@ impl Tables {
         (segment.start == local.base).then(|| self.segments.insert(id, segment))
     }
 
-    /// Appends an unregistered segment to its range.
-    fn register_local(&mut self, id: SegmentId, replicas: &Replicas, survivor: Survivor) -> Option<()> {
+    /// Appends an unregistered segment to its range, with `nodes` as its replica set.
+    pub(super) fn register_found(
+        &mut self,
+        id: SegmentId,
+        replicas: &Replicas,
+        nodes: &[NodeId],
+        now: WallTime,
+    ) -> Option<()> {
         let local = replicas.get(&id)?;
-        let active = |start| Segment {
-            start,
-            replicas: std::iter::once(survivor.node)
-                .chain(survivor.former_peers.into_iter().flatten())
-                .collect(),
-            opened_at: survivor.now,
-            state: SegmentState::Active,
-        };
+        let active =
+            |start| Segment { start, replicas: nodes.to_vec(), opened_at: now, state: SegmentState::Active };
         let range = self.ranges.get_mut(id.range)?;
         let (start, unused) = (range.sealed_end, range.next_segment_seq);
         range.next_segment_seq = SegmentSeq(id.seq.0.checked_add(1)?);
@@ -114,7 +120,7 @@ impl Tables {
         if let Some((segment, _)) = self.segments.active(id.range) {
             let (length, byte_size) =
                 replicas.get(&segment).map_or((0, 0), |last| (last.end.since(start), last.bytes));
-            let (lost, sealed_at) = (distance.checked_sub(length)?, survivor.now);
+            let (lost, sealed_at) = (distance.checked_sub(length)?, now);
             self.seal_segment(SealSegment {
                 segment,
                 length,

@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use types::{RangeId, RangeSeq, SegmentId, TopicId, limits};
+use types::{RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, limits};
 
 use super::tables::Tables;
 use super::{Commit, Export, Range, Refusal, Reply, Segment, Topic, Vnode};
+use crate::cluster::PolicyName;
 
 impl Export {
     /// The topic's ranges, parents first.
@@ -34,22 +35,31 @@ impl Export {
         }
     }
 
-    /// Encodes this topic under the id `topic`, with `segments` in place of its own. They are keyed by their
-    /// original ids, and must be sealed and a prefix of each range. Positions beyond them move back to the end.
+    /// Encodes this topic under the id `topic`, with `policy` and `segments` in place of its own. The segments
+    /// must be sealed and cover a prefix of each range. Positions beyond them move back to the end.
     #[must_use]
-    pub fn encode_restored(&self, topic: TopicId, segments: &BTreeMap<SegmentId, Segment>) -> Bytes {
+    pub fn encode_restored(
+        &self,
+        topic: TopicId,
+        policy: Option<PolicyName>,
+        segments: &BTreeMap<SegmentId, Segment>,
+    ) -> Bytes {
         let mut tables = Tables::default();
-        tables.topics.insert(topic, Topic { last_migration: None, ..self.topic().1.clone() });
+        tables.topics.insert(topic, Topic { policy, last_migration: None, ..self.topic().1.clone() });
         for (original, row) in self.ranges() {
             let range = RangeId { topic, ..original };
             let mut sealed_end =
                 self.segments_of(original).next().map_or(row.sealed_end, |(_, first)| first.start);
-            for (id, segment) in self.segments_of(original).filter_map(|(id, _)| segments.get_key_value(&id))
-            {
+            let mut next_segment_seq = row.next_segment_seq;
+            let from_first = segments.range(SegmentId { range, seq: SegmentSeq(0) }..);
+            for (id, segment) in from_first.take_while(|(id, _)| id.range == range) {
                 sealed_end = segment.next_start().unwrap_or(segment.start);
-                tables.segments.insert(SegmentId { range, seq: id.seq }, segment.clone());
+                next_segment_seq = next_segment_seq.max(SegmentSeq(id.seq.0 + 1));
+                tables.segments.insert(*id, segment.clone());
             }
-            tables.ranges.insert(range, Range { sealed_end, prepared: None, ..row.clone() });
+            tables
+                .ranges
+                .insert(range, Range { sealed_end, next_segment_seq, prepared: None, ..row.clone() });
         }
         for (_, group, committed) in self.tables.positions.iter().take(limits::GROUPS_PER_TOPIC_MAX) {
             let mut positions = committed.positions.clone();

@@ -219,7 +219,10 @@ impl Tables {
         if !self.ranges.get(id).is_some_and(never_written) {
             return Vec::new();
         }
-        let ancestors = self.ranges.ancestors(id, never_written);
+        // Parents have lower numbers than their children, so nothing is to be found below this range.
+        let Some(oldest) = self.segments.oldest_open_range(id.topic) else { return Vec::new() };
+        let may_lead_there = |range: &Range| range.parents.iter().any(|parent| *parent >= oldest.seq);
+        let ancestors = self.ranges.ancestors(id, |range| never_written(range) && may_lead_there(range));
         ancestors.map(|(id, _)| id).filter(|id| self.segments.active(*id).is_some()).collect()
     }
 

@@ -123,6 +123,12 @@ impl Segments {
         rest.chain(later.flat_map(|(range, segments)| segments.iter(*range, Unbounded)))
     }
 
+    /// The topic's lowest range that has an active segment.
+    pub(super) fn oldest_open_range(&self, topic: TopicId) -> Option<RangeId> {
+        let first = SegmentId { range: RangeId { topic, seq: types::RangeSeq(0) }, seq: SegmentSeq(0) };
+        self.active.range(first..).next().map(|id| id.range).filter(|range| range.topic == topic)
+    }
+
     /// The active segments with an id greater than `after`, sorted by id.
     pub(super) fn active_after(
         &self,

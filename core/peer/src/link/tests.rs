@@ -17,6 +17,7 @@ fn after_ms(ms: u64) -> Instant {
 fn setup(node: u128) -> Setup {
     let identity = PeerIdentity {
         control_plane: Some(ControlPlaneId(1)),
+        cluster_name: None,
         node: NodeId(node),
         incarnation: Incarnation(10 + node as u64),
         features: 0,

@@ -9,6 +9,7 @@ pub(crate) mod kind;
 pub mod load;
 pub mod primary;
 pub mod replica;
+pub mod survey;
 
 use bytes::Bytes;
 use types::codec::{self, Codec, Length, Variants};
@@ -94,6 +95,11 @@ pub enum Message {
     TraceParent(primary::TraceParent) = 0x1010,
     /// A packet of the failure detector. Nodes with TLS send it here instead of over UDP.
     Gossip(#[codec(len = ..=limits::MEMBER_PACKET_BYTES_MAX)] Bytes) = 0x1011,
+    /// Asks what the receiver has left of some Raft groups.
+    Survey(survey::Survey) = 0x2040,
+    SurveyReply(survey::SurveyReply) = 0x3040,
+    /// The receiver was removed from a cluster that has been recovered, and must stop.
+    Expelled = 0x1040,
 }
 
 /// Shows that the sender's core runs, and reports its storage. Sent on connect, on change and every second.

@@ -28,6 +28,7 @@
 use bytes::{BufMut, Bytes};
 use types::{Compression, Epoch, Offset, SegmentId, WallTime, limits};
 
+use super::correction::rewind;
 use super::crc_shift::shift;
 
 /// Size of the frame header, including the replica-local fields.
@@ -92,6 +93,18 @@ impl Seed {
 /// earlier replica of the segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Nonce(pub u64);
+
+impl Nonce {
+    /// A nonce that gives the same checksums as the one with which `header` was written.
+    pub(crate) fn derive(header: &[u8; HEADER_BYTES], seed: Seed) -> Self {
+        let [header_crc, stored] =
+            [HEADER_CRC_AT, LOCAL_CRC_AT].map(|at| u32::from_be_bytes(field(header, at)));
+        let durable_before = u64::from_be_bytes(field(header, DURABLE_AT));
+        let syndrome = stored ^ local_crc(Identity { seed, nonce: Self(0) }, header_crc, durable_before);
+        // The low half of the nonce starts 16 bytes before the end of the checksummed input.
+        Self(rewind(syndrome, 16).swap_bytes().into())
+    }
+}
 
 /// The checksum inputs that bind frames to one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -315,6 +328,31 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// A stand-in for `record_count` lost records, which a store writes as `payload_len` zeros after a zeroed
+    /// header. Its checksum is wrong on purpose, so that a release that knows no gaps refuses it.
+    #[must_use]
+    pub fn gap(seed: Seed, base_offset: Offset, record_count: u32, payload_len: u32) -> Self {
+        let payload = Bytes::from(vec![0; payload_len as usize]);
+        let header = Header {
+            flags: Flags::CONTROL,
+            payload_len,
+            record_count,
+            base_offset,
+            append_time: WallTime::default(),
+            epoch: Epoch::ZERO,
+            producer: Producer::default(),
+            payload_crc: !seed.crc(&payload),
+        };
+        Self { header, payload }
+    }
+
+    /// Whether this is a [`gap`](Self::gap). No primary appends under epoch 0.
+    #[must_use]
+    pub fn is_gap(&self) -> bool {
+        (self.header.epoch, self.header.flags) == (Epoch::ZERO, Flags::CONTROL)
+            && self.payload.len() == self.header.payload_len as usize
+    }
+
     /// Whether the payload matches the header's length and CRC.
     #[must_use]
     pub fn is_intact(&self, seed: Seed) -> bool {

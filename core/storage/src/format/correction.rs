@@ -1,8 +1,8 @@
-//! Corrects one damaged byte from the CRC-32 that covers it, for the offline tools.
+//! Corrects one damaged byte from the CRC-32 that covers it.
 //!
 //! A CRC is linear: the *syndrome*, which is the stored checksum XOR the computed one, depends only on the
 //! error and on its distance from the end. Larger damage imitates a flipped bit with a probability of 2^-29
-//! per byte of data, so a running broker never corrects anything.
+//! per byte of data, so a broker corrects only single bits in short data. Only the offline tools do more.
 
 use super::crc_shift::POLYNOMIAL;
 
@@ -16,10 +16,7 @@ pub(super) fn correct_payload(data: &mut [u8], mut syndrome: u32) -> Option<usiz
     }
     let mut errors = Vec::new();
     for at in (0..data.len()).rev() {
-        // Run the CRC backwards over one byte.
-        for _ in 0..8 {
-            syndrome = if syndrome >> 31 == 1 { (syndrome ^ POLYNOMIAL) << 1 | 1 } else { syndrome << 1 };
-        }
+        syndrome = rewind(syndrome, 1);
         errors.extend(u8::try_from(syndrome).map(|error| (at, error)));
     }
     if errors.len() > 1 || data.len() > WHOLE_BYTE_BYTES_MAX {
@@ -40,4 +37,22 @@ pub(super) fn correct_header(header: &mut [u8], crc: impl Fn(&[u8]) -> u32) -> O
         return Some(fields.len() + at);
     }
     correct_payload(fields, computed ^ u32::from_be_bytes(*stored))
+}
+
+/// Returns the position and the right value of the byte in which `correct` finds exactly one flipped bit.
+pub(super) fn locate_bit(
+    data: &[u8],
+    correct: impl FnOnce(&mut [u8]) -> Option<usize>,
+) -> Option<(usize, u8)> {
+    let mut corrected = data.to_vec();
+    let at = correct(&mut corrected)?;
+    (data[at] ^ corrected[at]).is_power_of_two().then_some((at, corrected[at]))
+}
+
+/// Runs the CRC backwards over `bytes` bytes. The result is the little-endian error there that explains it.
+pub(super) fn rewind(mut syndrome: u32, bytes: usize) -> u32 {
+    for _ in 0..8 * bytes {
+        syndrome = if syndrome >> 31 == 1 { (syndrome ^ POLYNOMIAL) << 1 | 1 } else { syndrome << 1 };
+    }
+    syndrome
 }

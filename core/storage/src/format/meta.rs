@@ -25,6 +25,7 @@ use types::codec::{self, Reader};
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 use super::batch::{Identity, Nonce, Seed};
+use super::correction::{correct_header, locate_bit};
 use crate::store::FailReason;
 
 /// Size of the file.
@@ -143,6 +144,23 @@ impl Meta {
         out.freeze()
     }
 
+    /// Like [`decode`](Self::decode), but corrects one flipped bit, and returns whether it did.
+    ///
+    /// Two valid files differ in at least five bits, so up to three flipped bits never yield another epoch or
+    /// seal. Random damage imitates one bit with a probability of 2^-22.
+    pub fn decode_correcting(bytes: &Bytes) -> Result<(Self, bool), Undecodable> {
+        match Self::decode(bytes) {
+            Err(error @ Undecodable::Damaged) if bytes.len() == META_BYTES => {
+                let (at, byte) =
+                    locate_bit(bytes, |file| correct_header(file, crc32fast::hash)).ok_or(error)?;
+                let mut corrected = bytes.to_vec();
+                corrected[at] = byte;
+                Ok((Self::decode(&corrected.into())?, true))
+            }
+            decoded => Ok((decoded?, false)),
+        }
+    }
+
     /// Decodes a file of exactly [`META_BYTES`] bytes.
     pub fn decode(bytes: &Bytes) -> Result<Self, Undecodable> {
         let mut reader = Reader::new(bytes.clone());
@@ -259,6 +277,14 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn one_flipped_bit_is_corrected_and_more_are_refused(bits in prop::collection::btree_set(0..META_BYTES * 8, 1..=3)) {
+            let mut bytes = meta().encode().to_vec();
+            bits.iter().for_each(|bit| bytes[bit / 8] ^= 1 << (bit % 8));
+            let expected = if bits.len() == 1 { Ok((meta(), true)) } else { Err(Undecodable::Damaged) };
+            prop_assert_eq!(Meta::decode_correcting(&bytes.into()), expected);
+        }
+
         #[test]
         fn metas_round_trip(
             position: u64, end in 40u64.., epoch: u64, sealed: Option<u64>, first_journal_sequence: u64, flags: [bool; 3], reason in 0u32..5,

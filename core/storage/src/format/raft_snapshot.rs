@@ -15,13 +15,16 @@ use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{self, Reader};
 use types::{RaftIndex, Term, VnodeId};
 
-use super::correction::{correct_header, correct_payload};
+use super::correction::{correct_header, correct_payload, locate_bit};
 
 /// Bytes before the payload.
 pub const HEADER_BYTES: usize = 44;
 const MAGIC: [u8; 3] = *b"RSN";
 const VERSION: u8 = 1;
 const CRC_AT: usize = 40;
+/// The longest payload that a broker corrects. At this size, 1 in 512 cases of larger damage imitates a flipped
+/// bit. Beyond it, a new replica from the leader is the safer repair.
+const CORRECTED_BYTES_MAX: usize = 1024 * 1024;
 
 /// Identifies a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,6 +105,20 @@ fn verify(bytes: &Bytes, checksum: u32) -> Result<(Id, Bytes), Error> {
     Ok((found, payload))
 }
 
+/// If one flipped bit keeps `file` from being the snapshot `id`, returns its byte position and the right file.
+pub(crate) fn correct_bit(id: Id, file: &[u8]) -> Option<(usize, Bytes)> {
+    let (header, payload) = file.split_at_checked(HEADER_BYTES)?;
+    let (at, byte) = if payload.len() > CORRECTED_BYTES_MAX {
+        locate_bit(header, |header| correct_header(header, crc32fast::hash))
+    } else {
+        locate_bit(file, |file| correct(file).pop())
+    }?;
+    let mut file = file.to_vec();
+    file[at] = byte;
+    let file = Bytes::from(file);
+    decode(id, &file).is_ok().then_some((at, file))
+}
+
 /// Corrects one damaged byte in the header and one in the payload. Returns the positions of those bytes.
 pub fn correct(file: &mut [u8]) -> Vec<usize> {
     let Some((header, payload)) = file.split_at_mut_checked(HEADER_BYTES) else { return Vec::new() };
@@ -144,6 +161,20 @@ mod tests {
         );
         assert_eq!(hex, expected);
         assert_eq!(decode(ID, &file().into()).unwrap(), Bytes::from_static(b"state"));
+    }
+
+    #[test]
+    fn long_payload_is_not_corrected_but_its_header_is() {
+        for len in [CORRECTED_BYTES_MAX, CORRECTED_BYTES_MAX + 1] {
+            let payload = vec![7; len];
+            let good = [&encode_header(ID, &payload)[..], &payload].concat();
+            let is_corrected = |at: usize| {
+                let mut bad = good.clone();
+                bad[at] ^= 4;
+                correct_bit(ID, &bad).is_some_and(|(_, file)| file == good)
+            };
+            assert_eq!([37, 5000].map(is_corrected), [true, len == CORRECTED_BYTES_MAX]);
+        }
     }
 
     #[test]

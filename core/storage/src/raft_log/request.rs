@@ -171,6 +171,8 @@ pub enum LogEvent {
     },
     /// A group may have lost acknowledged state. Its data is kept until it is forgotten.
     GroupDamaged { group: VnodeId, detail: String },
+    /// One flipped bit at this byte position of a group's snapshot file was corrected.
+    SnapshotCorrected { group: VnodeId, position: u64 },
     /// Lost records may have belonged to groups with no other record in this log, so an unlisted group may be
     /// damaged rather than new.
     UnlistedGroupsPossible,

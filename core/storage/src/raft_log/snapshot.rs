@@ -228,29 +228,40 @@ impl RaftLog {
         let Some(PendingLoad { group, mark, reader, checksum }) = self.snapshots.loads.remove(&id) else {
             return;
         };
-        self.submit(Task::CleanUp, vec![Step::Close(reader.file)], out);
         let reply = match content {
-            Ok(bytes) => self.decode_snapshot(group, mark, &bytes, checksum.finalize(), out),
+            Ok(bytes) => {
+                let snapshot = file_id(group, mark);
+                let decoded = raft_snapshot::decode_checksummed(snapshot, &bytes, checksum.finalize())
+                    .or_else(|error| self.correct_snapshot(snapshot, reader.file, &bytes, out).ok_or(error));
+                match decoded {
+                    Ok(data) => Reply::Snapshot { mark, data },
+                    Err(error) => self.on_snapshot_lost(group, mark, &error.to_string(), out),
+                }
+            }
             Err(error) if error.kind == disk::ErrorKind::NotFound => {
                 self.on_snapshot_lost(group, mark, "missing", out)
             }
             Err(error) => Reply::Failed(Error::Storage(error)),
         };
+        self.submit(Task::CleanUp, vec![Step::Close(reader.file)], out);
         out.push(Action::Reply(id, reply));
     }
 
-    fn decode_snapshot(
+    /// Corrects one flipped bit in the open snapshot `file`, whose content is `bytes`. Returns the payload.
+    ///
+    /// Writing the byte in place needs no free space. If that fails, the next read corrects it again.
+    pub(super) fn correct_snapshot(
         &mut self,
-        group: VnodeId,
-        mark: SnapshotMark,
-        bytes: &Bytes,
-        checksum: u32,
+        id: Id,
+        file: FileId,
+        bytes: &[u8],
         out: &mut Vec<Action>,
-    ) -> Reply {
-        match raft_snapshot::decode_checksummed(file_id(group, mark), bytes, checksum) {
-            Ok(data) => Reply::Snapshot { mark, data },
-            Err(error) => self.on_snapshot_lost(group, mark, &error.to_string(), out),
-        }
+    ) -> Option<Bytes> {
+        let (at, bytes) = raft_snapshot::correct_bit(id, bytes)?;
+        let (position, data) = (at as u64, vec![bytes.slice(at..=at)]);
+        self.submit(Task::BestEffort, vec![Step::Write { file, at: position, data }, Step::Sync(file)], out);
+        out.push(Action::LogEvent(LogEvent::SnapshotCorrected { group: id.group, position }));
+        Some(bytes.slice(raft_snapshot::HEADER_BYTES..))
     }
 
     /// Marks the group as damaged because its snapshot is missing or corrupt, unless a newer snapshot has

@@ -4,6 +4,7 @@
 //! writes nothing: it overlays journaled frames in memory, and continues after corruption at the next valid
 //! frame. Memory use is the journal, one scan window and one batch.
 
+mod rebuild;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use types::limits::SCAN_WINDOW_BYTES;
 use types::{Offset, SegmentId};
 
+pub use self::rebuild::rebuild_meta;
 use crate::disk::Path;
 use crate::format::batch::{Batch, HEADER_BYTES, Header, MAGIC, SHARED_BYTES, Seed, Undecodable};
 use crate::format::meta::Meta;

@@ -10,7 +10,7 @@ const SEGMENT: SegmentId =
 const FRAME: usize = 100;
 
 fn active() -> Meta {
-    Meta::new(SEGMENT, Offset(0), Nonce(7), Epoch(1))
+    Meta::new(SEGMENT, Offset(0), Nonce(7 << 40), Epoch(1))
 }
 
 fn sealed() -> Meta {
@@ -88,11 +88,34 @@ fn header_is_found_across_a_window_boundary() {
 #[test]
 fn journal_extends_only_its_own_replica_and_reveals_lost_frames() {
     let log = Bytes::from(log(FRAME, [0; 3]));
-    for (nonce, expected) in [(7, &["0", "2", "4.. at 200..300"][..]), (8, &["0"])] {
+    for (nonce, expected) in [(7 << 40, &["0", "2", "4.. at 200..300"][..]), (8, &["0"])] {
         let mut journal = Journal::default();
         let replay = journal.0.segments.entry(SEGMENT).or_default().entry(Nonce(nonce)).or_default();
         replay.patches.push(Patch { position: 100, bytes: log.slice(100..200) });
         replay.durable_end = 300;
         assert_eq!(salvage(Some(active()), &journal, &log[..FRAME]), expected);
     }
+}
+
+#[test]
+fn rebuilt_meta_reads_the_log_and_claims_only_a_recorded_end() {
+    let rebuild = |seal, journal: &Journal, log: &[u8]| {
+        let read = |at: u64, buffer: &mut [u8]| {
+            buffer.iter_mut().zip(log.iter().skip(at as usize)).for_each(|(to, from)| *to = *from);
+        };
+        let meta = rebuild_meta((SEGMENT, Offset(0)), seal, journal, log.len() as u64, read);
+        assert_eq!(meta.end_unknown, meta.sealed_at.is_none());
+        (meta.sealed_at.is_some(), meta.quarantined.is_some(), salvage(Some(meta), journal, log).join(","))
+    };
+    let (mut log, mut journal, seal) = (log(FRAME, [0; 3]), Journal::default(), Some((Offset(6), 300)));
+    assert_eq!(rebuild(seal, &journal, &log), (true, false, "0,2,4".into()));
+    assert_eq!(rebuild(seal, &journal, &log[..250]), (true, true, "0,2,4..6 at 200..300".into()));
+    assert_eq!(rebuild(Some((Offset(2), 100)), &journal, &log), (false, true, "0,2,4".into()));
+    // The first frame's local checksum now implies another nonce.
+    log[70] ^= 1;
+    let unsealed = (false, true, "0..2 at 0..100,2,4".to_owned());
+    assert_eq!(rebuild(None, &journal, &log), unsealed);
+    let replay = journal.0.segments.entry(SEGMENT).or_default().entry(active().nonce).or_default();
+    replay.patches.push(Patch { position: 200, bytes: log.split_off(200).into() });
+    assert_eq!(rebuild(seal, &journal, &log), unsealed);
 }

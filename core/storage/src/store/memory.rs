@@ -107,7 +107,7 @@ impl Replica {
             return Err(Error::Sealed { end: self.extent.end });
         }
         self.check_epoch(epoch)?;
-        if !is_contiguous(self.extent.end, &batches) {
+        if !is_contiguous(self.extent.end, &batches) || batches.iter().any(Batch::is_gap) {
             return Err(Error::OutOfSync { end: self.extent.end });
         }
         for Batch { header, .. } in &batches {

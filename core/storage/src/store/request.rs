@@ -39,6 +39,7 @@ pub enum Request {
         /// The sender's epoch.
         epoch: Epoch,
         /// One or more contiguous batches. The first `base_offset` must equal the replica's end.
+        /// A rebuilding replica on disk also accepts a [`Batch::gap`].
         batches: Vec<Batch>,
     },
     /// Reads durable batches, starting with the one that contains `from`. Intact data after a corrupt region
@@ -287,6 +288,8 @@ pub enum LogEvent {
     MetaRecovered { segment: SegmentId },
     /// Verification found `copy.meta` corrupt or missing and rewrote it from memory. No record was affected.
     MetaRewritten { segment: SegmentId },
+    /// One flipped bit in `copy.meta` was corrected. No record was affected.
+    MetaCorrected { segment: SegmentId },
     /// Startup removed directories left by interrupted creations or deletions. Those replicas were either
     /// never acknowledged or already being deleted.
     LeftoversRemoved { directories: usize },

@@ -2,21 +2,23 @@
 
 mod choose;
 mod plan;
+mod retention;
 mod stage;
 
-use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use metadata::vnode::Segment;
+use bytes::Bytes;
+use client::topic_setup::Limit;
+use metadata::cluster::PolicyName;
 use serde::Serialize;
-use types::{RangeId, SegmentId, TopicId, WallTime};
+use types::{TopicId, WallTime};
 use wire::Reason;
 use wire::backup::Request;
 
 use crate::location::id_at;
-use crate::manifest::{Manifest, Topic};
+use crate::manifest::{Manifest, Summary, Topic};
 use crate::{Cluster, Error, Location, Meter, Result, access, join, verify};
-use plan::TopicIds;
+use plan::{Piece, TopicIds};
 use stage::Job;
 
 /// Upper bound on the fields of a request besides its frames or its export.
@@ -31,8 +33,14 @@ pub struct RestoreOptions {
     pub topics: Vec<String>,
     /// Leaves out the records that were appended later. From 1970 to 9999.
     pub until: Option<SystemTime>,
-    /// Accepts a backup that lists gaps. Consumers are told that those records are lost.
+    /// Accepts a backup that is damaged or partial, or lists gaps. Consumers are told of the gaps.
     pub allow_gaps: bool,
+    /// The age limit, in milliseconds, for the topics that would otherwise lose records to theirs.
+    pub retention_ms: Option<Limit>,
+    /// The size limit for the topics that would otherwise lose records to theirs.
+    pub retention_bytes: Option<Limit>,
+    /// Turns [`Error::WouldExpire`] into warnings.
+    pub allow_expiry: bool,
     /// Checks the backup and the cluster, and writes nothing.
     pub dry_run: bool,
 }
@@ -53,8 +61,8 @@ struct Plan<'a> {
     name: &'a str,
     topic: &'a Topic,
     id: TopicId,
-    /// By their original ids.
-    segments: BTreeMap<SegmentId, Segment>,
+    policy: Option<String>,
+    pieces: Vec<Piece<'a>>,
 }
 
 /// Restores a backup into a running cluster. Repeating an interrupted call resumes it.
@@ -73,21 +81,24 @@ pub async fn restore(
     let ids = |topic: &Topic| TopicIds::new(&target, &backup, topic, until);
     warnings.extend(skip_restored(cluster, &mut manifest, options, ids).await?);
 
-    let prefixes = verify::scan(location, &manifest, until, meter).await?;
+    let verify::Scan { prefixes, damaged } = verify::scan(location, &manifest, until, meter).await?;
+    let problems = damaged.iter().map(verify::Damage::describe);
+    if !options.allow_gaps && damaged.iter().any(|damage| !damage.gaps.is_empty()) {
+        return Err(Error::Damaged(problems.collect()));
+    }
+    warnings.extend(problems);
     let mut plans = Vec::new();
     for (name, topic) in &manifest.topics {
-        let id = ids(topic).first_unused(cluster, topic).await?;
-        plans.push(Plan { name, topic, id, segments: plan::segments(topic, &prefixes) });
+        let pieces = plan::pieces(topic, &prefixes);
+        let id = ids(topic).with_gaps(&pieces).first_unused(cluster, topic).await?;
+        plans.push(Plan { name, topic, id, policy: topic.policy().map(str::to_owned), pieces });
     }
-    let exports = plans.iter().map(|plan| plan.topic.export.encode().len());
+    let exports = plans.iter().map(|plan| plan.export().len());
     let largest = exports.chain(prefixes.values().map(|prefix| prefix.batch_bytes_max)).max();
     let bytes_max = request_bytes_max(cluster, largest.unwrap_or(0))?;
-    let records = plans
-        .iter()
-        .flat_map(|plan| plan.segments.keys())
-        .filter_map(|id| prefixes.get(id))
-        .map(|prefix| prefix.records)
-        .sum();
+    let pieces = plans.iter().flat_map(|plan| &plan.pieces);
+    let records = pieces.filter_map(|piece| Some(piece.row.end()?.since(piece.row.start))).sum();
+    warnings.extend(retention::check(cluster, &mut plans, &mut manifest.policies, options).await?);
 
     meter.begin("restoring", records);
     warnings.extend(access::restore_policies(cluster, &manifest.policies, options.dry_run).await?);
@@ -118,16 +129,21 @@ fn select(manifest: &mut Manifest, options: &RestoreOptions) -> Result<Vec<Strin
     }
     if !options.topics.is_empty() {
         manifest.users.clear();
+        manifest.omitted.clear();
         manifest.topics.retain(|name, _| options.topics.contains(name));
         manifest
             .policies
             .retain(|name, _| manifest.topics.values().any(|topic| topic.policy() == Some(name)));
     }
-    let gaps = manifest.summary().gaps;
+    let Summary { gaps, partial, .. } = manifest.summary();
+    if !partial.is_empty() && !options.allow_gaps {
+        return Err(Error::Partial(partial));
+    }
     if !gaps.is_empty() && !options.allow_gaps {
         return Err(Error::Incomplete(gaps));
     }
     let mut warnings: Vec<_> = gaps.iter().map(|gap| format!("the backup lacks {gap}")).collect();
+    warnings.extend(partial.iter().map(|text| format!("the backup is partial: {text}")));
     if options.until.is_some_and(|time| id_at(time) > manifest.id) {
         warnings.push("the backup began before the chosen time, and lacks the records in between".to_owned());
     }
@@ -173,32 +189,32 @@ fn request_bytes_max(cluster: &Cluster, needed: usize) -> Result<usize> {
     }
 }
 
-fn in_topic(segment: SegmentId, topic: TopicId) -> SegmentId {
-    SegmentId { range: RangeId { topic, ..segment.range }, ..segment }
-}
-
 impl Plan<'_> {
     async fn place(&mut self, cluster: &Cluster) -> Result<()> {
-        for (original, row) in &mut self.segments {
-            row.replicas = plan::place(cluster, self.topic, in_topic(*original, self.id)).await?;
+        for piece in &mut self.pieces {
+            let segment = piece.id_in(self.id);
+            piece.row.replicas = plan::place(cluster, self.topic, self.policy.as_deref(), segment).await?;
         }
         Ok(())
     }
 
     fn jobs(&self) -> impl Iterator<Item = Job<'_>> {
-        self.topic.segments().filter_map(|(original, _, content)| {
-            Some(Job {
-                original,
-                segment: in_topic(original, self.id),
-                row: self.segments.get(&original)?,
-                content,
-            })
+        self.pieces.iter().map(|piece| Job {
+            original: piece.original,
+            segment: piece.id_in(self.id),
+            row: &piece.row,
+            content: piece.content,
         })
     }
 
+    fn export(&self) -> Bytes {
+        let segments = self.pieces.iter().map(|piece| (piece.id_in(self.id), piece.row.clone())).collect();
+        let policy = self.policy.as_ref().map(|name| PolicyName::new(name.as_bytes()).expect("a valid name"));
+        self.topic.export.encode_restored(self.id, policy, &segments)
+    }
+
     async fn publish(&self, cluster: &Cluster) -> Result<()> {
-        let export = self.topic.export.encode_restored(self.id, &self.segments);
-        let publish = Request::Publish { topic: self.name.to_owned().into(), export };
+        let publish = Request::Publish { topic: self.name.to_owned().into(), export: self.export() };
         match cluster.call(wire::Request::Backup(publish)).await {
             Err(error) if error.is(Reason::AlreadyExists) => {}
             result => return result.map(drop),

@@ -1,6 +1,7 @@
 //! Writes one segment to its new replicas, from wherever each of them ends.
 
 use metadata::vnode::Segment;
+use storage::format::batch::Seed;
 use storage::format::portable;
 use types::{NodeId, Offset, SegmentId};
 use wire::backup::{Request, Response, Write};
@@ -30,29 +31,33 @@ impl Job<'_> {
         for &node in &self.row.replicas {
             replicas.push((node, self.write(cluster, node, Write::Open { base: self.row.start }).await?));
         }
-        for chunk in self.content.chunks.iter().filter(|chunk| chunk.start < end.0) {
-            let until = end.min(Offset(chunk.end));
-            if replicas.iter().all(|(_, next)| *next >= until) {
-                meter.skip(until.0 - chunk.start);
+        let seed = Seed::of(self.segment);
+        for chunk in &self.content.chunks {
+            let (from, until) = (self.row.start.max(Offset(chunk.start)), end.min(Offset(chunk.end)));
+            if from >= until || replicas.iter().all(|(_, next)| *next >= until) {
+                meter.skip(until.0.saturating_sub(from.0));
                 continue;
             }
-            meter.transfer(until.0 - chunk.start, chunk.bytes).await;
-            let (frames, batches) = location.read(self.original, &self.content.dir, *chunk).await?;
+            let records = until.since(from);
+            meter.transfer(records, chunk.bytes).await;
+            let (mut batches, _) = location.read(self.original, &self.content.dir, *chunk).await?;
+            batches.retain(|batch| (from..until).contains(&batch.header.base_offset));
+            if batches.iter().map(|batch| u64::from(batch.header.record_count)).sum::<u64>() != records {
+                let path = chunk.path(&self.content.dir);
+                return Err(Error::Damaged(vec![format!("{path} changed during the restore")]));
+            }
+            // The broker can change only the topic id, and a gap also changes segment numbers.
+            portable::reseed(&mut batches, Seed::of(self.original), seed);
             for (node, next) in &mut replicas {
                 while *next < until {
-                    let (done, rest) =
-                        batches.split_at(batches.partition_point(|batch| batch.header.base_offset < *next));
-                    let (from, mut len) = (done.iter().map(portable::len).sum::<usize>(), 0);
-                    for batch in rest {
-                        if batch.header.base_offset >= until || len + portable::len(batch) > bytes_max {
-                            break;
-                        }
+                    let rest = &batches[batches.partition_point(|batch| batch.header.base_offset < *next)..];
+                    let mut len = 0;
+                    let fitting = rest.iter().take_while(|batch| {
                         len += portable::len(batch);
-                    }
-                    let append = Write::Append {
-                        source: self.original.range.topic,
-                        frames: frames.slice(from..from + len),
-                    };
+                        len <= bytes_max
+                    });
+                    let frames = portable::encode(&rest[..fitting.count()], seed);
+                    let append = Write::Append { source: self.segment.range.topic, frames };
                     let reached = self.write(cluster, *node, append).await?;
                     *next = Some(reached)
                         .filter(|reached| *reached > *next)

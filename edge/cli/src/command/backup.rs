@@ -5,9 +5,11 @@ use std::num::NonZeroU64;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
-use backup::{Cluster, CreateOptions, Error, Location, Meter, RestoreOptions, Restored, Summary};
+use backup::{Cluster, CreateOptions, Created, Error, Location, Meter, RestoreOptions, Restored, Summary};
+use client::topic_setup::Limit;
 use serde_json::json;
 
+use super::topic::{parse_age, parse_size};
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::print::{self, Progress, Table};
@@ -23,12 +25,15 @@ pub(crate) enum Command {
     /// Back up records, topics, group positions, policies, users and ACLs
     ///
     /// Includes every record that was acknowledged before the command began, and copies only those that
-    /// LOCATION lacks. If it is interrupted, run it again.
+    /// LOCATION lacks. If it is interrupted, run it again. If some topics are unavailable, it writes a partial
+    /// backup of the others, and then fails with `backup_partial`.
     Create(Create),
     /// List the finished backups, oldest first (needs no broker)
     #[command(visible_alias = "ls")]
     List(Common),
     /// Read a whole backup and check it (needs no broker)
+    ///
+    /// Marks damaged objects in LOCATION, so that the next `backup create` replaces them.
     Verify(Verify),
 }
 
@@ -57,7 +62,7 @@ struct Transfer {
 pub(crate) struct Create {
     #[command(flatten)]
     transfer: Transfer,
-    /// Finish even if records expire or prove corrupt before they are copied, and list them in the backup
+    /// Succeed even if topics are unavailable, or records expire or prove corrupt; the backup lists them
     #[arg(long)]
     allow_gaps: bool,
     /// Report what would be copied, and write nothing
@@ -75,7 +80,7 @@ pub(crate) struct Verify {
     /// The backup to check (default: the latest)
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
-    /// Accept a backup that was created with gaps
+    /// Accept a backup that is partial or was created with gaps
     #[arg(long)]
     allow_gaps: bool,
 }
@@ -94,9 +99,18 @@ pub(crate) struct Restore {
     /// Leave out records appended after this time: RFC 3339 (2026-01-31T12:00:00Z) or a duration ago (10m)
     #[arg(long, value_name = "TIME", value_parser = units::parse_time, allow_hyphen_values = true)]
     to_time: Option<u64>,
-    /// Accept a backup that was created with gaps
+    /// Restore what is intact of a backup that is damaged, partial or was created with gaps
     #[arg(long)]
     allow_gaps: bool,
+    /// New age limit for the topics whose restored records would expire by age, such as 90d (or "off")
+    #[arg(long, value_name = "DURATION", value_parser = parse_age, allow_negative_numbers = true)]
+    retention: Option<Limit>,
+    /// New size limit for the topics whose restored records would expire by size, such as 10GB (or "off")
+    #[arg(long, value_name = "SIZE", value_parser = parse_size, allow_negative_numbers = true)]
+    retention_size: Option<Limit>,
+    /// Restore even if retention then deletes records at once
+    #[arg(long)]
+    allow_expiry: bool,
     /// Check the backup and the cluster, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -121,24 +135,34 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 async fn create(args: Create) -> anyhow::Result<()> {
     let Create { transfer, allow_gaps, dry_run, connect } = args;
     let (cluster, options) = (open(&connect).await?, CreateOptions { dry_run, allow_gaps });
-    let ((summary, new), bytes) = transfer
+    let (Created { summary, new_records: new, replaced }, bytes) = transfer
         .run(!dry_run, async |location, meter| backup::create(&cluster, location, options, meter).await)
         .await?;
     if transfer.common.json {
-        return Ok(print::json(
-            &json!({ "backup": summary, "new_records": new, "copied_bytes": bytes, "dry_run": dry_run }),
-        )?);
+        print::json(&json!({
+            "backup": summary, "new_records": new, "copied_bytes": bytes, "replaced": replaced, "dry_run": dry_run
+        }))?;
+    } else if dry_run {
+        report("would create", &summary, &format!("{new} records to copy"))?;
+    } else {
+        replaced.iter().for_each(|path| print::note(&format_args!("replaced the damaged object {path}")));
+        report("created", &summary, &format!("{new} new records, {bytes} bytes copied"))?;
     }
-    if dry_run {
-        return report("would create", &summary, &format!("{new} records to copy"));
+    // A scheduler sees only the exit status.
+    if summary.partial.is_empty() || allow_gaps {
+        Ok(())
+    } else {
+        Err(classify(Error::Partial(summary.partial)))
     }
-    report("created", &summary, &format!("{new} new records, {bytes} bytes copied"))
 }
 
 async fn verify(args: Verify) -> anyhow::Result<()> {
     let id = args.backup.as_deref();
     let (summary, bytes) =
         args.transfer.run(false, async |location, meter| backup::verify(location, id, meter).await).await?;
+    if !summary.partial.is_empty() && !args.allow_gaps {
+        return Err(classify(Error::Partial(summary.partial)));
+    }
     if !summary.gaps.is_empty() && !args.allow_gaps {
         return Err(classify(Error::Incomplete(summary.gaps)));
     }
@@ -149,10 +173,12 @@ async fn verify(args: Verify) -> anyhow::Result<()> {
 }
 
 fn report(verb: &str, summary: &Summary, detail: &str) -> anyhow::Result<()> {
-    let Summary { id, topics, records, users, policies, gaps, .. } = summary;
+    let Summary { id, topics, records, users, policies, gaps, partial, .. } = summary;
+    let kind = if partial.is_empty() { "backup" } else { "partial backup" };
+    partial.iter().for_each(|text| print::note(&format_args!("warning: {text}")));
     gaps.iter().for_each(|gap| print::note(&format_args!("warning: the backup lacks {gap}")));
     Ok(print::line(&format_args!(
-        "{verb} backup {id}: {topics} topics, {records} records, {users} users, {policies} policies; {detail}"
+        "{verb} {kind} {id}: {topics} topics, {records} records, {users} users, {policies} policies; {detail}"
     ))?)
 }
 
@@ -168,10 +194,11 @@ async fn list(args: Common) -> anyhow::Result<()> {
     if args.json {
         print::json(&backups)?;
     } else {
-        let mut table = Table::new(&["ID", "CLUSTER", "TOPICS", "RECORDS", "BYTES", "GAPS"]);
-        for Summary { id, cluster, topics, records, bytes, gaps, .. } in backups {
+        let mut table = Table::new(&["ID", "CLUSTER", "TOPICS", "RECORDS", "BYTES", "GAPS", "SCOPE"]);
+        for Summary { id, cluster, topics, records, bytes, gaps, partial, .. } in backups {
+            let scope = if partial.is_empty() { "full" } else { "partial" };
             let counts = [topics as u64, records, bytes, gaps.len() as u64].map(|count| count.to_string());
-            table.row([id, cluster].into_iter().chain(counts).collect());
+            table.row([id, cluster].into_iter().chain(counts).chain([scope.to_owned()]).collect());
         }
         table.print("(no backups)")?;
     }
@@ -179,9 +206,23 @@ async fn list(args: Common) -> anyhow::Result<()> {
 }
 
 pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
-    let Restore { transfer, backup, topics, to_time, allow_gaps, dry_run, connect } = args;
+    let Restore { transfer, backup, topics, to_time, allow_gaps, allow_expiry, dry_run, connect, .. } = args;
+    let (retention_ms, retention_bytes) = (args.retention, args.retention_size);
+    anyhow::ensure!(
+        ![retention_ms, retention_bytes].contains(&Some(Limit::Max(0))),
+        failure::usage("a retention limit of 0 would delete every record; use `off` to keep them")
+    );
     let until = to_time.map(|millis| UNIX_EPOCH + Duration::from_millis(millis));
-    let options = RestoreOptions { backup, topics, until, allow_gaps, dry_run };
+    let options = RestoreOptions {
+        backup,
+        topics,
+        until,
+        allow_gaps,
+        retention_ms,
+        retention_bytes,
+        allow_expiry,
+        dry_run,
+    };
     let cluster = open(&connect).await?;
     let (restored, bytes) = transfer
         .run(false, async |location, meter| backup::restore(&cluster, location, &options, meter).await)
@@ -240,6 +281,8 @@ fn classify(error: Error) -> anyhow::Error {
         Error::NotFound(_) => Code::BACKUP_NOT_FOUND,
         Error::Damaged(_) => Code::BACKUP_DAMAGED,
         Error::Incomplete(_) => Code::BACKUP_INCOMPLETE,
+        Error::Partial(_) => Code::BACKUP_PARTIAL,
+        Error::WouldExpire(_) => Code::RESTORE_WOULD_EXPIRE,
         Error::Target(_) => Code::RESTORE_REFUSED,
     };
     failure::error(code, error)

@@ -26,12 +26,19 @@ pub(crate) enum Command {
     /// Preserves keys, values, headers, timestamps and the order of each key's records. If records are
     /// damaged or not on this node, it exports the rest, reports each gap and exits with status 1.
     Export(Export),
-    /// Force a new one-node cluster from a stopped node, after a lost majority or Raft log damage
+    /// Force a new one-node cluster from a stopped node, after Raft log damage
+    ///
+    /// If a cluster has only lost a quorum, use `malachi cluster recover`, which keeps all surviving nodes.
     ///
     /// Keeps the topics, users and committed positions that this node knows, removes all other nodes, and
     /// changes the cluster ID so that they cannot return. What only they held is lost. Run it on one node
     /// only. The old Raft files are kept as a backup.
     Recover(Recover),
+    /// Rebuild a replica's corrupt or missing copy.meta from its log, on a stopped node
+    ///
+    /// Use it when no other replica of the segment is intact. The log is not modified. The replica serves
+    /// its records again, and never accepts new ones.
+    RebuildMeta(RebuildMeta),
 }
 
 /// The arguments of every `data` subcommand.
@@ -51,11 +58,20 @@ pub(crate) struct Source {
 /// The variable behind `--raft-dir`, and its older name.
 const RAFT_DIR_VARIABLES: [&str; 2] = ["MALACHI_RAFT_DATA_DIR", "MALACHI_RA_DATA_DIR"];
 
-fn raft_dir_variable() -> &'static str {
+pub(super) fn raft_dir_variable() -> &'static str {
     RAFT_DIR_VARIABLES
         .into_iter()
         .find(|name| std::env::var_os(name).is_some())
         .unwrap_or(RAFT_DIR_VARIABLES[0])
+}
+
+/// Arguments of `data rebuild-meta`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RebuildMeta {
+    /// The segment, as shown by `malachi data inspect`
+    segment: String,
+    #[command(flatten)]
+    source: Source,
 }
 
 /// Arguments of `data export`.
@@ -90,6 +106,7 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
     }
     let source = match command {
         Command::Inspect(source) | Command::Verify(source) | Command::Export(Export { source, .. }) => source,
+        Command::RebuildMeta(args) => return rebuild_meta(args).map(|()| ExitCode::SUCCESS),
         Command::Recover(args) => return recover(args).map(|()| ExitCode::SUCCESS),
     };
     let mut progress = print::Progress::of("reading the data directories");
@@ -108,7 +125,7 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
     }
     let gaps = report.segments().flat_map(|segment| &segment.gaps);
     match command {
-        Command::Inspect(_) | Command::Recover(_) => {}
+        Command::Inspect(_) | Command::RebuildMeta(_) | Command::Recover(_) => {}
         Command::Verify(_) => {
             let (gaps, problems) =
                 (gaps.filter(|gap| gap.cause != Cause::NotLocal).count(), report.problems().len());
@@ -170,8 +187,23 @@ fn print_plan(plan: &Recovery) -> io::Result<()> {
     lines.extend(plan.removed_nodes.iter().map(|name| format!("remove: node {name}")));
     lines.extend(plan.corrections.iter().map(|correction| format!("repair: {correction}")));
     lines.extend(plan.risks.iter().map(|risk| format!("may lose ({}): {}", risk.kind, risk.detail)));
+    let advice = "note: if other nodes survive, `malachi cluster recover` keeps them and their records";
+    lines.extend((!plan.removed_nodes.is_empty()).then(|| advice.to_owned()));
     lines.extend(plan.risks.is_empty().then(|| "no loss found".to_owned()));
     lines.iter().try_for_each(|line| print::line(&print::printable(line)))
+}
+
+fn rebuild_meta(RebuildMeta { segment, source }: &RebuildMeta) -> anyhow::Result<()> {
+    let end_known = server::offline::rebuild_meta(&source.log_dir, &source.raft_dir, segment)?;
+    if source.json {
+        return Ok(print::line(&json!({ "segment": segment, "end_known": end_known }))?);
+    }
+    let note = if end_known {
+        ""
+    } else {
+        "; its end is unknown, so readers may be told of a possible loss after it"
+    };
+    Ok(print::line(&format_args!("rebuilt the copy.meta of {segment}{note}"))?)
 }
 
 fn export(data: &NodeData, args: &Export) -> anyhow::Result<TopicReport> {

@@ -13,7 +13,7 @@ use crate::print::{self, Table};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List the feature flags that the broker supports or that are enabled
-    #[command(visible_alias = "ls")]
+    #[command(visible_alias = "ls", long_flag = "list")]
     List(List),
     /// Permanently enable a feature flag (every node must be alive and support it)
     Enable(Enable),

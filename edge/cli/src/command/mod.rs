@@ -168,7 +168,7 @@ pub(crate) enum Command {
     Config(config::Command),
     /// Inspect, verify, export or recover the data directories of a stopped node
     ///
-    /// These commands need no broker or quorum. Only `recover --force` modifies the directories.
+    /// These commands need no broker or quorum. Only `recover --force` and `rebuild-meta` modify files.
     #[cfg(feature = "server")]
     #[command(subcommand)]
     Data(data::Command),

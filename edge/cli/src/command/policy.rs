@@ -112,7 +112,7 @@ pub(crate) struct Define {
 pub(crate) struct Delete {
     /// Policy name
     name: String,
-    /// Delete even if topics are bound to the policy; they keep its settings until they are unbound
+    /// Delete even if topics are bound to the policy; their records stop expiring, and placement uses the defaults
     #[arg(long)]
     force: bool,
     #[command(flatten)]

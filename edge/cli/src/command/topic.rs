@@ -122,12 +122,12 @@ impl From<SettingArgs> for TopicSettings {
     }
 }
 
-fn parse_age(text: &str) -> Result<Limit, &'static str> {
+pub(super) fn parse_age(text: &str) -> Result<Limit, &'static str> {
     Limit::parse(text, quantity::explicit_millis)
         .ok_or("expected a duration with a unit such as 7d, off or default; for a size, use --retention-size")
 }
 
-fn parse_size(text: &str) -> Result<Limit, &'static str> {
+pub(super) fn parse_size(text: &str) -> Result<Limit, &'static str> {
     Limit::parse(text, quantity::bytes).ok_or("expected a size such as 10GB, off or default")
 }
 

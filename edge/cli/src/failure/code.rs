@@ -37,8 +37,8 @@ macro_rules! codes {
 codes! {
     /// Objects of the backup are missing or corrupt.
     BACKUP_DAMAGED = "backup_damaged" =>
-        "Use another `--backup`, or restore only intact topics. If the cluster still runs, delete the named \
-         objects and create a new backup.",
+        "If the cluster still has the records, `backup verify` and then `backup create` replace the objects. \
+         Otherwise restore another `--backup`, or all that is intact with `--allow-gaps`.",
     /// Records expired, or were deleted or corrupt, before the backup could copy them.
     BACKUP_INCOMPLETE = "backup_incomplete" =>
         "Run `malachi backup create` again; it keeps what was copied. Or accept the loss with `--allow-gaps`.",
@@ -47,6 +47,10 @@ codes! {
         "Check the path and its free space, or the bucket and the `AWS_*` variables. Then repeat the command.",
     /// The location has no such backup, or the backup has no such topic.
     BACKUP_NOT_FOUND = "backup_not_found" => "See `malachi backup list LOCATION`.",
+    /// The backup holds only what was available during an outage.
+    BACKUP_PARTIAL = "backup_partial" =>
+        "Keep the earlier backups, and create another after the outage. Accept this one with `--allow-gaps`, \
+         or restore single topics with `--topic`.",
     /// The broker's response is invalid.
     BAD_RESPONSE = "bad_response" =>
         "Check that `--port` is a Malachi client port and that the versions match. If the broker requires \
@@ -67,7 +71,8 @@ codes! {
          `malachi profile create` saves them.",
     /// A stopped node's data directories are damaged.
     DATA_DAMAGED = "data_damaged" =>
-        "Replace the node if its cluster still works. Otherwise see `malachi data recover --dry-run`.",
+        "Keep both directories. Start the node: it repairs what it can, or says what to restore. If that fails, \
+         see `malachi data recover --dry-run`.",
     /// The broker's host name did not resolve.
     DNS_FAILED = "dns_failed" =>
         "Check `--host` (or `MALACHI_HOST`) and DNS. Give the port separately, with `--port`.",
@@ -90,12 +95,18 @@ codes! {
     QUORUM_AT_RISK = "quorum_at_risk" =>
         "Wait until `malachi cluster status` is healthy. With too few replicas, drain the node first or \
          accept the outage.",
+    /// The node refused to force the Raft groups, or could not finish.
+    RECOVERY_FAILED = "recovery_failed" => "Fix the cause and repeat the command, first with `--dry-run`.",
     /// The broker did not respond in time.
     REQUEST_TIMEOUT = "request_timeout" =>
         "Check the network, and run `malachi cluster status` against another broker.",
     /// The cluster's topics or settings prevent the restore.
     RESTORE_REFUSED = "restore_refused" =>
         "Fix the cause and repeat the command. To restore beside other topics, use `--topic`.",
+    /// The cluster's retention would delete records right after the restore.
+    RESTORE_WOULD_EXPIRE = "restore_would_expire" =>
+        "Keep them with a larger `--retention` (age) or `--retention-size`; both take `off`. Or accept the \
+         deletion with `--allow-expiry`.",
     /// A certificate or key file cannot be loaded.
     TLS_CONFIG = "tls_config" => "Check that `--ca`, `--cert` and `--cert-key` name readable PEM files.",
     /// The TLS handshake failed.

@@ -33,7 +33,7 @@ pub(crate) fn json(fixture: &Fixture, line: &str) -> Value {
 }
 
 #[track_caller]
-fn refused(fixture: &Fixture, line: &str, expected: &[&str]) {
+pub(crate) fn refused(fixture: &Fixture, line: &str, expected: &[&str]) {
     let output = command(fixture, line).output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && expected.iter().all(|text| error.contains(text)), "{line}: {error}");
@@ -183,35 +183,138 @@ fn target_is_untouched(target: &Fixture) -> bool {
     ok(target, "topic list").is_empty() && ok(target, "policy list").is_empty()
 }
 
+fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = fs::read(path).unwrap();
+    change(&mut bytes);
+    fs::write(path, bytes).unwrap();
+}
+
 #[test]
-fn damaged_objects_are_named_before_anything_is_written() {
-    let (source, target) = (small_segments(), Fixture::new());
-    let _brokers = (source.start(), target.start());
+fn damage_costs_only_its_batches_and_the_next_backup_repairs_it() {
+    let (source, target) = (Fixture::new(), Fixture::new());
+    let mut brokers = (source.start(), target.start());
+    brokers.1.allow_log(" WARN ");
     let path = source.dir.path().join("backup");
     let dir = path.display();
     ok(&source, "topic create t");
     ok(&source, "policy define p");
-    produce(&source, 0..40);
-    ok(&source, &format!("backup create {dir}"));
-    let flip = |path: &Path| {
-        let mut bytes = fs::read(path).unwrap();
-        bytes[100] ^= 1;
-        fs::write(path, bytes).unwrap();
-    };
-    let objects = files(&path.join("data"));
-    flip(&objects[0]);
+    // Four objects of one segment, with five batches each.
+    let (mut objects, mut id) = (Vec::new(), Value::Null);
+    for first in [0, 5, 10, 15] {
+        produce(&source, first..first + 5);
+        id = json(&source, &format!("backup create {dir}"))["backup"]["id"].take();
+        objects.extend(files(&path.join("data")).into_iter().find(|file| !objects.contains(file)));
+    }
+    edit(&objects[0], |bytes| [5, 25_000].into_iter().for_each(|at| bytes[at] ^= 1));
     fs::remove_file(&objects[1]).unwrap();
-    fs::write(&objects[2], "short").unwrap();
-    let names = [0, 1, 2].map(|index| objects[index].strip_prefix(&path).unwrap().to_str().unwrap());
-    refused(&target, &format!("backup verify {dir}"), &names);
-    refused(&target, &format!("restore {dir}"), &names);
-
-    fs::remove_file(&objects[0]).unwrap();
-    ok(&source, &format!("backup create {dir}"));
-    ok(&target, &format!("backup verify {dir}"));
-    files(&path.join("backups")).iter().for_each(|manifest| flip(manifest));
-    refused(&target, &format!("restore {dir}"), &["backup_damaged", "backups/"]);
+    edit(&objects[2], |bytes| bytes.push(0));
+    edit(&objects[3], |bytes| bytes.truncate(35_000));
+    let names = objects.iter().map(|object| object.strip_prefix(&path).unwrap().to_str().unwrap());
+    let gaps =
+        ["0 to 9", "20 to 29", "50 to 99", "180 to 199"].map(|it| format!("topic t, range 0, offsets {it}"));
+    let expected: Vec<_> = names.chain(gaps.iter().map(String::as_str)).collect();
+    refused(&target, &format!("backup verify {dir}"), &expected);
+    refused(&target, &format!("restore {dir}"), &expected);
     assert!(target_is_untouched(&target));
+
+    let restored = json(&target, &format!("restore {dir} --allow-gaps"))["restored"].take();
+    assert!(expected.iter().all(|text| restored["warnings"].to_string().contains(text)), "{restored}");
+    assert_eq!(restored["records"], 110);
+    let mut intact = history(&source, None);
+    intact.values_mut().for_each(|it| it.retain(|(batch, _)| matches!(batch, 1 | 3 | 4 | 10..18)));
+    assert_eq!(history(&target, None), intact);
+    refused(&target, "consume t --fail-on-loss", &["records_lost: 90 unread records"]);
+    produce(&target, 20..21);
+    assert_eq!(ok(&target, "consume t").lines().count(), 120);
+
+    for count in [4, 0] {
+        assert_eq!(
+            json(&source, &format!("backup create {dir}"))["replaced"].as_array().unwrap().len(),
+            count
+        );
+    }
+    ok(&target, &format!("backup verify {dir}"));
+    ok(&target, "topic delete t --yes");
+    ok(&target, &format!("restore {dir} --backup {}", id.as_str().unwrap()));
+    assert_eq!(history(&target, None), history(&source, None));
+}
+
+#[test]
+fn a_damaged_manifest_has_a_copy_and_blocks_no_other_backup() {
+    let source = Fixture::new();
+    let _broker = source.start();
+    let path = source.dir.path().join("backup");
+    let dir = path.display();
+    ok(&source, "topic create t");
+    let ids = [0, 1].map(|batch| {
+        produce(&source, batch..batch + 1);
+        json(&source, &format!("backup create {dir}"))["backup"]["id"].as_str().unwrap().to_owned()
+    });
+    ok(&source, "topic delete t --yes");
+    let copies = ["", ".copy"].map(|suffix| path.join(format!("backups/{}{suffix}", ids[1])));
+    let records =
+        |flag: &str| json(&source, &format!("restore {dir} --dry-run{flag}"))["restored"]["records"].take();
+    let verify = format!("backup verify {dir} --backup {}", ids[1]);
+    for copy in &copies {
+        edit(copy, |bytes| bytes[100] ^= 1);
+        assert_eq!(records(""), 20);
+        refused(&source, &verify, &["backup_damaged", "backups/"]);
+        ok(&source, &format!("backup create {dir}"));
+        ok(&source, &verify);
+    }
+    fs::remove_file(&copies[0]).unwrap();
+    assert_eq!(records(""), 20);
+    edit(&copies[1], Vec::clear);
+    refused(&source, &format!("restore {dir}"), &["backup_damaged", &ids[0], &ids[1]]);
+    assert_eq!(records(" --allow-gaps"), 10);
+    assert_eq!(records(&format!(" --backup {}", ids[0])), 10);
+}
+
+#[test]
+fn a_restore_that_retention_would_undo_needs_a_limit_or_consent() {
+    // The sweep is too rare to run during the test, and the restore looks that far ahead.
+    let fixture = || Fixture::new().with("MALACHI_RETENTION_INTERVAL_MS", "3600000");
+    let (source, target) = (fixture(), fixture().with("MALACHI_RETENTION_MAX_NODE_BYTES", "1000"));
+    let _brokers = (source.start(), target.start());
+    let dir = source.dir.path().join("backup").display().to_string();
+    for line in [
+        "topic create t --retention 30m",
+        "topic create sibling --retention 30m",
+        "topic create big",
+        "policy define tiny --max-bytes 1 --prefer !spot",
+        "policy bind big tiny",
+        "produce big --sample 5",
+    ] {
+        ok(&source, line);
+    }
+    produce(&source, 0..3);
+    ok(&source, &format!("backup create {dir}"));
+    let losses = ["30 records of topic t by age", "5 records of topic big by size", "MAX_NODE_BYTES"];
+    refused(&target, &format!("restore {dir}"), &losses);
+    refused(&target, &format!("restore {dir} --retention 40m --retention-size off"), &losses[..1]);
+    refused(&target, &format!("restore {dir} --retention off"), &losses[1..]);
+    assert!(target_is_untouched(&target));
+    ok(&target, &format!("restore {dir} --retention 1d --retention-size off"));
+    let setting = |topic: &str, key: &str| {
+        json(&target, &format!("policy get {topic}"))["settings"][key]["value"].take()
+    };
+    assert_eq!(setting("t", "retention.max_age_ms"), 86_400_000);
+    assert_eq!(setting("sibling", "retention.max_age_ms"), 1_800_000);
+    assert_eq!(setting("big", "retention.max_age_ms"), Value::Null);
+    assert_eq!(setting("big", "retention.max_bytes"), Value::Null);
+    assert_eq!(setting("big", "placement.prefer"), "!spot");
+    ok(&target, "topic alter t --retention 2d");
+
+    ok(&source, "topic delete t --yes");
+    let restored = json(&source, &format!("restore {dir} --topic t --allow-expiry"));
+    assert!(restored.to_string().contains(losses[0]), "{restored}");
+    ok(&source, "policy delete auto.age-30m --force");
+    ok(&source, "topic delete sibling --yes");
+    refused(
+        &source,
+        &format!("restore {dir} --topic sibling"),
+        &["restore_would_expire", "30 records of topic t"],
+    );
 }
 
 /// Starts a slow transfer and freezes it once `phase` has made progress. Then runs `meanwhile` and sends the signal

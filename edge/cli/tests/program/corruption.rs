@@ -1,6 +1,12 @@
 //! Tests what consumers see when a segment's only replica is corrupt.
 
+use std::fs;
+use std::path::PathBuf;
+
+use crate::explain::wait_told;
+use crate::policies::malachi;
 use crate::process::Fixture;
+use crate::process::node::Node;
 use crate::process::raw::{self, RawClient};
 use wire::{ApiKey, Payload, Request, Response};
 
@@ -55,5 +61,102 @@ fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
         assert!(stdout.contains("first") && !stdout.contains("third"), "{output:?}");
         assert!(!output.status.success() && stderr.contains("data_loss"), "{output:?}");
     }
-    crate::explain::wait_told(&fixture, "explain range t 0", &["data_loss"]);
+    wait_told(&fixture, "explain range t 0", &["data_loss"]);
+}
+
+/// Runs a broker that writes one batch per value to a new segment of the topic `t`.
+fn write_segment(fixture: &Fixture, values: &[&str]) {
+    let broker = fixture.start();
+    let mut raw = RawClient::logged_in(fixture, "admin");
+    raw.request(1, &raw::create("t"));
+    raw.reply();
+    for value in values {
+        raw.request(2, &raw::produce("t", &[value]));
+        assert!(raw.reply().ok);
+    }
+    drop(raw);
+    assert!(broker.stop().success());
+}
+
+/// Writes a sealed and an active segment, and returns their directories.
+fn two_segments(fixture: &Fixture) -> Vec<PathBuf> {
+    write_segment(fixture, &["first"]);
+    write_segment(fixture, &["second"]);
+    let dirs = fs::read_dir(fixture.log_dir()).unwrap().flatten().map(|dir| dir.path());
+    let mut dirs = Vec::from_iter(dirs.filter(|dir| dir.join("copy.meta").exists()));
+    dirs.sort();
+    dirs
+}
+
+#[test]
+fn flipped_bits_in_small_files_are_corrected_once() {
+    let fixture = Fixture::new();
+    let mut files = Vec::from_iter(two_segments(&fixture).iter().map(|dir| dir.join("copy.meta")));
+    files.extend(
+        ["cluster", "incarnation", "clock-steps"]
+            .map(|name| fixture.log_dir().join(format!("malachi.{name}"))),
+    );
+    files.push(fixture.raft_dir().join("malachi.cluster"));
+    for path in &files {
+        let mut bytes = fs::read(path).unwrap();
+        bytes[16] ^= 2;
+        fs::write(path, bytes).unwrap();
+    }
+    // The log spans both starts, so the second must add nothing.
+    for _ in 0..2 {
+        let mut broker = fixture.start();
+        broker.allow_log("corrected a flipped bit");
+        wait_told(&fixture, "consume t --fail-on-loss", &["first", "second"]);
+        crate::process::wait_for("the log", || {
+            broker.output().matches("corrected a flipped bit").count() == files.len()
+        });
+        assert!(broker.stop().success());
+    }
+}
+
+/// Follows "Rebuild a copy.meta" in `docs/operators/troubleshooting.md`.
+#[test]
+fn destroyed_copy_meta_is_rebuilt_from_the_log() {
+    let fixture = Fixture::new();
+    for dir in two_segments(&fixture).iter().rev() {
+        let segment = dir.file_name().unwrap().to_str().unwrap();
+        let rebuild =
+            || fixture.command(&["data", "rebuild-meta", segment]).output().unwrap().status.success();
+        assert!(!rebuild(), "an intact file is kept");
+        fs::write(dir.join("copy.meta"), [0; 104]).unwrap();
+        let mut broker = fixture.start();
+        broker.allow_log("malachi_server::log_events");
+        wait_told(&fixture, "explain range t 0", &["only_replica_failed", "data rebuild-meta"]);
+        assert!(!rebuild(), "the broker is running");
+        assert!(broker.stop().success() && rebuild());
+
+        let mut broker = fixture.start();
+        broker.allow_log("malachi_server::log_events");
+        let mut raw = RawClient::logged_in(&fixture, "admin");
+        raw.request(1, &raw::produce("t", &[segment]));
+        assert!(raw.reply().ok);
+        wait_told(&fixture, "consume t", &["first", "second", segment]);
+        wait_told(&fixture, "explain range t 0", &["possibly none"]);
+        broker.kill();
+    }
+}
+
+#[test]
+fn drained_node_hands_over_a_segment_with_a_lost_batch() {
+    let [a, b] = ["a", "b"]
+        .map(Node::new)
+        .map(|node| Node { fixture: node.fixture.with("MALACHI_REPLICATION_FACTOR", "1"), ..node });
+    let b = b.with_seeds(&a.seed_entry());
+    // The gap is larger than one append of the copy.
+    let [lost, also_lost] = ["victim", "casualty"].map(|marker| marker.repeat(50_000));
+    write_segment(&a.fixture, &["first", &lost, &also_lost, "last"]);
+    ["victim", "casualty"].iter().for_each(|marker| a.fixture.corrupt_record(marker.as_bytes()));
+    let mut brokers = [a.start(), b.start()];
+    brokers.iter_mut().for_each(|broker| broker.allow_log("malachi_server::log_events"));
+    crate::process::wait_for("the drain to start", || {
+        malachi(&a.fixture, "admin", &["cluster", "drain", "a"]).is_ok()
+    });
+    wait_told(&b.fixture, "explain node a", &["holds no vnodes or replicas"]);
+    wait_told(&b.fixture, "consume t", &["first", "last"]);
+    wait_told(&b.fixture, "consume t --fail-on-loss", &["records_lost"]);
 }

@@ -10,6 +10,7 @@ extern crate client as malachi_client;
 #[cfg(feature = "server")]
 mod addresses;
 mod admin;
+mod admin_order;
 #[cfg(feature = "server")]
 mod backup;
 #[cfg(feature = "server")]

@@ -137,7 +137,9 @@ fn feature_flag_requires_support_from_every_node() {
         unsupported_by: unsupported_by.iter().map(|name| (*name).into()).collect(),
     };
     fake.with(|state| state.cluster.flags = vec![flag("late", false, &["n2"]), flag("new", false, &[])]);
-    assert_eq!(run_ok(&fake, &["flag", "list"]), "late\tno\tyes\tn2\nnew\tno\tyes\t\n");
+    for list in ["list", "--list"] {
+        assert_eq!(run_ok(&fake, &["flag", list]), "late\tno\tyes\tn2\nnew\tno\tyes\t\n");
+    }
     for args in [&["flag", "enable", "late"][..], &["flag", "enable", "late", "--dry-run"]] {
         let error = run_err(&fake, args);
         let line = "Error: flag_unsupported: these nodes are not alive or do not support that flag: n2.\n";

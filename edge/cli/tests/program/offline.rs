@@ -79,7 +79,8 @@ fn by_key(lines: &str) -> Vec<&str> {
 fn flip(path: &Path, marker: &[u8]) {
     let mut bytes = fs::read(path).unwrap();
     let at = memchr::memmem::find(&bytes, marker).unwrap();
-    bytes[at] ^= 1;
+    // A broker corrects a single bit by itself.
+    bytes[at] ^= 3;
     fs::write(path, bytes).unwrap();
 }
 

@@ -129,8 +129,7 @@ fn missing_secret_is_rejected_and_logged_on_both_sides() {
     let a = Node::new("a");
     let mut first = a.start();
     first.allow_log("peer connection refused");
-    let mut b = without_secret(Node::new("b").with_seeds(&a.seed_entry()));
-    b.fixture = b.fixture.with("MALACHI_LOG_CLUSTER", "test");
+    let b = without_secret(Node::new("b").with_seeds(&a.seed_entry()));
     let mut second = b.spawn();
     second.allow_log("configuration");
     assert_both_reject((&a, &first), (&b, &second), ["authentication_differs", "authentication_differs"]);

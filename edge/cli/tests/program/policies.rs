@@ -56,11 +56,10 @@ fn a_policy_is_defined_bound_shown_and_removed() {
     assert_eq!(run_err(&["policy", "delete", "read-once"]), "Error: no_such_policy");
     let settings = run_ok(&["policy", "get", "orders", "--json"]);
     let settings: serde_json::Value = serde_json::from_str(&settings).unwrap();
-    assert_eq!((&settings["policy"], &settings["defined"]), (&"read-once".into(), &true.into()));
-    assert_eq!(
-        settings["settings"]["retention.read_max_age_ms"]["value"], 0,
-        "a topic bound to a deleted policy keeps its settings"
-    );
+    assert_eq!((&settings["policy"], &settings["defined"]), (&"read-once".into(), &false.into()));
+    for limit in ["retention.read_max_age_ms", "retention.max_age_ms"] {
+        assert_eq!(settings["settings"][limit], serde_json::json!({ "value": null, "from": "undefined" }));
+    }
     assert_eq!(run_ok(&["policy", "unbind", "orders"]), "Topic \"orders\" now uses the cluster defaults\n");
     assert!(run_ok(&["policy", "get", "orders"]).contains("retention.max_age_ms\t1000\tdefault\n"));
 

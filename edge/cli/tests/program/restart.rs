@@ -224,6 +224,40 @@ fn unknown_data_format_is_refused_with_exit_78() {
     assert_eq!(values, ["0", "1", "2"]);
 }
 
+#[test]
+fn following_the_advice_for_a_lost_identity_file_keeps_the_records() {
+    let fixture = Fixture { dir: tempfile::TempDir::with_prefix("it's ").unwrap(), ..Fixture::new() };
+    let mut broker = fixture.start();
+    runtime().block_on(async {
+        let client = admin(&fixture).await;
+        client.create_topic("t", 0).await.unwrap();
+        client.produce_batch("t", numbered(0..3)).await.unwrap();
+    });
+    let refusal = |expected: &str| {
+        let (code, line) = fixture.start_expecting_failure();
+        assert!(code == Some(78) && line.contains(expected) && !line.contains("empty"), "{line}");
+        line
+    };
+    let [log, raft] = [fixture.log_dir(), fixture.raft_dir()].map(|dir| dir.join("malachi.format"));
+    let incarnation = fixture.log_dir().join("malachi.incarnation");
+    for lost in [&[&log][..], &[&raft], &[&log, &raft], &[&incarnation]] {
+        assert!(broker.stop().success());
+        for path in lost {
+            crate::process::write(path, "?");
+            refusal("rename");
+            std::fs::rename(path, path.with_extension("damaged")).unwrap();
+        }
+        for _ in lost.iter().filter(|path| path.ends_with("malachi.format")) {
+            let line = refusal("malachi.format is missing");
+            let command = line.split('`').nth(1).unwrap();
+            assert!(std::process::Command::new("sh").args(["-c", command]).status().unwrap().success());
+        }
+        broker = fixture.start();
+        let (values, _) = runtime().block_on(async { read_all(&admin(&fixture).await, topic("t")).await });
+        assert_eq!(values, ["0", "1", "2"]);
+    }
+}
+
 /// Every file and directory below `dir`, with its bytes.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     let mut found = BTreeMap::new();

@@ -79,6 +79,8 @@ impl Socket {
                 (1.., Err(error)) if options.cluster_id.is_some() && !error.is_connection_lost() => {}
                 // The broker rejected the client, and the other brokers would too.
                 (_, Err(error)) if !error.is_connection_lost() => return Err(error),
+                // That says more than the failures to reach the other brokers.
+                _ if last_error.reason() == Some(wire::Reason::StalePermissions) => {}
                 (_, Err(error)) => last_error = error,
             }
         }
@@ -234,6 +236,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::CLUSTER_ID
         | features::KEEPALIVE
         | features::STORAGE_FULL
+        | features::STALE_PERMISSIONS
         | features::LOGIN_RETRY
         | features::READER_NOTICES
         | discovery

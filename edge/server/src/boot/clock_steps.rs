@@ -29,7 +29,7 @@ impl ClockSteps {
     /// Loads the file, if any. `now` is the wall clock at startup.
     pub(crate) fn open(log_dir: &Path, now: WallTime) -> Result<Self, FatalError> {
         let path = log_dir.join(FILE_NAME);
-        let saved = match atomic_file::read(&path) {
+        let saved = match atomic_file::read_correcting(&path, |bytes| decode(bytes).is_some()) {
             Ok(None) => Some(History::default()),
             Ok(Some(bytes)) => decode(&bytes),
             Err(_) => None,
@@ -107,6 +107,8 @@ mod tests {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
             assert_eq!((decode(&damaged), decode(&bytes[..at])), (None, None));
+            atomic_file::correct(&mut damaged, |bytes| decode(bytes).is_some());
+            assert_eq!(damaged, bytes);
         }
     }
 }

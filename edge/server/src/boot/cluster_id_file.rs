@@ -64,14 +64,20 @@ fn decode(text: &str) -> Option<ClusterIdentity> {
     lines.next().is_none().then_some(ClusterIdentity { control_plane, founded, initialized })
 }
 
+fn is_intact(bytes: &[u8]) -> bool {
+    str::from_utf8(bytes).ok().and_then(decode).is_some()
+}
+
+/// Corrects one flipped bit in memory only, because the directory may not be locked.
 pub(crate) fn read(dir: &Path) -> Result<Option<ClusterIdentity>, FatalError> {
     let path = dir.join(FILE);
     let refuse = |reason: String| Err(FatalError::UnsafeData(format!("{} {reason}", path.display())));
-    let bytes = match atomic_file::read(&path) {
+    let mut bytes = match atomic_file::read(&path) {
         Ok(None) => return Ok(None),
         Ok(Some(bytes)) => bytes,
         Err(error) => return refuse(format!("cannot be read: {error}")),
     };
+    atomic_file::correct(&mut bytes, is_intact);
     let text = String::from_utf8_lossy(&bytes);
     let version = text.lines().next().and_then(|line| line.strip_prefix(HEADER)?.parse::<u32>().ok());
     if let Some(newer) = version.filter(|version| *version > VERSION) {
@@ -108,9 +114,8 @@ pub(super) fn load(
     match found {
         Some(ClusterIdentity { control_plane, .. }) if initialized && !has_raft => {
             Err(FatalError::UnsafeData(format!(
-                "{raft_path} belongs to cluster {control_plane} but has lost its Raft log; restore it, or \
-             start as a new node with two empty directories and remove the old node with `malachi \
-             cluster remove NODE --force`"
+                "{raft_path} belongs to cluster {control_plane} but has lost its Raft log; restore it{}",
+                super::rejoin_hint(log_dir)
             )))
         }
         Some(identity) => Ok(Some(ClusterIdentity { initialized, ..identity })),
@@ -121,7 +126,7 @@ pub(super) fn load(
 /// Durably writes the identity to both directories.
 pub(super) fn persist(log_dir: &Path, raft_dir: &Path, identity: ClusterIdentity) -> Result<(), FatalError> {
     for dir in [raft_dir, log_dir] {
-        if read(dir)? != Some(identity) {
+        if atomic_file::read_correcting(&dir.join(FILE), is_intact).is_err() || read(dir)? != Some(identity) {
             atomic_file::replace(dir, FILE, encode(identity).as_bytes()).map_err(|error| {
                 FatalError::General(format!("cannot write {}: {error}", dir.join(FILE).display()))
             })?;
@@ -152,6 +157,7 @@ mod tests {
             bytes[at] ^= 1;
             assert_eq!(decode(&String::from_utf8_lossy(&bytes)), None, "byte {at}");
             assert_eq!(decode(&text[..at]), None);
+            assert_eq!(atomic_file::correct(&mut bytes, is_intact), Some(at));
         }
     }
 

@@ -17,14 +17,16 @@ pub(crate) fn check(config: &Config) -> Result<Option<&str>, FatalError> {
         Some(stored) if stored == name => Ok(None),
         Some(stored) => Err(FatalError::UnsafeData(format!(
             "MALACHI_CLUSTER_NAME (or MALACHI_LOG_CLUSTER) is {name:?}, but this data belongs to cluster \
-             {stored:?}; set the name back, use two new directories, or delete {} to rename the cluster",
+             {stored:?}; check the mounts, set the name back, or delete {} to rename the cluster",
             path.display()
         ))),
     }
 }
 
 /// Records the name if there is none yet. The caller must hold the directory's lock.
-pub(super) fn record(config: &Config) -> Result<(), FatalError> {
+///
+/// Runs after discovery, so that a node which was refused for its name can start under the right one.
+pub(crate) fn record(config: &Config) -> Result<(), FatalError> {
     // A node must start on a full volume. The next startup tries again.
     if let Some(name) = check(config)?
         && let Err(error) =

@@ -13,8 +13,14 @@ use super::{FatalError, atomic_file};
 pub(super) fn reserve(log_dir: &Path) -> Result<Reservation, FatalError> {
     let path = log_dir.join(FILE_NAME);
     let refuse = |reason: String| FatalError::UnsafeData(format!("{}: {reason}", path.display()));
-    let bytes = atomic_file::read(&path).map_err(|error| refuse(format!("cannot be read: {error}")))?;
-    let corrupt = |error: incarnation::Error| refuse(format!("{error}; {}", super::REBUILD_HINT));
+    let bytes = atomic_file::read_correcting(&path, |bytes| incarnation::decode(bytes).is_ok())
+        .map_err(|error| refuse(format!("cannot be read: {error}")))?;
+    let corrupt = |error: incarnation::Error| {
+        refuse(format!(
+            "{error}; unless a newer release wrote it, check the clock and rename this file: the node then \
+             derives its incarnation from the time"
+        ))
+    };
     let recorded = bytes.map(|bytes| incarnation::decode(&bytes)).transpose().map_err(corrupt)?;
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let reserved = incarnation::start(recorded, seconds).map_err(|error| refuse(error.to_string()))?;

@@ -21,9 +21,5 @@ pub(crate) fn find(raft_dir: &Path) -> Option<PathBuf> {
 
 /// Removes the file without blocking the caller. After a failure, the next start only repeats the check.
 pub(crate) fn remove(path: PathBuf) {
-    let remove = move || {
-        std::fs::remove_file(&path)?;
-        path.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())
-    };
-    drop(std::thread::Builder::new().spawn(remove));
+    drop(std::thread::Builder::new().spawn(move || atomic_file::remove(&path)));
 }

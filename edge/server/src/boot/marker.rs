@@ -24,6 +24,7 @@ const LEGACY_PREFIX: &str = "malachi 1\nnode ";
 const LEGACY_FORMAT: u16 = 1;
 /// The format of new directories. A node that joins a cluster raises them to that of its flags.
 pub(super) const BASELINE_FORMAT: u16 = 2;
+const _: () = assert!(BASELINE_FORMAT <= Build::PREVIOUS.format(), "adding a node must not end rollback");
 
 /// The markers of a running node's two directories.
 #[derive(Clone, Debug)]
@@ -80,7 +81,8 @@ pub(super) fn owner(dir: &Path) -> Result<Option<NodeId>, FatalError> {
     };
     node.map(Some).ok_or_else(|| {
         FatalError::UnsafeData(format!(
-            "{} is missing or holds no node id; copy it from this node's other data directory",
+            "{} is missing or holds no node id; copy it from this node's other data directory, or \
+             write into it the `node` of the last `starting` line in the node's log",
             path.display()
         ))
     })
@@ -96,10 +98,38 @@ pub(super) fn write(dir: &Path, node: NodeId, format: u16, build: Build) -> Resu
         })
     };
     replace(NODE_FILE, format!("{node}\n"))?;
-    replace(
-        MARKER,
-        format!("format={format}\nwritten_by={}\nrequires={}\n", build.release, requires(format, build)),
-    )
+    replace(MARKER, encode(format, build))
+}
+
+fn encode(format: u16, build: Build) -> String {
+    format!("format={format}\nwritten_by={}\nrequires={}\n", build.release, requires(format, build))
+}
+
+/// The error for a `dir` that has lost its marker, while the node's `other` directory has one.
+pub(super) fn missing(dir: &Path, other: &Path) -> FatalError {
+    FatalError::UnsafeData(format!(
+        "{} is missing; keep the data, check that both directories belong to this node, and restore the file \
+         with `cp -p {} {}`",
+        dir.join(MARKER).display(),
+        quoted_marker(other),
+        quoted_marker(dir)
+    ))
+}
+
+/// The error for a Raft log without a marker in either directory. Enabled flags raise the new marker again.
+pub(super) fn both_missing(raft_dir: &Path) -> FatalError {
+    FatalError::UnsafeData(format!(
+        "{MARKER} is missing from both data directories; keep the data, and unless a newer release has run on \
+         it, restore one file with `printf '{}' > {}` as the broker's user, and start again",
+        encode(BASELINE_FORMAT, Build::CURRENT).escape_default(),
+        quoted_marker(raft_dir)
+    ))
+}
+
+/// The marker's path as one word of a shell command, in any working directory.
+fn quoted_marker(dir: &Path) -> String {
+    let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(MARKER);
+    format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
 }
 
 fn requires(format: u16, build: Build) -> &'static str {
@@ -126,7 +156,10 @@ fn read(path: &Path) -> Result<Option<String>, FatalError> {
 }
 
 fn unparsable(path: &Path) -> FatalError {
-    FatalError::UnsafeData(format!("{} is not a valid marker file; {}", path.display(), super::REBUILD_HINT))
+    FatalError::UnsafeData(format!(
+        "{} is not a valid marker file; rename it, and the next start will say how to restore it",
+        path.display()
+    ))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! Each directory has a [`marker`] with its on-disk format and the owning node's id.
 
 mod adoption;
-mod atomic_file;
+pub(crate) mod atomic_file;
 pub(crate) mod clock_steps;
 pub(crate) mod cluster_id_file;
 pub(crate) mod cluster_name;
@@ -30,9 +30,6 @@ use crate::disk;
 use crate::driver::{Disks, Queues};
 
 pub(crate) const MARKER: &str = "malachi.format";
-/// The advice for a damaged file that describes this node. `malachi backup` does not copy such files.
-const REBUILD_HINT: &str =
-    "put back a copy of that file, replace the node, or run `malachi restore` on a new cluster";
 /// File name suffixes of the Raft log.
 const RAFT_SUFFIXES: [&str; 2] = [".wal", ".snap"];
 
@@ -120,7 +117,6 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
     // Check again now that the directories are locked.
     let has_log = has_raft_log(raft_dir)?;
     let known = cluster_id_file::load(log_dir, raft_dir, has_log)?;
-    cluster_name::record(config)?;
     let incarnations = incarnation::reserve(log_dir)?;
     let cluster_identity = match known {
         // The data predates the cluster id file, so it belongs to a single-node cluster.
@@ -223,36 +219,40 @@ fn check_ownership(log_dir: &Path, raft_dir: &Path) -> Result<Ownership, FatalEr
         // Starting with empty metadata would orphan every segment.
         _ if log.has_data && !raft.has_data => refuse(format!(
             "{log_path} holds records that are unknown to {raft_path}; restore the matching Raft \
-             directory{}",
+             directory, or save the records with `malachi data export`{}",
             rejoin_hint(log_dir)
         )),
         (Some(node), Some(_)) => Ok(Ownership::Node(node)),
         (Some(node), None) if !raft.has_data => refuse(format!(
             "{log_path} belongs to node {node}, which is unknown to {raft_path}; restore the matching \
-             Raft directory, or start with two empty directories{}",
+             Raft directory{}",
             rejoin_hint(log_dir)
         )),
         (None, Some(node)) if !log.has_data && !raft.has_data => Ok(Ownership::PartiallyClaimed(node)),
-        (None, Some(node)) => refuse(format!(
-            "{log_path} has no marker, but {raft_path} belongs to node {node}, whose records are \
-             missing; restore the log directory, or start with two empty directories"
-        )),
-        (Some(_) | None, None) if raft.has_data => refuse(format!(
-            "{raft_path} holds a Raft log but no {MARKER} to identify its owner; {REBUILD_HINT}"
-        )),
-        (Some(_) | None, None) => Ok(Ownership::Unclaimed),
+        // A copied marker would make the node start on an empty mount point.
+        (None, Some(node)) if !log.has_data && !log_dir.join(cluster_id_file::FILE).exists() => {
+            refuse(format!(
+                "{log_path} has no {MARKER} and no records, but {raft_path} belongs to node {node}; mount that \
+             node's log directory, or correct MALACHI_LOG_DATA_DIR{}",
+                rejoin_hint(raft_dir)
+            ))
+        }
+        (None, Some(_)) => Err(marker::missing(log_dir, raft_dir)),
+        (Some(_), None) => Err(marker::missing(raft_dir, log_dir)),
+        (None, None) if raft.has_data => Err(marker::both_missing(raft_dir)),
+        (None, None) => Ok(Ownership::Unclaimed),
     }
 }
 
 /// An error suffix that explains how to rejoin as a new node. Empty if the node never belonged to a cluster.
-pub(crate) fn rejoin_hint(log_dir: &Path) -> String {
-    let marker = marker::owner(log_dir).ok().flatten();
-    let Some(node) = marker.filter(|_| log_dir.join(cluster_id_file::FILE).exists()) else {
+pub(crate) fn rejoin_hint(dir: &Path) -> String {
+    let marker = marker::owner(dir).ok().flatten();
+    let Some(node) = marker.filter(|_| dir.join(cluster_id_file::FILE).exists()) else {
         return String::new();
     };
     format!(
-        "; or, if its segments are replicated on other nodes, start with two empty directories to join \
-         as a new node, then run `malachi cluster remove {node} --force`"
+        "; or, if other nodes serve the cluster and `malachi cluster remove {node} --force --dry-run` warns \
+         of no loss, set both directories aside and replace the node"
     )
 }
 
@@ -311,6 +311,15 @@ mod tests {
         assert_eq!(check_ownership(log.path(), raft.path()), Ok(Ownership::Node(node)));
     }
 
+    #[test]
+    fn new_directories_of_a_newer_build_can_be_rolled_back() {
+        let (log, raft) = dirs();
+        super::load_or_create_node_id(log.path(), raft.path(), Build::CANARY).unwrap();
+        for dir in [log, raft] {
+            assert!(marker::check(dir.path(), Build::PREVIOUS).unwrap().is_some());
+        }
+    }
+
     /// Covers every combination of markers and data.
     #[test]
     fn inconsistent_markers_and_data_are_refused() {
@@ -329,12 +338,12 @@ mod tests {
             (marker, false, none, false, Err("unknown to")),
             (none, true, none, false, Err("unknown to")),
             (none, true, marker, false, Err("unknown to")),
-            (none, false, marker, true, Err("no marker")),
-            (none, true, marker, true, Err("no marker")),
-            (marker, true, none, true, Err("identify its owner")),
-            (marker, false, none, true, Err("identify its owner")),
-            (none, true, none, true, Err("identify its owner")),
-            (none, false, none, true, Err("identify its owner")),
+            (none, false, marker, true, Err("mount that")),
+            (none, true, marker, true, Err("`cp -p ")),
+            (marker, true, none, true, Err("`cp -p ")),
+            (marker, false, none, true, Err("`cp -p ")),
+            (none, true, none, true, Err("`printf ")),
+            (none, false, none, true, Err("`printf ")),
         ];
         for (log_marker, has_replica, raft_marker, has_wal, expected) in cases {
             let (log, raft) = dirs();

@@ -18,6 +18,7 @@ pub(crate) use self::memory::MemoryLimit;
 pub(crate) use self::share::Share;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::fd_limit::SHARES;
 use crate::metrics::BudgetSeries;
 
 /// The account of HTTP clients that have not logged in. No user has this name.
@@ -28,7 +29,7 @@ const EVENT_STREAMS_MAX: usize = 64;
 /// While others wait for its memory, a reply must be read within this time, plus its size at this rate.
 const SEND_GRACE: Duration = Duration::from_secs(2);
 const SEND_BYTES_PER_SECOND_MIN: f64 = 4.0 * 1024.0 * 1024.0;
-/// How fast a user may send large requests that are denied. Even receiving them takes processor time.
+/// How fast a user may send requests that are denied. Even receiving them takes processor time.
 const DENIED_BYTES_PER_SECOND_MAX: f64 = 64.0 * 1024.0 * 1024.0;
 const CONTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -61,7 +62,7 @@ impl Budgets {
         let state = Mutex::new(State {
             requests: Pool::new(request_bytes),
             http_pages: Pool::new(config.memory.http_page_bytes()),
-            connections: Pool::new(config.connections.total_max.unwrap_or(usize::MAX)),
+            connections: Pool::new(SHARES.clients.connections_max(config.connections.total_max)),
             event_streams: Pool::new(EVENT_STREAMS_MAX),
             produce_quotas: Quotas::new(config.produce_rates.clone()),
             users: HashMap::new(),
@@ -139,7 +140,7 @@ impl UserBudget {
         }
     }
 
-    /// Waits out a denied request of `bytes`. The user's connections take turns.
+    /// Waits out denied requests of `bytes`. The user's connections take turns.
     pub(crate) async fn throttle_denied(&self, bytes: usize) {
         let _turn = self.denial_turn.lock().await;
         tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / DENIED_BYTES_PER_SECOND_MAX)).await;

@@ -25,8 +25,6 @@ const SHARED: [&str; 13] = [
 ];
 /// The default limit in a container of 512 MiB.
 const MEMORY_MIB_MIN: usize = 384;
-/// Descriptors for both HTTP ports, the peers and the Raft log.
-const OTHER_DESCRIPTORS: usize = 2304;
 
 pub(super) fn shared(config: &Config) -> BTreeMap<String, Option<String>> {
     let is_shared =
@@ -106,10 +104,10 @@ fn limits(config: &Config, descriptors: u64) -> Vec<Finding> {
         check.add(Fail, "failed logins are not rate limited", "unset MALACHI_RATE_LIMIT_ENABLED");
     }
     let connections = config.connections.total_max.unwrap_or(config.memory.connections());
-    if descriptors
-        < (connections + crate::fd_limit::open_replicas_max(descriptors) + OTHER_DESCRIPTORS) as u64
-    {
-        let detail = format!("{descriptors} file descriptors are too few for {connections} connections");
+    let allowed = crate::fd_limit::SHARES.clients.connections_max(None);
+    if allowed < connections {
+        let detail =
+            format!("{descriptors} file descriptors allow only {allowed} of {connections} connections");
         check.add(
             Warn,
             detail,

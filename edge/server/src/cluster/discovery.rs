@@ -19,8 +19,11 @@ const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Processes peer events until the node knows which cluster it belongs to.
+///
+/// Cluster names are compared only here. Members go by the cluster id, so that a rolling rename keeps the quorum.
 pub(super) async fn run(
     mut bootstrap: Bootstrap,
+    cluster_name: Option<&str>,
     events: &mut mpsc::Receiver<PeerEvent>,
 ) -> Result<Discovery, FatalError> {
     let mut log_at = Instant::now() + FIRST_LOG_DELAY;
@@ -36,6 +39,20 @@ pub(super) async fn run(
         }
         match event {
             PeerEvent::Up { node, peer } => {
+                let names = cluster_name.zip(peer.identity.cluster_name.as_deref());
+                if let Some((own, other)) = names.filter(|(own, other)| own != other) {
+                    let detail = format!(
+                        "MALACHI_CLUSTER_NAME (or MALACHI_LOG_CLUSTER) is {own:?} here, but {other:?} on node \
+                         {}; use one name on all nodes, or correct MALACHI_SEED_NODES",
+                        peer.identity.name
+                    );
+                    if peer.identity.control_plane.is_some() {
+                        return Err(FatalError::UnsafeData(detail));
+                    }
+                    // Either node may be the misconfigured one, so the peer only counts as absent.
+                    tracing::error!(detail, "ignoring a node with another cluster name");
+                    continue;
+                }
                 if peer.identity.control_plane.is_none() {
                     tracing::info!(
                         %node, node_name = truncate(&peer.identity.name),
@@ -74,7 +91,7 @@ pub(super) fn duplicate_node_error(event: &PeerEvent) -> Option<FatalError> {
     is_duplicate.then(|| {
         FatalError::UnsafeData(format!(
             "{address} is already connected to another process with this node id, so the data \
-             directories were cloned; stop one process and restart it with empty directories"
+             directories were cloned; keep the original running, and give the clone new directories"
         ))
     })
 }

@@ -88,6 +88,7 @@ mod tests {
         let up = |node, control_plane: Option<u128>| {
             let identity = PeerIdentity {
                 control_plane: control_plane.map(ControlPlaneId),
+                cluster_name: None,
                 node: NodeId(node),
                 incarnation: Incarnation(1),
                 features: 0,

@@ -74,6 +74,7 @@ mod tests {
         let ((routes, _packets), node) = (GossipRoutes::new(true), NodeId(1));
         let identity = peer::PeerIdentity {
             control_plane: None,
+            cluster_name: None,
             node,
             incarnation: types::Incarnation(1),
             features: 0,

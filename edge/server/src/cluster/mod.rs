@@ -123,6 +123,7 @@ impl Cluster {
         let gossip = if config.peer_tls.is_some() { PeerIdentity::CARRIES_GOSSIP } else { 0 };
         let claim = PeerIdentity {
             control_plane: known.map(|known| known.control_plane),
+            cluster_name: config.cluster.cluster_name.clone(),
             node: data_dirs.node,
             incarnation: data_dirs.incarnations.first,
             features: peer::message::Heartbeat::FEATURE | PeerIdentity::RELAYS | gossip,
@@ -171,7 +172,8 @@ impl Cluster {
             names,
             data_dirs.cluster_identity,
         );
-        let found = discovery::run(bootstrap, &mut self.events).await?;
+        let found =
+            discovery::run(bootstrap, config.cluster.cluster_name.as_deref(), &mut self.events).await?;
         let cluster_identity = persist_identity(&config.storage, found).await?;
         self.peers.set_cluster_id(cluster_identity.control_plane);
         self.peers.reconnect_all();

@@ -36,7 +36,6 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
         log_format,
         audit: audit::audit(values, environment, log_format, &cluster.name),
         peer_tls: peer_tls::load(values, environment, &cluster.peer),
-        cluster,
         ports,
         metrics: monitoring::metrics(values),
         traces: monitoring::traces(values),
@@ -46,7 +45,8 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
         produce_rates: super::budget::byte_rates(values, "PRODUCE_BYTE_RATE", "PRODUCE_BYTE_RATE_BY_USER"),
         consume_rates: super::budget::byte_rates(values, "CONSUME_BYTE_RATE", "CONSUME_BYTE_RATE_BY_USER"),
         connection_threads: connection_threads(values),
-        http: http::http(values, environment, tls.is_some()),
+        http: http::http(values, environment, tls.is_some(), &cluster),
+        cluster,
         tls,
         peer,
         storage: storage(values, environment),
@@ -161,6 +161,7 @@ fn identity(values: &mut Values, environment: Environment) -> Identity {
         sweep_interval: values.millis("RATE_LIMIT_CLEANUP_INTERVAL"),
         acl_strict: values.flag("ACL_STRICT"),
         group_acl_strict: values.flag("GROUP_ACL_STRICT"),
+        permissions_age_max: values.millis("PERMISSIONS_MAX_AGE_MS"),
     }
 }
 
@@ -323,7 +324,7 @@ mod tests {
         assert_eq!(period(&[(plain, "2"), ("GROUP_COMMIT", "no")]), (None, 1));
         assert_eq!(period(&[(replicated, "7"), off]), (None, 1));
         assert_eq!(period(&[(plain, "2"), off]), (Some(2), 0), "a standalone node does not replicate");
-        assert_eq!(period(&[(plain, "2"), off, ("CLUSTER_NAME", "c")]).0, None);
+        assert_eq!(period(&[(plain, "2"), off, ("PEER_ADDRESS", "h")]).0, None);
         assert_eq!(period(&[(plain, "2"), (replicated, "7")]), (Some(7), 1));
         assert_eq!(period(&[(plain, "2"), (replicated, "7"), ("REPLICATION_FACTOR", "1")]), (Some(2), 1));
     }

@@ -101,7 +101,7 @@ pub(super) fn cluster(
     if cluster_name.as_ref().is_some_and(|name| name.len() > 255 || name.contains(char::is_control)) {
         values.refuse("CLUSTER_NAME", "is longer than 255 bytes or contains control characters");
     }
-    let node_name = text(values, "NODE_NAME").unwrap_or_else(host_name);
+    let node_name = node_name(values);
     if !is_name(&node_name) {
         values.refuse(
             "NODE_NAME",
@@ -138,7 +138,7 @@ pub(super) fn cluster(
         peer: address.as_str().into(),
         role,
         bootstrap_quorum: if values.flag("BOOTSTRAP_WITH_MAJORITY") { Quorum::Majority } else { Quorum::All },
-        peering_enabled: peering_enabled(values) || !seeds.is_empty(),
+        peering_enabled: peering_enabled(values),
         seeds,
         vnodes: u32::try_from(values.number("INITIAL_VNODES")).expect("the setting's range fits"),
         segment_replicas: values.count("REPLICATION_FACTOR"),
@@ -171,11 +171,17 @@ fn advertised_address(values: &mut Values, port: u16) -> Option<String> {
 
 /// Whether any setting indicates a multi-node cluster.
 pub(super) fn peering_enabled(values: &Values) -> bool {
-    let names = ["CLUSTER_NAME", "CLUSTER_SECRET", "PEER_ADDRESS"];
+    let names = ["CLUSTER_SECRET", "PEER_ADDRESS"];
     let is_set = |name: &str| values.is_set(name) && text(values, name).is_some();
+    // The default port does not affect the name.
+    let is_other = |item: &String| Seed::parse(item, 1).is_some_and(|seed| !seed.matches(&node_name(values)));
     names.into_iter().any(is_set)
         || super::peer_tls::is_requested(values)
-        || values.list("SEED_NODES").len() > 1
+        || values.list("SEED_NODES").iter().any(is_other)
+}
+
+fn node_name(values: &Values) -> String {
+    text(values, "NODE_NAME").unwrap_or_else(host_name)
 }
 
 fn text(values: &Values, name: &str) -> Option<String> {
@@ -298,12 +304,11 @@ mod tests {
         assert_eq!((cluster.role, cluster.peering_enabled, cluster.vnodes), (Role::Standalone, false, 1));
         assert!(cluster.seeds.is_empty() && cluster.peer.ends_with(":4043"));
         assert!(cluster.client.ends_with(":4040") && cluster.attributes.is_empty());
-        for setting in [("CLUSTER_NAME", "c"), ("CLUSTER_SECRET", "0123456789abcdef"), ("PEER_ADDRESS", "h")]
-        {
+        for setting in [("CLUSTER_SECRET", "0123456789abcdef"), ("PEER_ADDRESS", "h")] {
             let cluster = load(&[setting]).unwrap();
             assert_eq!((cluster.role, cluster.peering_enabled), (Role::Standalone, true), "{setting:?}");
         }
-        assert!(!load(&[("CLUSTER_NAME", " ")]).unwrap().peering_enabled);
+        assert!(!load(&[("CLUSTER_NAME", "c")]).unwrap().peering_enabled);
     }
 
     #[test]

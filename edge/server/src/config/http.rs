@@ -1,11 +1,13 @@
 //! Settings of the two HTTP ports.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use axum::http::HeaderValue;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
+use super::cluster::Cluster;
 use super::{Environment, Values, assemble, tls};
 use crate::http::HeadLimits;
 use crate::identity::Rate;
@@ -30,6 +32,8 @@ pub(crate) struct Http {
     /// The `Strict-Transport-Security` header, if it is sent.
     pub(crate) hsts: Option<HeaderValue>,
     pub(crate) dashboard_csp: HeaderValue,
+    /// The names that `Host` may have, besides `localhost` and IP addresses. `None` allows any.
+    pub(crate) allowed_hosts: Option<Arc<[String]>>,
     /// `None` disables CORS.
     pub(crate) cors_origins: Option<Vec<String>>,
     /// The configured limit per action, for display.
@@ -55,7 +59,12 @@ impl MetricsToken {
     }
 }
 
-pub(super) fn http(values: &mut Values, environment: Environment, has_client_tls: bool) -> Http {
+pub(super) fn http(
+    values: &mut Values,
+    environment: Environment,
+    has_client_tls: bool,
+    cluster: &Cluster,
+) -> Http {
     let requires_login = values.flag("DASHBOARD_AUTH_ENABLED");
     if !requires_login && environment == Environment::Production {
         let warning = "MALACHI_DASHBOARD_AUTH_ENABLED: /metrics is served without authentication, as are \
@@ -89,8 +98,23 @@ pub(super) fn http(values: &mut Values, environment: Environment, has_client_tls
         secure_cookie: is_https,
         hsts: (is_https && values.flag("HSTS_ENABLED")).then(|| hsts(values)),
         dashboard_csp: dashboard_csp(values),
+        allowed_hosts: allowed_hosts(values, environment, cluster),
         cors_origins: Some(cors_origins(values)).filter(|_| values.flag("DASHBOARD_CORS_ENABLED")),
     }
+}
+
+fn allowed_hosts(values: &mut Values, environment: Environment, cluster: &Cluster) -> Option<Arc<[String]>> {
+    let mut names = values.list("HTTP_ALLOWED_HOSTS").to_vec();
+    if names == ["*"] || (names.is_empty() && environment == Environment::Production) {
+        return None;
+    }
+    if !names.concat().bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
+        values.refuse("HTTP_ALLOWED_HOSTS", "is not * or a list of host names without schemes and ports");
+    }
+    let advertised =
+        [&cluster.client, &cluster.peer].into_iter().filter_map(|address| address.rsplit_once(':'));
+    names.extend(advertised.map(|(host, _)| host.to_owned()));
+    Some(names.into())
 }
 
 /// Returns the origins as browsers send them: in lower case and without a trailing slash.

@@ -109,7 +109,7 @@ const GENERAL: &[Setting] = &[
     basic("CONSUME_BYTE_RATE", BYTES, "0", "Uncompressed record bytes per second that each user may read through one node. Fetches and pushes beyond it are delayed. 0 means no limit."),
     advanced("CONSUME_BYTE_RATE_BY_USER", Pairs, "", "Overrides `MALACHI_CONSUME_BYTE_RATE` for some users, as in `etl=10MB,billing=0`."),
     advanced("MAX_CONN_PER_IP", COUNT, "1000", "Maximum client connections per IP address.").needs("CONNECTION_LIMIT_ENABLED"),
-    advanced("MAX_TOTAL_CONN", COUNT, "10000", "Maximum client connections in total, and at most one per 256 KiB of `MALACHI_MEMORY_LIMIT`. One user may hold seven eighths of them.").needs("CONNECTION_LIMIT_ENABLED"),
+    advanced("MAX_TOTAL_CONN", COUNT, "10000", "Maximum client connections in total, and at most one per 256 KiB of `MALACHI_MEMORY_LIMIT`. One user may hold seven eighths of them. A low limit on open files lowers it.").needs("CONNECTION_LIMIT_ENABLED"),
     advanced("CONNECTION_LIMIT_ENABLED", Bool, "true", "Enforces `MALACHI_MAX_CONN_PER_IP` and `MALACHI_MAX_TOTAL_CONN`."),
     advanced("SHUTDOWN_GRACE_MS", MILLIS, "5s", "Time allowed at shutdown for in-flight requests and leadership transfer."),
 ];
@@ -162,6 +162,7 @@ const USERS: &[Setting] = &[
     advanced("OIDC_JWKS_URL", Text, "", "URL of the issuer's key set. Replaces discovery.").needs("OIDC_AUTH"),
     advanced("OIDC_CACERTFILE", Text, "", "PEM CA certificates for HTTPS to the provider, instead of the system's.").needs("OIDC_AUTH"),
     advanced("OIDC_REFRESH_INTERVAL_MS", Millis(100, 86_400_000), "5m", "Time between fetches of the key set, and so until a withdrawn key is refused.").needs("OIDC_AUTH"),
+    advanced("PERMISSIONS_MAX_AGE_MS", MILLIS_FROM_1, "30s", "A node that has not confirmed its users and grants with a majority for this long refuses new logins with `stale_permissions`. Open sessions continue."),
     advanced("GROUP_ACL_STRICT", Bool, "false", "Requires a `group` grant for every consumer group, and not only for those that a grant reserves."),
     basic("ACL_STRICT", Bool, "false", "Requires an ACL grant for topic access, ignoring the global `produce` and `consume` permissions."),
 ];
@@ -184,6 +185,7 @@ const DASHBOARD: &[Setting] = &[
     basic("METRICS_TOKEN", Text, "", "A bearer token of at least 16 characters that allows `GET /metrics` and nothing else. It never expires and costs no password hash.").secret().needs("DASHBOARD_AUTH_ENABLED"),
     basic("HTTP_TLS_CERTFILE", Text, "", "PEM certificate chain. If set, both HTTP ports serve only HTTPS."),
     basic("HTTP_TLS_KEYFILE", Text, "", "PEM private key for `MALACHI_HTTP_TLS_CERTFILE`."),
+    advanced("HTTP_ALLOWED_HOSTS", List, "", "Host names that both HTTP ports answer to, besides `localhost`, IP addresses and the node's advertised hosts. This prevents DNS rebinding. `*` allows any name, and is the default in production."),
     advanced("DASHBOARD_CORS_ENABLED", Bool, "false", "Enables CORS on `/metrics` and `/stream`."),
     advanced("DASHBOARD_CORS_ORIGINS", List, "*", "Origins allowed by CORS.").needs("DASHBOARD_CORS_ENABLED"),
     advanced("DASHBOARD_CSP", Text, "", "Content-Security-Policy header of the dashboard port. The default allows only the same origin and inline code."),
@@ -265,7 +267,7 @@ const RETENTION: &[Setting] = &[
 
 #[rustfmt::skip]
 const CLUSTER: &[Setting] = &[
-    advanced("CLUSTER_NAME", Text, "", "Name of the cluster. A node refuses to start on data that it stored under another name. Setting it opens the peer port, as does setting a cluster secret or seed nodes.").alias("LOG_CLUSTER"),
+    advanced("CLUSTER_NAME", Text, "", "Name of the cluster. A node refuses to start on data that it stored under another name, and to join through a node that has another name.").alias("LOG_CLUSTER"),
     basic("SEED_NODES", List, "", "Seed nodes for the first startup, as `name@host` or `name@host:port`. The node whose name sorts first bootstraps the cluster once every seed has answered that it belongs to none; all others, listed or not, join it. After that, the cluster metadata defines membership.").alias("LOG_NODES"),
     advanced("BOOTSTRAP_WITH_MAJORITY", Bool, "false", "Lets the first seed bootstrap a cluster once a majority of the seeds have answered, instead of all. If an absent seed already has data, this creates a second cluster. Unset it after the first startup.").needs("SEED_NODES"),
     basic("NODE_NAME", Text, "", "Unique name of this node. It matches an entry of `MALACHI_SEED_NODES` by the full entry, its name or its host. Defaults to the host name."),

@@ -213,6 +213,8 @@ pub(crate) struct Identity {
     pub(crate) acl_strict: bool,
     /// Whether every consumer group needs an ACL grant.
     pub(crate) group_acl_strict: bool,
+    /// How long a node accepts logins without confirming its users and grants.
+    pub(crate) permissions_age_max: Duration,
 }
 
 /// Account lockout after failed logins.

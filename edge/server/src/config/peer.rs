@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn production_cluster_requires_peer_authentication() {
-        let cluster = ("CLUSTER_NAME", "c");
+        assert!(load("prod", &[("LOG_CLUSTER", "c")]).is_ok(), "a name alone makes no cluster");
+        let cluster = ("SEED_NODES", "other@elsewhere");
         let opt_out = ("PEER_TLS", "false");
         let lines = load("prod", &[cluster, opt_out]).unwrap_err();
         assert!(lines.len() == 1 && lines[0].contains("MALACHI_CLUSTER_SECRET"), "{lines:?}");

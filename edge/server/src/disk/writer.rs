@@ -76,7 +76,7 @@ impl Writer {
         };
         let mut queued = VecDeque::new();
         while metadata.queue.take_all(&mut queued) {
-            let count = queued.len();
+            let count = queued.len().min(crate::fd_limit::SHARES.metadata_jobs);
             self.run(Batch::take(&mut queued, count), &on_complete);
         }
     }

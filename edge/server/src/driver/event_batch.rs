@@ -13,8 +13,6 @@ use std::time::{Duration, Instant};
 
 use broker::{Event, Request};
 
-/// A batch stops taking client input after this long, so that peers and timers are not starved.
-const TIME_BUDGET: Duration = Duration::from_millis(20);
 /// A batch stops polling for more input after this long.
 const REPOLL_WINDOW: Duration = Duration::from_millis(1);
 /// A batch stops polling at this many record bytes: the fsync is already amortized, and waiting would leave
@@ -45,11 +43,6 @@ impl EventBatch {
             self.bytes += produce.records.len();
             self.has_new_records = true;
         }
-    }
-
-    /// Whether the remaining input should be left for the next batch.
-    pub(super) fn is_over_budget(&self, now: Instant) -> bool {
-        now - self.started_at >= TIME_BUDGET
     }
 
     pub(super) fn should_poll_again(&mut self, now: Instant) -> bool {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use broker::control::recovery;
 use broker::{Node, RangeOutline};
 use tokio::sync::oneshot;
 use wire::Reason;
@@ -46,6 +47,15 @@ impl WeakCoreHandle {
             }
         }
         Err(Reason::Unavailable)
+    }
+
+    /// Calls [`Node::poll_recovery`]. Returns `None` if the core is stopped or stuck.
+    pub(crate) async fn poll_recovery(
+        &self,
+        request: Option<recovery::Request>,
+        timeout: Duration,
+    ) -> Option<Option<recovery::Outcome>> {
+        self.read_within(timeout, |driver| driver.node.poll_recovery(request)).await
     }
 
     /// Samples the core and disk statistics, in time linear in the number of ranges and replicas.

@@ -5,12 +5,13 @@
 //! Invariants:
 //! - Only this thread accesses the node, and it blocks only on its queues.
 //! - Requests go through a bounded queue, so a slow core applies backpressure to clients.
-//! - Disk completions have their own queue and take priority, because they release the resources that
-//!   requests wait for.
+//! - Every batch serves the disks, then the peers, and then the clients for a bounded time (see `intake`).
 
+mod backlog;
 mod clock_sync;
 mod event_batch;
 mod inspect;
+mod intake;
 mod leadership;
 mod reporter;
 mod tasks;
@@ -30,6 +31,7 @@ use types::{Incarnation, NodeId};
 
 use self::clock_sync::ClockSync;
 use self::event_batch::EventBatch;
+use self::intake::Intake;
 use self::reporter::Reporter;
 use self::tasks::Tasks;
 use crate::boot::clock_steps::ClockSteps;
@@ -51,8 +53,6 @@ const INPUTS_MAX: usize = 1024;
 const PEER_BATCHES_MAX: usize = 8;
 /// Capacity of the completion queue. A disk thread blocks when it is full.
 const COMPLETIONS_MAX: usize = 16 * 1024;
-/// Maximum items taken from a queue at once.
-const BATCH_MAX: usize = 256;
 
 /// Input from client connections.
 #[allow(clippy::large_enum_variant, reason = "boxing an event would cost an allocation per request")]
@@ -271,7 +271,7 @@ pub(crate) fn start(
     };
     let (close, closed) = oneshot::channel();
     let run = async move {
-        let disks = Box::pin(driver.run(inputs, completions, peers)).await;
+        let disks = Box::pin(driver.run(Intake::new(completions, peers, inputs))).await;
         // Closing the disks blocks on I/O.
         drop(tokio::task::spawn_blocking(move || drop((disks, peers_tx, close))).await);
     };
@@ -310,7 +310,7 @@ struct Driver {
     log_jobs: Vec<Job>,
     tasks: Tasks,
     connections: HashMap<ConnectionId, Client>,
-    /// Lengths of the client and completion queues, sampled during the current batch.
+    /// Lengths of the client and completion queues, sampled after the latest batch.
     queue_depths: (usize, usize),
     wake_at: Option<types::Instant>,
     /// The timestamp of the current batch.
@@ -321,15 +321,7 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(
-        mut self,
-        mut inputs: mpsc::Receiver<Input>,
-        mut completions: mpsc::Receiver<(Volume, Completion)>,
-        mut peers: mpsc::Receiver<PeerInput>,
-    ) -> Disks {
-        let mut completed = Vec::new();
-        let mut peer_inputs = Vec::new();
-        let mut client_inputs = Vec::new();
+    async fn run(mut self, mut intake: Intake) -> Disks {
         self.begin_batch();
         self.step_all([Event::Start]);
         self.end_batch();
@@ -343,23 +335,20 @@ impl Driver {
             }
             let mut timer_fired = false;
             let mut computed = None;
+            // This only ends the wait. Whichever branch does, the batch serves every queue and due timer.
             tokio::select! {
                 biased;
                 Some(output) = self.tasks.next_output() => computed = Some(output),
-                _ = completions.recv_many(&mut completed, BATCH_MAX) => {}
-                // This queue never closes, because the task holds a sender.
-                _ = peers.recv_many(&mut peer_inputs, BATCH_MAX) => {}
-                // Do not block while unsent RPCs or inputs from the previous batch are pending.
-                () = std::future::ready(()), if self.deps.peer_router.has_unsent() || !client_inputs.is_empty() => {}
-                count = inputs.recv_many(&mut client_inputs, BATCH_MAX) => {
-                    if count == 0 {
-                        break;
-                    }
-                }
+                is_open = intake.wait() => if !is_open {
+                    break;
+                },
+                () = std::future::ready(()), if self.deps.peer_router.has_unsent() => {}
                 () = &mut timer => timer_fired = true,
             }
             self.begin_batch();
-            if timer_fired || self.wake_at.is_some_and(|at| at <= self.now) {
+            let taken = intake.take();
+            let (completed, peer_inputs) = (&mut intake.disk.taken, &mut intake.peers.taken);
+            if timer_fired || tick <= self.now || self.wake_at.is_some_and(|at| at <= self.now) {
                 self.report_volumes();
                 self.step_all([Event::Timer]);
             }
@@ -384,11 +373,12 @@ impl Driver {
                 events.retain(|event| !self.reporter.intercept(event));
                 self.step_all(events);
             }
-            self.poll_clients(&mut inputs, &mut client_inputs, completions.len()).await;
+            self.serve_clients(&mut intake, taken.client_time(self.batch.busy_time())).await;
+            self.queue_depths = intake.depths();
             self.end_batch();
             self.deps.metrics.core_batches.inc();
             self.deps.metrics.core_busy.inc_by(self.batch.busy_time().as_secs_f64());
-            if !client_inputs.is_empty() {
+            if !intake.backlog.is_empty() {
                 // Connection tasks may share this thread.
                 tokio::task::yield_now().await;
             }
@@ -401,39 +391,22 @@ impl Driver {
     }
 
     /// Handles client input in every batch, whatever triggered it, so that appends join the batch's flush.
-    /// Inputs beyond the time budget stay in `client_inputs`.
-    async fn poll_clients(
-        &mut self,
-        inputs: &mut mpsc::Receiver<Input>,
-        client_inputs: &mut Vec<Input>,
-        completions: usize,
-    ) {
+    /// Stops after the first event that ends beyond `time`.
+    async fn serve_clients(&mut self, intake: &mut Intake, time: Duration) {
+        let deadline = std::time::Instant::now() + time;
         loop {
-            while client_inputs.len() < BATCH_MAX
-                && let Ok(input) = inputs.try_recv()
-            {
-                client_inputs.push(input);
+            intake.take_clients();
+            while let Some(input) = intake.backlog.pop() {
+                self.handle_input(input);
+                if std::time::Instant::now() >= deadline {
+                    return intake.backlog.take_turns();
+                }
             }
-            self.queue_depths = (inputs.len(), completions);
-            self.handle_inputs(client_inputs);
             if !self.batch.should_poll_again(std::time::Instant::now()) {
                 return;
             }
             self.batch.yield_to_connections().await;
         }
-    }
-
-    /// Handles inputs in order until the batch's time budget is spent, and always at least one.
-    fn handle_inputs(&mut self, client_inputs: &mut Vec<Input>) {
-        let mut inputs = client_inputs.drain(..);
-        for input in inputs.by_ref() {
-            self.handle_input(input);
-            if self.batch.is_over_budget(std::time::Instant::now()) {
-                break;
-            }
-        }
-        let remaining: Vec<Input> = inputs.collect();
-        client_inputs.extend(remaining);
     }
 
     /// Passes changes in free space and in the results of the test writes to the node.
@@ -457,6 +430,7 @@ impl Driver {
         CoreStats {
             gauges: self.node.gauges(),
             lags: self.node.group_lags(),
+            groups: self.node.group_names(self.deps.metrics.maintenance.groups_max()).into(),
             peers_relayed: self.deps.peer_router.relayed_count(),
             requests_waiting,
             completions_waiting,
@@ -480,7 +454,7 @@ impl Driver {
                 }
                 self.step_all([event]);
             }
-            Input::Events(events) => self.step_all(events),
+            Input::Events(_) => unreachable!("the backlog holds single events"),
             Input::Inspect(read) => read(self),
         }
     }
@@ -553,10 +527,14 @@ impl Driver {
                 self.deliver(connection, ClientEvent::SessionRenewed(session));
             }
             Action::SessionsRevoked { user, revision } => self.revoke(&user, revision),
-            Action::UserSeeded { user } => self.on_default_user_created(&user),
+            Action::UserSeeded { user } => {
+                tracing::info!(user = &*user, "default user created");
+                self.announce_generated_password();
+            }
             Action::WakeAt(at) => self.wake_at = Some(at),
             Action::Ready => {
                 self.clock_sync.on_serving(&self.node);
+                self.announce_generated_password();
                 self.set_state(State::Serving);
             }
             Action::Suspended => self.set_state(State::Suspended),
@@ -634,12 +612,12 @@ impl Driver {
         }
     }
 
-    fn on_default_user_created(&mut self, user: &str) {
-        tracing::info!(user, "default user created");
-        let Some(generated) = self.deps.generated_password.take_if(|generated| generated.is_for(user)) else {
-            return;
-        };
-        crate::stderr::write_important(&generated.into_banner());
-        tracing::warn!(user, "administrator created; its password was printed once to standard error");
+    /// Does nothing until the administrator exists. An earlier process may have created it.
+    fn announce_generated_password(&mut self) {
+        if let Some(hash) = self.node.lookup_password_hash(GeneratedPassword::USER)
+            && let Some(generated) = self.deps.generated_password.take()
+        {
+            generated.announce(hash);
+        }
     }
 }

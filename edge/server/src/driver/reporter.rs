@@ -91,6 +91,7 @@ impl Reporter {
             quorum_at: self.quorum_at,
             registration,
             raft_log_failed,
+            has_no_usable_vnode: node.has_no_usable_vnode(),
             has_peers: node.registered_peers().next().is_some(),
         });
     }

@@ -103,7 +103,7 @@ impl Visitor {
             }
         };
         if let (Ok(_), Some(connection)) = (&result, &self.connection) {
-            connection.set_authenticated();
+            connection.set_authenticated_if_room();
         }
         result.inspect_err(|error| self.audit_access("", Some(error)))
     }
@@ -181,7 +181,10 @@ impl Visitor {
     async fn verify_password(&self, attempt: LoginAttempt) -> Result<Session, ApiError> {
         let auth = &self.shared.auth;
         let limit = LoginLimit { limiter: auth.http_login_limiter.as_ref() };
-        let result = log_in(auth, &mut self.shared.connect().await?, self.address, limit, attempt).await;
+        let mut core = self.shared.connect().await?;
+        self.connection.iter().for_each(|slot| slot.set_verifying(true));
+        let result = log_in(auth, &mut core, self.address, limit, attempt).await;
+        self.connection.iter().for_each(|slot| slot.set_verifying(false));
         self.finish_login(limit, result.map_err(|error| error.reason))
     }
 

@@ -79,8 +79,8 @@ impl Caller {
     }
 
     /// Fails with 403 below `role`. Only needed for work that does not go through the core.
-    pub(super) fn require(&self, role: Role) -> Result<(), ApiError> {
-        require(&self.user, role)
+    pub(super) async fn require(&self, role: Role) -> Result<(), ApiError> {
+        authorize(&self.shared, self.session.clone(), Some(role)).await.map(drop)
     }
 
     /// Fails if the session has ended or lost its role since the request began.
@@ -105,7 +105,7 @@ impl Caller {
                 self.set_password(operation, NewPassword::Own { username: user.to_string().into() }, hash)?
             }
             Dispatch::HashPassword(change, password) => {
-                self.require(Role::Admin)?;
+                self.require(Role::Admin).await?;
                 let hash = hash_new_password(auth, change.username(), password).await;
                 self.set_password(operation, change, hash)?
             }
@@ -190,6 +190,19 @@ impl Caller {
         task.await.map_err(|_| Reason::ServerShutdown)
     }
 
+    /// Denies a produce of `bytes` before they are parsed. Any other error is left for the produce to meet.
+    pub(super) async fn check_produce(&mut self, topic: &str, bytes: usize) -> Result<(), ApiError> {
+        let check = Request::CheckProduce { topic: Some(topic.to_owned().into()) };
+        let reply = self.send_cancellable(check).await;
+        let Ok(Reply::Failed(reason @ (Reason::PermissionDenied | Reason::StalePermissions))) = reply else {
+            return Ok(());
+        };
+        self.budget.throttle_denied(bytes).await;
+        self.check_produce_rate(ApiKey::Produce)?;
+        self.shared.metrics.record_request(ApiKey::Produce);
+        Err(self.refuse(ApiKey::Produce, reason))
+    }
+
     fn check_produce_rate(&self, operation: ApiKey) -> Result<(), ApiError> {
         let Some(limiter) = &self.shared.auth.produce_limiter else { return Ok(()) };
         limiter.acquire(&self.session.user, Instant::now()).map_err(|wait| {
@@ -211,10 +224,18 @@ async fn call(client: &mut CoreClient, session: Session, request: Request) -> Re
 
 /// Reads the current user record, so that a change of role applies from the next request.
 async fn authorize(shared: &Shared, session: Session, role_min: Option<Role>) -> Result<UserInfo, ApiError> {
+    let user = current_user(shared, session.clone()).await?;
+    let Some(role) = role_min.filter(|role| require(&user, *role).is_err()) else { return Ok(user) };
+    // Another node may have just assigned the role. The core denies a request only after a read barrier.
+    match call(&mut shared.connect().await?, session.clone(), Request::CheckAdmin).await {
+        Reply::Failed(reason) if reason != Reason::PermissionDenied => Err(reason.into()),
+        _ => current_user(shared, session).await.and_then(|user| require(&user, role).map(|()| user)),
+    }
+}
+
+async fn current_user(shared: &Shared, session: Session) -> Result<UserInfo, ApiError> {
     let user = shared.core.inspect(move |node| node.user_info(&session)).await.ok_or(Reason::Unavailable)?;
-    let user = user.ok_or(TokenError::Unknown)?;
-    role_min.map_or(Ok(()), |role| require(&user, role))?;
-    Ok(user)
+    Ok(user.ok_or(TokenError::Unknown)?)
 }
 
 fn require(user: &UserInfo, role: Role) -> Result<(), ApiError> {

@@ -150,6 +150,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::OidcMisconfigured
         | R::SessionExpired => ("auth", StatusCode::UNAUTHORIZED),
         R::AccountLocked | R::PermissionDenied => ("auth", StatusCode::FORBIDDEN),
+        R::StalePermissions => ("auth", StatusCode::SERVICE_UNAVAILABLE),
         R::RateLimitExceeded => ("auth", StatusCode::TOO_MANY_REQUESTS),
         R::InvalidPassword | R::InvalidPermissions | R::InvalidRole | R::InvalidUsername => {
             ("user", StatusCode::BAD_REQUEST)

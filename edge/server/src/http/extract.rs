@@ -51,7 +51,7 @@ impl<T: DeserializeOwned, S: Send + Sync> OptionalFromRequest<S> for Json<T> {
     }
 }
 
-async fn read_body(request: Request) -> Result<Bytes, ApiError> {
+pub(super) async fn read_body(request: Request) -> Result<Bytes, ApiError> {
     let length = request.body().size_hint().upper().map_or(BODY_BYTES_MAX, |length| length as usize);
     if let Some(budget) = request.extensions().get::<ConnectionBudget>().cloned() {
         budget.reserve_body(length.min(BODY_BYTES_MAX)).await;
@@ -70,7 +70,7 @@ async fn read_body(request: Request) -> Result<Bytes, ApiError> {
     }
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Json<T>, ApiError> {
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Json<T>, ApiError> {
     // Serde would also fill a struct from an array.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(ApiError::invalid("The request body must be a JSON object."));

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 
 use super::budget::ConnectionBudget;
 use super::{Shared, stopped};
+use crate::fd_limit::SHARES;
 use crate::tcp::conn_limits::{ConnectionLimiter, ConnectionSlot};
 use crate::tcp::proxy::Balancers;
 use crate::tcp::socket::{self, Socket};
@@ -48,16 +49,18 @@ pub(super) async fn serve(
     shared: Shared,
     stop: watch::Receiver<bool>,
 ) {
-    let balancers = Arc::new(Balancers::new(&shared.config.identity.http_balancers));
-    let limiter = ConnectionLimiter::new(Some(CONNECTIONS_PER_ADDRESS_MAX), Some(CONNECTIONS_MAX));
+    let balancers = Arc::new(Balancers::new(&shared.config.identity.http_balancers, SHARES.http));
+    let limiter =
+        ConnectionLimiter::new(Some(CONNECTIONS_PER_ADDRESS_MAX), Some(CONNECTIONS_MAX), SHARES.http);
     let mut tasks = JoinSet::new();
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((mut stream, mut peer)) => {
+            accepted = limiter.accept(&listener) => match accepted {
+                Ok((mut stream, mut peer, descriptor)) => {
                     let (balancers, limiter) = (balancers.clone(), limiter.clone());
                     let (router, shared, stop) = (router.clone(), shared.clone(), stop.clone());
                     tasks.spawn(crate::panics::isolated(async move {
+                        let _descriptor = descriptor;
                         let client = balancers.client_address(&mut stream, peer.ip()).await;
                         let Some(client) = client else { return };
                         let Ok((slot, eviction)) = limiter.acquire_evictable(client, Instant::now()) else { return };

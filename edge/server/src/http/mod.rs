@@ -3,6 +3,7 @@
 //! The `http` thread owns the dashboard's sockets and answers the probes. Everything else runs on the
 //! `http-api` thread, so neither a stuck core nor an expensive request delays `/health` and `/ready`.
 
+mod allowed_hosts;
 mod api;
 mod auth;
 mod budget;

@@ -1,21 +1,16 @@
 //! The default users, created at startup if they do not exist.
 //!
-//! This module selects them, validates their passwords and generates the admin password in production.
+//! This module selects them and validates their passwords.
 //! Existing users are never modified, so changing a variable does not change a password.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use std::path::Path;
+
 use broker::{Permissions, SeedUser};
 
-use super::is_valid_username;
 use super::password::{self, Error, PASSWORD_BYTES_MAX, PasswordPolicy};
+use super::{GeneratedPassword, is_valid_username};
 use crate::config::drift::InitialUser;
 use crate::config::{Environment, Values};
-
-/// Name of the administrator whose password is generated in production.
-const ADMIN: &str = "admin";
-/// Random bytes in a generated password.
-const GENERATED_BYTES: usize = 24;
 
 /// The standard users: name, password setting, development password, permissions.
 pub(crate) const STANDARD_USERS: [(&str, &str, &str, Permissions); 4] = [
@@ -55,17 +50,8 @@ pub(crate) struct DefaultUsers {
 #[derive(Debug)]
 pub(crate) struct SeedUsers {
     pub(crate) users: Vec<SeedUser>,
-    /// Printed once, if the core reports that it created the administrator.
+    /// To be announced once the administrator exists.
     pub(crate) generated: Option<GeneratedPassword>,
-}
-
-/// A generated password. Its `Debug` output omits the content.
-pub(crate) struct GeneratedPassword(String);
-
-impl std::fmt::Debug for GeneratedPassword {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("GeneratedPassword")
-    }
 }
 
 /// Selects the default users. The first matching rule applies: none if disabled, the explicit list, all
@@ -185,52 +171,16 @@ impl DefaultUsers {
     }
 
     /// Hashes the passwords one at a time, because each hash takes 64 MiB. Blocks until done.
-    pub(crate) fn into_seed_users(mut self, policy: PasswordPolicy) -> Result<SeedUsers, Error> {
-        let mut generated = None;
-        if self.generate_admin {
-            let password = generate_password().map_err(|_| Error::NoRandomness)?;
-            generated = Some(GeneratedPassword(password.clone()));
-            let permissions = Permissions { admin: true, ..Permissions::default() };
-            self.users.push(User { name: ADMIN.to_owned(), password, permissions, setting: "ADMIN_PASS" });
-        }
+    /// A generated password is saved in `dir`.
+    pub(crate) fn into_seed_users(self, policy: PasswordPolicy, dir: &Path) -> Result<SeedUsers, Error> {
         let seed = |user: User| {
             let hash = policy.hash(user.password.as_bytes())?.into();
             Ok(SeedUser { name: user.name.into(), hash, permissions: user.permissions })
         };
-        Ok(SeedUsers { users: self.users.into_iter().map(seed).collect::<Result<_, Error>>()?, generated })
-    }
-}
-
-/// Returns a password of 32 random URL-safe characters. Fails if the system provides no randomness.
-fn generate_password() -> std::io::Result<String> {
-    let mut bytes = [0; GENERATED_BYTES];
-    getrandom::fill(&mut bytes).map_err(|_| std::io::Error::other(Error::NoRandomness))?;
-    Ok(URL_SAFE_NO_PAD.encode(bytes))
-}
-
-impl GeneratedPassword {
-    /// Whether the password belongs to `user`.
-    pub(crate) fn is_for(&self, user: &str) -> bool {
-        user == ADMIN
-    }
-
-    /// The text that shows the password once. It must bypass the logger, which could filter it out or ship it
-    /// to a log collector.
-    pub(crate) fn into_banner(self) -> String {
-        let Self(password) = self;
-        let rule = "=".repeat(72);
-        format!(
-            "{rule}
-Created an administrator with a generated password. It is shown only
-once and cannot be recovered:
-
-username: {ADMIN}
-password: {password}
-
-To choose your own, set MALACHI_ADMIN_PASS before the first startup.
-{rule}
-"
-        )
+        let mut users = self.users.into_iter().map(seed).collect::<Result<Vec<_>, Error>>()?;
+        let generated = GeneratedPassword::open(dir, self.generate_admin, policy);
+        users.extend(generated.as_ref().filter(|_| self.generate_admin).map(GeneratedPassword::seed_user));
+        Ok(SeedUsers { users, generated })
     }
 }
 
@@ -267,21 +217,13 @@ mod tests {
     fn seed_users_keep_their_order_and_hashes() {
         let defaults =
             DefaultUsers { users: parse_list("a:1:;b:2:;c:3:;d:4:;e:5:").unwrap(), generate_admin: true };
-        let SeedUsers { users, generated } = defaults.into_seed_users(LIGHT).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let SeedUsers { users, generated } = defaults.into_seed_users(LIGHT, dir.path()).unwrap();
         assert_eq!(users.len(), 6);
         for (user, password) in users.iter().zip(["1", "2", "3", "4", "5"]) {
             assert!(LIGHT.verify(Some(&user.hash), password.as_bytes()), "{}", user.name);
         }
-        let (admin, GeneratedPassword(password)) = (&users[5], generated.unwrap());
-        assert!(&*admin.name == "admin" && admin.permissions.admin && password.len() == 32);
-        assert!(LIGHT.verify(Some(&admin.hash), password.as_bytes()));
-    }
-
-    #[test]
-    fn banner_prints_username_and_password_on_separate_lines() {
-        let text = GeneratedPassword("generated".to_owned()).into_banner();
-        assert!(text.lines().any(|line| line == "username: admin"), "{text}");
-        assert!(text.lines().any(|line| line == "password: generated"), "{text}");
-        assert!(text.contains("cannot") && text.contains("MALACHI_ADMIN_PASS"));
+        assert!(&*users[5].name == "admin" && users[5].permissions.admin);
+        assert_eq!(users[5].hash, generated.unwrap().seed_user().hash);
     }
 }

@@ -24,7 +24,7 @@ use crate::driver::CoreHandle;
 
 /// How long a login waits for its hash to start. Clients give up after 10 s by default.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
-const OVERLOADED_RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 static HASHES: AtomicU64 = AtomicU64::new(0);
 
@@ -75,7 +75,7 @@ impl LoginLimit<'_> {
             Reason::RateLimitExceeded => {
                 Some(self.limiter?.delay(&client, Instant::now()).unwrap_or_default())
             }
-            Reason::Overloaded => Some(OVERLOADED_RETRY_DELAY),
+            Reason::Overloaded | Reason::StalePermissions => Some(RETRY_DELAY),
             _ => None,
         }
     }
@@ -112,7 +112,7 @@ pub(crate) async fn log_in(
         credentials = unlocked_credentials(core_client, username.clone(), client).await?;
     }
     limit.check(client)?;
-    let Credentials { hash, revision, .. } = credentials;
+    let Credentials { hash, revision, is_fresh, .. } = credentials;
     let fingerprint = auth.verified.fingerprint(hash.as_deref().unwrap_or_default(), &password);
     if turn.may_skip_queue() && auth.verified.contains(fingerprint) {
         drop(turn);
@@ -120,7 +120,13 @@ pub(crate) async fn log_in(
         let (auth, core, limiter) = (auth.clone(), core_client.core.clone(), limit.limiter.cloned());
         let username = username.clone();
         let check = PasswordCheck { auth, core, limiter, client, username, hash, password, fingerprint };
-        check.spawn(turn, deadline).await.map_err(|_| Reason::ServerShutdown)??;
+        match check.spawn(turn, deadline).await.map_err(|_| Reason::ServerShutdown)? {
+            // The password may be new. The failure still counts, or an outage would allow unlimited guesses.
+            Err(error) if error.reason == Reason::InvalidCredentials && !is_fresh => {
+                return Err(LoginError { reason: Reason::StalePermissions, ..error });
+            }
+            result => result?,
+        }
     }
     let (username, address) = (username.unwrap_or_default(), client.to_string().into());
     open_session(core_client, Login::Succeeded { username, address, revision }).await
@@ -138,9 +144,8 @@ pub(crate) async fn resume(
 ) -> Result<Session, LoginError> {
     let session = auth.sessions.resume(token, client, Instant::now());
     let Session { user, revision, .. } = session.map_err(|error| LoginError::invalid(error.as_str()))?;
-    // Without an address, the core neither checks nor clears a lockout.
-    let (username, address) = (Bytes::copy_from_slice(user.as_bytes()), Arc::default());
-    open_session(core_client, Login::Succeeded { username, address, revision }).await
+    let username = Bytes::copy_from_slice(user.as_bytes());
+    open_session(core_client, Login::Resumed { username, revision }).await
 }
 
 /// The part of a login that goes through the hashing pool.
@@ -224,7 +229,9 @@ async fn unlocked_credentials(
     username: Option<Bytes>,
     client: IpAddr,
 ) -> Result<Credentials, Reason> {
-    let Some(username) = username else { return Ok(Credentials { hash: None, revision: 0, locked: false }) };
+    let Some(username) = username else {
+        return Ok(Credentials { hash: None, revision: 0, locked: false, is_fresh: true });
+    };
     let reply =
         request(core_client, Login::Credentials { username, address: client.to_string().into() }).await?;
     let Reply::Credentials(credentials) = reply else { return Err(Reason::InternalError) };

@@ -9,6 +9,7 @@
 
 mod defaults;
 mod external;
+mod generated;
 mod login;
 mod new_password;
 mod password;
@@ -22,8 +23,9 @@ mod verified;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub(crate) use defaults::{DefaultUsers, GeneratedPassword, STANDARD_USERS, SeedUsers, defaults};
+pub(crate) use defaults::{DefaultUsers, STANDARD_USERS, SeedUsers, defaults};
 pub(crate) use external::{ExternalLogin, Proof, Verified};
+pub(crate) use generated::GeneratedPassword;
 pub(crate) use login::{LoginAttempt, LoginError, LoginLimit, log_in, password_hashes, resume};
 pub(crate) use new_password::{PasswordChange, hash_new_password};
 pub(crate) use password::{PasswordPolicy, importable_hash, password_policy};

@@ -22,6 +22,8 @@ pub(crate) struct MaintenanceSeries {
     offsets_skipped: IntCounterVec,
     skip_topics: CappedSet<String>,
     skip_groups: CappedSet<(String, String)>,
+    /// The labels that `export_skips_of` last exported. The lock keeps it from removing a series as it rises.
+    expected_skips: Mutex<HashSet<[String; 5]>>,
     lost_skips: IntCounter,
     lost_offsets_skipped: IntCounter,
     orphans_removed: IntCounter,
@@ -38,9 +40,10 @@ struct CappedSet<T> {
 }
 
 impl<T: Eq + Hash> CappedSet<T> {
-    fn admits(&self, value: T) -> bool {
+    /// Whether the value has a place or could get one. Only `takes_place` uses one up.
+    fn admits(&self, value: T, takes_place: bool) -> bool {
         let mut values = self.values.lock().unwrap_or_else(PoisonError::into_inner);
-        values.contains(&value) || values.len() < self.max && values.insert(value)
+        values.contains(&value) || values.len() < self.max && (!takes_place || values.insert(value))
     }
 }
 
@@ -86,6 +89,7 @@ impl MaintenanceSeries {
             ),
             skip_topics: CappedSet { values: Mutex::default(), max: settings.topics_max },
             skip_groups: CappedSet { values: Mutex::default(), max: settings.groups_max },
+            expected_skips: Mutex::default(),
             lost_skips: registrar.counter(
                 "malachi_damaged_skips_total",
                 "Times a consumer skipped records that have no intact replica",
@@ -131,6 +135,41 @@ impl MaintenanceSeries {
         series
     }
 
+    pub(crate) fn groups_max(&self) -> usize {
+        self.skip_groups.max
+    }
+
+    /// Exports the series that a loss of these (topic, group) pairs would raise, because `increase()` misses the
+    /// first value of a series. Those still at 0 go with their group, and take no label from a group that skips.
+    pub(super) fn export_skips_of(&self, groups: &[(String, String)]) {
+        let mut exported = self.expected_skips.lock().unwrap_or_else(PoisonError::into_inner);
+        let labels = groups.iter().flat_map(|(topic, group)| {
+            let [topic, reader, group] = self.reader_labels(topic, Some(group), false);
+            ["exact", "upper_bound"].map(|span| [topic, reader, group, "cursor", span].map(str::to_owned))
+        });
+        let current: HashSet<_> = labels.collect();
+        for labels in current.symmetric_difference(&exported) {
+            let values = labels.each_ref().map(String::as_str);
+            // The lookup creates a missing series.
+            if self.skips.with_label_values(&values).get() == 0 && !current.contains(labels) {
+                drop(self.skips.remove_label_values(&values));
+            }
+        }
+        *exported = current;
+    }
+
+    /// The `topic`, `reader` and `group` labels of a skip.
+    fn reader_labels<'a>(&self, topic: &'a str, group: Option<&'a str>, has_skipped: bool) -> [&'a str; 3] {
+        let topic = if self.skip_topics.admits(topic.to_owned(), has_skipped) { topic } else { OTHER };
+        match group {
+            Some(group) if self.skip_groups.admits((topic.to_owned(), group.to_owned()), has_skipped) => {
+                [topic, "group", group]
+            }
+            Some(_) => [topic, "other", ""],
+            None => [topic, "none", ""],
+        }
+    }
+
     /// Updates the metrics for a maintenance event.
     pub(super) fn record(&self, event: &LogEvent, topics: &TopicSeries) {
         match event {
@@ -173,14 +212,8 @@ impl MaintenanceSeries {
                 if expired == 0 {
                     return;
                 }
-                let topic = if self.skip_topics.admits(topic.clone()) { topic.as_str() } else { OTHER };
-                let (reader, group) = match group {
-                    Some(group) if self.skip_groups.admits((topic.to_owned(), group.clone())) => {
-                        ("group", group.as_str())
-                    }
-                    Some(_) => ("other", ""),
-                    None => ("none", ""),
-                };
+                let _guard = self.expected_skips.lock();
+                let [topic, reader, group] = self.reader_labels(topic, group.as_deref(), true);
                 let origin = match origin {
                     SkipOrigin::Cursor => "cursor",
                     SkipOrigin::Start => "start",

@@ -46,6 +46,20 @@ pub(crate) use sampled::{CoreStats, SampledMetrics};
 
 /// Content type of the Prometheus text format.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// The kinds of log event that operators are advised to alert on. They are exported from the start.
+const ALERTED_LOG_EVENTS: [&str; 11] = [
+    "records_lost",
+    "replica_quarantined",
+    "replica_stopped",
+    "range_stopped",
+    "segment_stuck",
+    "read_failed",
+    "metadata_stopped",
+    "registration_conflict",
+    "version_mismatch",
+    "raft_failed",
+    "raft_log_corrupt",
+];
 /// The highest API key plus one.
 const OPERATIONS: usize = ApiKey::ALL[ApiKey::ALL.len() - 1].number() as usize + 1;
 
@@ -228,10 +242,11 @@ impl Metrics {
             ),
             core_batches: registrar
                 .counter("malachi_core_event_batches_total", "Event batches processed by the core thread"),
-            log_events: registrar.counters(
+            log_events: registrar.fixed_counters(
                 "malachi_log_events_total",
                 "State changes and failures reported by the node, by kind",
-                &["kind"],
+                "kind",
+                &ALERTED_LOG_EVENTS,
             ),
             certificates: CertificateSeries::new(&registrar),
             segments_sealed: registrar.fixed_counters(
@@ -433,6 +448,9 @@ impl Metrics {
     /// Renders all metrics in the Prometheus text format. If `stats` is `None`, the previous core sample is
     /// used.
     pub(crate) fn render(&self, stats: Option<CoreStats>, topics: &[TopicRow], sessions: usize) -> String {
+        if let Some(stats) = &stats {
+            self.maintenance.export_skips_of(&stats.groups);
+        }
         let mut families = self.sampled.update(stats, sessions);
         families.extend(self.registry.gather());
         families.extend(self.topics.families(topics));

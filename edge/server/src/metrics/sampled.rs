@@ -24,6 +24,8 @@ pub(crate) struct CoreStats {
     pub(crate) gauges: Gauges,
     /// The consumer groups with the highest lag, in the vnodes this node leads.
     pub(crate) lags: Arc<GroupLags>,
+    /// The (topic, consumer group) pairs whose retention skips are exported before the first one.
+    pub(crate) groups: Arc<[(String, String)]>,
     /// Length of the core's client queue, in batches.
     pub(crate) requests_waiting: usize,
     /// Length of the core's disk completion queue.
@@ -242,6 +244,7 @@ mod tests {
             unusable: [None; 2],
             gauges,
             lags: Arc::default(),
+            groups: Arc::default(),
             peers_relayed: 0,
             requests_waiting: 9,
             completions_waiting: 0,

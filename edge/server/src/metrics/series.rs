@@ -41,7 +41,7 @@ const CORE: &[Series] = &[
     ("malachi_reply_limit_bytes", "Size of the reply pool", |s| count(s.gauges.reads.replies.capacity)),
     ("malachi_reply_users_waiting", "Users whose reads wait because their share of the reply pool is full", |s| count(s.gauges.reads.replies.waiting)),
     ("malachi_read_cache_bytes", "Bytes of readahead and of partly delivered batches", |s| count(s.gauges.reads.cached_bytes)),
-    ("malachi_core_requests_waiting", "Batches of client requests queued for the core thread", |s| count(s.requests_waiting)),
+    ("malachi_core_requests_waiting", "Client requests queued for the core thread", |s| count(s.requests_waiting)),
     ("malachi_core_completions_waiting", "Disk completions queued for the core thread", |s| count(s.completions_waiting)),
     ("malachi_topics", "Topics in the cluster metadata", |s| count(s.gauges.topics)),
     ("malachi_ranges", "Ranges that this node writes to or must seal a segment of", |s| count(s.gauges.ranges)),

@@ -1,9 +1,10 @@
-//! Reads the data directories of a stopped node, for `malachi data`. Only `install` modifies them.
+//! Reads the data directories of a stopped node, for `malachi data`. Only `install` and `rebuild_meta` write.
 //!
 //! Only the log directory is required. The Raft directory adds topic names and sealed lengths.
 
 mod files;
 mod install;
+mod rebuild_meta;
 mod recover;
 mod topic;
 
@@ -19,6 +20,7 @@ use storage::segment::layout;
 use types::{NodeId, SegmentId, TopicId};
 
 pub(crate) use install::check_finished;
+pub use rebuild_meta::rebuild_meta;
 pub use recover::{Recovery, Risk};
 pub use topic::{Cause, Depth, Gap, SegmentReport};
 

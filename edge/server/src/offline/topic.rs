@@ -148,7 +148,11 @@ impl NodeData {
         let listed = self.catalog.segments.get(&id);
         let mut problems = Vec::new();
         let bytes = files::load(self.log_dir.join(layout::meta(id).to_string()), &mut problems);
-        let meta = Meta::decode(&bytes).ok().filter(|meta| meta.segment == id);
+        let decoded = Meta::decode_correcting(&bytes).ok().filter(|(meta, _)| meta.segment == id);
+        if let Some((_, true)) = decoded {
+            problems.push("copy.meta has a flipped bit, which the broker corrects at startup".to_owned());
+        }
+        let meta = decoded.map(|(meta, _)| meta);
         let base = match meta {
             Some(meta) if meta.deleting && listed.is_none() => return None,
             Some(meta) => (!meta.deleting).then_some(meta.base),
@@ -157,7 +161,9 @@ impl NodeData {
         let state = match meta {
             _ if base.is_none() => "absent",
             None => {
-                problems.push("copy.meta is missing or cannot be decoded".to_owned());
+                problems.push(
+                    "copy.meta is missing or cannot be decoded; see `malachi data rebuild-meta`".to_owned(),
+                );
                 "unknown"
             }
             Some(Meta { quarantined: Some(_), .. }) => {
@@ -188,7 +194,7 @@ impl NodeData {
     }
 
     /// Ignores an empty log, which an interrupted creation leaves behind.
-    fn base_from_log_name(&self, id: SegmentId) -> Option<Offset> {
+    pub(super) fn base_from_log_name(&self, id: SegmentId) -> Option<Offset> {
         let names = files::list(&self.log_dir.join(layout::dir(id).as_str())).ok()?;
         let name = names.iter().find(|name| layout::is_log(name))?;
         let base = Offset(name.split_once('.')?.0.parse().ok()?);

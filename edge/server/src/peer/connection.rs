@@ -17,7 +17,7 @@ use types::{NodeId, VectoredBuf};
 
 use super::table::{CommandReceiver, CommandSender, Entry, LastReceived};
 use super::{Caller, CloseCause, CloseRequest, Command, Failure, PeerEvent, Shared, relay, stopped};
-use crate::tcp::conn_limits::ConnectionSlot;
+use crate::tcp::conn_limits::{ConnectionSlot, Descriptor};
 use crate::telemetry::truncate;
 
 /// The minimum free space in the read buffer, and the amount to reserve when there is less.
@@ -80,7 +80,7 @@ struct Connection {
     tokens: BTreeMap<CallId, u64>,
     calls: BTreeMap<u64, CallId>,
     /// A slot in the limit on unauthenticated connections, released after the handshake.
-    handshake_slot: Option<ConnectionSlot>,
+    handshake_slot: Option<(ConnectionSlot, Descriptor)>,
     last_received: LastReceived,
 }
 
@@ -90,7 +90,7 @@ pub(super) async fn run(
     link: Link,
     mut transport: Box<dyn Transport>,
     dialled_by: Option<NodeId>,
-    handshake_slot: Option<ConnectionSlot>,
+    handshake_slot: Option<(ConnectionSlot, Descriptor)>,
     shared: Arc<Shared>,
     mut stop: watch::Receiver<bool>,
 ) -> Closed {
@@ -176,7 +176,10 @@ impl Connection {
             Ok(peer) => peer,
             Err(cause) => return cause,
         };
-        self.handshake_slot = None;
+        // An evicted connection is about to be dropped. If it registered, its `Up` would get no `Down`.
+        if self.handshake_slot.take().is_some_and(|(slot, _)| !slot.set_authenticated()) {
+            return self.link.refuse(Refusal::Busy, "too many connections".to_owned()).into();
+        }
         if self.dialled_by.is_none() && peer.identity.features & PeerIdentity::WANTS_TUNNEL != 0 {
             return tokio::select! {
                 result = relay::serve(&peer.identity, &mut self.link, transport, &self.shared) => {

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use peer::{Error, Link, Refusal};
@@ -14,7 +14,8 @@ use types::limits;
 
 use super::connection::{self, Transport};
 use super::{CloseCause, Shared, Tls, log_panic, stopped};
-use crate::tcp::conn_limits::{ConnectionLimiter, ConnectionSlot};
+use crate::fd_limit::{PortShare, SHARES};
+use crate::tcp::conn_limits::{ConnectionLimiter, ConnectionSlot, Descriptor};
 use crate::tcp::socket;
 
 /// Delay after a failed accept, typically caused by running out of file descriptors.
@@ -27,24 +28,34 @@ pub(super) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: 
     let limiter = ConnectionLimiter::new(
         Some(limits::PEER_CONNECTIONS_PER_ADDRESS_MAX),
         Some(limits::PEER_CONNECTIONS_MAX),
+        // The descriptor limit is no reason to refuse a member of the cluster.
+        PortShare::UNLIMITED,
     );
     let handshake_limiter = ConnectionLimiter::new(
         Some(limits::PEER_UNAUTHENTICATED_PER_ADDRESS_MAX),
         Some(limits::PEER_UNAUTHENTICATED_MAX),
+        SHARES.peer_handshakes,
     );
     let mut tasks = JoinSet::new();
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, address)) => {
+            accepted = handshake_limiter.accept(&listener) => match accepted {
+                Ok((stream, address, descriptor)) => {
                     let address = address.ip().to_canonical();
-                    let (Ok(slot), Ok(handshake_slot)) = (limiter.acquire(address), handshake_limiter.acquire(address)) else {
+                    let slots = limiter.acquire(address).and_then(|slot| {
+                        Ok((slot, handshake_limiter.acquire_evictable(address, Instant::now())?))
+                    });
+                    let Ok((slot, (handshake_slot, eviction))) = slots else {
                         reject_busy(&stream, address, &shared);
                         continue;
                     };
                     let (shared, stop) = (Arc::clone(&shared), stop.clone());
                     tasks.spawn(crate::panics::isolated(async move {
-                        handle_connection(stream, address, handshake_slot, shared, stop).await;
+                        let handshake_slot = (handshake_slot, descriptor);
+                        tokio::select! {
+                            () = handle_connection(stream, address, handshake_slot, shared, stop) => {}
+                            Ok(()) = eviction => tracing::debug!(client = %address, "peer handshake evicted"),
+                        }
                         drop(slot);
                     }));
                 }
@@ -81,7 +92,7 @@ fn reject_busy(stream: &TcpStream, address: IpAddr, shared: &Shared) {
 async fn handle_connection(
     stream: TcpStream,
     address: IpAddr,
-    handshake_slot: ConnectionSlot,
+    handshake_slot: (ConnectionSlot, Descriptor),
     shared: Arc<Shared>,
     stop: watch::Receiver<bool>,
 ) {

@@ -23,6 +23,7 @@ pub(super) fn secret(text: &str) -> Trust {
 pub(super) fn settings(node: u128) -> Settings {
     let claim = PeerIdentity {
         control_plane: Some(ControlPlaneId(1)),
+        cluster_name: None,
         node: NodeId(node),
         incarnation: Incarnation(1),
         features: 0,
@@ -412,6 +413,22 @@ async fn unauthenticated_connections_are_limited() {
     both_up(&mut a, &mut b).await;
     a.stop().await;
     b.stop().await;
+}
+
+#[tokio::test]
+async fn a_flood_of_silent_connections_gives_way_to_a_new_one() {
+    use tokio::io::AsyncWriteExt;
+    let a = Node::start(settings(1)).await;
+    let mut silent = Vec::new();
+    for _ in 0..3 * limits::PEER_UNAUTHENTICATED_PER_ADDRESS_MAX {
+        silent.push(TcpStream::connect(a.address).await.unwrap());
+    }
+    let (mut newcomer, mut received) = (TcpStream::connect(a.address).await.unwrap(), Vec::new());
+    newcomer.write_all(b"not a handshake").await.unwrap();
+    timeout(TIMEOUT, newcomer.read_to_end(&mut received)).await.unwrap().unwrap();
+    assert_eq!(received.last(), Some(&11), "it is read and found malformed, not refused as busy");
+    drop((silent, newcomer));
+    a.stop().await;
 }
 
 #[tokio::test]

@@ -43,7 +43,7 @@ pub(super) async fn run(
     mut stop: watch::Receiver<bool>,
 ) {
     let authenticating = shared.metrics.track_connection(ConnectionState::Authenticating);
-    let login = handshake::authenticate(&mut socket, client, shared, &mut stop).await;
+    let login = handshake::authenticate(&mut socket, client, slot, shared, &mut stop).await;
     let Some((handshake, (core_client, verified, token))) = login else { return };
     drop(authenticating);
     slot.set_authenticated();
@@ -101,6 +101,17 @@ impl Driver<'_> {
             if expires_at.is_some_and(|at| at <= Instant::now()) {
                 self.connection.stop(Reason::SessionExpired);
             }
+            // This delays the denial itself, so a client gains nothing by reconnecting after each one.
+            if let Some(bytes) = self.connection.host().budget.take_denied()
+                && !self.connection.is_stopping()
+            {
+                tokio::select! {
+                    () = self.user.throttle_denied(bytes) => {}
+                    () = &mut stopped => self.connection.stop(Reason::ServerShutdown),
+                }
+                self.connection.host().budget.restart_clock();
+                last_activity = clock.now();
+            }
             let has_more = match self.job.take() {
                 Some(job) => self.run_job(job).await,
                 None => self.dispatch(false),
@@ -123,6 +134,8 @@ impl Driver<'_> {
             let received = reading.then_some(buffer.len());
             tokio::select! {
                 biased;
+                // First, because a client can keep its socket readable for ever.
+                () = &mut stopped, if !stopping => connection.stop(Reason::ServerShutdown),
                 is_open = self.core_client.inbox.recv_all(&mut inbox_events) => {
                     if !is_open {
                         return None;
@@ -150,7 +163,6 @@ impl Driver<'_> {
                     }
                 },
                 () = &mut expiry, if !stopping && expires_at.is_some() => {}
-                () = &mut stopped, if !stopping => connection.stop(Reason::ServerShutdown),
                 () = &mut keepalive, if needs_keepalive => {
                     connection.send_keepalive();
                     keepalive.as_mut().reset(Instant::now() + features::KEEPALIVE_INTERVAL);

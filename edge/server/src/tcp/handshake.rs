@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use wire::{ApiKey, Reason};
 
+use super::conn_limits::ConnectionSlot;
 use super::socket::{self, Socket};
 use super::{Shared, stopped};
 use crate::audit::{self, Kind};
@@ -25,6 +26,7 @@ type Login = (CoreClient, Verified, Bytes);
 pub(super) async fn authenticate(
     socket: &mut Socket,
     client: IpAddr,
+    slot: &ConnectionSlot,
     shared: &Shared,
     stop: &mut watch::Receiver<bool>,
 ) -> Option<(Handshake, Login)> {
@@ -50,11 +52,15 @@ pub(super) async fn authenticate(
                     return None;
                 }
             }
-            Ok(LoginStep::Verify(credential)) => match open_session(credential, socket, client, shared).await
-            {
-                Ok(login) => return Some((handshake, login)),
-                Err(reason) => break reason,
-            },
+            Ok(LoginStep::Verify(credential)) => {
+                slot.set_verifying(true);
+                let login = open_session(credential, socket, client, shared).await;
+                slot.set_verifying(false);
+                match login {
+                    Ok(login) => return Some((handshake, login)),
+                    Err(reason) => break reason,
+                }
+            }
             Err(reason) => break reason,
         }
     };

@@ -8,7 +8,7 @@ use broker::budget::Charge;
 use broker::{Fetched, NewPassword, Reply, Request};
 use bytes::Bytes;
 use connection::{Host, Produced};
-use wire::{ApiKey, Payload, Reason};
+use wire::{ApiKey, Payload};
 
 use super::Shared;
 use super::recv_budget::RecvBudget;
@@ -78,9 +78,11 @@ impl Host for ServerHost<'_> {
         self.shared.metrics.record_reply(operation, reply, elapsed);
         if let (Reply::Ok(Payload::Stored(count)), Some(produced)) = (reply, produced) {
             self.shared.metrics.record_produced(produced, *count);
-        } else if let Reply::Failed(Reason::PermissionDenied) = reply {
-            self.budget.on_denied();
         }
+    }
+
+    fn on_denied(&mut self, bytes: usize) {
+        self.budget.on_denied(bytes);
     }
 
     fn on_push(&mut self, fetched: &Fetched) {

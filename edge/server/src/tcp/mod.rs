@@ -23,11 +23,12 @@ use wire::response::LoginRefusal;
 
 use crate::config::Connections;
 use crate::driver::CoreHandle;
+use crate::fd_limit::SHARES;
 use crate::identity::Auth;
 use crate::metrics::Metrics;
 use crate::readiness::Readiness;
 use crate::tls::Tls;
-use conn_limits::ConnectionLimiter;
+use conn_limits::{ConnectionLimiter, Descriptor};
 use proxy::Balancers;
 use socket::Socket;
 
@@ -94,7 +95,8 @@ pub(crate) fn listen(socket: TcpSocket) -> std::io::Result<TcpListener> {
 
 /// Accepts connections until `stop` is set, then waits for all of them to close.
 pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
-    let limiter = ConnectionLimiter::new(shared.limits.per_address_max, shared.limits.total_max);
+    let limiter =
+        ConnectionLimiter::new(shared.limits.per_address_max, shared.limits.total_max, SHARES.clients);
     let mut tasks = JoinSet::new();
     let connection_stop = stop.clone();
     let mut withdrawal_check = tokio::time::interval(WITHDRAWAL_CHECK_INTERVAL);
@@ -104,11 +106,11 @@ pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: 
             _ = withdrawal_check.tick() => if shared.readiness.is_withdrawn() {
                 tasks.abort_all();
             },
-            accepted = listener.accept() => match accepted {
+            accepted = limiter.accept(&listener) => match accepted {
                 Ok(_) if shared.readiness.is_withdrawn() => {}
-                Ok((stream, peer)) => {
+                Ok((stream, peer, descriptor)) => {
                     let (limiter, shared, stop) = (limiter.clone(), shared.clone(), connection_stop.clone());
-                    let connection = handle_connection(stream, peer, limiter, shared, stop);
+                    let connection = handle_connection(descriptor, stream, peer, limiter, shared, stop);
                     tasks.spawn(crate::panics::isolated(connection));
                 }
                 Err(error) => {
@@ -144,6 +146,7 @@ fn log_panic(result: Result<(), tokio::task::JoinError>) {
 }
 
 async fn handle_connection(
+    _descriptor: Descriptor,
     mut stream: TcpStream,
     peer: SocketAddr,
     limiter: Arc<ConnectionLimiter>,

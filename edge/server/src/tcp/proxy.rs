@@ -13,6 +13,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
+use crate::fd_limit::PortShare;
+
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum connections that wait for their header. The connection limits need the address in it.
 const WAITING_MAX: usize = 4096;
@@ -31,8 +33,8 @@ pub(crate) struct Balancers {
 }
 
 impl Balancers {
-    pub(crate) fn new(networks: &[IpNet]) -> Self {
-        Self { networks: networks.to_vec(), waiting: Semaphore::new(WAITING_MAX) }
+    pub(crate) fn new(networks: &[IpNet], share: PortShare) -> Self {
+        Self { networks: networks.to_vec(), waiting: Semaphore::new(WAITING_MAX.min(share.0 / 2)) }
     }
 
     /// Returns the canonical address of the client on a new connection from `peer`, or `None` if the

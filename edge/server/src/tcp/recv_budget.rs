@@ -24,15 +24,17 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_millis(limits::RECEIVE_TIMEOUT_
 /// The part of `RECEIVE_TIMEOUT` granted up front. The rest is granted in proportion to the bytes received.
 const RECEIVE_GRACE: Duration = Duration::from_millis(limits::RECEIVE_TIMEOUT_MS / 6);
 const CONTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A denied request counts as at least this large, because each one costs a round trip to the core.
+const DENIAL_BYTES_MIN: usize = 32 * 1024;
+/// Denied bytes are waited out in portions of at least this size, so an occasional denial is not delayed.
+const DENIED_PORTION_BYTES: usize = 256 * 1024;
 
 /// One connection's use of its user's budget.
 pub(super) struct RecvBudget {
     user: Arc<UserBudget>,
     /// The memory for the frame being read, and when its time began.
     frame: Option<(Charge, Instant)>,
-    /// The reservation of the latest complete frame.
-    last_frame_bytes: usize,
-    /// Large requests that were denied, which the next large frame must wait out.
+    /// Denied requests that the connection has not waited out yet.
     denied_bytes: usize,
     /// Set once the next request has finished waiting, with the memory that it waited for.
     admitted: Option<Charge>,
@@ -49,7 +51,7 @@ pub(super) struct SlowSender;
 
 impl RecvBudget {
     pub(super) fn new(user: Arc<UserBudget>) -> Self {
-        Self { user, frame: None, last_frame_bytes: 0, denied_bytes: 0, admitted: None, pending: None }
+        Self { user, frame: None, denied_bytes: 0, admitted: None, pending: None }
     }
 
     /// Whether the connection is waiting for memory or for the quota.
@@ -70,32 +72,30 @@ impl RecvBudget {
         if received < RECEIVE_UNRESERVED_BYTES {
             // Reserving early saves a copy, so do it while that cannot keep anybody waiting.
             let share = self.user.requests(bytes);
-            if self.denied_bytes == 0 && share.account.held() + bytes <= share.account.room() / 4 {
+            if share.account.held() + bytes <= share.account.room() / 4 {
                 self.frame = share.try_take(bytes).map(|charge| (charge, Instant::now()));
             }
             return true;
         }
         if self.pending.is_none() {
-            let (user, denied) = (self.user.clone(), std::mem::take(&mut self.denied_bytes));
-            self.begin_wait(async move {
-                if denied > 0 {
-                    user.throttle_denied(denied).await;
-                }
-                Granted::Frame(user.requests(bytes).take(bytes).await)
-            });
+            let user = self.user.clone();
+            self.begin_wait(async move { Granted::Frame(user.requests(bytes).take(bytes).await) });
         }
         self.frame.is_some()
     }
 
     /// Hands over the memory of the frame that is now complete.
     pub(super) fn finish_frame(&mut self) -> Charge {
-        let charge = self.frame.take().map(|(charge, _)| charge).unwrap_or_default();
-        self.last_frame_bytes = charge.amount();
-        charge
+        self.frame.take().map(|(charge, _)| charge).unwrap_or_default()
     }
 
-    pub(super) fn on_denied(&mut self) {
-        self.denied_bytes += std::mem::take(&mut self.last_frame_bytes);
+    pub(super) fn on_denied(&mut self, bytes: usize) {
+        self.denied_bytes += bytes.max(DENIAL_BYTES_MIN);
+    }
+
+    /// The denied bytes to wait out now, if any.
+    pub(super) fn take_denied(&mut self) -> Option<usize> {
+        (self.denied_bytes >= DENIED_PORTION_BYTES).then(|| std::mem::take(&mut self.denied_bytes))
     }
 
     /// See [`connection::Host::may_start`]. After `false`, wait for a reply or [`changed`](Self::changed).

@@ -130,6 +130,8 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
         Reply::Failed(Reason::InvalidCursor) => {
             world.expect_reply(id, reply, invalid_cursor && op.group_is_valid())
         }
+        // After a restart, only a replica that can be opened shows that the cursor is within its range.
+        Reply::Failed(Reason::Unavailable) if world.is_expected_failure(Reason::Storage) => Ok(()),
         Reply::Failed(reason) => world.expect_reply(id, reply, world.is_expected_failure(*reason)),
         _ => world.expect_reply(id, reply, false),
     }

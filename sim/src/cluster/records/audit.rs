@@ -235,6 +235,14 @@ impl World {
             if self.is_exempt(*id, segment) {
                 continue;
             }
+            // The copy of a segment with lost batches inherits the damage, but must reach the end.
+            let has_gaps = |image: &ReplicaImage| {
+                image.is_damaged && !image.extent.rebuilding && image.extent.end == end
+            };
+            if self.records.loss.destroyed.contains(&segment) && image.is_some_and(has_gaps) {
+                self.records.damaged.insert((*id, segment));
+                continue;
+            }
             repair::added_is_eligible(segment, *id, image.map(|image| &image.extent))?;
             ensure(is_complete, "INV-29", || {
                 format!("node {id} was added to {segment} with an incomplete replica")

@@ -1,6 +1,7 @@
 //! Explains records that consumers cannot read, because they are lost or all their replicas are unreachable.
 
 use metadata::vnode::Segment;
+use storage::store::Status;
 use types::{Offset, RangeId, limits};
 
 use super::cause::{Cause, Facts};
@@ -8,6 +9,8 @@ use super::view::View;
 
 /// Maximum number of gaps of each kind that are listed.
 const GAPS_MAX: usize = 16;
+pub(super) const REBUILD_META: &str = "stop the node, find the segment with `malachi data inspect`, run \
+                                       `malachi data rebuild-meta SEGMENT` and restart; its records are kept";
 
 /// Describes the range's permanent gaps that end after `from`.
 pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
@@ -43,6 +46,18 @@ pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset)
         let next = "restore a replica, move past the gap with `malachi group reset --to-time`, or unset \
                     MALACHI_STOP_AT_DATA_LOSS";
         return Some(Cause::stalled("data_loss", text, next));
+    }
+    let unreadable = view.ctx.meta.state_for(id.topic).segments_of(id).find(|(segment, entry)| {
+        entry.end() > Some(from.max(entry.start))
+            && entry.replicas == [view.ctx.rt.config.node]
+            && view.ctx.replicas.local(*segment) == Some(Status::Unreadable)
+    });
+    if let Some((segment, _)) = unreadable {
+        let (seq, node) = (segment.seq.0, view.local_name());
+        let text = format!(
+            "consumers wait at segment {seq} of range {range}: its copy.meta on {node} is unreadable"
+        );
+        return Some(Cause::stalled("only_replica_failed", text, REBUILD_META));
     }
     let is_unreachable = |entry: &Segment| {
         entry.end().is_some_and(|end| end > from.max(entry.start))

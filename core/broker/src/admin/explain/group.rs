@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use types::cursor::SpanPosition;
 use types::{Instant, MemberName, RangeId};
 use wire::response::{Explanation, GroupLag, RangeLag};
 
@@ -22,7 +23,12 @@ const COMMIT_STALE_AFTER: Duration = Duration::from_secs(60);
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 
 /// Explains a group from local state and its measured `lag`.
-pub(super) fn explain_group(view: &View<'_>, key: &GroupKey, lag: &GroupLag) -> Explanation {
+pub(super) fn explain_group(
+    view: &View<'_>,
+    key: &GroupKey,
+    lag: &GroupLag,
+    past_end: Option<SpanPosition>,
+) -> Explanation {
     let generation = view.groups.coordinator().generation(key).0;
     let members = view.groups.coordinator().member_statuses(view.ctx, key);
     let mut facts: Facts =
@@ -80,6 +86,13 @@ pub(super) fn explain_group(view: &View<'_>, key: &GroupKey, lag: &GroupLag) -> 
         cause
     } else if !has_lag {
         Cause::waiting("coordinator_unreachable", "the topic is moving to another vnode", "retry")
+    } else if let Some(SpanPosition { range, next, .. }) = past_end {
+        let text = format!(
+            "the committed offset {} is beyond the end of range {}, so the group skips the records below it",
+            next.0, range.0
+        );
+        let next = "move the group back to the time of its last processed record with `malachi group reset`";
+        Cause::stalled("position_beyond_end", text, next)
     } else if let Some(left) = view.groups.coordinator().rebalance_delay_remaining(view.ctx, key) {
         let text = format!(
             "{local_name} has just become the group's coordinator and is waiting for members to rejoin"

@@ -124,8 +124,9 @@ impl Explainer {
         requester: &LagRequester,
         key: &GroupKey,
         lag: &GroupLag,
+        past_end: Option<types::cursor::SpanPosition>,
     ) {
-        let report = group::explain_group(&self.view(deps), key, lag);
+        let report = group::explain_group(&self.view(deps), key, lag, past_end);
         match *requester {
             LagRequester::Explain(id) => deps.ctx.reply(id, Payload::Explanation(Box::new(report))),
             LagRequester::ExplainForPeer(node, call) => {
@@ -174,7 +175,7 @@ impl Explainer {
             Subject::Group { topic, group } => {
                 let key = group_key(resolve_topic(deps.ctx, topic)?, group)?;
                 let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, &key);
-                Ok(group::explain_group(&self.view(deps), &key, &lag))
+                Ok(group::explain_group(&self.view(deps), &key, &lag, None))
             }
         }
     }

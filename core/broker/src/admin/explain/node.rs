@@ -147,6 +147,15 @@ fn cause_of_node(
             "check the disk that holds the Raft directory, then restart the node",
         );
     }
+    if view.ctx.meta.has_no_usable_vnode() {
+        let mut text = "the node reaches a quorum of no vnode".to_owned();
+        if !raft.lost.is_empty() {
+            text += &format!(", and its Raft data is corrupt or missing for {}", join_names(&raft.lost));
+        }
+        let next = "start the members that `malachi ring` lists; if most of them have lost their Raft data, \
+                    see `malachi cluster recover`";
+        return Cause::stalled("no_vnode", text, next);
+    }
     if !raft.lost.is_empty() {
         let text = format!("the node's Raft data is corrupt or missing for {}", join_names(&raft.lost));
         let next = "each group's leader replaces the lost replica automatically, provided that the other \

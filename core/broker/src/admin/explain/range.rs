@@ -548,8 +548,7 @@ fn cause_of_stopped(view: &View<'_>, id: RangeId) -> Cause {
     };
     let text = format!("the segment's only replica, on {}, has failed: {reason}", view.local_name());
     let next = if matches!(status, Some(Status::Unreadable)) {
-        "stop the node, save the records with `malachi data export`, move the segment's directory away \
-         and restart; writes then resume, and readers are told of the gap"
+        super::gaps::REBUILD_META
     } else {
         "see the node's log, repair the disk and restart the node; writes then resume, and records that \
          no file holds are reported as lost"

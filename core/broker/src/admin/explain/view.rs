@@ -24,8 +24,6 @@ use crate::write::Writer;
 
 /// How long an address counts as foreign. The driver dials it again several times within this period.
 const FOREIGN_REPORT_DURATION: Duration = Duration::from_secs(30);
-const RESTORE_MAJORITY: &str = "restart or reconnect the missing nodes; if a majority is gone for good, see \
-                                `malachi data recover`";
 
 /// Read-only access to everything that an explanation draws on.
 pub(super) struct View<'a> {
@@ -78,6 +76,12 @@ impl View<'_> {
                 self.node_name(local)
             );
             facts.insert(0, ("view", text));
+            let age = self.ctx.meta.cluster_metadata_age(self.ctx.rt.now).as_secs();
+            let (name, max) = (self.node_name(local), self.ctx.rt.config.permissions_age_max.as_secs());
+            let text = format!(
+                "{name} confirmed users and grants {age} s ago, and refuses new logins after {max} s"
+            );
+            facts.insert(1, ("logins", text));
         }
         if self.ctx.meta.full_nodes(&self.ctx.rt).next().is_some() {
             facts.push((
@@ -126,8 +130,8 @@ impl View<'_> {
             self.node_names(missing)
         );
         let next = format!(
-            "ask another node, and if that has a quorum, check the network of {name}; otherwise \
-             {RESTORE_MAJORITY}"
+            "ask another node, and if that has a quorum, check the network of {name}; otherwise {}",
+            self.restore_majority(&[])
         );
         Some(Cause::stalled("cut_off", text, next))
     }
@@ -142,7 +146,12 @@ impl View<'_> {
 
     /// Explains why the topic's vnode cannot commit, whatever leader this node remembers.
     pub(super) fn vnode_quorum_cause(&self, topic: TopicId) -> Option<Cause> {
-        let cause = self.lost_majority_cause(self.ctx.meta.owner_of(topic)?)?;
+        let (meta, vnode) = (&self.ctx.meta, self.ctx.meta.owner_of(topic)?);
+        // A non-member knows only the placement, which moves on from dead nodes even if the voters cannot.
+        let has_failed_probe = !meta.hosts_group(vnode) && meta.lacks_quorum(vnode);
+        let cause = self
+            .lost_majority_cause(vnode)
+            .or_else(|| has_failed_probe.then(|| self.leaderless_cause(vnode)))?;
         Some(self.cut_off_cause().unwrap_or(cause))
     }
 
@@ -175,14 +184,26 @@ impl View<'_> {
         }
         let (name, total) = (group_name(group), voters.len());
         let text = format!("{name} has no quorum: of its {total} voters, it lacks {}", join_names(&missing));
-        Some(Cause::stalled("no_metadata_leader", text, RESTORE_MAJORITY))
+        Some(Cause::stalled("no_metadata_leader", text, self.restore_majority(&voters)))
+    }
+
+    /// The next step after a lost quorum. It names a survivor among the `voters`, or else this node.
+    fn restore_majority(&self, voters: &[NodeId]) -> String {
+        let works = |node: &NodeId| self.is_up(*node) && self.health.fault_of(*node).is_none();
+        let survivor = self.node_name(voters.iter().copied().find(works).unwrap_or(self.ctx.rt.config.node));
+        let lost: String =
+            self.unreachable_nodes().into_iter().map(|node| self.node_name(node) + " ").collect();
+        format!(
+            "restart or reconnect the missing nodes; if they are gone for good, run on the survivor {survivor}: \
+             `malachi cluster recover {lost}--dry-run`"
+        )
     }
 
     /// Explains a Raft group that may be able to elect a leader, or have one that this node cannot reach.
     pub(super) fn leaderless_cause(&self, group: VnodeId) -> Cause {
         let text = format!("{} knows no leader of {}", self.local_name(), group_name(group));
-        let next =
-            "an election takes seconds; if this persists, compare `malachi cluster status` on each node";
+        let next = "an election takes seconds; if this persists, compare `malachi cluster status` on each node; \
+                    if members are gone for good, see `malachi cluster recover --dry-run`";
         Cause::waiting("no_metadata_leader", text, next)
     }
 

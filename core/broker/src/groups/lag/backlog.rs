@@ -11,11 +11,12 @@
 //!                                 partial   full
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use metadata::vnode::Vnode;
 use types::cursor::SpanPosition;
+use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
 
 use crate::read::positions;
@@ -90,26 +91,17 @@ pub(crate) fn backlog(
 ) -> Vec<RangeBacklog> {
     let Some(full_span) = vnode.full_span_of(topic) else { return Vec::new() };
     let mut starts: BTreeMap<RangeSeq, Vec<SpanStart>> = BTreeMap::new();
-    for position in positions::resolve(committed, &[], &[full_span]) {
+    let mut walk = Walk::default();
+    walk.extend(positions::resolve(committed, &[], &[full_span]));
+    while let Some(position) = walk.pop_oldest() {
         let id = RangeId { topic, seq: position.range };
         starts
             .entry(position.range)
             .or_default()
             .push(SpanStart { span: position.span, from: position.next });
-        let (mut seen, mut next) = (BTreeSet::new(), vnode.children_of(id).to_vec());
-        while let Some(seq) = next.pop() {
-            let id = RangeId { topic, seq };
-            let Some(range) = vnode.range(id) else { continue };
-            // If two aligned blocks overlap, one contains the other.
-            let span = match (range.span.covers(position.span), position.span.covers(range.span)) {
-                (true, _) => position.span,
-                (false, true) => range.span,
-                (false, false) => continue,
-            };
-            if seen.insert(seq) {
-                starts.entry(seq).or_default().push(SpanStart { span, from: Offset::ZERO });
-                next.extend(vnode.children_of(id));
-            }
+        for &seq in vnode.children_of(id) {
+            let Some(child) = vnode.range(RangeId { topic, seq }) else { continue };
+            walk.push_part(SpanPosition { range: seq, span: child.span, next: Offset::ZERO }, position.span);
         }
     }
     let range_backlog = |(seq, starts)| {
@@ -130,22 +122,16 @@ pub(super) fn progress(vnode: &Vnode, topic: TopicId, committed: &[SpanPosition]
         u64::try_from(prorated).unwrap_or(u64::MAX)
     };
     let mut consumed: u64 = 0;
-    for position in committed {
+    let mut walk = Walk::default();
+    walk.extend(committed.iter().copied());
+    while let Some(position) = walk.pop_newest() {
         let id = RangeId { topic, seq: position.range };
         let Some(range) = vnode.range(id) else { continue };
         consumed = consumed.saturating_add(prorate(position.next, position.span.size(), range.span.size()));
-        let (mut seen, mut next) = (BTreeSet::new(), range.parents.clone());
-        while let Some(seq) = next.pop() {
-            let Some(range) = vnode.range(RangeId { topic, seq }).filter(|_| seen.insert(seq)) else {
-                continue;
-            };
-            let keys = match (range.span.covers(position.span), position.span.covers(range.span)) {
-                (true, _) => position.span.size(),
-                (false, true) => range.span.size(),
-                (false, false) => continue,
-            };
-            consumed = consumed.saturating_add(prorate(range.sealed_end, keys, range.span.size()));
-            next.extend(&range.parents);
+        for &seq in &range.parents {
+            let Some(parent) = vnode.range(RangeId { topic, seq }) else { continue };
+            let end = SpanPosition { range: seq, span: parent.span, next: parent.sealed_end };
+            walk.push_part(end, position.span);
         }
     }
     consumed

@@ -238,7 +238,7 @@ impl LagTracker {
             self.measurements.insert(number, measurement);
             return send_lag_read(deps.ctx, number, replica, segment, from);
         }
-        self.finish_lag_measurement(deps.ctx, number, measurement);
+        self.finish_lag_measurement(deps, number, measurement);
     }
 
     pub(crate) fn on_lag_read(
@@ -278,7 +278,8 @@ impl LagTracker {
         self.continue_lag_reads(deps, number, measurement);
     }
 
-    fn finish_lag_measurement(&mut self, ctx: &mut Context, number: u64, measurement: Measurement) {
+    fn finish_lag_measurement(&mut self, deps: &mut Deps<'_>, number: u64, measurement: Measurement) {
+        let (past_end, ctx) = (position_past_end(deps, &measurement), &mut *deps.ctx);
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
         let Measurement { key, requester, commit_rate, unknown_watermarks, timed_out, mut rows, .. } =
             measurement;
@@ -305,7 +306,7 @@ impl LagTracker {
                 ctx.reply(id, Reply::Ok(Payload::GroupLag(lag)));
             }
             LagRequester::Explain(_) | LagRequester::ExplainForPeer(..) => {
-                ctx.emit(InternalEvent::LagMeasured { requester, key, lag: Box::new(lag) });
+                ctx.emit(InternalEvent::LagMeasured { requester, key, lag: Box::new(lag), past_end });
             }
             LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag),
         }
@@ -318,8 +319,19 @@ impl LagTracker {
             measurement.rows = rows_of(deps.ctx, deps.writer, deps.reader, &measurement);
             measurement.timed_out = true;
         }
-        self.finish_lag_measurement(deps.ctx, number, measurement);
+        self.finish_lag_measurement(deps, number, measurement);
     }
+}
+
+/// A position that is beyond the end of its range. Only the positions from the start of the measurement
+/// count, because a later commit may be ahead of the high watermarks that it got.
+fn position_past_end(deps: &Deps<'_>, measurement: &Measurement) -> Option<SpanPosition> {
+    let (topic, ticket) = (measurement.key.topic, measurement.watermark_round);
+    measurement
+        .positions
+        .iter()
+        .copied()
+        .find(|at| deps.reader.is_past_end(deps.ctx, deps.writer, (topic, at), ticket) == Some(true))
 }
 
 fn send_lag_read(ctx: &mut Context, number: u64, replica: NodeId, segment: SegmentId, from: Offset) {

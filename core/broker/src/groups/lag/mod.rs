@@ -18,7 +18,7 @@ mod measurement;
 mod retention_headroom;
 mod sweep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use peer::message::group::GroupKey;
@@ -83,6 +83,19 @@ impl Groups {
     /// The most lagging groups coordinated by this node, as of the last sweep.
     pub(crate) fn group_lags(&self) -> Arc<GroupLags> {
         Arc::clone(&self.lags.published)
+    }
+
+    /// Up to `max` of the groups that this node knows of, as (topic, group).
+    pub(crate) fn group_names(&self, ctx: &Context, max: usize) -> Vec<(String, String)> {
+        let active =
+            self.members.coordinator.with_members().chain(ctx.meta.fetched_positions.keys().cloned());
+        let stored = ctx.meta.vnodes().flat_map(|vnode| vnode.groups_after(None));
+        let all = active.chain(stored.map(|(topic, group)| GroupKey { topic, group: group.clone() }));
+        let mut seen = BTreeSet::new();
+        let names = |key: GroupKey| {
+            (ctx.meta.topic_display_name(key.topic), types::name::escape(key.group.as_bytes()))
+        };
+        all.filter(|key| seen.insert(key.clone())).take(max).map(names).collect()
     }
 
     /// Starts measuring a group's lag. `LagMeasured` announces the result.

@@ -546,7 +546,9 @@ fn assign(
     let committed = deps.ctx.meta.committed_positions(&key);
     let is_unknown = committed.is_none() && !spans.is_empty();
     let mut start = committed.unwrap_or_default().to_vec();
-    if stream.notifier.is_some() {
+    let covered: u64 = start.iter().map(|position| position.span.size()).sum();
+    // Finding the earliest positions takes a walk over all expired ranges.
+    if stream.notifier.is_some() && all.is_some_and(|all| covered < all.size()) {
         start = positions::resolve(&start, &earliest_positions(deps.ctx, topic), spans);
     }
     let member = share.map(|share| share.cursor.clone());

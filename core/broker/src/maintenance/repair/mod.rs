@@ -3,7 +3,8 @@
 //!
 //! This module schedules the work and routes replies. `failover` seals a segment. `survey` finds the sealed
 //! segments to check, `queue` runs the checks, and `sealed_segment` is one of them. `backfill` copies records
-//! between replicas, and `patch` replaces single corrupt batches. The decisions are in `core/replication`.
+//! between replicas, and `patch` replaces single corrupt batches. `gap_copy` copies around batches that are
+//! intact nowhere. The decisions are in `core/replication`.
 //!
 //! All work is derived from the metadata and from replica replies. No state has to survive a restart, and it
 //! is safe to repeat the work or run it on two nodes at once.
@@ -15,6 +16,7 @@
 mod backfill;
 mod balance;
 mod failover;
+mod gap_copy;
 mod log_throttle;
 mod patch;
 mod queue;
@@ -127,6 +129,12 @@ impl Repair {
                 if !self.disconnected.is_empty() {
                     ctx.rt.timers.set(RepairTimer::LostPrimaries, now);
                 }
+            }
+            // Segments that lost their followers must roll before an append waits for them.
+            InternalEvent::SnapshotInstalled(_) | InternalEvent::ClusterChanged
+                if ctx.rt.is_serving() && ctx.meta.was_forced() =>
+            {
+                ctx.rt.timers.set(RepairTimer::LocalRanges, now);
             }
             InternalEvent::FailoverNeeded(segment, cause) => self.failover.start(ctx, writer, segment, cause),
             InternalEvent::SegmentSealed(segment) => self.on_sealed(ctx, writer, segment),
@@ -249,6 +257,8 @@ impl Repair {
             self.step_local_ranges(ctx, writer);
             self.queue.prune(ctx);
             self.survey.start(ctx, &mut self.queue);
+        } else if ctx.meta.was_forced() {
+            self.step_local_ranges(ctx, writer);
         }
     }
 

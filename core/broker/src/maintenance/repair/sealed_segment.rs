@@ -9,6 +9,10 @@
 //! - A replica that is or may be complete leaves only when all remaining ones are complete and meet the
 //!   replication factor.
 //! - An incomplete replica leaves only when a verified, complete one remains.
+//!
+//! If a batch is intact nowhere, `with_gaps` counts a replica that has all the others as complete.
+
+mod with_gaps;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,6 +28,7 @@ use types::{Instant, NodeId, SegmentId, Term, VnodeId};
 
 use super::backfill::{Backfill, BackfillPurpose};
 use super::failover::{create_replica_request, replica_status};
+use super::gap_copy::GapCopy;
 use super::log_throttle::{LogThrottle, ThrottleKey};
 use super::quarantine_replica;
 use super::rate_limit::RateLimit;
@@ -86,6 +91,10 @@ pub(super) struct RepairJob {
     /// The replica being repaired.
     current: Option<(NodeId, Repair)>,
     backfill: Option<Backfill>,
+    /// The copy around lost batches that is running, or whose replica set is being committed.
+    gap_copy: Option<GapCopy>,
+    /// That copy found no batch that is certainly lost.
+    skips_gap_copy: bool,
     /// Whether the current repair created the replica or copied records to it.
     backfilled: bool,
     /// The last request of the current repair that its target did not carry out.
@@ -178,6 +187,8 @@ impl RepairJob {
             targets: VecDeque::new(),
             current: None,
             backfill: None,
+            gap_copy: None,
+            skips_gap_copy: false,
             backfilled: false,
             target_error: None,
             rebuilt: BTreeSet::new(),
@@ -206,6 +217,7 @@ impl RepairJob {
         let reply = match step {
             RepairStep::Probe => return self.on_probed(ctx, limits, node, reply),
             RepairStep::Verify => return self.on_verified(ctx, limits, node, &reply),
+            RepairStep::GapCopy => return self.on_gap_copy_reply(ctx, limits, node, reply),
             RepairStep::Action => {
                 // Other nodes start patching when they send such a reply.
                 if let ReplicaResponse::Store(Reply::Verified(report)) = &reply
@@ -238,6 +250,9 @@ impl RepairJob {
     }
 
     pub(super) fn resume_throttled(&mut self, ctx: &mut Context, limit: &RateLimit) {
+        if let Some(copy) = self.gap_copy.as_mut().filter(|_| self.proposed_set.is_none()) {
+            copy.resume(ctx, limit);
+        }
         if let Some(backfill) = self.backfill.as_mut().filter(|backfill| backfill.is_throttled()) {
             backfill.advance(ctx, Some(limit));
         }
@@ -433,6 +448,9 @@ impl RepairJob {
         let added: Vec<NodeId> = desired.iter().copied().filter(|node| !keep.contains(node)).collect();
         let missing: Vec<NodeId> =
             added.iter().copied().filter(|node| !self.is(*node, Condition::Complete)).collect();
+        if let Some(progress) = self.start_gap_copy(ctx, &keep, &missing) {
+            return progress;
+        }
         // A damaged replica counts, because the last one may be quarantined over a single failed read.
         let has_source = self
             .conditions
@@ -568,7 +586,9 @@ impl RepairJob {
         let (segment, before) = (self.segment, &self.replicas);
         let set = self.proposed_set.take().expect("the job has proposed a set");
         let all_complete = set.iter().all(|node| self.is(*node, Condition::Complete));
-        let strays = self.strays.iter().filter(|_| all_complete);
+        let strays = self.strays.iter().filter(|node| {
+            all_complete || self.gap_copy.as_ref().is_some_and(|copy| !copy.needed.contains(node))
+        });
         for node in before.iter().chain(strays).filter(|node| !set.contains(node)) {
             ctx.request_replica(*node, RepairIo::Drop(segment), Request::Delete { segment });
         }

@@ -1,13 +1,16 @@
 //! Finds the segment that holds an offset, and how far it may be read.
 
 use metadata::vnode::RangeState;
+use storage::store;
 use types::cursor::SpanPosition;
-use types::{Offset, RangeId, SegmentId, TopicId};
+use types::{Offset, RangeId, SegmentId, TopicId, WallTime};
 
-use super::Watermarks;
+use super::{WatermarkWaiter, Watermarks};
+use crate::api::event::RequestId;
 use crate::context::Context;
 use crate::read::Reader;
 use crate::read::skipped_records::end_of_expired;
+use crate::runtime::tags::read::ReadIo;
 use crate::write::Writer;
 
 /// Where to find the record at an offset.
@@ -99,27 +102,41 @@ impl Watermarks {
 }
 
 impl Reader {
-    /// Whether a position is certainly beyond the end of its range. Only a single node knows the exact end.
+    /// Whether a position is beyond the committed end of its range, or `None` if this node cannot tell.
+    ///
+    /// `false` is final. `true` holds for the time at which `ticket` was issued, provided that the local
+    /// metadata is at least as recent.
     pub(crate) fn is_past_end(
         &self,
         ctx: &Context,
         writer: &Writer,
-        topic: TopicId,
-        positions: &[SpanPosition],
-    ) -> bool {
-        /// Far more records than a range can gain while a node's metadata lags.
-        const UNSEEN_RECORDS_MAX: u64 = 1 << 36;
-        positions.iter().any(|position| {
-            let id = RangeId { topic, seq: position.range };
-            let sealed_end = ctx.meta.state_for(topic).range(id).map_or(0, |range| range.sealed_end.0);
-            match position.next.0.saturating_sub(sealed_end) {
-                0 => false,
-                beyond if ctx.meta.may_be_stale() => beyond > UNSEEN_RECORDS_MAX,
-                _ => matches!(
-                    self.collector.watermarks.locate(ctx, writer, id, Offset(position.next.0 - 1)),
-                    Location::End
-                ),
-            }
-        })
+        (topic, position): (TopicId, &SpanPosition),
+        ticket: u64,
+    ) -> Option<bool> {
+        let id = RangeId { topic, seq: position.range };
+        if position.next <= ctx.meta.state_for(topic).range(id)?.sealed_end {
+            return Some(false);
+        }
+        match self.locate(ctx, writer, id, Offset(position.next.0 - 1)) {
+            Location::Segment { end: Some(_), .. } => Some(false),
+            // Only the sole replica knows the end, and until it is opened its status may show less.
+            Location::Segment { segment, .. } => match ctx.replicas.local(segment)? {
+                store::Status::Present(extent) if position.next <= extent.end => Some(false),
+                _ => None,
+            },
+            Location::End if !self.is_watermark_stale(ctx, id, ticket) => Some(true),
+            Location::End | Location::Unknown => None,
+        }
+    }
+
+    /// Asks for the end of a range's active segment on behalf of a commit. Returns whether a report follows.
+    pub(crate) fn refresh_end(&mut self, ctx: &mut Context, range: RangeId, id: RequestId) -> bool {
+        let active = ctx.meta.state_for(range.topic).active_segment(range);
+        let Some((segment, _)) = active.filter(|(_, entry)| entry.replicas[..] == [ctx.rt.config.node])
+        else {
+            return self.collector.watermarks.await_watermark(ctx, range, WatermarkWaiter::Commit(id));
+        };
+        ctx.submit_to_store(ReadIo::Open(id), store::Request::SeekTime { segment, at: WallTime(u64::MAX) });
+        true
     }
 }

@@ -59,6 +59,7 @@ struct RangeWatermark {
 pub(super) enum WatermarkWaiter {
     Read(RequestId),
     Seek(RequestId),
+    Commit(RequestId),
     /// The lag measurement with this number.
     Lag(u64),
 }

@@ -25,3 +25,10 @@ pub(crate) enum RingStage {
     Advance,
     Clear,
 }
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RecoveryTimer {
+    Step,
+    /// No recovery has asked for this node's report lately.
+    DropReport,
+}

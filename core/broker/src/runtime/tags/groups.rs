@@ -22,6 +22,8 @@ pub(crate) enum GroupsTimer {
     HandOver(GroupKey),
     NotifyProxies(GroupKey),
     CoordinatorRetry(RequestId),
+    /// Retries or fails a request whose positions are not known to be within their ranges.
+    BoundsCheck(RequestId),
     /// Retries a query for committed positions.
     Positions(GroupKey),
     /// Commits or assignments have waited too long for the local metadata.

@@ -96,6 +96,8 @@ pub(crate) enum RepairStep {
     /// One action of repairing a replica.
     Action,
     Backfill(BackfillStep),
+    /// A step of copying a segment that has lost batches.
+    GapCopy,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -40,7 +40,8 @@ by_owner! {
         Groups(groups::GroupsTimer),
         Maintenance(maintenance::MaintenanceTimer),
         Control,
-        /// Releases the requests that waited for a topic to load.
+        Recovery(control::RecoveryTimer),
+        /// Releases the requests that waited for a topic to load, or for the barrier before a refusal.
         Gate,
         EvictTopics,
         RestrictVnode,
@@ -54,6 +55,7 @@ by_owner! {
         Write(write::WriteRpc),
         Read(read::ReadRpc),
         Groups(groups::GroupsRpc),
+        Recovery,
         Admin(admin::AdminRpc),
     }
 
@@ -65,6 +67,7 @@ by_owner! {
         Read(read::ReadIo),
         Groups(groups::GroupsIo),
         Maintenance(maintenance::MaintenanceIo),
+        Recovery,
         Admin(admin::AdminIo),
     }
 
@@ -103,6 +106,14 @@ pub(crate) enum Barrier {
     DeferredRead(Scope),
     DeferredGroups(Scope),
     DeferredAdmin(Scope),
+    /// Requests are about to be denied.
+    Access(Scope),
+    /// Requests name an unknown topic or range.
+    Name(Scope),
+    /// Logins are about to read their users.
+    Login(Scope),
+    /// Lists and descriptions are about to be answered, even if the barrier fails.
+    Report(Scope),
     /// None of the listed replicas appears to have the requested records.
     ReplicaLookup,
     /// A reply is about to report the end of a topic of this vnode.
@@ -117,4 +128,6 @@ pub(crate) struct Scope {
     pub(crate) vnode: Option<VnodeId>,
     pub(crate) cluster: bool,
     pub(crate) all_vnodes: bool,
+    /// Limits `all_vnodes` to those whose local state is complete.
+    pub(crate) skips_partial: bool,
 }

@@ -30,6 +30,14 @@ pub(crate) struct ReadRpc {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadIo {
-    Read { segment: SegmentId, from: Offset },
-    Seek { id: RequestId, segment: SegmentId },
+    /// Opens a local replica, whose end this commit needs.
+    Open(RequestId),
+    Read {
+        segment: SegmentId,
+        from: Offset,
+    },
+    Seek {
+        id: RequestId,
+        segment: SegmentId,
+    },
 }

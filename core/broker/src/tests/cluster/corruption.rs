@@ -71,3 +71,42 @@ fn batch_corrupt_in_every_replica_is_skipped() {
         assert_eq!(cluster.read_all(node, "t"), ["a", "c"]);
     }
 }
+
+/// Applies `mask` to the vnode's snapshot on two of its three members. Node 3 is no member.
+fn with_damaged_snapshots(mask: u8) -> Cluster {
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    cluster.join();
+    for topic in 0..12 {
+        assert_eq!(cluster.call(0, create(format!("t{topic}").leak())), Reply::DONE);
+    }
+    cluster.advance(Duration::from_secs(3));
+    for node in 0..2 {
+        let disk = &mut cluster.nodes[node].raft;
+        let mut names = (0..100).rev().map(|index| format!("{:020}-{index:020}.snap", FIRST_VNODE.0));
+        let name = names.find(|name| disk.has_file(name)).unwrap();
+        disk.content_mut(&name)[100] ^= mask;
+        cluster.restart(node);
+    }
+    cluster.wait_until("every node has started", |cluster| cluster.nodes.iter().all(|node| node.ready));
+    cluster
+}
+
+#[test]
+fn flipped_bit_in_the_snapshots_of_a_majority_is_corrected() {
+    let mut cluster = with_damaged_snapshots(1);
+    assert_eq!(cluster.call(0, produce("t0", &["a"])), produced(1));
+    assert!(cluster.nodes.iter().all(|node| !node.node.has_no_usable_vnode()));
+}
+
+#[test]
+fn every_node_reports_that_corrupt_snapshots_left_no_usable_vnode() {
+    let mut cluster = with_damaged_snapshots(3);
+    cluster.wait_until("every node knows", |cluster| {
+        cluster.nodes.iter().all(|node| node.node.has_no_usable_vnode())
+    });
+    for node in 0..4 {
+        let reply =
+            cluster.call(node, wire::Request::Explain(wire::request::Subject::Node { node: id(node) }));
+        assert!(matches!(&reply, Reply::Ok(Payload::Explanation(it)) if it.cause == "no_vnode"), "{reply:?}");
+    }
+}

@@ -179,6 +179,42 @@ fn restarted_member_or_observer_serves_the_other_vnodes() {
     }
 }
 
+#[test]
+fn every_node_serves_a_backup_of_the_healthy_topics() {
+    use wire::backup::{Request as Step, Response};
+    let mut outage = Outage::prepare(OnDisk);
+    let (topic, dead, lost) = (outage.healthy[0], outage.dead, Bytes::from(outage.lost[0]));
+    outage.begin();
+    outage.cluster.advance(Duration::from_secs(5));
+    assert_eq!(outage.cluster.call(outage.up[0], produce(topic, &["a"])), produced(1));
+    for restarts in [false, true] {
+        for node in outage.up.clone() {
+            if restarts {
+                outage.restart(node);
+                outage.cluster.advance(Duration::from_secs(10));
+            }
+            let mut call = |step: Step| match outage.cluster.call(node, wire::Request::Backup(step.clone())) {
+                Reply::Ok(Payload::Backup(response)) => Some(response),
+                Reply::Failed(Reason::Unavailable) => None,
+                reply => panic!("{step:?}: {reply:?}"),
+            };
+            assert_eq!([call(Step::Topics), call(Step::Export { topic: lost.clone() })], [None, None]);
+            assert!(call(Step::PasswordHashes).is_some());
+            for needs_quorum in [true, false] {
+                let list = call(Step::ReachableTopics { needs_quorum });
+                let Some(Response::ReachableTopics { names, missing }) = list else { panic!("{list:?}") };
+                assert!(names.contains(&Bytes::from(topic)));
+                assert_ne!(names.contains(&lost), missing.contains(&dead));
+                // A restarted survivor has no state of the vnode to show.
+                assert!(missing.contains(&dead) == needs_quorum || restarts && !needs_quorum);
+            }
+            let Some(Response::Export(export)) = call(Step::Export { topic: topic.into() }) else { panic!() };
+            let segment = metadata::vnode::Export::decode(export).unwrap().segments().next().unwrap().0;
+            assert!(call(Step::Read { segment, from: types::Offset::ZERO }).is_some());
+        }
+    }
+}
+
 /// The dead vnode's last member declines to open its segments, which says nothing about other topics.
 #[test]
 fn refusals_for_the_dead_vnode_exclude_no_node_from_placement() {

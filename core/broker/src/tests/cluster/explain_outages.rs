@@ -45,7 +45,7 @@ fn cut_off_node_says_that_its_view_is_stale() {
 }
 
 #[test]
-fn vnode_without_a_quorum_stalls_its_topics_but_not_the_nodes() {
+fn vnode_without_a_quorum_stalls_its_topics_and_nodes_that_have_no_other() {
     let (mut cluster, _) = with_record(InMemory, 5);
     cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
     let members = cluster.nodes[0].node.ctx.meta.placement(FIRST_VNODE);
@@ -60,7 +60,7 @@ fn vnode_without_a_quorum_stalls_its_topics_but_not_the_nodes() {
                 down.iter().all(|node| text(&explanation.text).contains(&format!("n{node} (unreachable)")))
             );
         }
-        let node = expect(&mut cluster, via, explain_node(via), "alive");
+        let node = expect(&mut cluster, via, explain_node(via), "no_vnode");
         assert!(fact(&node, "no_quorum").unwrap().ends_with("vnode 0"));
     }
 }

@@ -549,8 +549,9 @@ fn routes_name_the_primary_and_other_nodes_forward() {
     let (brokers, _) = routes(&mut cluster, other);
     assert!(!brokers.contains(&address));
 
-    let denied = cluster.nodes[other]
-        .call_as(NO_PERMISSIONS, Request::Wire(wire::Request::Routes { topic: name("t") }));
+    // A refusal needs the Raft leaders.
+    cluster.connect(other, primary);
+    let denied = cluster.call_as(other, NO_PERMISSIONS, wire::Request::Routes { topic: name("t") });
     assert_eq!(denied, failed(Reason::PermissionDenied));
     assert_eq!(
         cluster.call(other, wire::Request::Routes { topic: name("unknown") }),

@@ -321,8 +321,6 @@ fn member_tracks_a_bounded_number_of_unknown_names() {
 fn user_without_access_is_denied_and_loads_nothing() {
     let (mut cluster, leader, outsider) = with_non_member();
     assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
-    let node = &mut cluster.nodes[outsider];
-    let session = node.session(&user_with(Permissions::default()));
     for topic in ["t", "missing"] {
         let requests = [
             create(topic),
@@ -337,8 +335,12 @@ fn user_without_access_is_denied_and_loads_nothing() {
         ];
         for request in requests {
             let shown = format!("{request:?}");
-            assert_eq!(node.call_in_session(&session, request), failed(Reason::PermissionDenied), "{shown}");
-            assert_eq!(node.node.ctx.meta.wanted_count(), 0, "{shown}");
+            assert_eq!(
+                cluster.call_as(outsider, NO_PERMISSIONS, request),
+                failed(Reason::PermissionDenied),
+                "{shown}"
+            );
+            assert_eq!(cluster.nodes[outsider].node.ctx.meta.wanted_count(), 0, "{shown}");
         }
     }
 }

@@ -192,7 +192,7 @@ fn unreadable_replica_is_rebuilt() {
     let mut cluster = with_sealed_segment(OnDisk, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     for node in 0..3 {
-        cluster.nodes[node].log.flip("copy.meta", 20);
+        cluster.nodes[node].log.content_mut("copy.meta")[20] ^= 3;
         cluster.restart(node);
         let status = |cluster: &Cluster| cluster.nodes[node].node.ctx.replicas.local(segment);
         assert_eq!(status(&cluster), Some(store::Status::Unreadable));

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use storage::format::batch::{Flags, HEADER_BYTES, Header, Identity, Nonce, Producer, Seed};
 use types::{Epoch, Offset, SegmentId, WallTime};
-use wire::request::Subject;
+use wire::request::{NodeChange, Subject};
 
+use super::operator::change_node;
 use super::*;
 use crate::api::maintenance_config::ScrubResult;
 
@@ -205,4 +206,94 @@ fn overlapping_damage_loses_only_what_no_replica_has() {
         assert_eq!(overlapping().loses(&[]), 0);
         assert_eq!(overlapping().flip(2, 3, PAYLOAD).loses(&[3]), 0);
     }
+}
+
+impl Scenario {
+    /// Adds `spares` nodes, drains `node`, and checks that only the batches in `lost` are missing afterwards.
+    fn drains(mut self, node: usize, spares: usize, lost: &[usize]) -> Self {
+        let (cluster, segment) = (&mut self.cluster, self.segment);
+        let factor = cluster.segments(node, "t")[0].1.replicas.len();
+        restart_all(cluster);
+        for _ in 0..spares {
+            cluster.join();
+        }
+        cluster.nodes.iter_mut().for_each(|node| node.config.segment_replicas = factor);
+        restart_all(cluster);
+        let via = cluster.nodes.len() - 1;
+        assert!(matches!(cluster.call(via, change_node(node, NodeChange::Drain, false)), Reply::Ok(_)));
+        cluster.wait_until("the segment has moved", |cluster| cluster.extent(node, segment).is_none());
+        let expected =
+            Vec::from_iter((0..self.batches).filter(|batch| !lost.contains(batch)).flat_map(values));
+        for _ in 0..2 {
+            assert!(cluster.read_all(via, "t") == expected, "{:?}", self.found);
+            let (mut cursor, mut reported) = (None, 0);
+            while let Reply::Fetched(page) = cluster.call(via, Request::Fetch(Fetch { cursor, ..fetch("t") }))
+                && (page.count > 0 || page.lost > 0)
+            {
+                (cursor, reported) = (Some(page.cursor), reported + page.lost);
+            }
+            assert_eq!(reported, (lost.len() * RECORDS) as u64);
+            restart_all(cluster);
+        }
+        assert_eq!(self.holders().len(), if spares > 0 { factor } else { factor - 1 });
+        self
+    }
+
+    fn holders(&self) -> Vec<usize> {
+        (0..self.cluster.nodes.len())
+            .filter(|node| self.cluster.extent(*node, self.segment).is_some())
+            .collect()
+    }
+}
+
+#[test]
+fn only_replica_moves_with_its_gaps_and_keeps_byte_positions() {
+    for found in [Found::AtRestart, Found::AfterSeal] {
+        let lost = [0, 3, 4, 7, 9];
+        let damaged = Scenario::new(1, 10, found).flip(0, 0, LENGTH).zero(0, 3 * BATCH + 9..5 * BATCH);
+        let moved = damaged.flip(0, 7, PAYLOAD).flip(0, 9, PAYLOAD).drains(0, 2, &lost);
+        let holder = moved.holders()[0];
+        let mut moved = moved.drains(holder, 1, &lost);
+        let log = moved.log(moved.holders()[0]);
+        let zeroed = (0..10).filter(|batch| log[batch * BATCH..][..BATCH] == [0; BATCH]);
+        assert_eq!(Vec::from_iter(zeroed), lost);
+    }
+}
+
+#[test]
+fn truncated_replica_moves_even_if_nothing_is_left() {
+    for (len, lost) in [(BATCH + 9, &[1, 2][..]), (0, &[0, 1, 2])] {
+        let mut scenario = Scenario::new(1, 3, Found::AfterSeal);
+        scenario.log(0).truncate(len);
+        scenario.drains(0, 1, lost);
+    }
+}
+
+/// Only node 0 has batch 3, and the others cannot patch it in, because it follows the lost batch 2.
+fn with_batch_only_on_the_first_node() -> Scenario {
+    let scenario = Scenario::new(3, 8, Found::AtRestart).flip(0, 2, PAYLOAD).flip(0, 6, LENGTH);
+    scenario.zero(1, 2 * BATCH..4 * BATCH).zero(2, BATCH..5 * BATCH)
+}
+
+#[test]
+fn replacement_gets_every_batch_that_any_replica_has() {
+    with_batch_only_on_the_first_node().drains(0, 1, &[2]);
+}
+
+#[test]
+fn replica_leaves_without_a_replacement_once_the_others_have_its_batches() {
+    with_batch_only_on_the_first_node().drains(1, 0, &[2]);
+    with_batch_only_on_the_first_node().drains(0, 0, &[2]);
+}
+
+#[test]
+fn wiped_replica_is_rebuilt_around_a_lost_batch() {
+    let Scenario { mut cluster, segment, .. } =
+        Scenario::new(3, 4, Found::AfterSeal).flip(0, 1, PAYLOAD).flip(1, 1, LENGTH);
+    cluster.nodes[2].log.wipe();
+    restart_all(&mut cluster);
+    cluster.wait_until("the replica is rebuilt", |cluster| {
+        cluster.extent(2, segment).is_some_and(|extent| extent.end == Offset(80) && !extent.rebuilding)
+    });
+    assert_eq!(cluster.read_all(2, "t"), [0, 2, 3].map(values).concat());
 }

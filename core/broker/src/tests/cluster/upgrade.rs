@@ -249,6 +249,19 @@ fn flag_raises_the_format_and_the_floor() {
 }
 
 #[test]
+fn joining_node_takes_the_format_of_the_enabled_flags() {
+    let mut cluster = Cluster::with_nodes(1);
+    install(&mut cluster, 0, Build::CANARY, None);
+    for expected in [Build::PREVIOUS, Build::CANARY] {
+        let node = cluster.join();
+        install(&mut cluster, node, Build::CANARY, None);
+        let status = status(&mut cluster, None);
+        assert_eq!((status.nodes[node].format, status.floor), (expected.format(), expected.release.into()));
+        assert!(matches!(cluster.call(0, enable("canary")), Reply::Ok(Payload::FlagEnabled(_))));
+    }
+}
+
+#[test]
 fn second_stopped_replica_puts_a_segment_at_risk() {
     let mut cluster = Cluster::with_nodes(3);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);

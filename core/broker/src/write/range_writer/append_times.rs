@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use metadata::vnode::Segment;
-use types::{RangeId, SegmentId, WallTime, limits};
+use types::{RangeId, RangeSeq, SegmentId, TopicId, WallTime, limits};
 
 use super::{Env, FollowUp, RangeWriter, Ranges, WriterState, placement};
 use crate::api::action::SealCause;
@@ -32,11 +32,22 @@ impl Ranges {
     /// Seeking by time requires that a child's records are not older than its parents'. The search stops at
     /// ancestors that have records, because the same rule already holds for them.
     pub(crate) fn time_floor(&self, ctx: &Context, id: RangeId) -> WallTime {
-        let vnode = ctx.meta.state_for(id.topic);
-        let (mut time, mut seen, mut next) = (self.append_time_floor(ctx, id), BTreeSet::new(), vec![id.seq]);
-        while let Some(range) = next.pop().and_then(|seq| vnode.range(RangeId { topic: id.topic, seq })) {
+        self.time_floor_of_all(ctx, id.topic, vec![id.seq])
+    }
+
+    /// The highest [`time_floor`](Self::time_floor) of the ranges in `next`. Visits a common ancestor once.
+    pub(crate) fn time_floor_of_all(
+        &self,
+        ctx: &Context,
+        topic: TopicId,
+        mut next: Vec<RangeSeq>,
+    ) -> WallTime {
+        let vnode = ctx.meta.state_for(topic);
+        let own = next.iter().map(|&seq| self.append_time_floor(ctx, RangeId { topic, seq }));
+        let (mut time, mut seen) = (own.max().unwrap_or_default(), BTreeSet::new());
+        while let Some(range) = next.pop().and_then(|seq| vnode.range(RangeId { topic, seq })) {
             for seq in &range.parents {
-                let parent = RangeId { topic: id.topic, seq: *seq };
+                let parent = RangeId { topic, seq: *seq };
                 if seen.insert(*seq) {
                     time = time.max(self.append_time_floor(ctx, parent));
                     let has_records =

@@ -53,6 +53,10 @@ impl RangeWriter {
             Reply::Verified(Report { damage: Some(_), .. }) | Reply::Failed(store::Error::NoSuchSegment) => {
                 return self.seal_with_loss(env, segment);
             }
+            // The log is intact, but the journal or `copy.meta` that knew its end is lost.
+            Reply::Verified(_) if has_lost_its_end(env.ctx, segment) => {
+                return self.seal_with_loss(env, segment);
+            }
             Reply::Failed(error) => error.to_string(),
             _ => "out of service, but verification found no corruption".to_owned(),
         };
@@ -81,6 +85,12 @@ impl RangeWriter {
         sealer.lost = Some(lost);
         self.propose_seal(env, end, bytes);
     }
+}
+
+fn has_lost_its_end(ctx: &Context, segment: SegmentId) -> bool {
+    let Some(store::Status::Present(extent)) = ctx.replicas.local(segment) else { return false };
+    extent.state == store::State::Quarantined(store::FailReason::Other)
+        && !ctx.replicas.store().knows_end(segment)
 }
 
 /// An upper bound on the number of records in a replica.

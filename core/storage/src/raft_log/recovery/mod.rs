@@ -2,7 +2,7 @@
 //! before serving requests.
 //!
 //! Recovery is safe to repeat after a power loss. It modifies only data at or past the last durable position,
-//! and removes only files that no replay outcome needs.
+//! or a flipped bit in a snapshot, and removes only files that no replay outcome needs.
 //!
 //! The tail is repaired in this order, with each step durable before the next:
 //! - Files past the end are removed, newest first.
@@ -194,7 +194,12 @@ impl RaftLog {
                 }
                 Ok(ReadProgress::Done(bytes)) => {
                     let id = Id { group: *group, index: mark.index, term: mark.term };
-                    raft_snapshot::decode(id, &bytes).map(|_| ()).map_err(|error| error.to_string())
+                    raft_snapshot::decode(id, &bytes)
+                        .or_else(|error| {
+                            self.correct_snapshot(id, file_reader.file, &bytes, out).ok_or(error)
+                        })
+                        .map(|_| ())
+                        .map_err(|error| error.to_string())
                 }
                 Err(error) => Err(error.to_string()),
             };

@@ -147,12 +147,33 @@ fn a_missing_or_damaged_snapshot_damages_its_group_only() {
         if remove {
             world.disk.names.remove(&name);
         } else {
-            world.disk.bytes(&name)[50] ^= 1;
+            world.disk.bytes(&name)[50] ^= 3;
         }
         world.restart();
         assert_eq!(world.status(A), Some(Status::Damaged));
         assert_eq!(world.texts(B), ["b"]);
         assert_eq!(world.disk.snapshots().len(), usize::from(!remove), "a corrupt snapshot file is kept");
+    }
+}
+
+#[test]
+fn any_flipped_bit_in_a_snapshot_is_corrected_at_startup_or_on_load() {
+    let mut world = World::new();
+    world.add(A, "a");
+    world.commit(A, 1);
+    world.snapshot(A, 1, 1);
+    let name = world.disk.snapshots()[0].clone();
+    let load = |world: &mut World| world.call(|log, id, out| log.load_snapshot(id, A, out));
+    let (file, loaded) = (world.disk.bytes(&name).clone(), load(&mut world));
+    for bit in 0..file.len() * 8 {
+        world.disk.bytes(&name)[bit / 8] ^= 1 << (bit % 8);
+        world.log_events.clear();
+        if bit % 9 == 0 {
+            world.restart();
+        }
+        assert_eq!(load(&mut world), loaded, "bit {bit}");
+        assert_eq!(*world.disk.bytes(&name), file);
+        assert_eq!(world.log_events, [LogEvent::SnapshotCorrected { group: A, position: bit as u64 / 8 }]);
     }
 }
 

@@ -6,7 +6,7 @@ use types::{Epoch, Offset};
 use super::log::{BufferedFrame, FrameBoundary, Log, PendingAppend};
 use super::{Replica, Task, reason_of};
 use crate::disk::{self, FileId, Output, Step};
-use crate::format::batch::Batch;
+use crate::format::batch::{Batch, HEADER_BYTES};
 use crate::segment::index::Entry;
 use crate::store::shared_state::{JobOwner, SharedState};
 use crate::store::{Error, FailReason, LogEvent, Reply, RequestId};
@@ -38,7 +38,9 @@ impl Replica {
         }
         let (segment, identity) = (self.meta.segment, self.meta.identity());
         let log = self.log.as_mut().expect("an unsealed replica is opened before its first append");
-        if !is_contiguous(log.appended.end, &batches) {
+        // Only a replica that counts towards no quorum may take a gap.
+        let refuses_gap = !self.meta.rebuilding && batches.iter().any(Batch::is_gap);
+        if refuses_gap || !is_contiguous(log.appended.end, &batches) {
             return shared.reply(id, Reply::Failed(Error::OutOfSync { end: log.appended.end }));
         }
         let before = log.appended;
@@ -48,11 +50,15 @@ impl Replica {
                 end: batch.header.end_offset(),
                 position: position + batch.header.frame_len(),
             };
-            let header = batch.header.encode(identity, log.written.position);
             let (offset, time) = (batch.header.base_offset, batch.header.append_time);
             log.appended = boundary;
             log.last_time = log.last_time.max(time);
-            log.index.add_frame(Entry { offset, time, position });
+            let header = if batch.is_gap() {
+                [0; HEADER_BYTES]
+            } else {
+                log.index.add_frame(Entry { offset, time, position });
+                batch.header.encode(identity, log.written.position)
+            };
             log.buffered.push_back(BufferedFrame { header, batch, boundary });
         }
         log.pending_appends.push_back(PendingAppend { request: id, boundary: log.appended });

@@ -280,7 +280,7 @@ impl Log {
             let follows =
                 batches.last().is_none_or(|last| last.header.end_offset() == batch.header.base_offset);
             let fits = batches.is_empty() || bytes <= bytes_max as u64;
-            if !fits || !follows || batch.header.end_offset() > self.synced.end {
+            if !fits || !follows || batch.is_gap() || batch.header.end_offset() > self.synced.end {
                 break;
             }
             batches.push(batch.clone());

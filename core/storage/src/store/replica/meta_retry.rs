@@ -77,12 +77,18 @@ impl Replica {
         }
     }
 
-    /// Installs the decoded `copy.meta`, and resumes an interrupted deletion.
-    pub(in crate::store) fn load_meta(&mut self, shared: &mut SharedState, meta: Meta) {
+    /// Installs the decoded `copy.meta`, and resumes an interrupted deletion or writes a correction back.
+    pub(in crate::store) fn load_meta(&mut self, shared: &mut SharedState, meta: Meta, is_corrected: bool) {
         self.meta = meta;
         self.meta_state = MetaState::Loaded;
         if meta.deleting {
             self.delete(shared, None);
+        } else if is_corrected {
+            shared.totals.damaged.meta += 1;
+            shared.log_event(LogEvent::MetaCorrected { segment: meta.segment });
+            // Jobs take effect in order, so this cannot overwrite a later fence or seal.
+            self.replace_meta(shared, JobOwner::BestEffort);
+            self.meta_tmp_absent = false;
         }
     }
 
@@ -111,11 +117,11 @@ impl Replica {
             Err(error) if error.kind == ErrorKind::NotFound => return self.deleted = true,
             Err(error) => return self.fail_queued(shared, &Error::Storage(error)),
         };
-        match Meta::decode(&data) {
-            Ok(meta) if meta.segment != segment => self.deleted = true,
-            Ok(meta) => {
+        match Meta::decode_correcting(&data) {
+            Ok((meta, _)) if meta.segment != segment => self.deleted = true,
+            Ok((meta, is_corrected)) => {
                 let previous = std::mem::replace(&mut self.meta_state, MetaState::Loaded);
-                self.load_meta(shared, meta);
+                self.load_meta(shared, meta, is_corrected);
                 shared.log_event(LogEvent::MetaRecovered { segment });
                 let MetaState::Pending(deferred) = previous else { return };
                 self.set_replay(&deferred.replays);

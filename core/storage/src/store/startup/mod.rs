@@ -6,7 +6,7 @@
 //!
 //! A directory without a matching `copy.meta` is either left from an interrupted creation and removed
 //! ([`leftovers`]), or foreign, in which case it is reported and left untouched. An invalid `copy.meta` means
-//! that the replica is corrupt. A failed read is retried later.
+//! that the replica is corrupt, unless one flipped bit explains it. A failed read is retried later.
 //!
 //! There may be thousands of replicas, so the number of in-flight jobs is bounded.
 
@@ -164,9 +164,9 @@ impl Store {
                 return;
             }
         };
-        match Meta::decode(&data) {
-            Ok(meta) if meta.segment != segment => self.report_foreign(segment.to_string()),
-            Ok(meta) => {
+        match Meta::decode_correcting(&data) {
+            Ok((meta, _)) if meta.segment != segment => self.report_foreign(segment.to_string()),
+            Ok((meta, is_corrected)) => {
                 // Continue journal generations from the highest that any replica has recorded, even if the
                 // journal files are lost. Otherwise a future loss could appear to predate a replica.
                 self.startup.replay.sequence = self.startup.replay.sequence.max(meta.first_journal_sequence);
@@ -174,7 +174,7 @@ impl Store {
                     self.shared.on_sealed(segment);
                 }
                 let mut replica = Replica::new(meta);
-                replica.load_meta(&mut self.shared, meta);
+                replica.load_meta(&mut self.shared, meta, is_corrected);
                 self.replicas.insert(segment, replica);
             }
             Err(error) => {

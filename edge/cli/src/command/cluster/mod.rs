@@ -3,6 +3,8 @@
 mod add;
 mod change;
 pub(super) mod lease_holder;
+#[cfg(feature = "server")]
+mod recover;
 mod status;
 
 use std::process::ExitCode;
@@ -29,6 +31,12 @@ pub(crate) enum Command {
     Undrain(NodeArgs),
     /// Permanently remove a drained node from the cluster
     Remove(Remove),
+    /// Force the Raft groups that have lost their quorum for good, keeping all surviving data
+    ///
+    /// Run it once, on the machine of any surviving node, as the broker's user. It needs no login. All nodes
+    /// that are not lost must be running; do not restart them first. Other Raft groups keep serving.
+    #[cfg(feature = "server")]
+    Recover(recover::Recover),
 }
 
 /// Arguments of `cluster status`.
@@ -90,6 +98,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Drain(args) => change::drain(args).await,
         Command::Undrain(args) => change::undrain(args).await,
         Command::Remove(args) => change::remove(args).await,
+        #[cfg(feature = "server")]
+        Command::Recover(args) => recover::run(args).await,
     }?;
     Ok(ExitCode::SUCCESS)
 }

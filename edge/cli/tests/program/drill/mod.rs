@@ -28,16 +28,13 @@ pub(crate) struct DrillConfig {
     pub(crate) seed: u64,
     /// Minimum time spent injecting faults.
     pub(crate) duration: Duration,
-    /// Whether to write the results to `docs/internals/drills.md`.
-    pub(crate) write_report: bool,
 }
 
 impl DrillConfig {
     pub(crate) fn from_env() -> Self {
         let seed = env_number("DRILL_SEED").unwrap_or_else(|| u64::from(std::process::id()));
         let duration = Duration::from_secs(env_number("DRILL_SECONDS").unwrap_or(90));
-        let write_report = std::env::var("RECORD").is_ok_and(|value| value == "1");
-        Self { seed, duration, write_report }
+        Self { seed, duration }
     }
 }
 

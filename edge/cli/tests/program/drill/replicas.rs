@@ -212,7 +212,7 @@ pub(crate) enum Damage {
     CorruptRecord,
     /// Flips one bit in a frame's length field.
     CorruptLength,
-    /// Flips one bit in `copy.meta`.
+    /// Flips one bit in `copy.meta`, which is corrected, or two.
     CorruptMeta,
     /// Overwrites the index with garbage.
     CorruptIndex,
@@ -258,11 +258,10 @@ impl Damage {
                 flip_bit(&log, frame + 4 + random.below(4) as u64, random);
             }
             Self::CorruptMeta => {
-                flip_bit(
-                    &dir.join("copy.meta"),
-                    random.below(storage::format::meta::META_BYTES) as u64,
-                    random,
-                );
+                let position = random.below(storage::format::meta::META_BYTES - 1) as u64;
+                for position in position..=position + position % 2 {
+                    flip_bit(&dir.join("copy.meta"), position, random);
+                }
             }
             Self::CorruptIndex => {
                 let index = log.with_extension("idx");

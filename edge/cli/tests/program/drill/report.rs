@@ -1,7 +1,6 @@
-//! Writes a drill's results to `target/tmp`, and on request to `docs/internals/drills.md`.
+//! Writes a drill's results to `target/tmp`.
 
 use std::fmt::Write;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -42,23 +41,6 @@ pub(crate) fn write(name: &str, config: DrillConfig, faults: &[FaultRecord], fin
     let record = format!("{}/drill-{}.md", env!("CARGO_TARGET_TMPDIR"), name.to_lowercase());
     std::fs::write(&record, &section).unwrap();
     super::log(&format!("all {} Raft groups agree; the result is in {record}", final_check.raft_groups));
-    if !config.write_report {
-        return;
-    }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/drills.md");
-    let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, replace_section(&text, name, &section)).unwrap();
-}
-
-/// Replaces the section titled `name`, or appends it if there is none.
-fn replace_section(text: &str, name: &str, section: &str) -> String {
-    let heading = format!("## {name}\n");
-    let Some(start) = text.find(&heading) else { return format!("{}\n\n{section}", text.trim_end()) };
-    let rest = &text[start + heading.len()..];
-    match rest.find("\n## ") {
-        Some(next) => format!("{}{section}{}", &text[..start], &rest[next..]),
-        None => format!("{}{section}", &text[..start]),
-    }
 }
 
 fn section(name: &str, config: DrillConfig, faults: &[FaultRecord], final_check: &FinalCheck) -> String {
@@ -107,23 +89,4 @@ fn commit() -> String {
         |_| "unknown".to_owned(),
         |output| String::from_utf8_lossy(&output.stdout).trim().to_owned(),
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::replace_section;
-
-    #[test]
-    fn section_is_replaced_or_appended() {
-        let text = "# Drills\n\nWhat.\n\n## Chaos\n\nold\n\n## Storage\n\nolder\n";
-        assert_eq!(
-            replace_section(text, "Chaos", "## Chaos\n\nnew\n"),
-            "# Drills\n\nWhat.\n\n## Chaos\n\nnew\n\n## Storage\n\nolder\n"
-        );
-        assert_eq!(
-            replace_section(text, "Storage", "## Storage\n"),
-            "# Drills\n\nWhat.\n\n## Chaos\n\nold\n\n## Storage\n"
-        );
-        assert_eq!(replace_section("# Drills\n", "Chaos", "## Chaos\n"), "# Drills\n\n## Chaos\n");
-    }
 }

@@ -59,6 +59,32 @@ fn node_starts_without_its_console_port_or_bundle() {
     assert!(http.login("admin", "admin123").get("/api/v1/me").ok()["expires_at"].is_u64());
 }
 
+#[test]
+fn development_broker_refuses_a_foreign_host_on_both_ports() {
+    let answer = |http: &Http, request: &str, host: &str| {
+        let (mut stream, mut text) = (http.connect(), String::new());
+        stream
+            .write_all(format!("{request} HTTP/1.0\r\nHost: {host}:{}\r\n\r\n", http.port).as_bytes())
+            .unwrap();
+        stream.read_to_string(&mut text).unwrap();
+        text
+    };
+    for (name, value) in
+        [("MALACHI_ADVERTISED_ADDRESS", "own.test"), ("MALACHI_HTTP_ALLOWED_HOSTS", "own.test")]
+    {
+        let (fixture, api) = with_console(Fixture::new().with(name, value));
+        let mut broker = fixture.start();
+        broker.allow_log("MALACHI_ADVERTISED_ADDRESS");
+        for http in [api, Http::dashboard(&fixture)] {
+            for request in ["GET /", "GET /health", "OPTIONS /metrics", "POST /login", "POST /api/v1/login"] {
+                let text = answer(&http, request, "foreign.test");
+                assert!(text.starts_with("HTTP/1.0 403") && text.contains("host_not_allowed"), "{text}");
+            }
+            assert!(answer(&http, "GET /login", "own.test").starts_with("HTTP/1.0 200"));
+        }
+    }
+}
+
 fn browser(api: &Http) -> Http {
     api.with("Cookie", api.try_login("admin", "admin123").header("set-cookie").split(';').next().unwrap())
 }

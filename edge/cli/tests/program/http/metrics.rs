@@ -186,6 +186,24 @@ fn retention_names_topics_and_groups_up_to_the_cap() {
 }
 
 #[test]
+fn alerted_counters_start_at_zero_and_go_with_their_group() {
+    let fixture = open_fixture().with("MALACHI_RETENTION_METRICS_MAX_GROUPS", "1");
+    let _broker = fixture.start();
+    fill(&fixture, "t", &["1"]);
+    for group in ["a", "b"] {
+        malachi(&fixture, "admin", &["consume", "t", "--group", group]).unwrap();
+    }
+    expect_series(
+        &fixture,
+        r#"retention_skips_total{group="a",origin="cursor",reader="group",span="exact",topic="t"} 0
+        log_events_total{kind="records_lost"} 0"#,
+    );
+    assert_eq!(values(&fixture, "retention_skips_total"), [0.0; 2]);
+    malachi(&fixture, "admin", &["topic", "delete", "t", "--yes"]).unwrap();
+    wait_for("the series to go", || values(&fixture, "retention_skips_total").is_empty());
+}
+
+#[test]
 fn damage_is_counted_once_whether_a_restart_or_a_read_finds_it() {
     let fixture = open_fixture().with("MALACHI_SCRUB_ENABLED", "false");
     let broker = fixture.start();

@@ -332,7 +332,7 @@ fn tail_resumes_and_ends_with_the_acl_the_session_or_the_topic() {
 }
 
 #[test]
-fn any_node_serves_any_page() {
+fn any_node_serves_any_page_and_checks_any_commit() {
     let mut nodes = node::three_nodes();
     let apis = nodes.each_mut().map(|node| enable_console(&mut node.fixture));
     let mut brokers = node::start_cluster(&nodes);
@@ -361,5 +361,40 @@ fn any_node_serves_any_page() {
     assert!((60..=attempts * 20).contains(&stored.len()), "{stored:?}");
     for order in ORDERS {
         assert_read(&read_across(&apis.each_ref(), &format!("order={order}&limit=7")), order, stored.clone());
+    }
+    let pages = read(&apis[0], "order=log");
+    let end = types::cursor::Cursor::decode(cursor(pages.last().unwrap()).as_bytes()).unwrap();
+    let mut beyond = end.clone();
+    beyond.positions[0].next.0 = 1_000_000;
+    for (cursor, status) in [(beyond, 400), (end, 204)] {
+        let body = json!({ "group": "g", "cursor": String::from_utf8_lossy(&cursor.encode()) });
+        for api in &apis {
+            wait_for("the commit's result", || {
+                api.post(&format!("{RECORDS}/commit"), body.clone()).status == status
+            });
+        }
+    }
+}
+
+#[test]
+fn topic_serves_after_many_splits_and_merges() {
+    let rig = Rig::start(Fixture::new());
+    produce(&rig.admin, 0..5).ok();
+    node::runtime().block_on(async {
+        let client =
+            Client::connect_with(Options::new(rig.fixture.address(), "admin", "admin123")).await.unwrap();
+        // Each cycle goes to eight ranges and back, and adds 21 ranges.
+        for root in (0..16).map(|cycle| cycle * 21) {
+            for range in root..root + 7 {
+                client.split_range("t", range).await.unwrap();
+            }
+            for low in (root + 7..root + 21).step_by(2) {
+                client.merge_ranges("t", low, low + 1).await.unwrap();
+            }
+        }
+    });
+    produce(&rig.admin, 5..10).ok();
+    for order in ORDERS {
+        assert_read(&read(&rig.admin, &format!("order={order}&limit=3")), order, 0..10);
     }
 }

@@ -171,13 +171,14 @@ fn quotas_delay_every_way_to_produce_and_consume() {
 }
 
 #[test]
-fn a_flood_of_denied_produces_is_slowed_down_and_not_validated() {
+fn a_flood_of_denied_produces_is_slowed_down_across_connections_and_not_validated() {
     let fixture = limited();
     let _broker = fixture.start();
-    let mut client = RawClient::logged_in(&fixture, "consumer");
+    drop(RawClient::logged_in(&fixture, "consumer"));
     let malformed = wire::request::Produce { topic: text("t"), records: vec![0; 8 << 20].into(), count: 1 };
     let (request, started) = (Request::Produce(malformed), Instant::now());
     for id in 1..=17 {
+        let mut client = RawClient::logged_in(&fixture, "consumer");
         client.request(id, &request);
         assert_eq!(client.reply().decode_error().unwrap(), wire::Response::Error(Reason::PermissionDenied));
     }

@@ -72,7 +72,8 @@ fn resume(token: &Bytes) -> Request {
 
 fn http_login(user: &str, password: &str) -> Vec<u8> {
     let body = format!(r#"{{"username":"{user}","password":"{password}"}}"#);
-    let head = "POST /login HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: application/json";
+    let head =
+        "POST /login HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json";
     format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).into_bytes()
 }
 

@@ -4,5 +4,6 @@ mod audit;
 mod authentication;
 mod budget;
 mod logins;
+mod overload;
 mod settings;
 mod tls;

@@ -1,6 +1,7 @@
 //! Tests that settings are understood, refused or reported, by the broker and by the CLI.
 
 use crate::process::Fixture;
+use crate::process::node::{Node, wait_ready};
 
 /// Runs a client command against the fixture's broker. Returns its success and standard error.
 fn list_topics(fixture: &Fixture, variables: &[(&str, &str)]) -> (bool, String) {
@@ -51,7 +52,7 @@ fn settings_that_stored_state_overrides_are_reported() {
 
 #[test]
 fn another_cluster_name_is_refused() {
-    let fixture = crate::process::node::Node::new("a").fixture.with("MALACHI_CLUSTER_NAME", "blue");
+    let fixture = Fixture::new().with("MALACHI_CLUSTER_NAME", "blue");
     assert!(fixture.start().stop().success());
     let fixture = fixture.with("MALACHI_CLUSTER_NAME", "green");
     let check = fixture.command(&["config", "check"]).output().unwrap();
@@ -59,6 +60,36 @@ fn another_cluster_name_is_refused() {
     let (code, text) = fixture.start_expecting_failure();
     assert!(code == Some(78) && text.contains("\"blue\"") && text.contains("\"green\""), "{text}");
     assert!(fixture.with("MALACHI_CLUSTER_NAME", "blue").start().stop().success());
+}
+
+#[test]
+fn node_with_another_cluster_name_neither_forms_nor_joins_a_cluster() {
+    const IGNORED: &str = "ignoring a node with another cluster name";
+    let named = |node: Node, name| Node { fixture: node.fixture.with("MALACHI_LOG_CLUSTER", name), ..node };
+    let spawn = |node: &Node| {
+        let mut broker = node.spawn();
+        broker.allow_log(IGNORED);
+        broker
+    };
+    let nodes =
+        [("a", "blue"), ("b", "green"), ("c", "green")].map(|(node, name)| named(Node::new(node), name));
+    let seeds = format!("{},{}", nodes[0].seed_entry(), nodes[1].seed_entry());
+    let [a, b, c] = nodes.map(|node| node.with_seeds(&seeds));
+    let (first, second) = (spawn(&a), spawn(&b));
+    first.wait_for_output(IGNORED);
+    second.wait_for_output(IGNORED);
+    assert!(second.stop().success());
+    assert_eq!((a.cluster_id(), b.cluster_id()), (None, None));
+    let b = named(b, "blue");
+    let _second = spawn(&b);
+    wait_ready(&[&a, &b]);
+
+    let mut third = c.spawn();
+    assert_eq!((third.wait().code(), c.cluster_id()), (Some(78), None));
+    third.wait_for_output(r#"is "green" here, but "blue" on node"#);
+    let c = named(c, "blue");
+    let _third = c.start();
+    assert_eq!(c.cluster_id(), a.cluster_id());
 }
 
 #[test]

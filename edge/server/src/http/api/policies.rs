@@ -90,7 +90,7 @@ pub(in crate::http) async fn define_policy(
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(in crate::http) struct DeleteOptions {
-    /// Delete the policy even if topics are bound to it. They keep its settings until they are unbound.
+    /// Delete the policy even if topics are bound to it. Their records stop expiring.
     #[serde(default)]
     force: bool,
 }

@@ -167,7 +167,7 @@ async fn create_topic(
     let settings = AlterTopic { ranges, retention, retention_size, replicas }.parse()?;
     if ranges > Some(1) {
         // A viewer with the produce permission could create the topic, but not split it.
-        caller.require(Role::Operator)?;
+        caller.require(Role::Operator).await?;
     }
     match topic_setup::create(&mut caller, &topic, keyspace_bits, settings, drop).await {
         Ok(()) => Ok((StatusCode::CREATED, Json(TopicCreated { topic, created: true }))),
@@ -190,7 +190,7 @@ async fn alter_topic(
     Path(path): Path<TopicPath>,
     Json(body): Json<AlterTopic>,
 ) -> Result<Json<Topic>, ApiError> {
-    caller.require(Role::Operator)?;
+    caller.require(Role::Operator).await?;
     topic_setup::alter(&mut caller, &path.topic, body.parse()?, drop).await?;
     describe_topic(caller, Path(path)).await
 }

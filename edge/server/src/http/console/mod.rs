@@ -56,6 +56,7 @@ pub(super) async fn serve(embedded: EmbeddedFiles, shared: Shared, stop: watch::
     }
     let files = move |request: Request| std::future::ready(respond(bundle.as_deref(), &request));
     let router = middleware::guard(api::router().fallback(files).with_state(shared.clone()));
+    let router = super::allowed_hosts::guard(router, config);
     let router =
         middleware::default_headers(router, config, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
     listener::serve(listener, router, shared, stop).await;

@@ -1,6 +1,5 @@
 //! The read routes, which `MALACHI_DASHBOARD_AUTH_ENABLED=false` opens to everyone.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -97,28 +96,22 @@ pub(super) async fn topic(
     visitor: Visitor,
     Query(query): Query<TopicQuery>,
 ) -> Result<Response, ApiError> {
-    admit_reader(visitor).await?;
+    if let Some(mut caller) = admit_reader(visitor).await? {
+        // Unlike the outline, a description waits for the changes that other nodes have acknowledged.
+        let topic = Some(query.name.clone().into());
+        match caller.request(wire::Request::DescribeTopic { topic, from_range: 0, max: 1 }).await {
+            Err(error) if !error.is(Reason::NoSuchTopic) => return Err(error),
+            _ => {}
+        }
+    }
     let ranges = shared.core.topic_outline(&query.name).await?.ok_or_else(ApiError::not_found)?;
-    // Counting ancestors is quadratic in a long history of splits and merges.
-    let describe = move || ranges.iter().map(|range| range_json(range, &ranges)).collect::<Value>();
+    // A topic can have tens of thousands of ranges.
+    let describe = move || ranges.iter().map(range_json).collect::<Value>();
     let ranges = tokio::task::spawn_blocking(describe).await.map_err(|_| Reason::ServerShutdown)?;
     Ok((NO_CACHE, Json(json!({ "name": query.name, "ranges": ranges }))).into_response())
 }
 
-/// `all` is sorted by range number.
-fn ancestor_count(range: &RangeOutline, all: &[RangeOutline]) -> usize {
-    let (mut seen, mut pending) = (HashSet::new(), range.info.parents.clone());
-    while let Some(parent) = pending.pop() {
-        if seen.insert(parent)
-            && let Ok(index) = all.binary_search_by_key(&parent, |range| range.info.range)
-        {
-            pending.extend(&all[index].info.parents);
-        }
-    }
-    seen.len()
-}
-
-fn range_json(range: &RangeOutline, all: &[RangeOutline]) -> Value {
+fn range_json(range: &RangeOutline) -> Value {
     let state = |is_active| if is_active { "active" } else { "sealed" };
     let segments = range.segments.iter().map(|(start, sealed)| {
         json!({
@@ -134,7 +127,7 @@ fn range_json(range: &RangeOutline, all: &[RangeOutline]) -> Value {
         "key_start": range.info.key_start,
         "key_end": range.info.key_end,
         "state": state(range.info.state == wire::response::RangeState::Active),
-        "parents": ancestor_count(range, all),
+        "parents": range.ancestor_count,
         "segments": segments.collect::<Value>(),
     })
 }

@@ -10,6 +10,8 @@
 //! - Only frames below a segment's sealed end count, even if a replica holds more.
 //! - Each range has a budget of bytes and reads. Recovery stops when it is spent.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use metadata::vnode::Vnode;
 use storage::format::batch::Batch;
 use storage::store;
@@ -28,6 +30,8 @@ use crate::runtime::tags::write::{WriteIo, WriteStep};
 #[derive(Debug)]
 pub(crate) struct StateRecovery {
     frontiers: Vec<Frontier>,
+    /// The ancestors with records that have had a frontier. A split and a merge make two paths to an ancestor.
+    reached: BTreeSet<RangeId>,
     pending: Option<ChunkRead>,
     /// The last chunk could not be read. Waiting requests fail, and the next request retries.
     failed: bool,
@@ -77,6 +81,7 @@ impl StateRecovery {
     pub(super) fn complete() -> Self {
         Self {
             frontiers: Vec::new(),
+            reached: BTreeSet::new(),
             pending: None,
             failed: false,
             is_rewound: false,
@@ -132,6 +137,18 @@ enum NextChunk {
     RangeStart,
     /// Data that is no longer stored.
     Expired,
+}
+
+/// Lost offsets hold no request. Stopping at them would refuse the first new requests after a lossy seal.
+fn skip_lost_offsets(vnode: &Vnode, frontier: &Frontier) -> Offset {
+    let mut end = frontier.end;
+    for (_, segment) in vnode.segments_of(frontier.range).rev() {
+        end = segment.end().filter(|_| segment.next_start() == Some(end)).unwrap_or(end);
+        if segment.start < end {
+            break;
+        }
+    }
+    end
 }
 
 fn next_chunk(vnode: &Vnode, frontier: &Frontier) -> NextChunk {
@@ -191,35 +208,28 @@ impl StateRecovery {
         if self.pending.is_some() {
             return;
         }
-        let frontiers = &mut self.frontiers;
-        let mut index = 0;
-        while let Some(frontier) = frontiers.get(index).copied() {
+        let mut pending: BTreeMap<_, _> = self.frontiers.drain(..).map(|it| (it.range, it)).collect();
+        // Children have higher numbers than their parents, so no range is visited twice.
+        while let Some((_, mut frontier)) = pending.pop_last() {
+            frontier.end = skip_lost_offsets(vnode, &frontier);
             match next_chunk(vnode, &frontier) {
-                _ if frontier.exhausted => index += 1,
-                NextChunk::Read(..) => index += 1,
-                NextChunk::Expired => frontiers[index].exhausted = true,
-                NextChunk::RangeStart => {
-                    frontiers.swap_remove(index);
-                    let parents = vnode.range(frontier.range).map(|entry| &entry.parents[..]);
-                    for seq in parents.unwrap_or_default() {
-                        let parent = RangeId { topic: id.topic, seq: *seq };
-                        let Some(entry) = vnode.range(parent) else { continue };
-                        // After a split and a merge, an ancestor is reachable by two paths. Read it only
-                        // once.
-                        let is_new = frontiers.iter().all(|frontier| frontier.range != parent);
-                        if is_new && span.is_some_and(|span| overlaps(span, entry.span)) {
-                            let end = entry.sealed_end;
-                            frontiers.push(Frontier {
-                                range: parent,
-                                end,
-                                bound: frontier.bound,
-                                exhausted: false,
-                            });
+                NextChunk::RangeStart if !frontier.exhausted => {
+                    for &seq in vnode.range(frontier.range).into_iter().flat_map(|entry| &entry.parents) {
+                        let range = RangeId { seq, ..id };
+                        if let Some(parent) = vnode.range(range)
+                            && span.is_some_and(|span| overlaps(span, parent.span))
+                            && (parent.sealed_end == Offset::ZERO || self.reached.insert(range))
+                        {
+                            pending.insert(range, Frontier { range, end: parent.sealed_end, ..frontier });
                         }
                     }
                 }
+                NextChunk::Read(..) => self.frontiers.push(frontier),
+                _ => self.frontiers.push(Frontier { exhausted: true, ..frontier }),
             }
         }
+        // Among equal bounds, `latest` takes the last, which should be the newest range.
+        self.frontiers.reverse();
     }
 }
 

@@ -18,6 +18,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::BytesMut;
 use types::codec::{Reader, Writer};
 use types::cursor::{Cursor, Invalid, SpanPosition};
+use types::lineage::Walk;
 use types::{Offset, limits};
 use wire::Reason;
 use wire::scan::Layout;
@@ -62,7 +63,7 @@ pub(super) struct Frontier<'a> {
 impl<'a> Frontier<'a> {
     pub(super) fn new(layout: &'a Layout, is_newest_first: bool, start: Vec<Progress>) -> Self {
         let mut frontier = Self { layout, is_newest_first, inputs: BTreeMap::new() };
-        start.into_iter().for_each(|progress| frontier.put(progress.into()));
+        frontier.put_all(start.into_iter().map(Input::from));
         frontier
     }
 
@@ -80,25 +81,27 @@ impl<'a> Frontier<'a> {
 
     /// Adds an input, or its successors if it has reached the end of its range.
     pub(super) fn put(&mut self, input: Input) {
-        let layout = self.layout;
-        let mut pending = vec![input];
-        while let Some(mut input) = pending.pop() {
+        self.put_all(std::iter::once(input));
+    }
+
+    fn put_all(&mut self, mut inputs: impl Iterator<Item = Input>) {
+        let (layout, mut walk) = (self.layout, Walk::default());
+        let pop = if self.is_newest_first { Walk::pop_newest } else { Walk::pop_oldest };
+        let untimed = |position| Input::from(Progress { position, time: None });
+        while let Some(mut input) = inputs.next().or_else(|| pop(&mut walk).map(untimed)) {
             let position = input.progress.position;
             let range = &layout.ranges[&position.range];
             let successors = if self.is_newest_first { &range.parents } else { &range.children };
             input.is_whole = position.span == range.span;
             input.is_finished = self.unread(position).is_empty();
             if input.is_finished && !successors.is_empty() {
-                pending.extend(successors.iter().filter_map(|&range| {
-                    let successor = layout.ranges.get(&range)?;
-                    let span =
-                        if successor.span.covers(position.span) { position.span } else { successor.span };
+                for &range in successors {
+                    let Some(successor) = layout.ranges.get(&range) else { continue };
                     let next = if self.is_newest_first { successor.end } else { Offset::ZERO };
-                    let progress = Progress { position: SpanPosition { range, span, next }, time: None };
-                    position.span.covers(span).then(|| progress.into())
-                }));
+                    walk.push_part(SpanPosition { range, span: successor.span, next }, position.span);
+                }
             } else if let Some(position) = self.join_buddy(position) {
-                pending.push(Progress { position, time: None }.into());
+                walk.push(position);
             } else {
                 self.inputs.insert(position.span.start(), input);
             }

@@ -26,6 +26,7 @@ use self::page::RecordPage;
 use self::query::{Read, RecordQuery};
 use super::{ApiError, Caller, Json, Path, Query, RecordCaller, Shared};
 use crate::http::budget::ConnectionBudget;
+use crate::http::extract;
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
@@ -64,8 +65,12 @@ struct RecordsStored {
 async fn produce_records(
     RecordCaller(mut caller): RecordCaller,
     Path(topic): Path<String>,
-    Json(body): Json<ProduceRecords>,
+    request: axum::extract::Request,
 ) -> Result<Json<RecordsStored>, ApiError> {
+    // A client that is still sending might see a reset instead of the denial, so the body is received first.
+    let body = extract::read_body(request).await?;
+    caller.check_produce(&topic, body.len()).await?;
+    let Json::<ProduceRecords>(body) = extract::parse(&body)?;
     if body.records.is_empty() {
         return Err(ApiError::invalid("records must have at least one record"));
     }

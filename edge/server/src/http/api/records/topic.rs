@@ -28,14 +28,7 @@ impl Topic {
     /// Fails if the topic does not exist or the caller may not consume it.
     pub(super) async fn open(caller: Caller, name: String) -> Result<Self, ApiError> {
         let mut topic = Self { caller, name: Some(name.into()) };
-        match topic.check_access().await {
-            Err(error) if error.is(Reason::NoSuchTopic) => {
-                // Another node may have just created it. A fetch brings this node's metadata up to date.
-                topic.fetch(topic.scan(None, 1, Scan::default())).await?;
-                topic.check_access().await?;
-            }
-            checked => checked?,
-        }
+        topic.check_access().await?;
         Ok(topic)
     }
 

@@ -1,0 +1,239 @@
+//! Decides from a survey which Raft groups to force, builds their states, and lists what may be lost.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use metadata::cluster::{Cluster, Topology};
+use metadata::vnode::{Inventory, LocalReplica, Vnode};
+use raft::SnapshotMark;
+use types::{NodeId, SegmentId, TopicId, VnodeId, quorum};
+
+use super::survey::Reports;
+use super::{Halt, Summary};
+use crate::context::Context;
+use crate::metadata::forced::Remains;
+use crate::metadata::{CLUSTER, group_name};
+
+/// The most replicas that an error names.
+const NAMED_MAX: usize = 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// The snapshot from which each forced group continues.
+    pub(super) groups: BTreeMap<VnodeId, (SnapshotMark, Bytes)>,
+    /// The nodes that were declared lost, and then those removed earlier.
+    pub(super) gone: Vec<NodeId>,
+    pub(super) summary: Summary,
+}
+
+impl Plan {
+    /// `surveyed` names the groups whose state the reports include. If it lacks any, they are added to it.
+    pub(super) fn new(
+        ctx: &Context,
+        lost: &[String],
+        reports: &Reports,
+        surveyed: &mut BTreeSet<VnodeId>,
+    ) -> Result<Self, Halt> {
+        let version = ctx.rt.config.build.version();
+        let cluster =
+            remains(reports, CLUSTER).newest_cluster(version).map_err(|it| unusable(CLUSTER, &it))?;
+        let no_ring = "no running node has the state of the cluster Raft group; see `malachi data recover`";
+        let topology = cluster.topology().ok_or_else(|| Halt::Waiting(no_ring.to_owned()))?;
+        let lost: BTreeSet<_> =
+            lost.iter().map(|name| find_node(&cluster, name)).collect::<Result<_, _>>()?;
+        let mut plan =
+            Self { gone: lost.iter().copied().chain(cluster.removed_nodes()).collect(), ..Self::default() };
+        check_nodes(&cluster, ctx.rt.config.node, &plan.gone, reports)?;
+        let failed = failed_groups(topology, reports)?;
+        if !failed.is_subset(surveyed) {
+            surveyed.extend(failed);
+            return Err(Halt::Surveying);
+        }
+        plan.summary.removed_nodes = lost.iter().map(|node| name_of(&cluster, *node)).collect();
+        let inventory = inventory(ctx, reports, &plan.gone);
+        let mut unknown: BTreeSet<TopicId> = inventory.best.keys().map(|id| id.range.topic).collect();
+        for group in failed {
+            let remains = remains(reports, group);
+            let mark = remains.next_mark();
+            plan.describe_group(&cluster, group, &remains)?;
+            let (state, error) = if group == CLUSTER {
+                let state = cluster.forced(&lost, mark.index).encode_snapshot();
+                (state.clone(), Cluster::decode_snapshot(state).err().map(|error| error.to_string()))
+            } else {
+                let mut vnode = remains.newest_vnode(version).map_err(|it| unusable(group, &it))?;
+                if let (None, Ok(tokens)) = (&topology.pending, topology.ring.token_range(group)) {
+                    vnode.follow_ring(topology.version, tokens);
+                }
+                check_adopted(&cluster, &inventory, &vnode.adopt_replicas(&inventory))?;
+                unknown.retain(|topic| vnode.topic(*topic).is_none() && !vnode.has_deleted(*topic));
+                plan.assess_topics(&vnode);
+                let state = vnode.at(mark.index).encode_snapshot();
+                (state.clone(), Vnode::decode_snapshot(state).err().map(|error| error.to_string()))
+            };
+            error.map_or(Ok(()), |error| Err(unusable(group, &error)))?;
+            plan.groups.insert(group, (mark, state));
+        }
+        for topic in unknown {
+            let detail = format!("no metadata names topic {topic}; `malachi data export` reads its replicas");
+            plan.summary.risks.push(("set_aside", detail));
+        }
+        Ok(plan)
+    }
+
+    fn describe_group(
+        &mut self,
+        cluster: &Cluster,
+        group: VnodeId,
+        remains: &Remains<'_>,
+    ) -> Result<(), Halt> {
+        let (name, (left, all)) = (group_name(group), remains.voters());
+        let subject = if group == CLUSTER { "users, ACLs and policies" } else { "topics and positions" };
+        let mut risk =
+            ("recent_changes", format!("{name}: changes to {subject} that reached no surviving node"));
+        let source = match remains.survivor() {
+            Some((node, _)) => format!("{} ({left} of {all} voters left)", name_of(cluster, node)),
+            None if group == CLUSTER => "the nodes that observed it (no member left)".to_owned(),
+            // Forcing the group would delete files that hold more than the views do.
+            None if remains.0.values().any(|report| report.is_damaged) => {
+                return Err(unusable(group, "its remaining Raft replicas are corrupt"));
+            }
+            None => {
+                risk = (
+                    "vnode",
+                    format!("{name}: its positions, and the topics that no running node has loaded"),
+                );
+                "the topics that other nodes have loaded (no member left)".to_owned()
+            }
+        };
+        self.summary.groups.push(format!("{name}, from {source}"));
+        self.summary.risks.push(risk);
+        Ok(())
+    }
+
+    fn assess_topics(&mut self, vnode: &Vnode) {
+        for (topic, row) in vnode.topics() {
+            let (mut absent, mut open) = (0, 0);
+            for (_, segment) in vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range)) {
+                let gone = segment.replicas.iter().filter(|node| self.gone.contains(node)).count();
+                if gone == segment.replicas.len() {
+                    absent += 1;
+                } else if segment.is_active() && gone >= quorum::ack_count(segment.replicas.len()) {
+                    open += 1;
+                }
+            }
+            let (name, risks) = (&row.name, &mut self.summary.risks);
+            if absent > 0 {
+                risks.push((
+                    "no_replica",
+                    format!("{name}: {absent} segment(s) that only the lost nodes had"),
+                ));
+            }
+            if open > 0 {
+                risks.push((
+                    "active_tail",
+                    format!("{name}: any records that only the lost nodes had, in {open} range(s)"),
+                ));
+            }
+        }
+    }
+}
+
+fn remains(reports: &Reports, group: VnodeId) -> Remains<'_> {
+    Remains(reports.iter().filter_map(|(node, report)| Some((*node, report.groups.get(&group)?))).collect())
+}
+
+/// A node that has not reported could hold a vote, or the only trace of a segment.
+fn check_nodes(cluster: &Cluster, local: NodeId, gone: &[NodeId], reports: &Reports) -> Result<(), Halt> {
+    let is_running =
+        |node: &&NodeId| **node == local || reports.values().any(|it| it.connected.contains(*node));
+    if let Some(node) = gone.iter().find(is_running) {
+        let advice =
+            if cluster.is_node_removed(*node) { "but was removed; stop it" } else { "so it is not lost" };
+        return Err(Halt::Refused(format!("{} is running, {advice}", name_of(cluster, *node))));
+    }
+    if cluster.node(local).is_none() {
+        return Err(Halt::Refused("this node has not joined the cluster; use one that has".to_owned()));
+    }
+    let absent = cluster.nodes().filter(|(node, _)| !gone.contains(node) && !reports.contains_key(node));
+    match absent.map(|(_, row)| row.name.as_str()).collect::<Vec<_>>().join(", ") {
+        names if names.is_empty() => Ok(()),
+        names => Err(Halt::Refused(format!(
+            "cannot reach {names}; start every node that still has its data, and name the others as lost"
+        ))),
+    }
+}
+
+fn failed_groups(topology: &Topology, reports: &Reports) -> Result<BTreeSet<VnodeId>, Halt> {
+    // A joining vnode whose members all run may just not have been created yet.
+    let joining =
+        topology.joining_vnode().filter(|(_, nodes)| nodes.iter().any(|it| !reports.contains_key(it)));
+    let mut failed = BTreeSet::new();
+    for group in topology.placements.keys().copied().chain(joining.map(|it| it.0)).chain([CLUSTER]) {
+        let remains = remains(reports, group);
+        let (left, all) = remains.voters();
+        if 2 * left > all {
+            continue;
+        }
+        // The reports differ in age, so a group that is changing its members can seem to have failed.
+        if remains.replicas().any(|(_, replica)| replica.is_leader) {
+            return Err(Halt::Waiting(format!("{} still has a leader", group_name(group))));
+        }
+        failed.insert(group);
+    }
+    let healthy =
+        "every Raft group has a quorum; to give up a dead node, use `malachi cluster remove --force`";
+    if failed.is_empty() { Err(Halt::Refused(healthy.to_owned())) } else { Ok(failed) }
+}
+
+fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
+    let all = reports.iter().flat_map(|(node, report)| report.replicas.iter().map(|it| (*node, *it)));
+    let mut all: Vec<_> = all.collect();
+    all.sort_by_key(|(_, replica)| Reverse((replica.is_sealed, replica.end)));
+    let (mut best, mut holders) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+    for (node, it) in all {
+        best.entry(it.segment).or_insert(LocalReplica {
+            base: it.base,
+            end: it.end,
+            bytes: it.bytes,
+            sample_key: None,
+        });
+        holders.entry(it.segment).or_default().push(node);
+    }
+    let (replication_factor, now) = (ctx.rt.config.segment_replicas, ctx.rt.wall);
+    Inventory { best, holders, gone: gone.to_vec(), replication_factor, now }
+}
+
+/// The recovered vnode would give the ids of these segments to new ones.
+fn check_adopted(cluster: &Cluster, inventory: &Inventory, left: &BTreeSet<SegmentId>) -> Result<(), Halt> {
+    let replicas = left.iter().flat_map(|id| inventory.holders[id].iter().map(move |node| (id, *node)));
+    let names = replicas.take(NAMED_MAX).map(|(id, node)| format!("{id} on {}", name_of(cluster, node)));
+    match left.len() {
+        0 => Ok(()),
+        count => Err(Halt::Refused(format!(
+            "{count} segment(s) fit no surviving metadata ({}); stop each of those nodes, save the topic with \
+             `malachi data export`, move the entries with these names out of its log directory, and start it",
+            names.collect::<Vec<_>>().join(", ")
+        ))),
+    }
+}
+
+fn unusable(group: VnodeId, reason: &str) -> Halt {
+    Halt::Refused(format!("cannot rebuild {}: {reason}; see `malachi data recover`", group_name(group)))
+}
+
+/// Accepts an id, a name, or either side of a name's `@`.
+fn find_node(cluster: &Cluster, query: &str) -> Result<NodeId, Halt> {
+    let mut matches = cluster.nodes().filter(|(id, row)| {
+        id.to_string() == query || row.name.as_str().split('@').any(|part| part == query)
+    });
+    let found = cluster.node_by_name(query).or_else(|| matches.next().filter(|_| matches.next().is_none()));
+    found.map(|(id, _)| id).ok_or_else(|| {
+        let names = cluster.nodes().map(|(_, row)| row.name.as_str()).collect::<Vec<_>>().join(", ");
+        Halt::Refused(format!("{query:?} is not one of {names}; leave out nodes that were already removed"))
+    })
+}
+
+pub(super) fn name_of(cluster: &Cluster, node: NodeId) -> String {
+    cluster.node(node).map_or_else(|| format!("node {node}"), |row| row.name.as_str().to_owned())
+}

@@ -1,0 +1,90 @@
+//! Changes the replica set of a sealed segment that has no complete replica. A job adds at most one replica.
+
+use replication::repair::Failure;
+use types::NodeId;
+
+use super::{Condition, Limits, Progress, RepairJob};
+use crate::context::Context;
+use crate::maintenance::repair::gap_copy::{GapCopy, Outcome, Plan};
+use crate::runtime::ReplicaResponse;
+
+impl RepairJob {
+    /// `keep` are the replicas that should stay, and `missing` the nodes that should get one. Returns `None`
+    /// if the rules for complete replicas apply.
+    pub(super) fn start_gap_copy(
+        &mut self,
+        ctx: &mut Context,
+        keep: &[NodeId],
+        missing: &[NodeId],
+    ) -> Option<Progress> {
+        let members = Vec::from_iter(self.replicas.iter().copied().filter(|node| !ctx.is_node_gone(*node)));
+        let any = |condition| members.iter().any(|node| self.is(*node, condition));
+        // An unreachable replica may have the batch that the others lack.
+        if self.skips_gap_copy
+            || self.complete_count() > 0
+            || !any(Condition::Damaged)
+            || any(Condition::Unreachable)
+        {
+            return None;
+        }
+        let view = ctx.meta.node_view(&ctx.rt);
+        let is_short = |node: &&NodeId| {
+            self.is(**node, Condition::Failed) && view.keeps(**node) && !self.tried.contains(node)
+        };
+        let mut set = self.replicas.clone();
+        match missing {
+            // Without a replacement, only nodes that leave the cluster lose their replica.
+            [] if self.tried.iter().all(|node| members.contains(node)) => {
+                set.retain(|node| view.members.contains(node))
+            }
+            [] => {}
+            [_] => set.retain(|node| keep.contains(node)),
+            _ => set.retain(|node| members.contains(node)),
+        }
+        set.extend(missing.first());
+        let replicas_min =
+            ctx.meta.replication_factor(self.segment.range.topic).min(view.eligible.len()).max(1);
+        if missing.is_empty() && set.len() < replicas_min {
+            set.clone_from(&self.replicas);
+        }
+        let (target, remaining) = match missing.first().or_else(|| members.iter().find(is_short)) {
+            Some(target) => (*target, vec![*target]),
+            None if set == self.replicas => return None,
+            None => (*set.iter().find(|node| !self.tried.contains(node))?, set.clone()),
+        };
+        self.tried.insert(target);
+        let plan = Plan { target, members, strays: self.strays.iter().copied().collect(), remaining, set };
+        self.gap_copy = Some(GapCopy::start(ctx, self.segment, self.expected, plan));
+        Some(Progress::Waiting)
+    }
+
+    pub(super) fn on_gap_copy_reply(
+        &mut self,
+        ctx: &mut Context,
+        limits: &mut Limits,
+        node: NodeId,
+        reply: ReplicaResponse,
+    ) -> Progress {
+        if ctx.meta.segment(self.segment).map(|entry| &entry.replicas) != Some(&self.replicas) {
+            return Progress::Unresolved;
+        }
+        self.target_error = super::is_error(&reply).then(|| reply.clone());
+        let copy = self.gap_copy.as_mut().expect("a copy outlives its requests");
+        let Some(outcome) = copy.on_reply(ctx, &mut limits.reads, node, reply.into_store_reply()) else {
+            return Progress::Waiting;
+        };
+        match (outcome, copy.plan.target) {
+            (Outcome::Done, _) => {
+                let set = copy.plan.set.clone();
+                return self.propose(ctx, set);
+            }
+            (Outcome::TargetFailed, target) => self.log_failure(ctx, limits, target, Failure::Target),
+            (Outcome::NoGap | Outcome::SourceFailed, target) => {
+                self.skips_gap_copy = true;
+                self.tried.remove(&target);
+            }
+        }
+        self.gap_copy = None;
+        self.choose_replica_set(ctx, limits)
+    }
+}
