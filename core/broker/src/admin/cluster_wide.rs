@@ -144,7 +144,7 @@ impl Admin {
 
     fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, call: Call, tally: Tally) -> Outcome {
         let (ctx, session) = (&mut *deps.ctx, &call.session);
-        super::requirements::authorize(ctx, session, &call.request.clone().into())?;
+        super::requirements::check_after_wait(ctx, session, &call.request.clone().into())?;
         match call.request {
             R::ListTopics { max, .. } => {
                 let (topics, more) = page::take(tally.complete()?.topics.into_values(), max);

@@ -160,7 +160,7 @@ impl Admin {
         let waiting = self.deferred.on_barrier(&mut deps.ctx.rt, &mut deps.ctx.meta, scope, confirmed);
         for (id, (session, request), is_fresh) in waiting {
             let checked = if is_fresh {
-                requirements::authorize(deps.ctx, &session, &request)
+                requirements::check_after_wait(deps.ctx, &session, &request)
             } else {
                 Err(Reason::Unavailable)
             };
@@ -173,12 +173,7 @@ impl Admin {
     pub(crate) fn on_report_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope) {
         let waiting = self.reports.on_barrier(&mut deps.ctx.rt, &mut deps.ctx.meta, scope, false);
         for (id, (session, request), _) in waiting {
-            // The topic may have been evicted, or have moved to a vnode that is not loaded.
-            let checked = if needs_unavailable_vnode(deps.ctx, &session, &request) {
-                Err(Reason::Unavailable)
-            } else {
-                requirements::authorize(deps.ctx, &session, &request)
-            };
+            let checked = requirements::check_after_wait(deps.ctx, &session, &request);
             let outcome = checked.and_then(|()| self.dispatch(deps, id, &session, request));
             finish(deps.ctx, id, outcome);
         }

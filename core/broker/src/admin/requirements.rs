@@ -32,6 +32,13 @@ pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> 
     if is_allowed { Ok(()) } else { Err(Reason::PermissionDenied) }
 }
 
+/// Repeats the checks of a request that has waited. Meanwhile its topic may have been evicted, or have moved to
+/// a vnode that is not loaded, and would then seem not to exist.
+pub(super) fn check_after_wait(ctx: &Context, session: &Session, request: &Request) -> Result<(), Reason> {
+    authorize(ctx, session, request)?;
+    if needs_unavailable_vnode(ctx, session, request) { Err(Reason::Unavailable) } else { Ok(()) }
+}
+
 /// `None` if the handler checks access to the topic or group, which `is_permitted` must then predict. An
 /// operation that is not listed needs `Admin`.
 fn required_role(request: &R) -> Option<Role> {

@@ -59,6 +59,20 @@ fn topic_is_loaded_on_demand_and_evicted_when_idle() {
 }
 
 #[test]
+fn topic_that_is_evicted_during_its_description_is_not_reported_missing() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
+    cluster.hold(|_, _, message| matches!(message, Message::Forward(_)));
+    let describe = wire::Request::DescribeTopic { topic: name("t"), from_range: 0, max: 10 };
+    let request = cluster.nodes[outsider].send(Request::Wire(describe));
+    cluster.wait_until("it is loaded", |cluster| cluster.has_topic(outsider, "t"));
+    cluster.wait_until("it is evicted", |cluster| !cluster.has_topic(outsider, "t"));
+    cluster.release();
+    cluster.advance(IDLE);
+    assert_eq!(cluster.nodes[outsider].reply(request), Some(Reply::Failed(Reason::Unavailable)));
+}
+
+#[test]
 fn member_that_is_leaving_a_small_cluster_keeps_the_topics_that_it_is_asked_for() {
     let mut cluster = Cluster::with_nodes(3);
     let leader = cluster.leader(CLUSTER).unwrap();
