@@ -107,6 +107,12 @@ impl BoundsChecks {
         self.due.extend((check.queries_in_flight == 0).then_some(id));
     }
 
+    /// No failover can tell that end, so waiting would only hold up the connection's other requests.
+    pub(super) fn on_end_unreadable(&mut self, id: RequestId, now: Instant) {
+        self.waiting.entry(id).and_modify(|check| check.deadline = now);
+        self.on_end_refreshed(id, false);
+    }
+
     pub(super) fn on_barrier(&mut self, id: RequestId, is_fresh: bool) {
         let Some(check) = self.waiting.get_mut(&id) else { return };
         (check.has_barrier, check.is_metadata_fresh) = (false, is_fresh);

@@ -160,10 +160,12 @@ impl Committer {
         self.track(deps.ctx, id, origin, is_pending);
     }
 
-    /// Drops a closed connection's unchecked commits, which could overwrite those of the client's next one.
+    /// Fails a closed connection's unchecked commits, which could overwrite those of the client's next one.
     pub(super) fn forget_held(&mut self, ctx: &mut Context, connection: ConnectionId) {
         for id in self.bounds.forget(ctx, connection) {
-            self.pending.remove(&id);
+            // A held reset is not pending yet.
+            let origin = self.pending.remove(&id).unwrap_or(Origin::Client);
+            self.report_result(ctx, id, origin, Err(Error::Meta(MetadataError::Unavailable)));
         }
     }
 

@@ -504,6 +504,7 @@ impl Groups {
                 self.streams.end_stream(deps, &mut self.members, id, Reason::Unavailable)
             }
             Report::EndRefreshed { id, may_repeat } => self.commits.bounds.on_end_refreshed(id, may_repeat),
+            Report::EndUnreadable(id) => self.commits.bounds.on_end_unreadable(id, deps.ctx.rt.now),
             Report::Watermark { number, range, succeeded } => {
                 self.lags.on_lag_watermark(deps, number, range, succeeded)
             }

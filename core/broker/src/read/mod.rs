@@ -204,7 +204,10 @@ impl Reader {
                     self.on_read_completed(ctx, writer, (segment, from), result);
                 }
             }
-            ReadIo::Open(id) => self.report(ctx, Report::EndRefreshed { id, may_repeat: false }),
+            ReadIo::Open(id) => match response.into_store_reply() {
+                storage::store::Reply::Failed(_) => self.report(ctx, Report::EndUnreadable(id)),
+                _ => self.report(ctx, Report::EndRefreshed { id, may_repeat: false }),
+            },
             ReadIo::Seek { id, segment } => self.seeks.on_seek_reply(
                 ctx,
                 writer,

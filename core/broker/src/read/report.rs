@@ -38,6 +38,8 @@ pub(crate) enum Report {
     StreamUnavailable(RequestId),
     /// A commit's query has completed. Unless `may_repeat` is set, the next one needs a backoff.
     EndRefreshed { id: RequestId, may_repeat: bool },
+    /// A commit's query has failed at the segment's only replica, which is local.
+    EndUnreadable(RequestId),
     /// A lag measurement's query has completed.
     Watermark { number: u64, range: RangeId, succeeded: bool },
 }

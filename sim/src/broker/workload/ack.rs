@@ -145,8 +145,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
         Reply::Failed(Reason::InvalidCursor) => world.expect_reply(id, reply, invalid_cursor),
         Reply::Failed(Reason::UnknownApiKey) => world.expect_reply(id, reply, op.stream.is_none()),
         Reply::Failed(Reason::NoSuchTopic) => world.expect_reply(id, reply, world.is_topic_missing(id)),
-        // After a restart, only a replica that can be opened shows that the cursor is within its range.
-        Reply::Failed(Reason::Unavailable) if world.is_expected_failure(Reason::Storage) => Ok(()),
+        Reply::Failed(Reason::Unavailable) if commit::may_fail_bounds_check(world, id) => Ok(()),
         Reply::Failed(reason) => world.expect_reply(id, reply, world.is_expected_failure(*reason)),
         _ => world.expect_reply(id, reply, false),
     }

@@ -87,6 +87,13 @@ pub(super) fn is_invalid_cursor(world: &World, topic: Option<usize>, cursor: Opt
     }
 }
 
+/// After a restart, a commit waits for a replica to open and show that its cursor is within the range. That can
+/// fail, or the connection can close first.
+pub(super) fn may_fail_bounds_check(world: &World, id: CallId) -> bool {
+    let is_open = world.conns.get(&world.calls[id].conn).is_some_and(|conn| conn.server_open);
+    world.is_expected_failure(Reason::Storage) || !is_open
+}
+
 pub(in super::super) fn on_request(world: &mut World, id: CallId) {
     let call = &world.calls[id];
     let Op::Commit(op) = call.op.clone() else { return };
@@ -130,8 +137,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
         Reply::Failed(Reason::InvalidCursor) => {
             world.expect_reply(id, reply, invalid_cursor && op.group_is_valid())
         }
-        // After a restart, only a replica that can be opened shows that the cursor is within its range.
-        Reply::Failed(Reason::Unavailable) if world.is_expected_failure(Reason::Storage) => Ok(()),
+        Reply::Failed(Reason::Unavailable) if may_fail_bounds_check(world, id) => Ok(()),
         Reply::Failed(reason) => world.expect_reply(id, reply, world.is_expected_failure(*reason)),
         _ => world.expect_reply(id, reply, false),
     }

@@ -143,6 +143,7 @@ fn held_commit_ends_with_its_connection() {
     let (mut cluster, end, _, other) = start();
     let held = cluster.nodes[other].send(commit("t", "g", &end));
     cluster.nodes[other].step(Event::Disconnected(held.connection));
+    assert_eq!(cluster.nodes[other].reply(held), Some(failed(Reason::Unavailable)));
     cluster.advance(Duration::from_secs(1));
     assert_eq!(unread(&mut cluster, other), ["a", "b", "c"]);
 }
@@ -182,4 +183,19 @@ fn single_node_checks_commits_before_it_has_sealed_its_stale_segment() {
     assert_eq!(broker.reply(valid), Some(Reply::DONE));
     broker.advance(Duration::from_secs(1));
     assert_eq!(broker.reply(beyond), Some(failed(Reason::InvalidCursor)));
+}
+
+#[test]
+fn commit_fails_at_once_if_the_only_replica_is_unreadable() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a", "b"])), produced(2));
+    let end = broker.fetch_page(fetch("t")).cursor;
+    broker.restart_and_run_jobs(0);
+    while !broker.ready {
+        assert_eq!(broker.run_jobs(1), 0);
+    }
+    broker.log.fail_reads = Some(storage::disk::ErrorKind::Io);
+    let request = broker.send(commit("t", "g", &end));
+    broker.run_to_idle();
+    assert_eq!(broker.reply(request), Some(failed(Reason::Unavailable)));
 }
