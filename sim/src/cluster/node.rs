@@ -37,7 +37,7 @@ pub(super) struct Process {
     /// A graceful shutdown is in progress.
     pub(super) is_leaving: bool,
     wake_at: Option<u64>,
-    /// Consecutive minimum-length timers; see [`busy_loop`].
+    /// Consecutive minimum-length timers; see [`resources::no_busy_loop`].
     immediate_wakeups: u32,
     busy: [bool; 2],
     /// The peers that the node wants connections to.

@@ -37,6 +37,8 @@ pub(super) struct ReplicaState {
 pub(super) struct Process {
     pub(super) host: Host,
     pub(super) is_recovered: bool,
+    /// Its log has damaged records of unknown groups. They stay across restarts, until their file is removed.
+    has_log_gap: bool,
     /// Its log has failed and accepts no more writes.
     pub(super) has_failed: bool,
     pub(super) replica_states: BTreeMap<VnodeId, ReplicaState>,
@@ -120,6 +122,7 @@ impl World {
         let process = Process {
             host,
             is_recovered: false,
+            has_log_gap: false,
             has_failed: false,
             replica_states: BTreeMap::new(),
             touched: BTreeSet::new(),
@@ -339,6 +342,10 @@ impl World {
                 Ok(())
             }
             Action::Stop(stop) => self.on_startup_failed(id, &stop),
+            Action::LogEvent(storage::raft_log::LogEvent::UnlistedGroupsPossible) => {
+                self.process(id).has_log_gap = self.summary.flips > 0;
+                Ok(())
+            }
             Action::LogEvent(_) => Ok(()),
         }
     }
@@ -399,9 +406,13 @@ impl World {
 
     fn on_replica_lost(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
         self.drop_replica_state(id, group)?;
+        // The node cannot tell a replica that has stored nothing yet from one whose records were in the gap.
+        let process = self.process(id);
+        let may_be_in_gap = process.has_log_gap && process.host.stored(group).is_none();
         let node = &self.nodes[&id];
         // An unreadable replica counts as lost until the node restarts.
-        let is_expected = node.is_corrupt || node.is_faulty || self.lost.contains(&(id, group));
+        let is_expected =
+            node.is_corrupt || node.is_faulty || may_be_in_gap || self.lost.contains(&(id, group));
         ensure(is_expected, "RECOVERY", || format!("node {id} lost {group} without any damage"))?;
         if self.lost.insert((id, group)) {
             self.summary.lost += 1;

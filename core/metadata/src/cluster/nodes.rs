@@ -93,7 +93,7 @@ impl Node {
     }
 }
 
-/// Arguments of [`Command::AddNode`](super::Command::AddNode).
+/// Arguments of [`Command::AddNode`].
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct AddNode {
     /// Generated with the node's data directory. Must never have been added before.
@@ -106,7 +106,7 @@ pub struct AddNode {
     pub expected: NodesRevision,
 }
 
-/// Arguments of [`Command::SetNode`](super::Command::SetNode).
+/// Arguments of [`Command::SetNode`].
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct SetNode {
     pub node: NodeId,

@@ -39,7 +39,7 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Settings for peer connections.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// This node's identity. Must satisfy [`Claim::is_valid`].
+    /// This node's identity. Must satisfy [`PeerIdentity::is_valid`].
     pub claim: PeerIdentity,
     /// How peers are authenticated. [`Trust::Certificate`] requires `tls`.
     pub trust: Trust,

@@ -97,6 +97,10 @@ impl World {
         self.wait_until("the topic", |world| world.latest_state_of("r0").is_some())?;
         self.wait_until("the topic to reach every node", |world| world.convergence_blocker().is_none())?;
         self.produce_acked(first, INITIAL_REQUESTS)?;
+        // The last request may have filled a small segment.
+        if self.latest_state_of("r0").is_some_and(|state| state.active_segments().next().is_none()) {
+            self.produce_acked(first, 1)?;
+        }
         let active = self.latest_state_of("r0").and_then(|active| {
             let (segment, listed) = active.segments().find(|(_, listed)| listed.is_active())?;
             Some((segment, listed.replicas.clone().try_into().ok()?))
