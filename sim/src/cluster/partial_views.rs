@@ -23,6 +23,19 @@ pub(super) struct PartialViews {
     compared: BTreeMap<(NodeId, VnodeId), (RaftIndex, usize)>,
 }
 
+impl PartialViews {
+    /// Whether the next owner of a topic of `former` has deleted it. A node can learn that before its view of
+    /// the former owner shows the migration.
+    fn was_deleted_after_moving(&self, former: &Vnode, topic: TopicId) -> bool {
+        let newest = || self.complete.values().filter_map(|states| states.values().next_back());
+        let has_taken_over = |state: &Vnode| {
+            state.ring_version() > former.ring_version()
+                && former.topic(topic).is_some_and(|row| state.owns(&row.name))
+        };
+        newest().any(has_taken_over) && newest().all(|state| state.topic(topic).is_none())
+    }
+}
+
 impl World {
     /// A node's state of a vnode. In place of a partial one, the newest complete state that any node has had.
     pub(super) fn complete_state(&self, id: NodeId, vnode: VnodeId) -> Option<&Vnode> {
@@ -54,11 +67,13 @@ impl World {
         ensure(view.position_usage().groups == 0, "INV-45", || {
             format!("node {id} keeps committed positions in its partial state of {vnode}")
         })?;
+        let states = &views.complete[&vnode];
         // Members apply entries in batches, so the state at this very index may never have been visible.
         let Some((_, before)) = states.range(..=index).next_back() else { return Ok(true) };
         let after = states.range(index..).next().map_or(before, |(_, state)| state);
         let is_exact = before.applied() == after.applied();
         let wrong = differences(&process.node, vnode, view, before)
+            .filter(|topic| view.topic(*topic).is_some() || !views.was_deleted_after_moving(before, *topic))
             .find(|topic| is_exact || before.topic(*topic).is_some() && is_same_topic(before, after, *topic));
         self.summary.compared += 1;
         ensure(wrong.is_none(), "INV-45", || {

@@ -34,6 +34,8 @@ pub trait TestHooks {
     /// The lease's fence token, if this node believes that it holds the lease.
     fn held_fence(&self, now: Instant) -> Option<FenceToken>;
     fn is_connected(&self, node: NodeId) -> bool;
+    /// What the running store knows of a local replica.
+    fn replica_status(&self, segment: SegmentId) -> Option<storage::store::Status>;
     /// When the store will flush appends that are waiting for the flush interval.
     fn next_flush(&self) -> Option<Instant>;
     /// A session for the user's current revision.
@@ -105,6 +107,10 @@ impl TestHooks for Node {
 
     fn is_connected(&self, node: NodeId) -> bool {
         self.ctx.meta.is_connected(node)
+    }
+
+    fn replica_status(&self, segment: SegmentId) -> Option<storage::store::Status> {
+        self.ctx.replicas.local(segment)
     }
 
     fn next_flush(&self) -> Option<Instant> {

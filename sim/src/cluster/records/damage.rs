@@ -9,8 +9,9 @@ use metadata::vnode::Segment;
 use rand::Rng;
 use storage::disk::ErrorKind;
 use storage::segment::layout;
+use storage::store::{Extent, State, Status};
 use types::quorum::seal_count;
-use types::{NodeId, SegmentId};
+use types::{NodeId, Offset, SegmentId};
 
 use super::audit::DiskImages;
 use crate::cluster::world::{SimEvent, World};
@@ -218,7 +219,10 @@ impl World {
         let others = listed.replicas.iter().filter(|other| **other != id);
         let intact = others.filter(|other| {
             let image = disks.get(*other).and_then(|disk| disk.get(&segment));
-            let reaches = |end| image.is_some_and(|image| image.extent.end >= end);
+            let kept_end = self.end_before_failed_write(**other, segment);
+            let reaches = |end| {
+                image.is_some_and(|image| image.extent.end >= end) && kept_end.is_none_or(|kept| kept >= end)
+            };
             // The end may be chosen but not yet committed, and this may be the only replica that reaches it.
             let own = disks.get(&id).and_then(|disk| disk.get(&segment)).map(|image| image.extent);
             let chosen_end = own.filter(|own| own.epoch > types::Epoch(1)).map(|own| own.end);
@@ -233,6 +237,14 @@ impl World {
         match listed.end() {
             Some(_) => intact.count() >= 1,
             None => intact.count() >= seal_count(listed.replicas.len()),
+        }
+    }
+
+    /// The end of a stopped replica. The failed write may have reached the disk, but the store discards it.
+    fn end_before_failed_write(&self, id: NodeId, segment: SegmentId) -> Option<Offset> {
+        match self.nodes.get(&id)?.process.as_ref()?.node.replica_status(segment)? {
+            Status::Present(Extent { state: State::Stopped(_), end, .. }) => Some(end),
+            _ => None,
         }
     }
 
