@@ -41,3 +41,26 @@ test("a topic is split, merged, given a policy and deleted", async ({ page, clus
   await page.goto("/topics/life.cycle/");
   await expect(page.getByText("No such topic")).toBeVisible();
 });
+
+test("a shorter limit shows what it deletes, and changes no other topic", async ({ page, cluster }) => {
+  const button = (name: string) => page.getByRole("button", { name, exact: true });
+  const dialog = page.getByRole("dialog");
+  const age = page
+    .getByRole("table", { name: "Settings in effect" })
+    .getByRole("row", { name: "Maximum age" });
+  for (const topic of ["own.a", "own.b"]) await cluster.api("POST", "/topics", { topic, retention: "90d" });
+  await cluster.api("POST", "/topics/own.a/records", { records: [{ value: "1" }, { value: "2" }] });
+  await page.goto("/topics/own.a/policy");
+
+  await button("Edit limits").click();
+  await dialog.getByLabel("Maximum age").fill("5s");
+  await button("Save").click();
+  await expect(dialog).toContainText("own.a: 2 records");
+  await expectAccessible(page);
+  await dialog.getByLabel("to confirm").fill("delete");
+  await button("Apply and delete records").click();
+  await expect(age).toContainText(/5(\.0)? sThis topic/);
+  await page.goto("/topics/own.b/policy");
+  await expect(age).toContainText("90 d");
+  for (const topic of ["own.a", "own.b"]) await cluster.api("DELETE", `/topics/${topic}`);
+});

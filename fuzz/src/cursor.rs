@@ -29,6 +29,6 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         next: Offset(300),
     };
     let member = Some(CursorMember { member: MemberName::new(b"m").unwrap(), generation: Generation(3) });
-    let cursor = Cursor { topic: TopicId(7), member, positions: [0, 8, 64].map(position).to_vec() };
+    let cursor = Cursor { member, ..Cursor::new(TopicId(7), [0, 8, 64].map(position).to_vec()) };
     vec![body(&cursor.encode()), body(&Cursor::for_missing_topic().encode())]
 }

@@ -1,7 +1,7 @@
 //! The segment store starts on damaged files. It must answer every request, and serve only what was written.
 //!
 //! The first input byte selects how the store had stopped. Each following eight bytes damage one file: a log,
-//! an index, a replica's metadata or the journal.
+//! an index, a replica's metadata, the journal or the state log.
 
 use std::sync::LazyLock;
 
@@ -51,6 +51,7 @@ impl Driver {
             preallocate_bytes: (4096, 4096),
             prealloc_files_max: 0,
             journal_bytes: 16 * 1024,
+            state_log_bytes_min: 0,
             journal_replicas_min: if uses_journal { 2 } else { usize::MAX },
             ..Config::default()
         };
@@ -88,8 +89,9 @@ impl Driver {
     }
 }
 
-/// Intact disks. Bit 0 of the index says that the journal was in use, and bit 1 that the segments are sealed.
-static DISKS: LazyLock<[Disk; 4]> = LazyLock::new(|| {
+/// Intact disks. Bit 0 of the index says that the journal was in use, bit 1 that the segments are sealed, and
+/// bit 2 that the state log has their ends.
+static DISKS: LazyLock<[Disk; 8]> = LazyLock::new(|| {
     std::array::from_fn(|index| {
         let (mut driver, base) = (Driver::start(Disk::default(), index & 1 != 0), Offset::ZERO);
         driver.call(|segment| Request::Create {
@@ -105,6 +107,11 @@ static DISKS: LazyLock<[Disk; 4]> = LazyLock::new(|| {
                 epoch: EPOCH,
                 batches: vec![batch(segment, offset)],
             });
+        }
+        if index & 4 != 0 {
+            let mut actions = Vec::new();
+            driver.store.checkpoint_for_shutdown(false, &mut actions);
+            driver.run_to_idle(actions);
         }
         if index & 2 != 0 {
             driver.call(|segment| Request::Seal { segment, end: Offset(BATCHES), at: WallTime(2000) });
@@ -135,7 +142,7 @@ fn damage(disk: &mut Disk, edits: &[[u8; 8]]) {
 
 pub(crate) fn run(input: &[u8]) -> bool {
     let [mode, edits @ ..] = input else { return false };
-    let mut disk = DISKS[usize::from(mode % 4)].clone();
+    let mut disk = DISKS[usize::from(mode % 8)].clone();
     damage(&mut disk, edits.as_chunks().0);
     let mut served = 0;
     // The second start reads what the first one repaired.
@@ -162,5 +169,5 @@ pub(crate) fn run(input: &[u8]) -> bool {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    (0..4).map(|mode| [&[mode][..], &[0; 16]].concat()).collect()
+    (0..8).map(|mode| [&[mode][..], &[0; 16]].concat()).collect()
 }

@@ -24,6 +24,7 @@ pub const WORLDS: &[World] = &[
     World("groups", records::run_groups),
     World("reads", records::reads::run),
     World("loss", records::run_loss),
+    World("histories", records::run_histories),
     World("fault-sweep", records::fault_sweep::run),
 ];
 
@@ -48,6 +49,10 @@ pub const SCENARIOS: &[World] = &[
     World("repair-on-full-volume", records::scenarios::repair_on_full_volume),
     World("stale-primary-of-deleted-topic", records::scenarios::stale_primary_of_deleted_topic),
     World("stale-primary-of-empty-segment", records::scenarios::stale_primary_of_empty_segment),
+    World("forced-recovery", records::forced_recovery::run),
+    World("bad-path", records::gray::bad_path),
+    World("slow-node", records::gray::slow_node),
+    World("equally-slow-nodes", records::gray::equally_slow_nodes),
     World("changing-constraints", records::constraints::run),
     World("replica-of-unknown-topic", records::scenarios::replica_of_unknown_topic),
 ];

@@ -9,9 +9,14 @@ const PROBES: &[(&str, &str)] = &[
     ("ipv6", "grep -q ' lo$' /proc/net/if_inet6"),
     ("minio", "minio --version"),
     ("netns", NETNS),
+    (
+        "nftables",
+        "unshare --net nft 'add table inet t; add chain inet t c; add rule inet t c meta length > 1 drop'",
+    ),
     ("node", NODE),
     ("prometheus", "prometheus --version; promtool --version"),
     ("python", "python3 -c 'import ensurepip, lzma, sys; sys.exit(sys.version_info < (3, 10))'"),
+    ("strace", "sleep 1 & strace -qq -e trace=fsync -e inject=fsync:delay_exit=1s -p $!"),
     ("tmpfs", r#"dir=$(mktemp -d); trap 'rmdir "$dir"' EXIT; mount -t tmpfs probe "$dir"; umount "$dir""#),
     ("two-releases", r#": "${DRILL_OLD_BINARY:?run make drill-upgrade}""#),
 ];

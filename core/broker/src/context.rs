@@ -1,8 +1,10 @@
 //! The three lowest layers, which every owner above them needs, bundled into one argument.
 
+use metadata::machine::Version;
 use metadata::{cluster, vnode};
 use storage::store::{self, SegmentStore};
 use types::{NodeId, Offset, SegmentId, TopicId};
+use wire::Reason;
 
 use crate::api::action::LogEvent;
 use crate::api::config::Config;
@@ -21,7 +23,8 @@ pub(crate) struct Context {
 
 /// Shortcuts for the most common calls.
 impl Context {
-    pub(crate) fn new(config: Config, store: Box<dyn SegmentStore>) -> Self {
+    pub(crate) fn new(mut config: Config, store: Box<dyn SegmentStore>) -> Self {
+        config.identity.flags.extend(config.build.flags().map(|(flag, _)| flag.into()));
         Self { meta: Metadata::new(&config), replicas: Replicas::new(store), rt: Runtime::new(config) }
     }
 
@@ -82,6 +85,11 @@ impl Context {
 
     pub(crate) fn are_replicas_removed(&self, segment: &vnode::Segment) -> bool {
         segment.replicas.iter().all(|node| self.is_node_gone(*node))
+    }
+
+    /// Fails until the cluster is finalized to `version`. Its vnodes follow one by one.
+    pub(crate) fn require_version(&self, version: Version) -> Result<(), Reason> {
+        if self.meta.cluster().version() >= version { Ok(()) } else { Err(Reason::UpgradePending) }
     }
 
     pub(crate) fn serves_topic(&self, topic: TopicId) -> bool {

@@ -55,6 +55,7 @@ pub use ::placement::place::Policy as PlacementPolicy;
 pub use admin::RangeOutline;
 pub use api::action::{Action, Actions, LogEvent, RegistrationConflict, SealCause, StopReason};
 pub use api::build::Build;
+pub use api::cluster_settings::OverriddenSetting;
 pub use api::config::{
     BootstrapMode, Config, MinDomains, NodeIdentity, OrphanPolicy, Placement, Rebalance, SeedUser, Timing,
 };

@@ -89,7 +89,8 @@ macro_rules! deps {
 impl Node {
     /// Creates a node that keeps its replicas on disk. Recovery begins with [`Event::Start`].
     pub fn new(config: Config) -> Self {
-        let store = Store::new(config.store.clone());
+        let store =
+            Store::new(storage::store::Config { allows_rollback: config.format < 3, ..config.store.clone() });
         Self::with_store(config, Box::new(store))
     }
 
@@ -206,6 +207,8 @@ impl Node {
             Event::Computed(output) => ctx.meta.on_computed(&mut ctx.rt, *output.0),
             Event::VolumeMeasured(volume, space) => observations.on_volume_measured(volume, space),
             Event::VolumeTested(volume, problem) => self.health.volumes_mut().on_tested(volume, problem),
+            Event::FsyncsTimed(times) => self.health.on_fsyncs_timed(times),
+            Event::BadPath(address) => observations.on_bad_path(ctx, &address),
             Event::ForeignCluster(address) => observations.on_foreign_cluster(&ctx.rt, address),
             Event::PeerRelayed(node, is_relayed) => observations.on_peer_relayed(&ctx.rt, node, is_relayed),
             Event::Peer(node, event) => {
@@ -318,6 +321,7 @@ impl Node {
             Some(Rpc::Write(tag)) => self.writer.on_rpc(ctx, rpc, tag, response),
             Some(Rpc::Read(tag)) => self.reader.on_rpc(ctx, &self.writer, rpc, tag, response),
             Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), node, tag, response),
+            Some(Rpc::Close(tag)) => self.maintenance.closer_mut().on_rpc(ctx, node, tag, response),
             Some(Rpc::Recovery) => self.recovery.on_rpc(ctx, node, rpc, response),
             Some(Rpc::Admin(tag)) => self.admin.on_rpc(deps!(self, admin), node, tag, response),
             None => {}
@@ -374,7 +378,7 @@ impl Node {
             Completion::Proposal(tag, result) => match tag {
                 Proposal::Ignore => {}
                 Proposal::Write(tag) => self.writer.on_proposal(ctx, tag, result),
-                Proposal::Groups(tag) => groups::on_proposal(ctx, tag, result),
+                Proposal::Groups(tag) => self.groups.on_proposal(deps!(self, groups), tag, result),
                 Proposal::Maintenance(tag) => {
                     self.maintenance.on_proposal(deps!(self, maintenance), tag, result)
                 }
@@ -538,6 +542,11 @@ impl Node {
         self.ctx.meta.cluster().nodes().map(|(id, _)| id).filter(|id| *id != self.ctx.rt.config.node)
     }
 
+    /// The settings for which this node uses the cluster's value instead of its own.
+    pub fn overridden_settings(&self) -> Vec<crate::api::cluster_settings::OverriddenSetting> {
+        self.ctx.meta.overridden_settings().to_vec()
+    }
+
     /// The number of vnodes on the ring, or `None` before the cluster has one.
     pub fn vnode_count(&self) -> Option<usize> {
         self.ctx.meta.cluster().topology().map(|topology| topology.ring.len())
@@ -639,6 +648,8 @@ impl Node {
             groups: self.groups.coordinator().count(),
             orphan_replicas: self.maintenance.orphans().count(),
             reads: self.reader.gauges(),
+            bad_paths: self.admin.observations().bad_paths(&self.ctx.rt).count(),
+            is_slow: self.ctx.rt.liveness.is_slow(self.ctx.rt.config.node),
             store: replicas.store().gauges(),
             raft_log: meta.log_gauges(),
             cluster: meta.cluster_gauges(),

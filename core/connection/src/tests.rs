@@ -179,3 +179,31 @@ fn hello_returns_broker_features_and_limits() {
         (1 << 24, 0b1_0000_1100_0100_0011_1111_1111_0111_1111_1111 | 0b11 << 40 | 1 << 45)
     );
 }
+
+#[test]
+fn older_client_sees_a_deleting_topic_as_sealed() {
+    use wire::response::{TopicState, TopicSummaries, TopicSummary};
+    let page = |state| {
+        let (name, keyspace_bits) = ("t".into(), 16);
+        let topic = TopicSummary {
+            name,
+            state,
+            keyspace_bits,
+            ranges: 1,
+            active_ranges: 0,
+            segments: 0,
+            bytes: 0,
+            groups: 0,
+        };
+        Payload::Topics(TopicSummaries { topics: vec![topic], more: false })
+    };
+    for (features, state) in [(wire::features::TOPIC_DELETING, TopicState::Deleting), (0, TopicState::Sealed)]
+    {
+        let mut client = Client::new();
+        client.send(&Request::Hello { client: None, features });
+        client.response(ApiKey::Hello);
+        client.send(&Request::ListTopics { prefix: None, after: None, max: 0 });
+        client.reply(Reply::Ok(page(TopicState::Deleting)));
+        assert_eq!(client.response(ApiKey::ListTopics), (ID, Response::Ok(page(state))));
+    }
+}

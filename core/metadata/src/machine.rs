@@ -19,9 +19,10 @@ pub struct Version(pub u16);
 impl Version {
     /// The version of an empty state. It must never change, because existing logs are replayed from there.
     pub const FIRST: Self = Self(1);
-    /// The highest version this build supports. Version 2 added consumer group ACLs, policy extensions,
-    /// two-phase policy deletion and topic tombstones.
-    pub const BUILD: Self = Self(2);
+    /// The version of release 0.3.0. Below it, a cluster can still roll back to release 0.2.0.
+    pub const V3: Self = Self(3);
+    /// The highest version this build supports.
+    pub const BUILD: Self = Self::V3;
 }
 
 /// A command as stored in the Raft log.

@@ -278,6 +278,10 @@ fn copy_and_remove(transfer: &Transfer, lease: FenceToken, donor: &Vnode, recipi
         let Some(export) = donor.export(topic) else { return NextStep::Conflict(topic) };
         match recipient.export(topic) {
             None if recipient.topic_by_name(&row.name).is_some() => return NextStep::Conflict(topic),
+            // The donor's version shows that the cluster has finalized it.
+            None if recipient.version() < export.version() => {
+                return propose(transfer.recipient, vec![Command::Upgrade { to: export.version() }]);
+            }
             None => {
                 bytes += export.encode().len();
                 inserts.push(insert(export, lease));

@@ -94,7 +94,7 @@ fn group_commits_each_of_many_ranges_separately() {
         .collect();
     let commit = |vnode: &mut Vnode, positions: Vec<SpanPosition>| {
         let group = Bytes::copy_from_slice(group.as_bytes());
-        let commits = vec![Commit { topic: WIDE, group, positions, at: WallTime(1) }];
+        let commits = vec![Commit::new(WIDE, group, positions, WallTime(1))];
         assert_eq!(
             run(vnode, &Command::CommitPositions { commits }),
             Reply::PositionsCommitted(vec![Ok(())])

@@ -55,6 +55,8 @@ impl PeerIdentity {
     /// Feature bit: the node sends and receives gossip on this connection instead of over UDP. All
     /// nodes with TLS do, but release 0.2.0 checks for it.
     pub const CARRIES_GOSSIP: u64 = 1 << 4;
+    /// Feature bit: the node tests the network path after the handshake, if its peer does too.
+    pub const TESTS_PATH: u64 = 1 << 5;
 
     /// Whether the name is non-empty and all strings are printable and within their limits.
     #[must_use]

@@ -32,11 +32,13 @@ pub enum Refusal {
     /// Another live process with the same node id is connected. One of the two runs on a copied data
     /// directory.
     Duplicate = 12,
+    /// The network path drops large packets, or loses too many.
+    BadPath = 13,
 }
 
 impl Refusal {
     /// All variants, sorted by number.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Version,
         Self::Authentication,
         Self::Secret,
@@ -49,6 +51,7 @@ impl Refusal {
         Self::Closing,
         Self::Malformed,
         Self::Duplicate,
+        Self::BadPath,
     ];
 
     /// The number on the wire.
@@ -79,13 +82,14 @@ impl Refusal {
             Self::Closing => "closing",
             Self::Malformed => "malformed",
             Self::Duplicate => "duplicate_node",
+            Self::BadPath => "bad_path",
         }
     }
 
     /// Whether a retry may succeed without operator action.
     #[must_use]
     pub fn is_transient(self) -> bool {
-        matches!(self, Self::Superseded | Self::AlreadyConnected | Self::Busy | Self::Closing)
+        matches!(self, Self::Superseded | Self::AlreadyConnected | Self::Busy | Self::Closing | Self::BadPath)
     }
 }
 
@@ -105,6 +109,6 @@ mod tests {
             assert_eq!(refusal.number(), number);
             assert_eq!(Refusal::from_number(number), Some(refusal));
         }
-        assert_eq!((Refusal::from_number(0), Refusal::from_number(13)), (None, None));
+        assert_eq!((Refusal::from_number(0), Refusal::from_number(14)), (None, None));
     }
 }

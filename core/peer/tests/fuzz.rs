@@ -9,8 +9,8 @@ use peer::Message;
 use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
-    ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
-    ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ClockSample, DiskSpeed, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
         self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
     },
@@ -331,6 +331,7 @@ fn message() -> impl Strategy<Value = Message> {
                 }),
             }),
             Kind::FollowDropped => Message::FollowDropped,
+            Kind::DiskSpeed => Message::DiskSpeed(DiskSpeed { fsync_ms: variant.into(), is_slow: a < b }),
             Kind::Expelled => Message::Expelled,
             Kind::Survey => Message::Survey(Survey { groups: [VnodeId(a)].into(), offset: b }),
             Kind::SurveyReply => Message::SurveyReply(match variant {

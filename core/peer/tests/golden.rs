@@ -10,8 +10,8 @@ use bytes::{Buf, Bytes};
 use peer::Message;
 use peer::message::survey::{Survey, SurveyReply};
 use peer::message::{
-    ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
-    ProposeReply, RaftGroupMessage, ReadIndexReply,
+    ClockSample, DiskSpeed, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
     follow::{Changes, Follow, FollowReply, TopicKey},
     group::{
         self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
@@ -349,6 +349,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (Message::PositionsReply(None), "00".to_owned()),
         (
             Message::PositionsReply(Some(group::Committed {
+                reset_epoch: types::ResetEpoch::ZERO,
                 positions: vec![types::cursor::SpanPosition {
                     range: RangeSeq(1),
                     span: types::KeySpan::new(4, 8).unwrap(),
@@ -411,6 +412,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (Message::FollowReply(FollowReply::NotServed { hint }), format!("01{NODE}")),
         (Message::FollowReply(FollowReply::TooLarge), "02".to_owned()),
         (Message::FollowDropped, String::new()),
+        (Message::DiskSpeed(DiskSpeed { fsync_ms: 2, is_slow: true }), "0000000201".to_owned()),
         (Message::Expelled, String::new()),
         (
             Message::Survey(Survey { groups: [VnodeId(1)].into(), offset: 2 }),

@@ -162,7 +162,10 @@ impl World {
                 self.calls[side].remove(at.expect("a call gets one reply"));
                 self.permits[side].push(permit);
             }
-            Received::Failed { .. } | Received::Cancelled { .. } | Received::Unsupported { .. } => {
+            Received::PathConfirmed
+            | Received::Failed { .. }
+            | Received::Cancelled { .. }
+            | Received::Unsupported { .. } => {
                 panic!("{received:?}")
             }
         }

@@ -2,7 +2,7 @@
 //! service.
 //!
 //! ```text
-//!            S = synced watermark = max(`durable before` of any valid header, copy.meta)
+//!            S = synced watermark = max(`durable before` of any valid header, copy.meta, state log)
 //!            │
 //! ├─frames───┼──frames──┤bad├──?──?──┤        bad at or above S: its flush never completed, so nothing in it
 //!            S          P                     was acknowledged. This is a torn tail and is dropped.
@@ -14,7 +14,7 @@
 //! The journal provides a watermark too. Frames are journaled only when everything before them is durable in
 //! the log file or the journal (see `store::replica::log`), so bad bytes before a journaled frame are also
 //! corruption. That proves nothing about the log file itself, so only the file's own `S` determines what
-//! needs another fsync.
+//! needs another fsync. The same holds for the part of a checkpoint that was only in the journal.
 //!
 //! Rules, each checked by a simulator invariant:
 //! - Corrupt data is never truncated or overwritten (INV-22). Only a torn tail is dropped (INV-23).
@@ -37,6 +37,7 @@ use types::{Offset, WallTime};
 use crate::disk::{FileId, Step};
 use crate::format::batch::HEADER_BYTES;
 use crate::format::meta::Meta;
+use crate::format::state_log::Checkpoint;
 use crate::segment::index::SparseIndex;
 use crate::segment::scan::{Scan, Stop, TailSearch};
 use crate::store::replay::{JournalReplay, Patch};
@@ -79,6 +80,7 @@ pub(crate) enum RecoveryStep {
 #[derive(Debug)]
 pub(crate) struct Recovery {
     meta: Meta,
+    checkpoint: Checkpoint,
     file: FileId,
     file_len: u64,
     stage: Stage,
@@ -114,7 +116,13 @@ enum Stage {
 impl Recovery {
     /// Starts recovery of a log file of `file_len` bytes.
     #[must_use]
-    pub(crate) fn new(meta: Meta, file: FileId, file_len: u64, replay: JournalReplay) -> Self {
+    pub(crate) fn new(
+        meta: Meta,
+        checkpoint: Checkpoint,
+        file: FileId,
+        file_len: u64,
+        replay: JournalReplay,
+    ) -> Self {
         let result = RecoveryResult {
             end: meta.base,
             position: 0,
@@ -125,9 +133,10 @@ impl Recovery {
             end_unknown: false,
         };
         let scan = Scan::new(meta.identity(), 0, meta.base, file_len);
-        let synced_watermark = meta.durable_position;
+        let synced_watermark = checkpoint.written;
         let mut recovery = Self {
             meta,
+            checkpoint,
             file,
             file_len,
             stage: Stage::Scan,
@@ -293,8 +302,8 @@ impl Recovery {
             // The segment may be sealed with these frames, so they must be durable.
             self.stage = Stage::Rewrite { at, read: None, erase: (end, end) };
         }
-        if self.result.position < self.meta.durable_position && !is_unsupported {
-            (self.result.position, self.result.end) = (self.meta.durable_position, self.meta.durable_end);
+        if self.result.position < self.checkpoint.position && !is_unsupported {
+            (self.result.position, self.result.end) = (self.checkpoint.position, self.checkpoint.end);
             if self.result.position == self.synced_watermark {
                 self.stage = Stage::Probe;
             }
@@ -318,6 +327,9 @@ impl Recovery {
             return;
         }
         self.result.torn_bytes = search.frames_end - position;
+        if self.result.torn_bytes == 0 && search.resembles_header_of(self.result.end) {
+            self.result.torn_bytes = HEADER_BYTES as u64;
+        }
         if self.meta.quarantined.is_some() {
             self.stage = self.salvage_stage();
             return;
@@ -332,11 +344,10 @@ impl Recovery {
         self.stage = Stage::Rewrite { at: synced.min(position), read: None, erase: (position, erase_to) };
     }
 
-    /// The log position below which the journal proves the data was durable, in either the log file or the
-    /// journal.
+    /// The log position below which the data is known to have been durable, in the log file or the journal.
     fn journal_watermark(&self) -> u64 {
         let starts = self.replay.patches.iter().map(|patch| patch.position);
-        starts.max().unwrap_or(0).max(self.replay.durable_end)
+        starts.max().unwrap_or(0).max(self.replay.durable_end).max(self.checkpoint.position)
     }
 
     fn salvage_stage(&self) -> Stage {

@@ -59,3 +59,7 @@ counter! {
     /// Fencing token of the cluster lease.
     FenceToken
 }
+counter! {
+    /// The number of times that a topic's consumer groups have been reset or deleted.
+    ResetEpoch
+}

@@ -6,7 +6,7 @@
 //! ```text
 //! token     = URL-safe base64 without padding of
 //! body      = version:u8 topic:u128 member positions CRC-32 of all preceding bytes:u32
-//! member    = 00 | 01 length:varint bytes generation:varint
+//! member    = 00 | 01 length:varint name [is_member:u8 reset_epoch:u64] generation:varint
 //! positions = count:varint position*
 //! position  = head:u8 [start / size:varint] range:zigzag-varint next:varint
 //! head      = log2 of the span's size, plus 0x40 when `start` is present
@@ -14,6 +14,9 @@
 //!
 //! A topic may have ten thousand ranges, so positions are delta-encoded. `start` is omitted when it equals
 //! the end of the previous span (0 for the first), and `range` is relative to the previous position's range.
+//!
+//! A reset epoch other than 0 counts as part of the name, so that clients of release 0.2.0 can decode the
+//! token. No member's name has the bytes 00 or 01. Without a member, the name is empty and the generation 0.
 //!
 //! Invariants:
 //! - A cursor has exactly one encoding, and nothing else decodes.
@@ -29,10 +32,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{self, Codec, Reader, Writer};
-use crate::{Generation, KeySpan, MemberName, Offset, RangeSeq, TopicId, limits};
+use crate::{Generation, KeySpan, MemberName, Offset, RangeSeq, ResetEpoch, TopicId, limits};
 
 const VERSION: u8 = 2;
 const CRC_BYTES: usize = 4;
+const EPOCH_BYTES: usize = 1 + 8;
 /// Set in a position's head byte when an explicit start follows.
 const HAS_START: u8 = 0x40;
 /// Smallest encoded position: one byte per field and no start.
@@ -40,7 +44,8 @@ const POSITION_BYTES_MIN: usize = 3;
 /// Largest encoded position: the head, a 32-bit varint and two 64-bit varints.
 const POSITION_BYTES_MAX: usize = 1 + 5 + 10 + 10;
 /// Maximum size of everything except the positions, including the member's name, name length and generation.
-const FIXED_BYTES_MAX: usize = 1 + 16 + (1 + 2 + limits::GROUP_NAME_BYTES_MAX + 10) + 3 + CRC_BYTES;
+const FIXED_BYTES_MAX: usize =
+    1 + 16 + (1 + 2 + limits::GROUP_NAME_BYTES_MAX + EPOCH_BYTES + 10) + 3 + CRC_BYTES;
 
 /// Maximum token bytes per span position. Responses reserve this much for each one.
 pub const POSITION_TOKEN_BYTES_MAX: usize = (POSITION_BYTES_MAX * 4).div_ceil(3);
@@ -63,6 +68,9 @@ pub struct Cursor {
     /// Sorted by span start, non-overlapping, at most [`limits::CURSOR_POSITIONS_MAX`]. Any part of the
     /// keyspace that is not covered is read from the beginning.
     pub positions: Vec<SpanPosition>,
+    /// The topic's epoch when the consumer chose where to start. A group that was reset since then refuses
+    /// the cursor.
+    pub reset_epoch: ResetEpoch,
 }
 
 /// The group member a cursor was issued to, and its assignment generation at the time.
@@ -95,11 +103,17 @@ impl From<codec::Error> for Invalid {
 }
 
 impl Cursor {
+    /// A cursor without a member, which precedes every reset.
+    #[must_use]
+    pub fn new(topic: TopicId, positions: Vec<SpanPosition>) -> Self {
+        Self { topic, member: None, positions, reset_epoch: ResetEpoch::ZERO }
+    }
+
     /// The cursor returned while a topic does not exist: no id and no positions. The broker treats it as the
     /// beginning of the topic once it is created, so a consumer may start before the first producer.
     #[must_use]
     pub fn for_missing_topic() -> Self {
-        Self { topic: TopicId(0), member: None, positions: Vec::new() }
+        Self::new(TopicId(0), Vec::new())
     }
 
     /// Whether the cursor was issued for a topic that did not exist. Real topic ids are never zero.
@@ -117,11 +131,17 @@ impl Cursor {
         let mut body = BytesMut::with_capacity(64 + self.positions.len() * 8);
         body.put_u8(VERSION);
         body.put_u128(self.topic.0);
-        body.put_bool(self.member.is_some());
-        if let Some(CursorMember { member, generation }) = &self.member {
-            body.put_varint(member.as_bytes().len() as u64);
-            body.extend_from_slice(member.as_bytes());
-            body.put_varint(generation.0);
+        let has_epoch = self.reset_epoch > ResetEpoch::ZERO;
+        body.put_bool(self.member.is_some() || has_epoch);
+        if self.member.is_some() || has_epoch {
+            let name = self.member.as_ref().map_or(&[][..], |it| it.member.as_bytes());
+            body.put_varint((name.len() + usize::from(has_epoch) * EPOCH_BYTES) as u64);
+            body.extend_from_slice(name);
+            if has_epoch {
+                body.put_bool(self.member.is_some());
+                body.put_u64(self.reset_epoch.0);
+            }
+            body.put_varint(self.member.as_ref().map_or(0, |it| it.generation.0));
         }
         body.put_varint(self.positions.len() as u64);
         let mut deltas = DeltaCodec::INITIAL;
@@ -149,19 +169,27 @@ impl Cursor {
             return Err(Invalid);
         }
         let topic = TopicId(reader.u128()?);
-        let member = if reader.bool()? { Some(CursorMember::decode(&mut reader)?) } else { None };
+        let (member, reset_epoch) =
+            if reader.bool()? { decode_member(&mut reader)? } else { Default::default() };
         let positions = decode_positions(&mut reader)?;
         reader.finish()?;
-        Ok(Self { topic, member, positions })
+        Ok(Self { topic, member, positions, reset_epoch })
     }
 }
 
-impl CursorMember {
-    fn decode(reader: &mut Reader) -> Result<Self, Invalid> {
-        let len = usize::try_from(reader.varint()?).map_err(|_| Invalid)?;
-        let member = MemberName::new(&reader.take(len)?).map_err(|_| Invalid)?;
-        Ok(Self { member, generation: Generation(reader.varint()?) })
+fn decode_member(reader: &mut Reader) -> Result<(Option<CursorMember>, ResetEpoch), Invalid> {
+    let len = usize::try_from(reader.varint()?).map_err(|_| Invalid)?;
+    let (mut name, generation) = (reader.take(len)?, Generation(reader.varint()?));
+    let (mut is_member, mut epoch) = (true, ResetEpoch::ZERO);
+    if let Some(at) = len.checked_sub(EPOCH_BYTES).filter(|at| name[*at] <= 1) {
+        let mut suffix = Reader::new(name.split_off(at));
+        (is_member, epoch) = (suffix.bool()?, suffix.read()?);
+        if epoch == ResetEpoch::ZERO || !is_member && (at, generation) != (0, Generation::ZERO) {
+            return Err(Invalid);
+        }
     }
+    let member = MemberName::new(&name).map_err(|_| Invalid)?;
+    Ok((is_member.then_some(CursorMember { member, generation }), epoch))
 }
 
 /// Delta-encoding state: the span end and range of the previous position.
@@ -247,6 +275,7 @@ mod tests {
             topic: TopicId(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef),
             member: None,
             positions: vec![position],
+            reset_epoch: ResetEpoch::ZERO,
         }
     }
 
@@ -262,6 +291,19 @@ mod tests {
         let token = one_range().encode();
         assert_eq!(token, "AgEjRWeJq83vASNFZ4mrze8AARAAwIQ9NAjmNA");
         assert_eq!(Cursor::decode(&token), Ok(one_range()));
+    }
+
+    #[test]
+    fn reset_epoch_has_one_encoding_which_older_clients_take_for_a_member() {
+        let with = |name: &[u8], epoch: u64, generation: u8| {
+            let (head, tail) = ([1, name.len() as u8 + 9], [generation, 0]);
+            token(&[&[VERSION][..], &[0; 16], &head, name, &[0], &epoch.to_be_bytes(), &tail].concat())
+        };
+        let cursor = Cursor { reset_epoch: ResetEpoch(5), ..Cursor::for_missing_topic() };
+        assert_eq!(cursor.encode(), with(b"", 5, 0));
+        for bad in [with(b"", 0, 0), with(b"m", 5, 0), with(b"", 5, 1)] {
+            assert_eq!(Cursor::decode(bad.as_bytes()), Err(Invalid));
+        }
     }
 
     #[test]
@@ -315,6 +357,7 @@ mod tests {
         let member = MemberName::new(&[0xff; limits::GROUP_NAME_BYTES_MAX]).unwrap();
         let cursor = Cursor {
             topic: TopicId(u128::MAX),
+            reset_epoch: ResetEpoch(u64::MAX),
             member: Some(CursorMember { member, generation: Generation(u64::MAX) }),
             positions: (0..limits::CURSOR_POSITIONS_MAX as u64).map(position).collect(),
         };
@@ -339,7 +382,7 @@ mod tests {
             span: KeySpan::new(i << 8, (i + 1) << 8).unwrap(),
             next: Offset(1_000 + i),
         };
-        Cursor { topic: TopicId(7), member: None, positions: (0..10_000).map(position).collect() }
+        Cursor::new(TopicId(7), (0..10_000).map(position).collect())
     }
 
     #[test]
@@ -359,7 +402,7 @@ mod tests {
 
     prop_compose! {
         fn member()(
-            name in prop::collection::vec(any::<u8>(), 0..=limits::GROUP_NAME_BYTES_MAX),
+            name in prop::collection::vec(2..=u8::MAX, 0..=limits::GROUP_NAME_BYTES_MAX),
             generation in any::<u64>(),
         ) -> CursorMember {
             CursorMember { member: MemberName::new(&name).unwrap(), generation: Generation(generation) }
@@ -388,8 +431,10 @@ mod tests {
     }
 
     prop_compose! {
-        fn cursor()(topic in any::<u128>(), member in prop::option::of(member()), positions in positions()) -> Cursor {
-            Cursor { topic: TopicId(topic), member, positions }
+        fn cursor()(
+            topic in any::<u128>(), member in prop::option::of(member()), positions in positions(), epoch in 0_u64..3,
+        ) -> Cursor {
+            Cursor { topic: TopicId(topic), member, positions, reset_epoch: ResetEpoch(epoch) }
         }
     }
 

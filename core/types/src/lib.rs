@@ -25,12 +25,13 @@ pub mod ring;
 mod rng;
 pub mod selector;
 pub mod time;
+pub mod topic_settings;
 mod vectored;
 
 pub use backoff::Backoff;
 pub use codec::Codec;
 pub use compression::Compression;
-pub use counters::{Epoch, FenceToken, Generation, Incarnation, RaftIndex, Term};
+pub use counters::{Epoch, FenceToken, Generation, Incarnation, RaftIndex, ResetEpoch, Term};
 pub use ids::{
     ControlPlaneId, GroupName, MemberName, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId,
     TopicName, VnodeId,

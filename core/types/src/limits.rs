@@ -92,8 +92,12 @@ pub const LAG_READ_BYTES: usize = 128 * 1024;
 /// Offsets whose append time is cached for lag queries.
 pub const LAG_TIMESTAMPS_MAX: usize = 4096;
 
-/// Total ranges per topic. Split and merged ranges count, because they stay in the metadata.
+/// Total ranges per topic. Split and merged ranges count until their rows are removed.
 pub const RANGES_PER_TOPIC_MAX: usize = 65_536;
+/// Key spans in the finest division that a topic's ranges have ever made. The default keyspace has no more.
+pub const PARTITIONS_PER_TOPIC_MAX: usize = 65_536;
+/// Removed ranges whose length a topic remembers, besides the last one of each partition.
+pub const REMOVED_RANGE_ENDS_MAX: usize = 1_024;
 /// Writable ranges per topic. One cursor can hold a position in all of them.
 pub const ACTIVE_RANGES_PER_TOPIC_MAX: usize = 16_384;
 /// Longest user name, bytes.
@@ -384,7 +388,11 @@ pub const JOURNAL_REPLICAS_MIN: usize = 4;
 pub const JOURNAL_WRITE_BYTES_MAX: u64 = 32 * 1024;
 /// Replicas for which a node tracks which peers have inspected them, to reject stale deletions.
 pub const DELETE_PRECONDITIONS_MAX: usize = 16 * 1024;
-/// A replica checkpoints its durable end after this long without an append.
+/// Minimum bytes of each of the two files of a store's state log.
+pub const STATE_LOG_BYTES_MIN: u64 = 64 * 1024;
+/// Checkpoints accumulate for this long before they are written to the state log together.
+pub const STATE_LOG_DELAY_MS: u64 = 250;
+/// A replica writes its durable end to `copy.meta` after this long without an append.
 pub const IDLE_CHECKPOINT_MS: u64 = 1000;
 
 const _: () = assert!(FRAME_BYTES_MIN >= RECORD_BYTES_MIN);

@@ -26,7 +26,13 @@ pub enum Request {
         from: Offset,
     } = 3,
     /// Chooses the replicas of a segment to restore. `already_exists` if its topic id was ever used.
-    Place { segment: SegmentId, policy: Str } = 4,
+    Place {
+        segment: SegmentId,
+        policy: Str,
+        /// The topic's own replication factor.
+        #[codec(trailing)]
+        replicas: Option<u8>,
+    } = 4,
     /// Writes to a replica of a topic that is not published yet.
     Stage { segment: SegmentId, node: NodeId, write: Write } = 5,
     /// Creates a topic from an export whose segments are all staged and sealed.
@@ -36,6 +42,12 @@ pub enum Request {
     /// Predicts what the next retention sweep would delete of an export. `policy` is a definition in JSON that
     /// takes the place of the topic's own.
     PreviewExpiry { export: Bytes, policy: Str } = 8,
+    /// Finds the end of the lost records at which a `Read` has failed with `data_loss`.
+    GapEnd {
+        segment: SegmentId,
+        #[codec(valid = Offset::is_bounded)]
+        from: Offset,
+    } = 9,
 }
 
 /// A change to a staged replica. The reply is the replica's end, even if the change does not fit there.
@@ -73,6 +85,7 @@ pub enum Response {
         missing: Vec<VnodeId>,
     } = 7,
     Expiry(Expiry) = 8,
+    GapEnd(#[codec(valid = Offset::is_bounded)] Offset) = 9,
 }
 
 /// What retention would delete of one topic.

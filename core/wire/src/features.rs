@@ -72,6 +72,9 @@ pub const SCANS: u64 = 1 << 45;
 /// The error `stale_permissions`, which only the client advertises. Other clients get `unavailable` instead. To
 /// get it for a login, a client sends its `hello` in the same write.
 pub const STALE_PERMISSIONS: u64 = 1 << 48;
+/// The topic state `deleting` and the error `topic_deleting`, which only the client advertises. Other clients
+/// get `sealed` and `unavailable` instead.
+pub const TOPIC_DELETING: u64 = 1 << 47;
 
 /// What every broker since release 0.2.0 announces after the login, and so what our clients require. Do not add
 /// to it: a client must check for each later bit.

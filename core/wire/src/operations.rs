@@ -13,8 +13,8 @@ use types::NodeId;
 use types::codec::Variants;
 
 use crate::request::{
-    Acl, Commit, Depth, Fetch, NodeChange, PERMISSIONS_MAX, Produce, ProduceBatch, ProduceIdempotent,
-    ResetGroup, StreamAck, Subject, Subscribe,
+    Acl, Commit, Depth, Fetch, NodeChange, PERMISSIONS_MAX, PreviewRetention, Produce, ProduceBatch,
+    ProduceIdempotent, ResetGroup, SettingChanges, StreamAck, Subject, Subscribe,
 };
 use crate::response::PayloadKind;
 use crate::scan::FetchSpan;
@@ -311,6 +311,8 @@ operations! {
     78 "upgrade_status" UpgradeStatus { stop: Option<NodeId> } -> UpgradeStatus, ADMIN;
     /// Permanently raises the machine version to the highest one of any node's build.
     79 "finalize_upgrade" FinalizeUpgrade -> Empty, ADMIN;
+    /// Like `delete_topic`, but frees the name even if a node that may still write to the topic does not answer.
+    84 "force_delete_topic" ForceDeleteTopic { topic: Str } -> Empty;
     /// One step of a backup or a restore.
     85 "backup" Backup(backup::Request) -> Backup, ADMIN;
     /// Like a reset, for a group that does not exist. `force` is ignored.
@@ -319,6 +321,20 @@ operations! {
     95 "describe_layout" DescribeLayout { topic: Str } -> Layout;
     /// Reads only the ranges that cover one span of keys.
     96 "fetch_span" FetchSpan(FetchSpan) -> CompressedBatches;
+    /// Creates a topic with its ranges and its own settings, or else nothing.
+    110 "create_topic_with" CreateTopicWith {
+        topic: Str,
+        keyspace_bits: u8,
+        /// Number of active ranges, at least 1.
+        ranges: u32,
+        settings: SettingChanges,
+    } -> Empty;
+    /// Changes the named settings of a topic, and keeps the others.
+    111 "alter_topic" AlterTopic { topic: Str, settings: SettingChanges } -> Empty, ADMIN;
+    /// Predicts what a change would make retention delete of one topic.
+    112 "preview_retention" PreviewRetention(PreviewRetention) -> Policies, ADMIN;
+    /// Lists the topics with records whose limits a `define_policy` would lower.
+    113 "preview_policy" PreviewPolicy { name: Str, json: Bytes } -> Policies, ADMIN;
 
     aliases:
     /// A `ProduceIdempotent` that is appended only if a given earlier request is stored.
@@ -380,7 +396,7 @@ mod tests {
             assert_eq!(ApiKey::from_number(number), key);
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let expected = (0..=16).chain(31..=38).chain(40..=79).chain([85, 90]).chain(95..=96);
-        assert_eq!(actual, expected.collect::<Vec<_>>());
+        let expected = (0..=16).chain(31..=38).chain(40..=79).chain([84, 85, 90]).chain(95..=96);
+        assert_eq!(actual, expected.chain(110..=113).collect::<Vec<_>>());
     }
 }

@@ -107,6 +107,9 @@ reasons! {
     GroupActive = "group_active", Retry::AfterChange, Effect::None, closes: false =>
         "Stop its consumers; see `malachi group describe TOPIC GROUP`. If all are members, a reset can use \
          `--force`.",
+    /// The consumer group was reset or deleted after this consumer started to read.
+    GroupReset = "group_reset", Retry::Never, Effect::None, closes: false =>
+        "Discard the cursor, and read again from the group's committed position.",
     /// The available nodes cannot meet the topic's placement constraints or minimum of failure domains.
     InsufficientDomains = "insufficient_domains", Retry::AfterChange, Effect::Unknown, closes: false =>
         "Restore missing nodes (`malachi cluster status`), or relax the rules (`malachi policy get`).",
@@ -150,6 +153,9 @@ reasons! {
     /// The topic name is invalid.
     InvalidTopicName = "invalid_topic_name", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 200 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",
+    /// A topic setting is unknown, repeated or out of range.
+    InvalidTopicSetting = "invalid_topic_setting", Retry::Never, Effect::None, closes: false =>
+        "See `malachi topic alter --help` for the settings and their values.",
     /// The user name is invalid.
     InvalidUsername = "invalid_username", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`.",
@@ -243,6 +249,10 @@ reasons! {
     /// A topic is bound to the storage policy.
     PolicyInUse = "policy_in_use", Retry::AfterChange, Effect::None, closes: false =>
         "Run `malachi policy unbind` for each such topic, or use `--force`.",
+    /// The cursor or committed position is beyond the end of a range, where new records would be skipped.
+    PositionBeyondEnd = "position_beyond_end", Retry::AfterChange, Effect::None, closes: false =>
+        "Seek by time instead of using the saved cursor, or set a group's position with `malachi group \
+         reset`.",
     /// A producer with the same ID and a newer epoch has replaced this one.
     ProducerFenced = "producer_fenced", Retry::Never, Effect::None, closes: false =>
         "Stop this producer, or create a new one.",
@@ -295,6 +305,13 @@ reasons! {
     TooManyTopics = "too_many_topics", Retry::AfterChange, Effect::None, closes: false =>
         "Delete unused topics, raise `MALACHI_MEMORY_LIMIT`, or use more metadata shards \
          (see `malachi reshard`).",
+    /// The topic's deletion is not finished, because a node that may still write to it has not answered.
+    TopicDeleting = "topic_deleting", Retry::BackOff, Effect::Unknown, closes: false =>
+        "Restore the nodes that `malachi explain range TOPIC RANGE` names, then retry. If they are stopped, \
+         `malachi topic delete TOPIC --force` is safe.",
+    /// The topic has no policy to unbind, and keeps its own limits.
+    TopicHasOwnLimits = "topic_has_own_limits", Retry::Never, Effect::None, closes: false =>
+        "Remove a limit with `malachi topic alter TOPIC --retention default`, in release 0.3 or later.",
     /// A topic's metadata does not fit in one Raft entry, so it cannot move to another metadata shard.
     TopicTooLarge = "topic_too_large", Retry::AfterChange, Effect::None, closes: false =>
         "Delete unused consumer groups or shorten retention on the largest topics in `malachi topic list`.",

@@ -8,16 +8,19 @@ extern crate malachi_wire as wire;
 mod cluster;
 #[path = "fuzz/groups.rs"]
 mod groups;
+#[path = "fuzz/produced.rs"]
+mod produced;
 
 use bytes::{Buf, Bytes, BytesMut};
+use produced::{produce, produce_batch, record, records};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use types::Codec;
 use types::record::{Header, Record};
 use types::{NodeId, ProducerEpoch, ProducerId, ProducerSequence, VnodeId, WallTime};
 use wire::request::{
-    Acl, Commit, Depth, Envelope, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, ResetGroup,
-    StreamAck, Subject, Subscribe,
+    Acl, Commit, Depth, Envelope, Fetch, NodeChange, PreviewRetention, Produce, ProduceBatch,
+    ProduceIdempotent, ResetGroup, RetentionChange, SettingChanges, StreamAck, Subject, Subscribe,
 };
 use wire::response::{
     Batch, BatchPage, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, NodeChanged, Page,
@@ -37,39 +40,6 @@ fn string() -> impl Strategy<Value = Str> {
     prop::option::of(bytes(12))
 }
 
-prop_compose! {
-    fn record()(
-        key in string(),
-        value in bytes(900),
-        timestamp in any::<u64>(),
-        headers in prop::collection::vec((bytes(8), bytes(8)), 0..=4),
-    ) -> Record {
-        let headers = headers.into_iter().map(|(name, value)| Header { name, value }).collect();
-        Record { key, value, timestamp, headers }
-    }
-}
-
-fn records() -> impl Strategy<Value = Vec<Record>> {
-    prop::collection::vec(record(), 0..5)
-}
-
-prop_compose! {
-    fn produce()(topic in string(), records in records()) -> Produce {
-        Produce { topic, ..Produce::new(b"", &records) }
-    }
-}
-
-prop_compose! {
-    // The codec verifies neither the checksum nor compressed records, so both can be arbitrary.
-    fn produce_batch()(
-        produce in produce(), crc in any::<u32>(), flags in prop_oneof![Just(0_u8), any::<u8>()],
-        compressed in bytes(40), count in any::<u32>(),
-    ) -> ProduceBatch {
-        let batch = ProduceBatch { crc, ..ProduceBatch::from_produce(produce) };
-        if flags == 0 { batch } else { ProduceBatch { flags, records: compressed, count, ..batch } }
-    }
-}
-
 fn request() -> impl Strategy<Value = Request> {
     let strings = || [string(), string(), string(), string()];
     let parts = (
@@ -82,6 +52,19 @@ fn request() -> impl Strategy<Value = Request> {
     parts.prop_map(|(api_key, [a, b, c, d], ([n, m], [x, y]), (produce, batch), permissions)| match api_key {
         ApiKey::Auth => Request::Auth { username: a, password: b },
         ApiKey::CreateTopic => Request::CreateTopic { topic: a, keyspace_bits: n as u8 },
+        ApiKey::CreateTopicWith => {
+            let settings = SettingChanges(vec![(b.unwrap_or_default(), c)]);
+            Request::CreateTopicWith { topic: a, keyspace_bits: n as u8, ranges: m, settings }
+        }
+        ApiKey::AlterTopic => {
+            Request::AlterTopic { topic: a, settings: SettingChanges(vec![(b.unwrap_or_default(), c)]) }
+        }
+        ApiKey::PreviewRetention => Request::PreviewRetention(PreviewRetention {
+            topic: a,
+            change: RetentionChange::Bind(b),
+            active: vec![(x, y, n.into())],
+        }),
+        ApiKey::PreviewPolicy => Request::PreviewPolicy { name: a, json: b.unwrap_or_default() },
         ApiKey::Produce => Request::Produce(produce),
         ApiKey::Fetch => {
             Request::Fetch(Fetch { topic: a, cursor: b, group: c, member: d, max: n, wait_ms: m })
@@ -122,6 +105,7 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::DescribeTopic => Request::DescribeTopic { topic: a, from_range: x, max: n },
         ApiKey::SealTopic => Request::SealTopic { topic: a },
         ApiKey::DeleteTopic => Request::DeleteTopic { topic: a },
+        ApiKey::ForceDeleteTopic => Request::ForceDeleteTopic { topic: a },
         ApiKey::SplitRange => Request::SplitRange { topic: a, range: x },
         ApiKey::MergeRanges => Request::MergeRanges { topic: a, a: x, b: y },
         ApiKey::ProduceBatch => Request::ProduceBatch(batch),
@@ -674,8 +658,8 @@ fn unknown_topic_state_is_rejected() {
     let summary =
         |state: u8| [&[0, 0, 0, 1, 0, 0][..], &[0, 0, 0, 1], &name, &[state], &[0; 25], &[0]].concat();
     let decode = |body: Vec<u8>| Reply::split(body.into()).unwrap().decode(ApiKey::ListTopics);
-    assert!(decode(summary(1)).is_ok());
-    assert!(decode(summary(2)).is_err());
+    assert!(decode(summary(2)).is_ok());
+    assert!(decode(summary(3)).is_err());
 }
 
 #[test]

@@ -9,8 +9,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use types::record::{Header, Record};
 use types::{NodeId, ProducerEpoch, ProducerId, ProducerSequence, VnodeId, WallTime};
 use wire::request::{
-    Acl, Commit, Depth, Envelope, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, ResetGroup,
-    StreamAck, Subject, Subscribe,
+    Acl, Commit, Depth, Envelope, Fetch, NodeChange, PreviewRetention, Produce, ProduceBatch,
+    ProduceIdempotent, ResetGroup, RetentionChange, SettingChanges, StreamAck, Subject, Subscribe,
 };
 use wire::response::{
     Batch, BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, GroupInfo,
@@ -157,6 +157,16 @@ fn policies() {
     check_request("P4", 26, Request::BindTopicPolicy { topic: topic(), name: None });
     check_request("P5", 27, Request::GetPolicy { topic: topic() });
     check_request("P6", 28, Request::ListPolicies);
+    let settings = || SettingChanges(vec![("retention.ms".into(), s("-1"))]);
+    check_request(
+        "PS1",
+        29,
+        Request::CreateTopicWith { topic: topic(), keyspace_bits: 16, ranges: 4, settings: settings() },
+    );
+    check_request("PS2", 29, Request::AlterTopic { topic: topic(), settings: settings() });
+    let (change, active) = (RetentionChange::Alter(settings()), vec![(1, 2, 3)]);
+    check_request("PS3", 29, Request::PreviewRetention(PreviewRetention { topic: topic(), change, active }));
+    check_request("PS4", 29, Request::PreviewPolicy { name: name(), json: "{}".into() });
     let json = Bytes::from_static(br#"{"policies":[]}"#);
     check_response("P7", 28, ApiKey::ListPolicies, Response::Ok(Payload::Policies(json)));
 }

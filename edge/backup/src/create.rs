@@ -7,6 +7,7 @@ use bytes::Bytes;
 use storage::format::portable;
 use types::{Offset, SegmentId};
 use wire::Reason;
+use wire::backup::{Request, Response};
 
 use crate::cluster::RETRY_TIMEOUT;
 use crate::location::id_at;
@@ -47,9 +48,10 @@ pub async fn create(
 ) -> Result<Created> {
     let (mut stored, damaged) = location.inventory(&cluster.id()).await?;
     let (id, users) = (id_at(SystemTime::now()), access::users(cluster).await?);
+    // Before and after the topics, so that each finds its policy even if that is new or just being replaced.
+    let mut policies = access::policies(cluster).await?;
     let (topics, omitted) = cut::topics(cluster).await?;
-    // After the topics, so that each finds the policy that it is bound to.
-    let policies = access::policies(cluster).await?;
+    policies.extend(access::policies(cluster).await?);
     let mut manifest = Manifest { id, cluster: cluster.id(), users, policies, topics, omitted };
     let copier = Copier { location, meter, is_outage: !manifest.partial().is_empty() };
     let replaced =
@@ -60,10 +62,10 @@ pub async fn create(
     let (mut jobs, mut new_records) = (Vec::new(), 0);
     for topic in manifest.topics.values_mut() {
         for ((id, row), content) in topic.export.segments().zip(&mut topic.contents) {
-            reuse(content, stored.get(&content.dir).map_or(&[], Vec::as_slice));
-            if content.copied_end() < content.end {
+            let stored = stored.get(&content.dir).map_or(&[][..], Vec::as_slice);
+            if reuse(content, content.start, stored) < content.end {
                 new_records += content.end - content.copied_end();
-                jobs.push((row.opened_at, id, content));
+                jobs.push((row.opened_at, id, content, stored));
             }
         }
     }
@@ -74,7 +76,11 @@ pub async fn create(
     // Retention deletes the oldest segments first.
     jobs.sort_by_key(|(opened_at, ..)| *opened_at);
     meter.begin("copying", new_records);
-    cluster.for_each(jobs, async |cluster, (_, id, content)| copier.copy(cluster, id, content).await).await?;
+    cluster
+        .for_each(jobs, async |cluster, (_, id, content, stored)| {
+            copier.copy(cluster, id, content, stored).await
+        })
+        .await?;
     let summary = manifest.summary();
     if !summary.gaps.is_empty() && !options.allow_gaps && !copier.is_outage {
         return Err(Error::Incomplete(summary.gaps));
@@ -83,13 +89,14 @@ pub async fn create(
     Ok(Created { summary, new_records, replaced })
 }
 
-/// Takes over the objects of earlier backups, finished or not, as far as they are contiguous.
-fn reuse(content: &mut Content, stored: &[Chunk]) {
+/// Takes over the objects of earlier backups, finished or not, as far as they are contiguous from `next`.
+/// Returns their end.
+fn reuse(content: &mut Content, mut next: u64, stored: &[Chunk]) -> u64 {
     loop {
-        let fitting =
-            stored.iter().filter(|chunk| chunk.start == content.copied_end() && chunk.end <= content.end);
-        let Some(longest) = fitting.max_by_key(|chunk| chunk.end) else { return };
+        let fitting = stored.iter().filter(|chunk| chunk.start == next && chunk.end <= content.end);
+        let Some(longest) = fitting.max_by_key(|chunk| chunk.end) else { return next };
         content.chunks.push(*longest);
+        next = longest.end;
     }
 }
 
@@ -129,16 +136,43 @@ impl Copier<'_> {
         Ok(replaced)
     }
 
-    /// Copies the rest of a segment, up to the first gap.
-    async fn copy(&self, cluster: &Cluster, segment: SegmentId, content: &mut Content) -> Result<()> {
-        loop {
-            let limit = Chunk { start: content.copied_end(), end: content.end, bytes: CHUNK_BYTES };
+    /// Copies the rest of a segment, except for its lost batches.
+    async fn copy(
+        &self,
+        cluster: &Cluster,
+        segment: SegmentId,
+        content: &mut Content,
+        stored: &[Chunk],
+    ) -> Result<()> {
+        let mut next = content.copied_end();
+        while next < content.end {
+            let limit = Chunk { start: next, end: content.end, bytes: CHUNK_BYTES };
             let (chunk, parts) = self.fetch(cluster, segment, limit).await?;
             if parts.is_empty() {
-                return Ok(());
+                // An earlier backup may have what the cluster has lost since.
+                let kept = stored.iter().map(|chunk| chunk.start).filter(|start| *start > next);
+                next = kept.fold(self.gap_end(cluster, segment, limit).await?, u64::min);
+            } else {
+                self.location.put(&chunk.path(&content.dir), parts.into_iter().collect()).await?;
+                content.chunks.push(chunk);
+                next = chunk.end;
             }
-            self.location.put(&chunk.path(&content.dir), parts.into_iter().collect()).await?;
-            content.chunks.push(chunk);
+            next = reuse(content, next, stored);
+        }
+        Ok(())
+    }
+
+    /// Where the cluster can read `rest` again, or else its end.
+    async fn gap_end(&self, cluster: &Cluster, segment: SegmentId, rest: Chunk) -> Result<u64> {
+        if cluster.is_previous_release() {
+            return Ok(rest.end);
+        }
+        let timeout = if self.is_outage { Duration::ZERO } else { RETRY_TIMEOUT };
+        match cluster.step_within(timeout, Request::GapEnd { segment, from: Offset(rest.start) }).await {
+            Ok(Response::GapEnd(end)) if end.0 >= rest.start => Ok(end.0),
+            Ok(_) => Err(Error::bad_response()),
+            Err(error) if error.is_gone() || self.is_outage && error.is(Reason::Unavailable) => Ok(rest.end),
+            Err(error) => Err(error),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The manifest: all metadata of one backup, and the data objects that it consists of.
 //!
 //! It is the line `malachi-backup 1 CRC`, and then the JSON that this CRC-32 covers. A partial backup has
-//! version 2, so that release 0.2 cannot take it for a complete one.
+//! version 2, so that release 0.2 cannot take it for a complete one. So has one with a gap inside a segment.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -48,7 +48,7 @@ pub(crate) struct Content {
     pub(crate) start: u64,
     /// The exclusive committed end when the backup began.
     pub(crate) end: u64,
-    /// Contiguous from `start`. They reach `end` unless the backup has a gap.
+    /// In order. They cover `start..end` unless the backup has gaps.
     pub(crate) chunks: Vec<Chunk>,
 }
 
@@ -95,6 +95,12 @@ impl Chunk {
 }
 
 impl Content {
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
+        let starts = [self.start].into_iter().chain(self.chunks.iter().map(|chunk| chunk.end));
+        let ends = self.chunks.iter().map(|chunk| chunk.start).chain([self.end]);
+        starts.zip(ends).map(|(start, end)| start..end).filter(|gap| !gap.is_empty())
+    }
+
     pub(crate) fn copied_end(&self) -> u64 {
         self.chunks.last().map_or(self.start, |chunk| chunk.end)
     }
@@ -113,7 +119,9 @@ impl Topic {
 impl Manifest {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string(self).expect("all keys are strings");
-        let magic = if self.partial().is_empty() { MAGIC } else { PARTIAL_MAGIC };
+        let mut contents = self.topics.values().flat_map(|topic| &topic.contents);
+        let has_inner_gap = contents.any(|content| content.gaps().any(|gap| gap.end < content.end));
+        let magic = if !has_inner_gap && self.partial().is_empty() { MAGIC } else { PARTIAL_MAGIC };
         format!("{magic}{:08x}\n{json}", crc32fast::hash(json.as_bytes())).into_bytes()
     }
 
@@ -140,7 +148,7 @@ impl Manifest {
             for (id, _, content) in topic.segments() {
                 records += content.end - content.start;
                 bytes += content.chunks.iter().map(|chunk| chunk.bytes).sum::<u64>();
-                gaps.extend(describe_gap(name, id, content.copied_end()..content.end));
+                gaps.extend(content.gaps().filter_map(|gap| describe_gap(name, id, gap)));
             }
         }
         let (topics, users, policies) = (self.topics.len(), self.users.len(), self.policies.len());

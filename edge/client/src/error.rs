@@ -130,11 +130,38 @@ impl Error {
         }
     }
 
+    /// Returns the address of the broker whose connection failed, if it is known not to be the bootstrap
+    /// connection.
+    #[must_use]
+    pub fn broker(&self) -> Option<&str> {
+        match self {
+            Self::Network(io) | Self::ConnectFailed(io) => {
+                Some(&io.get_ref()?.downcast_ref::<AtBroker>()?.address)
+            }
+            Self::UnknownOutcome(last) | Self::NotSent(last) => last.broker(),
+            _ => None,
+        }
+    }
+
+    /// This error as an I/O error that names its broker.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn at_broker(self, address: &str) -> Arc<io::Error> {
+        let kind = if let Self::Network(io) = &self { io.kind() } else { io::ErrorKind::Other };
+        Arc::new(io::Error::new(kind, AtBroker { address: address.to_owned(), cause: self }))
+    }
+
     /// Whether a reader should try again for a limited time.
     pub(crate) fn is_temporary(&self) -> bool {
         self.is_connection_lost()
             || self.reason().is_some_and(|reason| is_outage(reason) || is_connection_limit(reason))
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{cause} (broker {address})")]
+struct AtBroker {
+    address: String,
+    cause: Error,
 }
 
 /// Whether brokers return `reason` during a failover, or while they cannot reach the rest of the cluster.

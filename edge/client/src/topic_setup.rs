@@ -1,29 +1,20 @@
 //! Creates and alters a topic with a range count, retention and a replication factor.
 //!
-//! That takes several requests, because topics and policies live in different Raft groups. Everything that
-//! can be checked is checked before the topic changes. A later failure is [`SetupError::Incomplete`] and is
-//! not rolled back, because producers may already have written to the topic.
-//!
-//! The limits are stored in a policy that is named after its content, such as `auto.age-7d`. Defining it
-//! therefore never changes another topic, and topics with equal limits share one policy.
+//! A topic is created with all of these in one request. Adding ranges later takes one request each, as does
+//! creating them in a cluster that has not finished its upgrade from release 0.2. A failure among those is
+//! [`SetupError::Incomplete`] and is not rolled back, because producers may already have written to the topic.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::Value;
+use types::Keyspace;
 use types::limits::{ACTIVE_RANGES_PER_TOPIC_MAX, LIST_ITEMS_MAX};
-use types::{Keyspace, TopicName};
+use types::topic_settings::{OFF, REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
+use wire::request::{Depth, PreviewRetention, RetentionChange, SettingChanges};
 use wire::response::{RangeState, TopicState, TopicSummary};
 use wire::{Payload, Reason, Request, Str};
-
-const POLICY_PREFIX: &str = "auto.";
-/// The policy settings that this module manages, each with its label in the policy's name.
-const SETTINGS: [(&str, &str); 3] = [
-    ("retention.max_age_ms", "age"),
-    ("retention.max_topic_bytes", "bytes"),
-    ("replication_factor", "replicas"),
-];
 
 /// What to set on a topic. `None` leaves a setting as it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +28,8 @@ pub struct TopicSettings {
     pub retention_bytes: Option<Limit>,
     /// Replicas of each segment, from 1 to 16.
     pub replicas: Option<u8>,
+    /// Returns to the cluster's replication factor.
+    pub default_replicas: bool,
 }
 
 /// A retention limit.
@@ -51,6 +44,16 @@ pub enum Limit {
 }
 
 impl Limit {
+    /// The value of a topic setting with this limit, or `None` to remove the setting.
+    #[must_use]
+    pub fn to_setting(self) -> Option<String> {
+        match self {
+            Self::Default => None,
+            Self::Off => Some(OFF.to_owned()),
+            Self::Max(number) => Some(number.to_string()),
+        }
+    }
+
     /// Parses `default`, `off` (also Kafka's `-1`), or whatever `number` accepts.
     pub fn parse(text: &str, number: impl FnOnce(&str) -> Option<u64>) -> Option<Self> {
         match text {
@@ -95,9 +98,20 @@ pub trait Requester: Send {
 }
 
 impl TopicSettings {
-    /// In the order of `SETTINGS`.
-    fn limits(self) -> [Option<Limit>; 3] {
-        [self.retention_ms, self.retention_bytes, self.replicas.map(|count| Limit::Max(count.into()))]
+    fn changes(self) -> SettingChanges {
+        let replicas = self
+            .replicas
+            .map(|count| Limit::Max(count.into()))
+            .or(self.default_replicas.then_some(Limit::Default));
+        let all = [
+            (RETENTION_MS, self.retention_ms),
+            (RETENTION_TOPIC_BYTES, self.retention_bytes),
+            (REPLICAS, replicas),
+        ];
+        let given = all
+            .into_iter()
+            .filter_map(|(name, limit)| Some((name.into(), limit?.to_setting().map(Bytes::from))));
+        SettingChanges(given.collect())
     }
 
     fn check<E>(self, keyspace_bits: u8) -> Result<(), SetupError<E>> {
@@ -109,7 +123,9 @@ impl TopicSettings {
             format!("this topic can have 1 to {max} ranges")
         } else if self.replicas.is_some_and(|count| !(1..=16).contains(&count)) {
             "a topic can have 1 to 16 replicas".to_owned()
-        } else if self.limits().contains(&Some(Limit::Max(0))) {
+        } else if self.replicas.is_some() && self.default_replicas {
+            "give a number of replicas or the default, not both".to_owned()
+        } else if [self.retention_ms, self.retention_bytes].contains(&Some(Limit::Max(0))) {
             "a retention limit of 0 would delete every record; turn the limit off to keep them".to_owned()
         } else {
             return Ok(());
@@ -127,41 +143,48 @@ pub async fn create<R: Requester>(
     on_split: impl FnMut(u32),
 ) -> Result<(), SetupError<R::Error>> {
     settings.check::<R::Error>(keyspace_bits)?;
-    let ranges = settings.ranges.filter(|count| *count > 1);
-    if ranges.is_some() || settings.limits() != [None; 3] {
-        TopicName::new(topic.as_bytes()).map_err(|_| R::refusal(Reason::InvalidTopicName))?;
-        // This also stops a producer, who could create the topic but not finish it.
+    let (ranges, mut changes) = (settings.ranges.unwrap_or(1), settings.changes());
+    changes.0.retain(|(_, value)| value.is_some());
+    let has_limits = !changes.0.is_empty();
+    if ranges > 1 || has_limits {
+        let request =
+            Request::CreateTopicWith { topic: text(topic), keyspace_bits, ranges, settings: changes };
+        match send_new(broker, request).await {
+            Err(error) if !has_limits && R::is_refusal(&error, Reason::UpgradePending) => {}
+            result => return Ok(result.map(drop)?),
+        }
+        // This stops a producer, who could create the topic but not split it.
         match broker.send(Request::GetPolicy { topic: text(topic) }).await {
-            Err(error) if R::is_refusal(&error, Reason::NoSuchTopic) => {}
-            Err(error) => return Err(error.into()),
-            Ok(_) => return Err(R::refusal(Reason::AlreadyExists).into()),
+            Err(error) if !R::is_refusal(&error, Reason::NoSuchTopic) => return Err(error.into()),
+            Ok(_) | Err(_) => {}
         }
     }
-    let name = define_policy(broker, settings.limits()).await?;
     broker.send(Request::CreateTopic { topic: text(topic), keyspace_bits }).await?;
-    if name.is_some() {
-        broker
-            .send(Request::BindTopicPolicy { topic: text(topic), name })
-            .await
-            .map_err(SetupError::Incomplete)?;
-    }
-    if let Some(count) = ranges {
-        split(broker, topic, count, on_split).await.map_err(SetupError::Incomplete)?;
+    if ranges > 1 {
+        split(broker, topic, ranges, on_split).await.map_err(SetupError::Incomplete)?;
     }
     Ok(())
 }
 
-/// Changes the given settings and keeps the others. Refuses fewer ranges than the topic has, and limits for a
-/// topic that is bound to a policy of the operator's. `on_split` is as in [`create`].
+/// Sends a request that brokers of release 0.2 do not know.
+async fn send_new<R: Requester>(broker: &mut R, request: Request) -> Result<Payload, R::Error> {
+    match broker.send(request).await {
+        Err(error) if R::is_refusal(&error, Reason::UnknownApiKey) => Err(R::refusal(Reason::UpgradePending)),
+        result => result,
+    }
+}
+
+/// Changes the given settings and keeps the others. Refuses fewer ranges than the topic has. After a change of
+/// limits, returns a sentence for each that the topic's policy overrides. `on_split` is as in [`create`].
 pub async fn alter<R: Requester>(
     broker: &mut R,
     topic: &str,
     settings: TopicSettings,
     on_split: impl FnMut(u32),
-) -> Result<(), SetupError<R::Error>> {
+) -> Result<Vec<String>, SetupError<R::Error>> {
     let (summary, _) = active_ranges(broker, topic).await?;
     settings.check::<R::Error>(summary.keyspace_bits)?;
-    if settings.ranges.is_some() && summary.state == TopicState::Sealed {
+    if settings.ranges.is_some() && summary.state != TopicState::Active {
         return Err(SetupError::Invalid("a sealed topic cannot be split".to_owned()));
     }
     if settings.ranges.is_some_and(|count| count < summary.active_ranges) {
@@ -170,20 +193,20 @@ pub async fn alter<R: Requester>(
             "the topic already has {count} ranges; merge ranges to get fewer"
         )));
     }
-    // Read even for a split alone, to find a missing permission before anything changes.
-    let Payload::Policies(policy) = broker.send(Request::GetPolicy { topic: text(topic) }).await? else {
-        return Err(R::refusal(Reason::InternalError).into());
-    };
-    if settings.limits() != [None; 3] {
-        let policy = serde_json::from_slice(&policy).map_err(|_| R::refusal(Reason::InternalError))?;
-        let limits = merge(settings.limits(), &policy).map_err(SetupError::<R::Error>::Invalid)?;
-        let name = define_policy(broker, limits).await?;
-        broker.send(Request::BindTopicPolicy { topic: text(topic), name }).await?;
+    let (changes, get) = (settings.changes(), Request::GetPolicy { topic: text(topic) });
+    let mut overridden = Vec::new();
+    if changes.0.is_empty() {
+        // A missing permission is not a partial change.
+        broker.send(get).await?;
+    } else {
+        send_new(broker, Request::AlterTopic { topic: text(topic), settings: changes }).await?;
+        // The topic is altered, even if it cannot be read back.
+        overridden = strings(&read_json(broker, get).await.unwrap_or_default()["overridden"]);
     }
     if let Some(count) = settings.ranges {
         split(broker, topic, count, on_split).await.map_err(SetupError::Incomplete)?;
     }
-    Ok(())
+    Ok(overridden)
 }
 
 /// Splits the widest range until the topic has at least `count` active ones, and returns how many it has.
@@ -238,58 +261,115 @@ async fn active_ranges<R: Requester>(
     }
 }
 
-/// Fills the gaps in `limits` from a topic's effective policy.
-fn merge(mut limits: [Option<Limit>; 3], policy: &Value) -> Result<[Option<Limit>; 3], String> {
-    let Some(name) = policy["policy"].as_str() else { return Ok(limits) };
-    let foreign =
-        || format!("the topic uses the policy {name:?}; change that policy, or unbind the topic first");
-    let settings = policy["settings"].as_object().filter(|_| name.starts_with(POLICY_PREFIX));
-    for (key, setting) in
-        settings.ok_or_else(foreign)?.iter().filter(|(_, setting)| setting["from"] == "policy")
-    {
-        let index = SETTINGS.iter().position(|(known, _)| known == key).ok_or_else(foreign)?;
-        limits[index].get_or_insert(setting["value"].as_u64().map_or(Limit::Off, Limit::Max));
-    }
-    Ok(limits)
+/// A change that may lower retention limits.
+#[derive(Clone, Copy, Debug)]
+pub enum Change<'a> {
+    /// Alters the named topic.
+    Alter(&'a str, TopicSettings),
+    /// Binds the named topic to a policy, or unbinds it.
+    Bind(&'a str, Option<&'a str>),
+    /// Defines the named policy from this JSON.
+    Define(&'a str, &'a str),
 }
 
-/// Defines the policy for `limits` and returns its name, or `None` if they are all defaults.
-async fn define_policy<R: Requester>(broker: &mut R, limits: [Option<Limit>; 3]) -> Result<Str, R::Error> {
-    let mut settings = Map::new();
-    for ((key, _), limit) in SETTINGS.into_iter().zip(limits) {
-        let value = match limit {
-            None | Some(Limit::Default) => continue,
-            Some(Limit::Off) => Value::Null,
-            Some(Limit::Max(number)) => number.into(),
-        };
-        settings.insert(key.to_owned(), value);
-    }
-    let Some(name) = policy_name(&settings).as_deref().map(text) else { return Ok(None) };
-    let json = Value::Object(settings).to_string().into();
-    broker.send(Request::DefinePolicy { name: name.clone(), json }).await?;
-    Ok(name)
+/// The records of one topic that are beyond a lowered limit. An active segment counts as a whole.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Loss {
+    /// The topic's name.
+    pub topic: String,
+    /// Number of records.
+    pub records: u64,
+    /// Their size in one replica.
+    pub bytes: u64,
+    /// A primary did not report its active segment, or the topic becomes subject to the size limit of nodes.
+    pub may_be_more: bool,
 }
 
-/// The name under which [`alter`] manages a policy with these settings. `None` if there are none, or any that
-/// [`TopicSettings`] cannot express.
-#[must_use]
-pub fn policy_name(settings: &Map<String, Value>) -> Option<String> {
-    let part = |(key, label): (&str, &str)| {
-        Some(match settings.get(key)?.as_u64() {
-            None => format!("{label}-off"),
-            Some(millis) if label == "age" => format!("{label}-{}", in_largest_unit(millis)),
-            Some(number) => format!("{label}-{number}"),
-        })
+/// Lists the topics that would lose records to a change, without making it.
+pub async fn preview<R: Requester>(
+    broker: &mut R,
+    change: Change<'_>,
+) -> Result<Vec<Loss>, SetupError<R::Error>> {
+    let (topics, change) = match change {
+        Change::Alter(topic, settings) => {
+            settings.check::<R::Error>(32)?;
+            if settings.retention_ms.or(settings.retention_bytes).is_none() {
+                return Ok(Vec::new());
+            }
+            (vec![topic.to_owned()], RetentionChange::Alter(settings.changes()))
+        }
+        Change::Bind(topic, policy) => (vec![topic.to_owned()], RetentionChange::Bind(policy.and_then(text))),
+        Change::Define(name, json) => {
+            let json = Bytes::copy_from_slice(json.as_bytes());
+            let lowered =
+                read_json(broker, Request::PreviewPolicy { name: text(name), json: json.clone() }).await?;
+            (strings(&lowered["topics"]), RetentionChange::Define(json))
+        }
     };
-    let parts: Vec<_> = SETTINGS.into_iter().filter_map(part).collect();
-    (!parts.is_empty() && parts.len() == settings.len())
-        .then(|| format!("{POLICY_PREFIX}{}", parts.join(".")))
+    let (mut losses, is_listed) = (Vec::new(), matches!(change, RetentionChange::Define(_)));
+    for topic in topics {
+        match loss_of(broker, topic, &change).await {
+            Err(error) if is_listed && R::is_refusal(&error, Reason::NoSuchTopic) => {}
+            loss => losses.push(loss?),
+        }
+    }
+    losses.retain(|loss| loss.records > 0 || loss.may_be_more);
+    Ok(losses)
 }
 
-fn in_largest_unit(millis: u64) -> String {
-    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
-    let (size, unit) = units.into_iter().find(|(size, _)| millis.is_multiple_of(*size)).unwrap_or((1, "ms"));
-    format!("{}{unit}", millis / size)
+async fn loss_of<R: Requester>(
+    broker: &mut R,
+    topic: String,
+    change: &RetentionChange,
+) -> Result<Loss, R::Error> {
+    let request = |active| {
+        Request::PreviewRetention(PreviewRetention { topic: text(&topic), change: change.clone(), active })
+    };
+    let mut loss = read_json(broker, request(Vec::new())).await?;
+    if loss["may_be_more"] == true {
+        let active = active_segments(broker, &topic).await?;
+        loss = read_json(broker, request(active)).await?;
+    }
+    let number = |key: &str| loss[key].as_u64().ok_or_else(|| R::refusal(Reason::InternalError));
+    Ok(Loss {
+        topic,
+        records: number("records")?,
+        bytes: number("bytes")?,
+        may_be_more: loss["may_be_more"] == true,
+    })
+}
+
+/// The range number, end offset and bytes of each active segment whose primary answers.
+async fn active_segments<R: Requester>(
+    broker: &mut R,
+    topic: &str,
+) -> Result<Vec<(u64, u64, u64)>, R::Error> {
+    let (mut active, mut from) = (Vec::new(), (0, 0));
+    loop {
+        let ((from_range, from_segment), max, depth) = (from, LIST_ITEMS_MAX, Depth::Bounds);
+        let request = Request::ListSegments { topic: text(topic), from_range, from_segment, max, depth };
+        let Payload::Segments(page) = broker.send(request).await? else {
+            return Err(R::refusal(Reason::InternalError));
+        };
+        for segment in page.segments.iter().filter(|segment| segment.end.is_none()) {
+            active.extend(segment.replicas.first().and_then(|it| Some((segment.range, it.end?, it.bytes))));
+        }
+        match page.segments.last().map(|last| (last.range, last.segment.saturating_add(1))) {
+            Some(next) if page.more && next > from => from = next,
+            _ => return Ok(active),
+        }
+    }
+}
+
+async fn read_json<R: Requester>(broker: &mut R, request: Request) -> Result<Value, R::Error> {
+    let Payload::Policies(json) = broker.send(request).await? else {
+        return Err(R::refusal(Reason::InternalError));
+    };
+    serde_json::from_slice(&json).map_err(|_| R::refusal(Reason::InternalError))
+}
+
+fn strings(list: &Value) -> Vec<String> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 fn text(text: &str) -> Str {

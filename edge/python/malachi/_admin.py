@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import warnings
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any, Literal, TypeAlias, cast
@@ -62,9 +63,13 @@ class Admin:
         retention_bytes: Size = None,
         replicas: int | None = None,
     ) -> None:
-        """Changes the given settings. `ranges` splits the topic until it has that many."""
+        """Changes the given settings. `ranges` splits the topic until it has that many.
+
+        A lower limit also deletes existing records. Warns of each limit that the topic's policy overrides.
+        """
         settings = _topic_settings(ranges, retention, retention_bytes, replicas)
-        await self._result(self._native().alter_topic(topic, settings), topic=topic)
+        for note in await self._result(self._native().alter_topic(topic, settings), topic=topic):
+            warnings.warn(note, stacklevel=2)
 
     async def delete_topic(self, topic: str) -> None:
         """Deletes a topic with its records and consumer groups."""

@@ -20,7 +20,7 @@ class Topic(TypedDict):
     """A topic. `range_list` includes the ranges that were split or merged."""
 
     topic: str
-    state: Literal["active", "sealed"]
+    state: Literal["active", "sealed", "deleting"]
     active_ranges: int
     groups: int
     range_list: list[Range]

@@ -25,7 +25,13 @@ struct Settings(Option<u32>, Option<u64>, Option<u64>, Option<u8>);
 impl From<Settings> for TopicSettings {
     fn from(Settings(ranges, age_ms, bytes, replicas): Settings) -> Self {
         let limit = |max| if max == u64::MAX { Limit::Off } else { Limit::Max(max) };
-        Self { ranges, retention_ms: age_ms.map(limit), retention_bytes: bytes.map(limit), replicas }
+        Self {
+            ranges,
+            retention_ms: age_ms.map(limit),
+            retention_bytes: bytes.map(limit),
+            replicas,
+            default_replicas: false,
+        }
     }
 }
 

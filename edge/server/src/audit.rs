@@ -41,6 +41,7 @@ pub(crate) enum Kind {
     AclRevoked,
     TopicCreated,
     TopicSealed,
+    TopicAltered,
     TopicDeleted,
     RangeSplit,
     RangesMerged,
@@ -63,7 +64,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 39] = [
+    pub(crate) const ALL: [Self; 40] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -84,6 +85,7 @@ impl Kind {
         Self::AclRevoked,
         Self::TopicCreated,
         Self::TopicSealed,
+        Self::TopicAltered,
         Self::TopicDeleted,
         Self::RangeSplit,
         Self::RangesMerged,
@@ -128,6 +130,7 @@ impl Kind {
             Self::AclRevoked => "acl_revoked",
             Self::TopicCreated => "topic_created",
             Self::TopicSealed => "topic_sealed",
+            Self::TopicAltered => "topic_altered",
             Self::TopicDeleted => "topic_deleted",
             Self::RangeSplit => "range_split",
             Self::RangesMerged => "ranges_merged",
@@ -183,13 +186,30 @@ impl Change {
     fn from_wire(request: &wire::Request) -> Option<Self> {
         use wire::Request as Wire;
         use wire::backup::Request as Step;
+        let changes = |settings: &wire::request::SettingChanges| {
+            let pairs = settings
+                .0
+                .iter()
+                .map(|(name, value)| [&name[..], value.as_deref().unwrap_or(b"default")].join(&b'='));
+            to_bounded_string(&pairs.collect::<Vec<_>>().join(&b' '))
+        };
         let or_none = |name: &Str| to_bounded_string(name.as_deref().unwrap_or(b"none"));
         Some(match request {
             Wire::CreateTopic { topic, keyspace_bits } => {
                 Self::named(Kind::TopicCreated, topic).with("keyspace_bits", *keyspace_bits)
             }
+            Wire::CreateTopicWith { topic, keyspace_bits, ranges, settings } => {
+                Self::named(Kind::TopicCreated, topic)
+                    .with("keyspace_bits", *keyspace_bits)
+                    .with("ranges", *ranges)
+                    .with("settings", changes(settings))
+            }
+            Wire::AlterTopic { topic, settings } => {
+                Self::named(Kind::TopicAltered, topic).with("settings", changes(settings))
+            }
             Wire::SealTopic { topic } => Self::named(Kind::TopicSealed, topic),
             Wire::DeleteTopic { topic } => Self::named(Kind::TopicDeleted, topic),
+            Wire::ForceDeleteTopic { topic } => Self::named(Kind::TopicDeleted, topic).with("force", true),
             Wire::SplitRange { topic, range } => {
                 Self::named(Kind::RangeSplit, topic).with("range", range.to_string())
             }

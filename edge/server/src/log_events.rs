@@ -114,6 +114,15 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
                 .with("locked_until", until.0)
                 .emit();
         }
+        LogEvent::SettingOverridden(setting) => tracing::warn!(
+            setting = format!("MALACHI_{}", setting.name),
+            configured = &*setting.configured,
+            effective = &*setting.effective,
+            "using the cluster's value of a setting until every node is started with the same new one"
+        ),
+        LogEvent::SettingAgreed { name } => {
+            tracing::info!(setting = format!("MALACHI_{name}"), "cluster-wide setting changed");
+        }
         LogEvent::SeedFailed { detail } => tracing::warn!(reason = detail, "failed to create default users"),
         LogEvent::SegmentSealed { segment, end, cause } => {
             tracing::info!(
@@ -198,11 +207,18 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::RaftReplicaLost { group } => {
             tracing::error!(
                 vnode = group,
+                hint = "if no other node has the group, stop this one and run `malachi data recover`",
                 "Raft replica is corrupt or was rolled back; its Raft group will replace it"
             );
         }
         LogEvent::Health(HealthLogEvent::Withdrew { reason }) => {
             tracing::error!(reason, "withdrawing from the cluster")
+        }
+        LogEvent::Health(HealthLogEvent::Slow { reason }) => {
+            tracing::warn!(reason, "disk is slow; handing over primaries and Raft leaderships")
+        }
+        LogEvent::Health(HealthLogEvent::NoLongerSlow) => {
+            tracing::info!("accepting primaries and Raft leaderships again")
         }
         LogEvent::Health(HealthLogEvent::Returned) => tracing::info!("returning to the cluster"),
         LogEvent::Health(HealthLogEvent::PeerExcluded { name, reason }) => {
@@ -239,6 +255,15 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
 
 fn log_store(event: &store::LogEvent, names: &mut Names<'_>) {
     match event {
+        store::LogEvent::StateLogDegraded => {
+            tracing::warn!("one state log file is corrupt or missing; rewriting it from the other");
+        }
+        store::LogEvent::StateLogLost => {
+            tracing::error!("the state log is corrupt or missing; damage to recent writes may go unnoticed");
+        }
+        store::LogEvent::StateLogFailed { detail } => {
+            tracing::warn!(detail, "cannot write the state log; retrying");
+        }
         store::LogEvent::TornTail { segment, position, bytes } => {
             tracing::info!(
                 topic = names.topic(segment.range), %segment, position, bytes,
@@ -358,6 +383,8 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::SegmentSealed { .. } => "segment_sealed",
         LogEvent::GroupRebalanced { .. } => "group_assigned",
         LogEvent::AccountLocked { .. } => "account_locked",
+        LogEvent::SettingOverridden(_) => "setting_overridden",
+        LogEvent::SettingAgreed { .. } => "setting_changed",
         LogEvent::SeedFailed { .. } => "default_users_failed",
         LogEvent::SegmentStuck { .. } => "segment_stuck",
         LogEvent::RangeStopped { .. } => "range_stopped",
@@ -375,6 +402,9 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::Health(_) => "node_health",
         LogEvent::RegistrationConflict(_) => "registration_conflict",
         LogEvent::Store(event) => match event {
+            store::LogEvent::StateLogDegraded => "state_log_degraded",
+            store::LogEvent::StateLogLost => "state_log_lost",
+            store::LogEvent::StateLogFailed { .. } => "state_log_failed",
             store::LogEvent::TornTail { .. } => "torn_tail",
             store::LogEvent::Quarantined { .. } => "replica_quarantined",
             store::LogEvent::Stopped { .. } => "replica_stopped",

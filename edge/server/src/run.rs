@@ -142,6 +142,7 @@ async fn serve(config: Arc<Config>, options: &Options) -> Result<(), FatalError>
     let budgets = Budgets::new(&config, metrics.budget.clone());
     let queues = Queues::new();
     let data_dirs = boot::open(&config, options.build, &queues)?;
+    crate::offline::rebuild_lost_metas(&config.storage.log_dir, &config.storage.raft_dir);
     let ready = Readiness::new(&data_dirs.disks.health());
     let (stop_clients, draining) = watch::channel(false);
     let shared = http::Shared {
@@ -441,6 +442,7 @@ fn start_core(
     } else {
         BootstrapMode::Join
     };
+    node.accepts_peers = config.cluster.peering_enabled;
     node.directories =
         [&config.storage.log_dir, &config.storage.raft_dir].map(|dir| dir.display().to_string());
     (node.build, node.format) = (data_dirs.build, data_dirs.format);

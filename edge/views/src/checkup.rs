@@ -87,7 +87,7 @@ pub struct NodeReport {
     pub findings: Vec<Finding>,
     /// Whether a measurement is in progress, so that a later report has fewer unknown findings.
     pub is_pending: bool,
-    /// The settings that must be equal on all nodes, by variable. Null if unset.
+    /// The effective values of the settings that must be equal on all nodes, by variable. Null if unset.
     pub shared_settings: BTreeMap<String, Option<String>>,
     /// The node's wall clock, in Unix milliseconds.
     pub time_ms: u64,

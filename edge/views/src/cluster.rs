@@ -110,7 +110,14 @@ async fn warnings(source: &mut impl Source, status: &ClusterStatus) -> Vec<Strin
     let facts = explanation.facts.iter().filter(|(name, _)| {
         matches!(
             &name[..],
-            b"view" | b"relayed" | b"no_quorum" | b"disk_fault" | b"full" | b"foreign_cluster"
+            b"view"
+                | b"relayed"
+                | b"bad_path"
+                | b"slow_disk"
+                | b"no_quorum"
+                | b"disk_fault"
+                | b"full"
+                | b"foreign_cluster"
         )
     });
     facts.map(|(_, text)| lossy(text)).collect()

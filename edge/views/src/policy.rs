@@ -87,9 +87,24 @@ pub struct TopicPolicy {
     /// False if the bound policy has no definition.
     pub defined: bool,
     pub settings: EffectivePolicy,
+    /// One sentence for each of the topic's own settings that its policy overrides. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overridden: Vec<String>,
     /// What needs attention, such as a constraint that no node satisfies. Absent if nothing does.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+impl TopicPolicy {
+    /// Parses the response to `GetPolicy`, which marks the topic's own values with `own` for older clients' sake.
+    pub fn parse(json: &[u8]) -> serde_json::Result<Self> {
+        let mut json: serde_json::Value = serde_json::from_slice(json)?;
+        let settings = json.get_mut("settings").and_then(serde_json::Value::as_object_mut);
+        for (_, setting) in settings.into_iter().flatten().filter(|(_, setting)| setting["own"] == true) {
+            setting["from"] = "topic".into();
+        }
+        serde_json::from_value(json)
+    }
 }
 
 /// The value and source of each setting in `PolicySettings`.
@@ -142,6 +157,7 @@ effective!(EffectiveSwitch, bool);
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PolicySource {
+    Topic,
     Policy,
     Default,
     Undefined,

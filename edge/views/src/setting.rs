@@ -26,13 +26,14 @@ pub struct Setting {
     pub effect: SettingEffect,
 }
 
-/// Where a setting's value came from.
+/// Where a setting's value came from. `cluster` means that a cluster-wide value overrides the node's own.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SettingOrigin {
     Default,
     File,
     Environment,
+    Cluster,
 }
 
 /// Only an `active` setting changes the broker's behaviour.

@@ -9,8 +9,8 @@ use wire::response::{RangeInfo, SegmentInfo, TopicSummary};
 use crate::{Source, lossy};
 
 wire_enum! {
-    /// A sealed topic is permanently read-only.
-    TopicState: Active, Sealed
+    /// A sealed topic is permanently read-only. A deleting one waits for nodes that may still write to it.
+    TopicState: Active, Sealed, Deleting
 }
 
 wire_enum! {
@@ -60,7 +60,7 @@ impl Topic {
     pub async fn gather(source: &mut impl Source, summary: &TopicSummary) -> Self {
         let mut topic = Self::from(summary);
         if topic.segments > 0 {
-            let bounds = segment_bounds(source, &topic.topic, 0, topic.ranges.into()).await;
+            let bounds = segment_bounds(source, &topic.topic, 0, u64::MAX).await;
             let primaries =
                 bounds.iter().filter(|info| info.end.is_none()).filter_map(|info| info.replicas.first());
             topic.bytes = primaries.map(|primary| primary.bytes).fold(topic.bytes, u64::saturating_add);

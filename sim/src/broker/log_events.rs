@@ -86,6 +86,9 @@ impl World {
                     format!("a single node disagrees with its own node list: {mismatch:?}"),
                 ));
             }
+            LogEvent::SettingOverridden(_) | LogEvent::SettingAgreed { .. } => {
+                return Err(Violation::new("INV-50", "a single node does not use its own settings"));
+            }
             LogEvent::RaftReplicaLost { group } => {
                 return Err(Violation::new("INV-27", format!("the only Raft replica of {group} was lost")));
             }

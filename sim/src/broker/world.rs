@@ -209,12 +209,15 @@ fn config(seed: u64, rng: &mut SmallRng) -> broker::Config {
     config.store.prealloc_file_bytes = [600, 3000][rng.random_range(0..2)];
     config.store.prealloc_chunk_bytes = 1000;
     config.store.journal_bytes = [0, 6000, 100_000][rng.random_range(0..3)];
+    config.store.state_log_bytes_min = 0;
     config.store.journal_replicas_min = rng.random_range(1..4);
     config.store.journal_write_bytes_max = [300, 3000][rng.random_range(0..2)];
     config.raft_log.file_bytes = [4096, 16_384][rng.random_range(0..2)];
     config.seed_users = logins::seed_users();
     config.lockout = logins::rules();
     config.segment_age = rng.random_bool(0.3).then(|| Duration::from_secs(rng.random_range(1..20)));
+    // This model keeps every range. The `histories` world covers their removal.
+    config.retention.interval = Duration::from_secs(365 * 86_400);
     // Collect orphans quickly, and run the scrubber concurrently with the workload.
     config.orphan_sweep.interval = Duration::from_secs(1);
     config.orphan_sweep.min_age = Duration::from_secs(1);

@@ -20,6 +20,7 @@ use super::model::{ADDRESS, Outcome};
 use super::node::ADMIN;
 use super::policies::Change;
 use super::records;
+use super::records::recreation::{self, Recreation, Step};
 use super::world::{SimEvent, World};
 use crate::invariants::{Violation, ensure};
 
@@ -52,6 +53,8 @@ pub(super) enum Op {
     Produce(String),
     Fetch(String),
     Administer(Change),
+    /// A request for the one topic whose name is reused.
+    Recreate(Step),
 }
 
 impl Op {
@@ -84,6 +87,7 @@ pub(super) struct Clients {
     pending: BTreeMap<(NodeId, RequestId), PendingRequest>,
     /// Each topic's active ranges at its last description, used to pick splits and merges.
     ranges: BTreeMap<String, Vec<u64>>,
+    pub(super) recreation: Recreation,
     /// While set, collects each completed operation with its node and error.
     pub(super) completed: Option<Vec<(NodeId, Op, Option<Reason>)>>,
 }
@@ -92,6 +96,10 @@ impl Clients {
     /// Whether no request is pending.
     pub(super) fn is_idle(&self) -> bool {
         self.pending.is_empty()
+    }
+
+    pub(super) fn has_pending(&self, matches: impl Fn(&Op) -> bool) -> bool {
+        self.pending.values().any(|pending| matches(&pending.op))
     }
 
     pub(super) fn describe_pending(&self) -> String {
@@ -123,6 +131,9 @@ impl World {
         if (!is_ready && self.rng.random_bool(0.9)) || self.clock.now < self.nodes[&id].paused_until {
             return Ok(());
         }
+        if self.seed % 3 == 1 && self.rng.random_bool(0.25) {
+            return self.advance_recreation(id);
+        }
         let op = self.random_op();
         self.request(id, op)?;
         // The request may have ended the process.
@@ -131,6 +142,9 @@ impl World {
 
     /// Uses a topic through a random node, at once after its creation was acknowledged.
     pub(super) fn use_new_topic(&mut self, topic: String) -> Result<(), Violation> {
+        if topic == recreation::TOPIC {
+            return self.produce_to_recreated();
+        }
         let ready = self.nodes.iter().filter(|(_, node)| {
             node.paused_until <= self.clock.now && node.process.as_ref().is_some_and(|process| process.ready)
         });
@@ -249,7 +263,8 @@ impl World {
                 Request::Wire(wire::Request::ClusterStatus { after: None, max: 1 })
             }
             Op::Administer(change) => change.request(),
-            Op::Produce(topic) => Request::Produce(one_record(topic)),
+            Op::Produce(topic) => Request::Produce(one_record(topic, "value")),
+            Op::Recreate(step) => self.recreation_request(*step),
             Op::Fetch(topic) => Request::Fetch(Fetch {
                 topic: Some(bytes(topic)),
                 cursor: None,
@@ -303,6 +318,9 @@ impl World {
         if let Some(completed) = &mut self.clients.completed {
             let error = if let Reply::Failed(reason) = &reply { Some(*reason) } else { None };
             completed.push((id, op.clone(), error));
+        }
+        if let Op::Recreate(step) = op {
+            return self.on_recreation_reply(id, step, &reply);
         }
         let exists = follows_creation && op.topic().is_some_and(|it| !self.model.topics[it].delete_requested);
         ensure(!exists || reply != Reply::Failed(Reason::NoSuchTopic), "ADMIN-ORDER", || {
@@ -392,6 +410,7 @@ impl World {
             }
             Op::Seek(..)
             | Op::Reshard(_)
+            | Op::Recreate(_)
             | Op::RaftStatus { .. }
             | Op::List
             | Op::Describe(_)
@@ -522,9 +541,9 @@ impl World {
     }
 }
 
-fn one_record(topic: &str) -> Produce {
+pub(super) fn one_record(topic: &str, value: &str) -> Produce {
     let mut records = BytesMut::new();
-    let value = Bytes::from_static(b"value");
+    let value = bytes(value);
     Record { key: None, value, timestamp: 0, headers: Vec::new() }.encode(&mut records);
     let records = records.freeze();
     let crc = crc32fast::hash(&records);

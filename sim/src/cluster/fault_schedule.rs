@@ -33,7 +33,9 @@ impl World {
             return;
         }
         match roll {
-            0..18 => {}
+            0..8 => {}
+            8..13 => self.slow_down_randomly(id),
+            13..18 => self.spoil_random_paths(id),
             18..30 => {
                 self.network.links.isolate(&mut self.fault_rng, &ids, id);
                 self.summary.partitions += 1;
@@ -172,8 +174,9 @@ impl World {
 /// Maps a roll in `change_faults` to its fault kind.
 fn kind_of(roll: u32) -> Option<FaultKind> {
     match roll {
-        0..18 => None,
-        18..50 => Some(FaultKind::Partitions),
+        0..8 => None,
+        8..13 => Some(FaultKind::Disks),
+        13..50 => Some(FaultKind::Partitions),
         50..58 => Some(FaultKind::Delays),
         66..70 => Some(FaultKind::Shutdowns),
         58..75 => Some(FaultKind::Crashes),

@@ -43,6 +43,7 @@ impl World {
         self.stop_faults()?;
         let started_at = self.clock.now;
         self.wait(|world| world.convergence_blocker())?;
+        self.wait(Self::unfinished_deletion)?;
         self.check_nodes_accept_changes()?;
         self.enable_feature_flag()?;
         self.wait_for_healthy_status()?;

@@ -18,6 +18,7 @@ mod client;
 mod consistency;
 mod failure_detector;
 mod fault_schedule;
+mod gray_faults;
 mod heal;
 mod member_status;
 mod model;
@@ -97,6 +98,8 @@ summary! {
     pushes,
     /// Records that expired or lost every replica.
     records_dropped,
+    /// Retired ranges whose rows were removed.
+    ranges_removed,
     /// Commits acknowledged to consumers.
     commits,
     /// Times a member left its group.
@@ -113,6 +116,10 @@ summary! {
     dead_volumes,
     /// Nodes with a hung volume or a stuck core.
     hangs,
+    /// Nodes with links that drop large packets or lose many.
+    bad_paths,
+    /// Nodes with slow fsyncs.
+    slow_disks,
     /// Lasting outages of one vnode.
     dead_vnodes,
     /// Lasting one-way, partial and full partitions.

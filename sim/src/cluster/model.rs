@@ -70,6 +70,9 @@ pub(super) struct User {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
+    /// Each range as it was first seen, because the metadata removes retired ones.
+    ranges: BTreeMap<types::RangeId, metadata::vnode::Range>,
+    removed_ranges: BTreeMap<types::TopicId, u64>,
     pub(super) topics: BTreeMap<String, Topic>,
     pub(super) users: BTreeMap<String, User>,
 }
@@ -92,6 +95,15 @@ impl Model {
         ensure(is_new, "OUTCOME", || format!("range {child} of {name} was created twice"))
     }
 
+    /// Remembers new ranges. Returns how many have been removed in the run so far.
+    pub(super) fn observe_ranges(&mut self, state: &Vnode) -> u64 {
+        for (id, range) in state.ranges_after(None) {
+            self.ranges.entry(id).or_insert_with(|| range.clone());
+        }
+        self.removed_ranges.extend(state.topics().map(|(id, topic)| (id, topic.removed_ranges())));
+        self.removed_ranges.values().sum()
+    }
+
     /// Checks the metadata of a fully caught-up node.
     pub(super) fn check(
         &self,
@@ -103,7 +115,8 @@ impl Model {
         }
         for vnode in vnodes.values() {
             for (_, topic) in vnode.topics() {
-                let is_known = self.topics.contains_key(topic.name.as_str());
+                let is_known = self.topics.contains_key(topic.name.as_str())
+                    || topic.name.as_str() == super::records::recreation::TOPIC;
                 ensure(is_known, "OUTCOME", || {
                     format!("topic {} exists but was never requested", topic.name.as_str())
                 })?;
@@ -146,14 +159,23 @@ impl Model {
         ensure(is_valid, "OUTCOME", || format!("{name} should not exist; {topic:?}"))?;
         ensure(vnode.owns(&key), "INV-47", || format!("{name} is on {owner}, which does not own it"))?;
         let is_sealed = row.state == TopicState::Sealed;
-        let is_valid = if is_sealed { topic.sealed.possibly_applied() } else { topic.sealed.acked == 0 };
+        // Below version 3, an unfinished deletion leaves the topic sealed.
+        let may_be_sealed = topic.sealed.possibly_applied() || topic.deleted.possibly_applied();
+        let is_valid = if is_sealed { may_be_sealed } else { topic.sealed.acked == 0 };
         ensure(is_valid, "DURABILITY", || format!("{name} is sealed: {is_sealed}; {topic:?}"))?;
         // `load_splits` identifies automatic splits and merges. A merge of two automatically split parents
         // whose result has a count of 0 may be either manual or automatic.
         let (mut splits, mut merges, mut ambiguous) = (0, 0, 0);
-        for (range, row) in vnode.ranges_of(id) {
+        let is_present = |range| vnode.range(range).is_some() || vnode.is_range_removed(range);
+        let ranges = || self.ranges.iter().filter(|(range, _)| range.topic == id && is_present(**range));
+        ensure(ranges().count() as u64 == row.next_range_seq.0, "OUTCOME", || {
+            format!("a range of {name} was never seen")
+        })?;
+        for (&range, row) in ranges() {
             let by_load = |seq: &types::RangeSeq| {
-                vnode.range(types::RangeId { seq: *seq, ..range }).is_some_and(|range| range.load_splits > 0)
+                self.ranges
+                    .get(&types::RangeId { seq: *seq, ..range })
+                    .is_some_and(|range| range.load_splits > 0)
             };
             match row.parents.len() {
                 0 => {}
@@ -168,7 +190,7 @@ impl Model {
         ensure(is_valid, "EXACTLY-ONCE", || {
             format!("{name} has {splits} ranges from splits and {merges} from merges; {topic:?}")
         })?;
-        let present: BTreeSet<u64> = vnode.ranges_of(id).map(|(range, _)| range.seq.0).collect();
+        let present: BTreeSet<u64> = ranges().map(|(range, _)| range.seq.0).collect();
         ensure(topic.children.is_subset(&present), "DURABILITY", || {
             format!("{name} has ranges {present:?}; {topic:?}")
         })?;

@@ -9,6 +9,7 @@ use bytes::{Buf, Bytes};
 use rand::Rng;
 use types::NodeId;
 
+use super::gray_faults::PathFault;
 use super::peer_link::LinkId;
 use super::world::{SimEvent, World};
 use crate::invariants::Violation;
@@ -18,6 +19,8 @@ use crate::raft::links::Links;
 const FRAME_HEADER_BYTES: usize = 4 + 4 + 2;
 /// The delay of a slow stream, in microseconds. It is too short to cause an election or a timeout.
 const LAG_MAX: u64 = 200_000;
+/// TCP's first retransmission timeout, in microseconds.
+const RETRANSMIT_AFTER: u64 = 200_000;
 
 /// The network's view of a connection. Its ends may outlive it.
 #[derive(Debug)]
@@ -34,6 +37,8 @@ pub(super) struct Network {
     pub(super) links: Links<()>,
     /// Two nodes whose connection bypasses their cut link through a third node.
     pub(super) relayed: Option<[NodeId; 2]>,
+    /// The faulty links, by sender and receiver.
+    pub(super) bad_paths: BTreeMap<(NodeId, NodeId), PathFault>,
     /// A vnode whose Raft messages are all lost.
     pub(super) muted: Option<types::VnodeId>,
     /// Nodes that a boot scheduled by an earlier fault must not start.
@@ -50,6 +55,7 @@ impl Network {
         Self {
             links: Links::new(3000, true),
             relayed: None,
+            bad_paths: BTreeMap::new(),
             muted: None,
             held_down: Vec::new(),
             lagging: None,
@@ -98,8 +104,15 @@ impl World {
     }
 
     fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
-        self.network.links.cut.contains(&(from, to))
-            && self.network.relayed.is_none_or(|[a, b]| pair(a, b) != pair(from, to))
+        self.network.links.cut.contains(&(from, to)) && !self.is_relayed(from, to)
+    }
+
+    pub(super) fn is_relayed(&self, from: NodeId, to: NodeId) -> bool {
+        self.network.relayed.is_some_and(|[a, b]| pair(a, b) == pair(from, to))
+    }
+
+    fn path_fault(&self, from: NodeId, to: NodeId) -> Option<PathFault> {
+        self.network.bad_paths.get(&(from, to)).copied().filter(|_| !self.is_relayed(from, to))
     }
 
     /// Whether two processes can communicate in both directions, connected or not.
@@ -109,7 +122,10 @@ impl World {
 
     /// Whether both processes are running and the link from `from` to `to` is intact.
     pub(super) fn can_deliver(&self, from: NodeId, to: NodeId) -> bool {
-        self.is_running(from) && self.is_running(to) && !self.is_cut(from, to)
+        self.is_running(from)
+            && self.is_running(to)
+            && !self.is_cut(from, to)
+            && self.path_fault(from, to).is_none()
     }
 
     fn is_running(&self, id: NodeId) -> bool {
@@ -159,6 +175,7 @@ impl World {
     /// Restores all links and delivers their buffered messages.
     pub(super) fn heal_network(&mut self) {
         self.network.links.heal(&mut self.fault_rng, self.clock.now);
+        self.network.bad_paths.clear();
         self.release_buffered();
     }
 
@@ -177,15 +194,23 @@ impl World {
 
     /// Sends whole frames, or drops them if the connection has closed.
     pub(super) fn send(&mut self, LinkId { node, peer, number }: LinkId, mut frames: Bytes) {
-        let is_cut = self.is_cut(node, peer);
+        let (is_cut, fault) = (self.is_cut(node, peer), self.path_fault(node, peer));
         let Links { delay, straggler_delay, .. } = self.network.links;
         let connection = self.network.connections.get_mut(&pair(node, peer));
         let Some(connection) = connection.filter(|connection| connection.number == number) else { return };
-        if is_cut {
+        let is_blocked = matches!(fault, Some(PathFault::DropsAbove(bytes))
+            if frames.len() > bytes || connection.buffered.contains_key(&node));
+        if is_cut || is_blocked {
             return connection.buffered.entry(node).or_default().extend_from_slice(&frames);
         }
         if let Some(buffered) = connection.buffered.remove(&node) {
             frames = [&buffered[..], &frames].concat().into();
+        }
+        if let Some(PathFault::Loses(percent)) = fault {
+            let losses = (0..5).take_while(|_| self.fault_rng.random_ratio(percent, 100)).count();
+            // Delaying stream 0 delays all streams.
+            let last = connection.last_arrival.entry((node, 0)).or_default();
+            *last = (*last).max(self.clock.now + RETRANSMIT_AFTER * ((1 << losses) - 1));
         }
         while !frames.is_empty() {
             let mut header = &frames[..];

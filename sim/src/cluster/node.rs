@@ -136,6 +136,7 @@ impl World {
             incarnation: first_incarnation(node.boot_id),
         };
         config.build = self.build_of(id);
+        config.format = self.upgrade.format_of(id);
         config.bootstrap = formation;
         config.vnode_replicas = setup.vnode_replicas;
         config.topic_idle = std::time::Duration::from_secs([1, 3, 60][(seed % 3) as usize]);
@@ -152,6 +153,7 @@ impl World {
         };
         config.store.block_bytes = crate::disk::block_bytes(seed as u64);
         config.store.preallocate_bytes = (0, 0);
+        config.store.state_log_bytes_min = 0;
         config.store.journal_bytes = 100_000;
         config.store.prealloc_file_bytes = 3000;
         config.store.seed = seed as u64;
@@ -445,7 +447,8 @@ impl World {
             }
             // It joined late. `check_machine_versions` reports registered nodes that are left behind.
             Action::Suspended if self.upgrade.runs_old_build(id) => self.process(id).needs_restart = true,
-            Action::Suspended | Action::RaiseFormat(_) => {
+            Action::RaiseFormat(format) => return self.raise_format(id, format),
+            Action::Suspended => {
                 return Err(Violation::new("REPLY", "a node suspended service without an upgrade"));
             }
             Action::Push { stream, fetched } => return self.on_push(stream, &fetched),

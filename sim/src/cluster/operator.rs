@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Discards a node and its disks, and replaces it in the other nodes' seed lists.
-    fn destroy_node(&mut self, id: NodeId, replacement: Option<NodeId>) {
+    pub(super) fn destroy_node(&mut self, id: NodeId, replacement: Option<NodeId>) {
         self.stop_process(id, true);
         self.nodes.remove(&id);
         let replacement = replacement.or_else(|| self.nodes.keys().next().copied());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use broker::{CallId, Event, PeerEvent, RpcId};
 use bytes::{Buf, Bytes};
 use peer::message::Category;
-use peer::{Link, Message, PeerIdentity, Received, Secret, Setup, Trust, WindowPermit};
+use peer::{Link, Message, PathTest, PeerIdentity, Received, Secret, Setup, Trust, WindowPermit};
 use rand::Rng;
 use types::{Incarnation, Instant, NodeId, VectoredBuf};
 
@@ -31,6 +31,8 @@ pub(super) struct PeerLinks {
     /// Events that the core has not taken yet.
     events: VecDeque<(LinkId, PeerEvent, Option<WindowPermit>)>,
     answered: BTreeSet<CallId>,
+    /// The boot of each peer whose connection has broken before.
+    broken: BTreeMap<NodeId, u64>,
 }
 
 pub(crate) struct End {
@@ -40,6 +42,8 @@ pub(crate) struct End {
     pub(crate) rpcs: BTreeMap<peer::CallId, RpcId>,
     /// When its next timer event is scheduled.
     wake_at: u64,
+    /// The test that must pass before the peer is up, and the peer's boot.
+    test: Option<(PathTest, u64)>,
 }
 
 impl End {
@@ -58,7 +62,7 @@ impl End {
         let trust = Trust::Secret(Secret::new(b"the secret of the cluster").expect("it is long enough"));
         let setup = Setup { identity, trust, channel_binding: Bytes::new(), nonce };
         let link = if is_dialer { Link::dial(setup, Some(id.peer), now) } else { Link::accept(setup, now) };
-        Self { id, link, is_up: false, rpcs: BTreeMap::new(), wake_at: u64::MAX }
+        Self { id, link, is_up: false, rpcs: BTreeMap::new(), wake_at: u64::MAX, test: None }
     }
 
     pub(crate) fn next_event(
@@ -66,9 +70,13 @@ impl End {
         now: Instant,
     ) -> Result<Option<(PeerEvent, Option<WindowPermit>)>, peer::Error> {
         while let Some(received) = self.link.receive(now)? {
+            if let (Received::Up(_), Some((test, _))) = (&received, self.test) {
+                self.link.test_path(test, now);
+                continue;
+            }
             let mut rpc = |call| self.rpcs.remove(&call).expect("a call completes once");
             return Ok(Some(match received {
-                Received::Up(_) => {
+                Received::Up(_) | Received::PathConfirmed => {
                     self.is_up = true;
                     (PeerEvent::Up, None)
                 }
@@ -95,7 +103,13 @@ impl World {
             self.close_link(earlier);
         }
         let id = LinkId { node, peer, number };
-        let end = End::new(id, is_dialer, self.fault_rng.random(), Instant(self.clock.now));
+        let mut end = End::new(id, is_dialer, self.fault_rng.random(), Instant(self.clock.now));
+        let (boot, is_relayed) = (self.nodes[&peer].boot_id, self.is_relayed(node, peer));
+        let process = self.process(node);
+        let others = process.peers.iter().filter(|other| **other != peer);
+        let others: Vec<bool> = others.map(|other| process.connections.contains_key(other)).collect();
+        let has_broken = process.links.broken.get(&peer) == Some(&boot);
+        end.test = Some((PathTest::for_connection(has_broken, is_relayed, &others), boot));
         self.process(node).links.ends.insert(peer, end);
         self.flush_link(id);
     }
@@ -111,6 +125,20 @@ impl World {
         if self.is_connection_open(id.node, id.peer, id.number) {
             self.disconnect(id.node, id.peer, 2_000_000);
         }
+        if let Some((_, boot)) = end.test.filter(|_| end.is_up) {
+            self.process(id.node).links.broken.insert(id.peer, boot);
+            self.retest_paths(id.node);
+        }
+    }
+
+    /// Tests a node's other links after one has broken, as the server does.
+    fn retest_paths(&mut self, node: NodeId) {
+        let (now, mut tested) = (Instant(self.clock.now), Vec::new());
+        for end in self.process(node).links.ends.values_mut().filter(|end| end.is_up) {
+            end.link.retest_path(PathTest::SIZE, now);
+            tested.push(end.id);
+        }
+        tested.into_iter().for_each(|id| self.flush_link(id));
     }
 
     pub(super) fn on_frame(&mut self, id: LinkId, frame: &[u8]) -> Result<(), Violation> {
@@ -133,7 +161,9 @@ impl World {
         while let Some(next) = self.link_end(id).and_then(|end| end.next_event(now).transpose()) {
             match next {
                 Ok((event, permit)) => self.process(id.node).links.events.push_back((id, event, permit)),
-                Err(peer::Error::IdleTimeout | peer::Error::HandshakeTimeout) => self.close_link(id),
+                Err(peer::Error::IdleTimeout | peer::Error::HandshakeTimeout | peer::Error::BadPath) => {
+                    self.close_link(id)
+                }
                 Err(error) => return Err(Violation::new("LINK", format!("{id:?}: {error}"))),
             }
         }

@@ -37,6 +37,8 @@ pub(super) enum Change {
     Rebalance,
     EnableFlag,
     Finalize,
+    /// Enables this format flag.
+    RaiseFormat(&'static str),
     /// Proposes a command of the next machine version.
     CanaryCommand,
 }
@@ -59,6 +61,9 @@ impl Change {
                 flag: Some(bytes("canary-command")),
                 dry_run: false,
             }),
+            Self::RaiseFormat(flag) => {
+                Request::Wire(wire::Request::EnableFlag { flag: Some(bytes(flag)), dry_run: false })
+            }
             Self::EnableFlag => {
                 Request::Wire(wire::Request::EnableFlag { flag: Some(bytes(FLAG)), dry_run: false })
             }
@@ -150,7 +155,7 @@ impl Administrators {
                 self.bindings.entry(topic.clone()).or_default()[*index].outcome = recorded
             }
             Change::EnableFlag => self.flag.record(recorded),
-            Change::Rebalance | Change::Finalize | Change::CanaryCommand => {}
+            Change::Rebalance | Change::Finalize | Change::RaiseFormat(_) | Change::CanaryCommand => {}
         }
     }
 

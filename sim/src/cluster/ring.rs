@@ -104,13 +104,15 @@ impl World {
             ring_version: state.ring_version(),
             topics: state.topics().map(named).collect(),
         };
+        // A recovery may return a migrating topic to its source. Its readers check the result.
+        let may_return = self.ring.was_pending && current.applied.0 - before.applied.0 > u64::from(u32::MAX);
         // If ownership changed between observations, as with a snapshot, its value at each creation is
         // unknown.
         let same_ownership =
             before.ownership == current.ownership && before.ring_version == current.ring_version;
         for (topic, name) in current.topics.iter().filter(|(topic, _)| !before.topics.contains_key(topic)) {
             let is_created = state.topic(*topic).is_some_and(|row| row.last_migration.is_none());
-            if is_created && same_ownership {
+            if is_created && same_ownership && !may_return {
                 let token = KeyHash::Xxh32.of(name.as_bytes());
                 control::created_on_owner(name, token, vnode, current.ownership, self.ring.vnodes_peak)?;
             }
@@ -119,9 +121,9 @@ impl World {
             before.topics.into_iter().filter(|(topic, _)| !current.topics.contains_key(topic)).collect();
         self.ring.vnodes.insert(vnode, current);
         for (topic, name) in removed {
-            let delete_requested = self.model.topics.get(&name).is_some_and(|topic| topic.delete_requested);
+            let delete_requested = self.is_delete_requested(&name);
             let is_elsewhere = delete_requested || self.ring.is_elsewhere(topic, vnode);
-            ensure(is_elsewhere, "INV-46", || {
+            ensure(is_elsewhere || may_return, "INV-46", || {
                 format!("vnode {vnode} dropped {name}, but no other vnode has it")
             })?;
         }
@@ -195,13 +197,8 @@ impl World {
             let listed = self.ring.vnodes.keys().filter(|vnode| !self.has_left(**vnode)).find(|vnode| {
                 state(**vnode).is_some_and(|state| {
                     // A migrated topic may be deleted on its new vnode while the old one still lists it.
-                    let is_live = |topic: &metadata::vnode::Topic| {
-                        !self
-                            .model
-                            .topics
-                            .get(topic.name.as_str())
-                            .is_some_and(|history| history.delete_requested)
-                    };
+                    let is_live =
+                        |topic: &metadata::vnode::Topic| !self.is_delete_requested(topic.name.as_str());
                     state.topic(segment.range.topic).is_some_and(is_live)
                         && state.segment(segment).is_some_and(|listed| listed.replicas.contains(&id))
                 })

@@ -1,19 +1,19 @@
 //! A rolling upgrade under faults. Nodes restart one at a time on a newer build, which adds a feature flag,
-//! and one of them is rolled back once. The canary adds a machine version too. Meanwhile the admin workload
-//! prematurely tries to enable the flag, to finalize, and to use the new version's command.
+//! a machine version and a format, and one of them is rolled back once. Meanwhile the admin workload keeps
+//! trying to enable the flags, to finalize, and to use the canary's command.
 //!
 //! - The flag is never enabled while a registered node runs the old build (C-10), because that node would
 //!   have to stop.
 //! - Machine versions obey INV-48, and members on different builds keep equal states (INV-45).
 //! - Finalizing and the flag succeed once all nodes are upgraded and the cluster has healed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker::Build;
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
-use metadata::cluster::NodeState;
+use metadata::cluster::{Cluster, NodeState};
 use types::NodeId;
 
 use super::client::Op;
@@ -39,6 +39,8 @@ pub(super) struct Upgrade {
     old_installed: BTreeSet<NodeId>,
     /// Nodes whose last boot ran the old build.
     old_running: BTreeSet<NodeId>,
+    /// The format markers that have been raised.
+    formats: BTreeMap<NodeId, u16>,
 }
 
 impl Upgrade {
@@ -58,6 +60,11 @@ impl Upgrade {
         }
         self.old_running.remove(&id);
         BTreeSet::from([FLAG.into()])
+    }
+
+    /// The format of the node's directories. New ones have that of the previous release, as in the server.
+    pub(super) fn format_of(&self, id: NodeId) -> u16 {
+        self.formats.get(&id).copied().unwrap_or(Build::PREVIOUS.format())
     }
 
     pub(super) fn runs_old_build(&self, id: NodeId) -> bool {
@@ -113,7 +120,19 @@ impl World {
         if self.upgrade.new == Build::CANARY {
             self.request(id, Op::Administer(Change::CanaryCommand))?;
         }
-        self.request(id, Op::Administer(Change::Finalize))
+        self.request(id, Op::Administer(Change::Finalize))?;
+        let (flag, _) = self.upgrade.new.flags().last().expect("every build has a format flag");
+        self.request(id, Op::Administer(Change::RaiseFormat(flag)))
+    }
+
+    /// Raises a node's format marker, which every registered node must be able to read.
+    pub(super) fn raise_format(&mut self, id: NodeId, format: u16) -> Result<(), Violation> {
+        self.upgrade.formats.insert(id, format);
+        let states = self.nodes[&id].process.iter().map(|process| process.node.cluster_metadata());
+        let mut members =
+            states.flat_map(Cluster::nodes).filter(|(_, node)| node.state != NodeState::Joining);
+        let outdated = members.find(|(node, _)| self.build_of(*node).format() < format);
+        ensure(outdated.is_none(), "C-10", || format!("format {format} shuts out {outdated:?}"))
     }
 
     /// Checks INV-48 against one node's metadata.
@@ -181,13 +200,14 @@ impl World {
         while self.upgrade.is_enabled {
             let leader = self.leader(CLUSTER_GROUP).map(|(id, _)| id);
             if self.runs_new_version()
+                && self.nodes.keys().all(|id| self.upgrade.format_of(*id) == self.upgrade.new.format())
                 && leader.is_some_and(|id| self.process(id).node.cluster_metadata().is_enabled(FLAG))
             {
                 self.summary.upgrades += 1;
                 break;
             }
             ensure(self.clock.now < deadline, "LIVENESS", || {
-                "all nodes are upgraded, but the flag or the machine version does not follow".to_owned()
+                "all nodes are upgraded, but a flag or the machine version does not follow".to_owned()
             })?;
             self.try_new_version(leader.unwrap_or(self.ids()[0]))?;
             self.request_and_wait(leader.unwrap_or(self.ids()[0]), Op::Administer(Change::EnableFlag))?;

@@ -39,6 +39,7 @@ pub(super) enum SimEvent {
     Restart(ProcessId),
     /// A full or slow disk recovers without a restart.
     ClearDiskFaults(ProcessId),
+    EndSlowFsyncs(NodeId),
     Wake(ProcessId, u64),
     /// The current event batch ends.
     Flush(ProcessId),
@@ -263,6 +264,10 @@ impl World {
             SimEvent::Restart((id, _)) => self.restart(id),
             SimEvent::ClearDiskFaults((id, _)) => {
                 self.clear_disk_faults(id);
+                Ok(())
+            }
+            SimEvent::EndSlowFsyncs(id) => {
+                self.end_slow_fsyncs(id);
                 Ok(())
             }
             SimEvent::Wake((id, _), at) => self.wake(id, at),

@@ -55,6 +55,8 @@ pub struct Faults {
     pub slow: Chance,
     /// The longest duration of a slow step.
     pub slow_max: Duration,
+    /// Added to every fsync.
+    pub sync_delay: Duration,
     pub dir_entry_loss: DirEntryLoss,
 }
 
@@ -70,6 +72,7 @@ impl Faults {
             namespace_error: Chance::NEVER,
             slow: Chance::NEVER,
             slow_max: Duration::from_secs(1),
+            sync_delay: Duration::ZERO,
             dir_entry_loss: DirEntryLoss::Independent,
         }
     }

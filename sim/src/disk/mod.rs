@@ -135,11 +135,9 @@ impl SimDisk {
         let micros = if synced { 60..400 } else { 2..20 };
         let slow_max = u64::try_from(self.volume.faults.slow_max.as_micros()).unwrap_or(u64::MAX);
         let slow = self.volume.faults.slow.fires(&mut self.schedule);
-        Some(Duration::from_micros(if slow {
-            self.schedule.random_range(0..=slow_max)
-        } else {
-            self.schedule.random_range(micros)
-        }))
+        let micros =
+            if slow { self.schedule.random_range(0..=slow_max) } else { self.schedule.random_range(micros) };
+        Some(Duration::from_micros(micros) + self.volume.faults.sync_delay * u32::from(synced))
     }
 
     /// Takes the next completion without running any step.

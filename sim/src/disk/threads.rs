@@ -58,6 +58,9 @@ impl Threads {
         }
         self.start_batches(rng);
         let percent = if self.storage.batch.is_some() { self.metadata_percent.unwrap_or(0) } else { 100 };
+        // Real threads wait for their fsyncs at the same time. Here they take turns, so a small share of slow
+        // turns would stop a job for minutes.
+        let percent = if volume.faults.sync_delay.is_zero() { percent } else { percent.max(50) };
         if self.metadata.batch.is_some() && rng.random_ratio(percent, 100) {
             self.metadata.step(rng, volume, |completion| {
                 self.done.push_back(completion);

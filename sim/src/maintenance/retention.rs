@@ -13,9 +13,10 @@ pub(super) struct RetentionLimits {
     pub(super) bytes: Option<u64>,
 }
 
-/// Resolves a topic's limits from its policy and the node's defaults.
+/// Resolves a topic's limits from its policy, its own settings and the node's defaults.
 pub(super) fn effective_limits(config: &broker::Config, cluster: &Cluster, topic: &Topic) -> RetentionLimits {
-    let defaults = (config.retention.age_ms_max, config.retention.bytes_max);
+    let own_age = topic.ext.settings.limit(types::topic_settings::RETENTION_MS);
+    let defaults = (resolve(&own_age, config.retention.age_ms_max), config.retention.bytes_max);
     let plain = |(age, bytes)| RetentionLimits { age, read_age: age, bytes };
     let Some(name) = &topic.policy else { return plain(defaults) };
     let Some(policy) = cluster.policy(name.as_str()) else {

@@ -11,7 +11,7 @@ use rand::Rng;
 use types::cursor::Cursor;
 use types::record::{Record, RecordScanner};
 use types::{Offset, RangeId, RangeSeq, TopicId};
-use wire::request::Commit;
+use wire::request::{Commit, SettingChanges};
 
 use super::world::World;
 use crate::invariants::{Violation, delivery, ensure};
@@ -52,7 +52,19 @@ impl World {
     pub(super) fn random_operation(&mut self) -> Result<(), Violation> {
         let topic = self.rng.random_range(0..TOPICS.len());
         match self.rng.random_range(0..20) {
-            0 | 1 => {
+            0 => {
+                let settings = self.own_limit();
+                self.send(
+                    wire::Request::CreateTopicWith {
+                        topic: name(topic),
+                        keyspace_bits: 4,
+                        ranges: 1,
+                        settings,
+                    }
+                    .into(),
+                )?;
+            }
+            1 => {
                 self.send(Request::Wire(wire::Request::CreateTopic {
                     topic: name(topic),
                     keyspace_bits: 4,
@@ -65,6 +77,10 @@ impl World {
             4 => self.bind_policy()?,
             5..=8 => self.read(topic)?,
             9 => self.commit(topic)?,
+            10 => {
+                let settings = self.own_limit();
+                self.send(wire::Request::AlterTopic { topic: name(topic), settings }.into())?;
+            }
             _ => self.produce(topic)?,
         }
         Ok(())
@@ -96,6 +112,11 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn own_limit(&mut self) -> SettingChanges {
+        let age = ["-1", "0", "2000", "20000"].get(self.rng.random_range(0..6_usize)).copied();
+        SettingChanges(vec![(types::topic_settings::RETENTION_MS.into(), age.map(Bytes::from))])
     }
 
     fn change_policy(&mut self) -> Result<(), Violation> {

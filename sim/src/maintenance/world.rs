@@ -507,6 +507,7 @@ fn config(seed: u64, rng: &mut SmallRng) -> broker::Config {
     config.store.recycled_bytes_min = 100;
     (config.store.prealloc_files_max, config.store.prealloc_file_bytes, config.store.prealloc_chunk_bytes) =
         (1, 600, 1000);
+    config.store.state_log_bytes_min = 0;
     config.store.journal_bytes = [0, 6000][rng.random_range(0..2)];
     config.raft_log.file_bytes = 16_384;
     config.retention.interval = Duration::from_millis([200, 1000, 4000][rng.random_range(0..3)]);

@@ -80,6 +80,17 @@ impl StoreHarness {
         self.restart()
     }
 
+    /// Stops the store cleanly, acknowledges `late` requests meanwhile, and cuts the power.
+    #[must_use]
+    pub fn stop(mut self, late: impl IntoIterator<Item = Request>) -> SimDisk {
+        let mut actions = Vec::new();
+        self.store.checkpoint_for_shutdown(self.config.allows_rollback, &mut actions);
+        self.submit(actions);
+        self.call_batch(late);
+        self.disk.crash();
+        self.disk
+    }
+
     fn restart(self) -> Self {
         if let Some(store) = (&*self.store as &dyn Any).downcast_ref::<MemoryStore>() {
             return Self::in_memory(store.clone());

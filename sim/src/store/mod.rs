@@ -9,8 +9,8 @@
 //! - A replica with an injected fault may fail requests. So may any replica while the volume is full or
 //!   failing.
 //! - A bit flip may go undetected only in frames with no later evidence of durability: the last flush of a
-//!   replica that crashed within a second of it (see `storage::recovery`). The model identifies those frames
-//!   from the replies alone.
+//!   replica that crashed within a second of it (see `storage::recovery`), or whose checkpoint was in two
+//!   damaged state log files. The model identifies those frames from the replies alone.
 //! - A corrupt journal record loses those of its frames that had not reached the log file. Only reads of
 //!   exactly those frames may fail.
 
@@ -18,6 +18,7 @@ mod audit;
 mod faults;
 pub mod harness;
 mod model;
+mod state_log;
 mod workload;
 mod world;
 

@@ -58,6 +58,8 @@ pub(super) struct Replica {
     pub(super) rebuilding: Option<bool>,
     /// The log length persisted by an acknowledged fence.
     pub(super) recorded_bytes: u64,
+    /// The acknowledged log length at the last pause or clean stop, which the state log must have.
+    pub(super) checkpointed_bytes: u64,
     pub(super) corruption: Option<Corruption>,
     pub(super) meta_corrupt: bool,
     /// A journal bit flipped while the replica was writable, so it may be quarantined.
@@ -95,6 +97,7 @@ impl Replica {
             delete_pending: false,
             rebuilding: Some(false),
             recorded_bytes: 0,
+            checkpointed_bytes: 0,
             journaled: false,
             corruption: None,
             meta_corrupt: false,
@@ -161,13 +164,18 @@ impl Replica {
     }
 
     /// The log length that surviving evidence proves synced. Evidence is any acknowledged frame except the
-    /// corrupt one, and any recorded fence or seal.
+    /// corrupt one, and any recorded fence, seal or checkpoint.
     pub(super) fn synced_watermark(&self) -> u64 {
         let corrupt_at = self.corruption.as_ref().map(|corruption| corruption.position);
         let frames = self
             .frames_with_positions()
             .filter(|(at, frame)| !self.journaled && frame.acked && Some(*at) != corrupt_at);
-        frames.map(|(_, frame)| frame.synced_watermark).max().unwrap_or(0).max(self.recorded_bytes)
+        frames
+            .map(|(_, frame)| frame.synced_watermark)
+            .max()
+            .unwrap_or(0)
+            .max(self.recorded_bytes)
+            .max(self.checkpointed_bytes)
     }
 
     /// Whether recovery must recognize the corrupt frame as corruption rather than a torn write.

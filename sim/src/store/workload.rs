@@ -59,6 +59,7 @@ impl World {
         }
         self.start()?;
         self.check_foreign()?;
+        self.check_missing()?;
         let segments: Vec<SegmentId> = self.model.keys().copied().collect();
         for segment in segments {
             self.audit(segment)?;
@@ -83,6 +84,7 @@ impl World {
 
     /// Damages the volume while no process is running.
     fn damage_offline(&mut self, rng: &mut SmallRng) {
+        self.damage_state_log(rng);
         for segment in self.model.keys().copied().collect::<Vec<_>>() {
             if rng.random_bool(0.06) {
                 self.corrupt_replica(rng, segment);
@@ -103,6 +105,7 @@ impl World {
     fn run_workload(&mut self, rng: &mut SmallRng) -> Result<(), Stop> {
         self.start()?;
         self.check_foreign()?;
+        self.check_missing()?;
         let segments: Vec<SegmentId> = self.model.keys().copied().collect();
         if rng.random_bool(0.7) {
             for segment in &segments {
@@ -122,8 +125,7 @@ impl World {
         if rng.random_bool(0.5) {
             while self.step()? {}
             if rng.random_bool(0.5) {
-                self.tick()?;
-                while self.step()? {}
+                self.checkpoint_all(rng)?;
             }
         }
         Ok(())
@@ -202,7 +204,7 @@ impl World {
                 self.send(Request::Delete { segment })?;
                 self.wait_for_replies(segment)?;
             }
-            89..=91 => self.tick()?,
+            89..=91 => self.tick([300, 1100][rng.random_range(0..2)])?,
             92 | 93 => self.inject_fault(rng, segment),
             94 | 95 => self.damage_index(rng, segment),
             _ => {

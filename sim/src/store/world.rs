@@ -11,6 +11,7 @@ use types::{Instant, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 use super::Summary;
 use super::model::{Exists, Model, Replica};
+use super::state_log::StateLogModel;
 use crate::disk::{Faults, SimDisk};
 use crate::harness::{Clock, Options, Report, Simulation};
 use crate::invariants::{Violation, ensure};
@@ -48,6 +49,7 @@ pub(super) struct World {
     pub(super) disk: SimDisk,
     pub(super) store: Store,
     pub(super) model: Model,
+    pub(super) state_log: StateLogModel,
     pub(super) now: Instant,
     pub(super) pending: BTreeMap<RequestId, PendingRequest>,
     replies: BTreeMap<RequestId, Reply>,
@@ -95,6 +97,7 @@ impl World {
             preallocate_below_bytes: 2000,
             recycled_files_max: rng.random_range(0..3),
             recycled_bytes_min: 100,
+            state_log_bytes_min: 0,
             // No journal, one that rotates every few records, or a larger one.
             journal_bytes: match rng.random_range(0..10) {
                 0..=3 => 0,
@@ -129,6 +132,7 @@ impl World {
             disk,
             store: Store::new(config.clone()),
             model,
+            state_log: StateLogModel::default(),
             now: Instant(1),
             pending: BTreeMap::new(),
             replies: BTreeMap::new(),
@@ -268,14 +272,14 @@ impl World {
     }
 
     /// Advances time without an append.
-    pub(super) fn tick(&mut self) -> Result<(), Stop> {
-        self.now = self.now.plus(Duration::from_millis(1100));
+    pub(super) fn tick(&mut self, millis: u64) -> Result<(), Stop> {
+        self.now = self.now.plus(Duration::from_millis(millis));
         let mut out = Vec::new();
         self.store.tick(self.now, &mut out);
         self.perform_actions(out)
     }
 
-    fn perform_actions(&mut self, actions: Vec<Action>) -> Result<(), Stop> {
+    pub(super) fn perform_actions(&mut self, actions: Vec<Action>) -> Result<(), Stop> {
         for action in actions {
             match action {
                 Action::Disk(job) => self.disk.submit(job),
@@ -288,15 +292,16 @@ impl World {
                     ensure(faulty, "START", || format!("startup failed without an injected fault: {error}"))?;
                     return Err(Stop::Crash);
                 }
-                Action::LogEvent(log_event) => self.on_log_event(&log_event),
+                Action::LogEvent(log_event) => self.on_log_event(&log_event)?,
                 Action::Reply(id, reply) => self.on_reply(id, reply)?,
             }
         }
         Ok(())
     }
 
-    fn on_log_event(&mut self, log_event: &LogEvent) {
+    fn on_log_event(&mut self, log_event: &LogEvent) -> Result<(), Violation> {
         self.clock.log(|| format!("   {log_event:?}"));
+        self.state_log.check_event(log_event)
     }
 
     fn on_reply(&mut self, id: RequestId, reply: Reply) -> Result<(), Stop> {

@@ -15,6 +15,7 @@ mod store_many_replicas;
 mod store_preallocation;
 mod store_removal;
 mod store_scenarios;
+mod store_state_log;
 
 /// Simulated disks allocate heavily, so use the same allocator as the simulator binary.
 #[global_allocator]

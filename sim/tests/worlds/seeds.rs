@@ -71,6 +71,11 @@ fn groups() {
 }
 
 #[test]
+fn histories() {
+    exceeds(&run("histories", 0..4), &[("ranges_removed", 100), ("records_dropped", 500), ("commits", 20)]);
+}
+
+#[test]
 fn reads() {
     let total = run("reads", 0..12);
     exceeds(&total, &[("calm_runs", 8), ("delivered", 20_000), ("commits", 1000), ("group_resets", 0)]);

@@ -12,7 +12,7 @@ use types::limits::OPEN_REPLICAS_DEFAULT;
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 const REPLICAS: u64 = 10_000;
-/// Open files other than replica logs: the two journal files, and short-lived ones.
+/// Open files other than replica logs: the journal, the state log, and short-lived ones.
 const OTHER_FILES: usize = 16;
 
 fn segment(range: u64) -> SegmentId {
@@ -132,6 +132,8 @@ fn store_with_appends(replicas: u64) -> StoreHarness {
         store.create(segment(range));
         store.append(segment(range), b"one").expect("a healthy disk");
     }
+    // This writes the state log.
+    store.tick(Duration::from_millis(250));
     store
 }
 
@@ -169,7 +171,7 @@ fn idle_checkpoints_are_fair_on_a_slow_device() {
     // More replicas become idle per tick than one tick can checkpoint.
     for base in 0..2 {
         store.call_batch((0..60).map(|range| append(range, base, b"one")));
-        assert_eq!(store.send_tick(Duration::from_secs(2)), 4);
+        assert_eq!(store.send_tick(Duration::from_secs(2)), 5, "the state log and four replicas");
         // The next tick arrives before these checkpoints finish.
         assert_eq!(store.send_tick(Duration::from_millis(250)), 0);
         store.call_batch([]);

@@ -428,14 +428,14 @@ impl AsDir for SegmentId {
 }
 
 #[test]
-fn missing_log_is_damage_for_verify_and_a_storage_error_for_read() {
+fn missing_log_is_damage_for_verify_and_read() {
     let mut disk = disk_with_replica(&PAYLOADS, true);
     disk.remove_all(&log_of(segment(0)));
     let mut store = StoreHarness::start(disk, &config());
     let verified = store.call(Request::Verify { segment: segment(0) });
     assert!(matches!(verified, Reply::Failed(Error::Damaged(_))), "{verified:?}");
     let (_, error) = store.read_all(segment(0));
-    assert!(matches!(error, Error::Storage(_)), "{error:?}");
+    assert!(matches!(error, Error::Damaged(damage) if damage.class == DamageClass::Truncated), "{error:?}");
 }
 
 #[test]

@@ -2,7 +2,8 @@ import { Box, Group, NativeSelect, Text, TextInput } from "@mantine/core";
 import { useMutation } from "@tanstack/react-query";
 import { useState } from "react";
 import { api, unwrap, type Schema } from "@/api/client";
-import { Confirm, Notice } from "@/components";
+import { Notice } from "@/components";
+import { ConfirmRetention } from "./ConfirmRetention";
 import { SETTINGS, type Overrides, type Setting, type Value } from "./policySettings";
 
 type Policy = Schema<"Policy">;
@@ -11,22 +12,24 @@ type Policy = Schema<"Policy">;
 export function PolicyEditor({ policy, onClose }: { policy?: Policy; onClose: () => void }) {
   const [name, setName] = useState(policy?.name ?? "");
   const [overrides, setOverrides] = useState<Overrides>(policy?.settings ?? {});
+  const params = { path: { name } };
+  const body = overrides as Policy["settings"];
   const save = useMutation({
     async mutationFn() {
-      const params = { path: { name } };
       // PUT would replace another policy of this name, and change the retention of its topics.
       if (!policy && (await api.GET("/api/v1/policies/{name}", { params })).data)
         throw new Error("A policy with this name exists. Edit it instead.");
-      await unwrap(api.PUT("/api/v1/policies/{name}", { params, body: overrides as Policy["settings"] }));
+      await unwrap(api.PUT("/api/v1/policies/{name}", { params, body }));
     },
     meta: { success: "Policy saved" },
   });
   return (
-    <Confirm
+    <ConfirmRetention
       title={policy ? `Edit ${policy.name}` : "Create a policy"}
       confirmLabel="Save"
       size={720}
-      destructive={!!policy}
+      change={[name, body]}
+      preview={() => unwrap(api.POST("/api/v1/policies/{name}/preview", { params, body }))}
       disabled={!name}
       mutation={save}
       onConfirm={save.mutate}
@@ -48,13 +51,8 @@ export function PolicyEditor({ policy, onClose }: { policy?: Policy; onClose: ()
           onChange={(value) => setOverrides({ ...overrides, [setting.key]: value })}
         />
       ))}
-      {policy && (
-        <Notice tone="warn">
-          This applies to every topic that uses the policy. Records beyond a lower limit are deleted for good
-          at the next retention sweep.
-        </Notice>
-      )}
-    </Confirm>
+      {policy && <Notice tone="warn">This applies to every topic that uses the policy.</Notice>}
+    </ConfirmRetention>
   );
 }
 

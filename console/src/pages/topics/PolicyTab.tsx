@@ -4,15 +4,18 @@ import type { ColumnDef } from "@tanstack/react-table";
 import { useState } from "react";
 import { useParams } from "react-router";
 import { api, unwrap, type Schema } from "@/api/client";
-import { ActionButton, Confirm, DataTable, Empty, Notice, Pager, Panel, Status } from "@/components";
+import { ActionButton, Confirm, DataTable, Empty, Pager, Panel, Status } from "@/components";
 import { usePaging } from "@/lib/url";
+import { ConfirmRetention } from "./ConfirmRetention";
+import { LimitsEditor } from "./LimitsEditor";
 import { PolicyEditor } from "./PolicyEditor";
 import { describeOverrides, SETTINGS, type Setting } from "./policySettings";
 
 type Policy = Schema<"Policy">;
-type Dialog = { kind: "bind" | "edit"; policy?: Policy } | { kind: "delete"; policy: Policy };
+type Dialog = { kind: "bind" | "edit" | "limits"; policy?: Policy } | { kind: "delete"; policy: Policy };
 
 const SOURCES = {
+  topic: <Status tone="info">This topic</Status>,
   policy: <Status tone="info">Policy</Status>,
   default: <Status tone="neutral">Cluster default</Status>,
   undefined: <Status tone="warn">Undefined policy</Status>,
@@ -113,6 +116,7 @@ export function PolicyTab() {
   return (
     <>
       <Warnings {...effective.data} />
+      <Warnings warnings={effective.data?.overridden} />
       <Panel
         flush
         title="Retention in effect"
@@ -121,11 +125,16 @@ export function PolicyTab() {
           effective.data && (bound ? `This topic uses the policy ${bound}.` : "This topic has no policy.")
         }
         actions={
-          bound && (
-            <ActionButton {...button} needs="operator" onClick={() => setDialog({ kind: "bind" })}>
-              Use the defaults
+          <Group gap="xs">
+            {bound && (
+              <ActionButton {...button} needs="operator" onClick={() => setDialog({ kind: "bind" })}>
+                Unbind policy
+              </ActionButton>
+            )}
+            <ActionButton {...button} needs="admin" onClick={() => setDialog({ kind: "limits" })}>
+              Edit limits
             </ActionButton>
-          )
+          </Group>
         }
       >
         {(data) => (
@@ -144,9 +153,7 @@ export function PolicyTab() {
         }
         empty={({ policies }) =>
           !policies.length &&
-          !paging.after && (
-            <Empty title="No policies yet">Create one to give this topic its own retention.</Empty>
-          )
+          !paging.after && <Empty title="No policies yet">Create one to share settings between topics.</Empty>
         }
       >
         {({ policies, next }) => (
@@ -157,21 +164,28 @@ export function PolicyTab() {
         )}
       </Panel>
       {dialog?.kind === "edit" && <PolicyEditor policy={dialog.policy} onClose={close} />}
+      {dialog?.kind === "limits" && effective.data && (
+        <LimitsEditor topic={topic} effective={effective.data} onClose={close} />
+      )}
       {dialog?.kind === "bind" && (
-        <Confirm
-          title={`Use ${dialog.policy?.name ?? "the defaults"} for ${topic}`}
+        <ConfirmRetention
+          title={`Use ${dialog.policy?.name ?? "no policy"} for ${topic}`}
           confirmLabel="Apply"
-          destructive
+          change={dialog.policy}
+          preview={() =>
+            unwrap(
+              api.POST("/api/v1/topics/{topic}/policy/preview", {
+                params,
+                body: { policy: dialog.policy?.name },
+              }),
+            )
+          }
           mutation={bind}
           onConfirm={() => bind.mutate(dialog.policy?.name)}
           onClose={close}
         >
           {describeOverrides(dialog.policy?.settings ?? {})}
-          <Notice tone="warn">
-            Records beyond the new limits are deleted for good at the next retention sweep, even if a group
-            has not read them.
-          </Notice>
-        </Confirm>
+        </ConfirmRetention>
       )}
       {dialog?.kind === "delete" && (
         <Confirm

@@ -1,8 +1,9 @@
+import { Checkbox } from "@mantine/core";
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { SearchX } from "lucide-react";
 import { useState } from "react";
 import { Outlet, useNavigate, useParams } from "react-router";
-import { api, hasStatus, POLL_MS, unwrap } from "@/api/client";
+import { api, hasStatus, POLL_MS, unwrap, type Schema } from "@/api/client";
 import { ActionButton, Confirm, Empty, Link, Loaded, Page, Panel, TabLinks } from "@/components";
 import { formatBytes, plural } from "@/lib/format";
 import { topicPath } from "@/lib/url";
@@ -51,7 +52,7 @@ export function TopicPage() {
           <ActionButton
             needs="operator"
             variant="default"
-            disabledReason={data?.state === "sealed" && "The topic is already sealed."}
+            disabledReason={!!data && data.state !== "active" && `The topic is already ${data.state}.`}
             onClick={() => setDialog("seal")}
           >
             Seal topic
@@ -79,16 +80,20 @@ export function TopicPage() {
           retention deletes them.
         </Confirm>
       )}
-      {dialog === "delete" && <DeleteTopic topic={topic} groups={data?.groups} onClose={close} />}
+      {dialog === "delete" && <DeleteTopic topic={topic} summary={data} onClose={close} />}
     </Page>
   );
 }
 
-function DeleteTopic({ topic, groups, onClose }: { topic: string; groups?: number; onClose: () => void }) {
+function DeleteTopic(props: { topic: string; summary?: Schema<"Topic">; onClose: () => void }) {
+  const { topic, summary, onClose } = props;
+  const groups = summary?.groups;
+  const [force, setForce] = useState(false);
+  const params = { path: { topic }, query: force ? { force } : {} };
   const navigate = useNavigate();
   const contents = useQuery({ ...rangesQuery(topic), select: ({ ranges }) => totals(ranges) });
   const remove = useMutation({
-    mutationFn: () => unwrap(api.DELETE("/api/v1/topics/{topic}", { params: { path: { topic } } })),
+    mutationFn: () => unwrap(api.DELETE("/api/v1/topics/{topic}", { params })),
     onSuccess: () => navigate("/topics"),
     meta: { success: "Topic deleted" },
   });
@@ -114,6 +119,14 @@ function DeleteTopic({ topic, groups, onClose }: { topic: string; groups?: numbe
           </b>
         )}
       </Loaded>
+      {summary?.state === "deleting" && (!remove.isPending || force) && (
+        <Checkbox
+          label="Force: do not wait for unreachable nodes"
+          description="If they are running, they can still acknowledge records into this topic, which are lost."
+          checked={force}
+          onChange={(event) => setForce(event.target.checked)}
+        />
+      )}
     </Confirm>
   );
 }

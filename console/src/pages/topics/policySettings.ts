@@ -114,5 +114,5 @@ export function describeOverrides(overrides: Overrides): string {
     const value = overrides[key];
     return value === undefined ? [] : `${label}: ${format(value)}`;
   });
-  return parts.join(" · ") || "The cluster defaults";
+  return parts.join(" · ") || "The topic’s own limits and the cluster defaults";
 }

@@ -39,14 +39,20 @@ pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outco
         }
         Request::Export { topic } => reply(export(ctx, &topic).ok_or(Reason::NoSuchTopic)?),
         Request::Read { segment, from } => {
-            start_read(ctx, id, BackupRead { segment, from, failures: 0, may_recover: false })
+            start_read(ctx, id, BackupRead { segment, from, failures: 0, may_recover: false, gap_end: None })
         }
-        Request::Place { segment, policy } => {
+        Request::GapEnd { segment, from } => {
+            let row = ctx.meta.segment(segment).ok_or(Reason::NoSuchRange)?;
+            let gap_end = Some(row.end().ok_or(Reason::Unavailable)?);
+            start_read(ctx, id, BackupRead { segment, from, failures: 0, may_recover: false, gap_end })
+        }
+        Request::Place { segment, policy, replicas } => {
             check_restorable(ctx, segment.range.topic)?;
             reply(Response::Replicas(ctx.meta.place_restored(
                 &ctx.rt.liveness,
                 segment,
                 policy.as_deref(),
+                replicas,
             )?))
         }
         Request::Stage { segment, node, write } => stage(ctx, id, segment, node, write),
@@ -75,7 +81,9 @@ fn start_read(ctx: &mut Context, id: RequestId, read: BackupRead) -> Outcome {
     let mut replicas = row.replicas.clone();
     replicas.sort_by_key(|node| *node != ctx.rt.config.node);
     let failure = if read.may_recover || row.is_active() { Reason::Unavailable } else { Reason::DataLoss };
-    let node = *replicas.get(usize::from(read.failures)).ok_or(failure)?;
+    let Some(&node) = replicas.get(usize::from(read.failures)) else {
+        return reply(Response::GapEnd(read.gap_end.filter(|_| !read.may_recover).ok_or(failure)?));
+    };
     let request = store::Request::Read { segment, from, bytes_max: limits::CATCH_UP_READ_BYTES_MAX };
     ctx.request_replica(node, AdminIo::Backup(id, read), request);
     PENDING
@@ -90,11 +98,19 @@ pub(super) fn on_read(
 ) -> Outcome {
     use store::Error as E;
     read.may_recover |= match response.into_store_reply() {
+        store::Reply::Read(_) if read.gap_end.is_some() => return reply(Response::GapEnd(read.from)),
         store::Reply::Read(batches) => {
             let frames = portable::encode(&batches, Seed::of(read.segment));
             return reply(Response::Frames(frames));
         }
-        store::Reply::Failed(E::Damaged(_) | E::EndOfData { .. } | E::NoSuchSegment) => false,
+        store::Reply::Failed(E::Damaged(damage)) => {
+            let resumes = damage.resume_at.filter(|at| *at > read.from);
+            read.gap_end = read.gap_end.map(|end| end.min(resumes.unwrap_or(end)));
+            false
+        }
+        store::Reply::Failed(
+            E::EndOfData { .. } | E::NoSuchSegment | E::Quarantined(store::FailReason::Other),
+        ) => false,
         _ => !ctx.meta.cluster().is_node_removed(node),
     };
     read.failures += 1;
@@ -173,7 +189,9 @@ fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outc
         return Err(Reason::TooManyTopics);
     }
     // A new vnode starts at version 1, and follows the cluster's version after a short delay.
-    if ctx.meta.vnode_state(ctx.meta.vnode_for_name(&row.name)).version() < RESTORE_VERSION {
+    let needed = RESTORE_VERSION.max(export.version());
+    ctx.require_version(needed)?;
+    if ctx.meta.vnode_state(ctx.meta.vnode_for_name(&row.name)).version() < needed {
         return Err(Reason::Unavailable);
     }
     let change = TopicChange::Create(row.name.clone());

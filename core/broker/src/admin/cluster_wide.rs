@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use metadata::cluster::PolicyName;
+use metadata::vnode::TopicState;
 use types::{Instant, TopicName, VnodeId, limits};
 use wire::backup::{Request as Step, Response};
 use wire::request::{NodeChange, Subject};
@@ -13,7 +15,9 @@ use wire::{Payload, Reason, Request as R, Str};
 
 use super::census::{Barriers, Question, Tally, sources};
 use super::raft_status::PartialReply;
-use super::{Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, ready, ring, upgrade};
+use super::{
+    Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, ready, ring, settings, upgrade,
+};
 use crate::api::event::RequestId;
 use crate::api::session::Session;
 use crate::context::Context;
@@ -49,6 +53,12 @@ type Inquiry = (Question, Barriers, Option<Vec<VnodeId>>);
 
 /// The census that a request needs, if any.
 pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Result<Option<Inquiry>, Reason> {
+    // A backup leaves out a topic that is being deleted, whose replicas may be unreachable.
+    if let R::Backup(Step::Export { topic }) = request
+        && ctx.meta.topic(topic).and_then(|topic| ctx.meta.topic_state(topic)) == Some(TopicState::Deleting)
+    {
+        return Err(Reason::NoSuchTopic);
+    }
     let of_ring = |question, barriers| Some((question, barriers, None));
     // Only a vnode's members have its committed positions.
     let mut of_topic = |name: &Str, barriers, question: &dyn Fn(_) -> Question| {
@@ -68,6 +78,18 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
         R::DeletePolicy { name, force: false } => {
             policies::bindable_policy(ctx, name.as_deref().unwrap_or_default())?;
             of_ring(Question::Policies, Barriers::Peers)
+        }
+        R::PreviewPolicy { name, json } => {
+            let name =
+                PolicyName::new(name.as_deref().unwrap_or_default()).map_err(|_| Reason::InvalidPolicy)?;
+            let new = settings::parse_policy(json)?;
+            let may_lower =
+                ctx.meta.cluster().policy(name.as_str()).is_none_or(|old| settings::may_lower(old, &new));
+            let json = serde_json::Value::from(crate::api::policy::settings(&new)).to_string().into();
+            of_ring(Question::Lowered { name, json }, Barriers::All).filter(|_| may_lower)
+        }
+        R::PreviewRetention(preview) => {
+            return of_topic(&preview.topic, Barriers::All, &|topic| Question::Export { topic });
         }
         R::ChangeNode { node, change: NodeChange::Remove, .. } => {
             of_ring(Question::Usage { node: *node }, Barriers::Peers)
@@ -161,6 +183,12 @@ impl Admin {
                 }
                 tally.complete().and_then(|_| policies::delete(ctx, id, name))
             }
+            R::PreviewPolicy { name, .. } => {
+                // Only a forced deletion leaves topics on an undefined name. An outage must not block new policies.
+                let is_new = policies::bindable_policy(ctx, &name.unwrap_or_default()).is_err();
+                settings::list_lowered(ctx, if is_new { tally.found.names } else { tally.complete()?.names })
+            }
+            R::PreviewRetention(preview) => settings::preview(ctx, preview, tally.complete()?.export),
             R::ChangeNode { node, change, dry_run } => {
                 let (usage, failure) = (cluster::node_usage(ctx, node, &tally), tally.failure);
                 let request = cluster::NodeChangeRequest { node, change, dry_run, usage, failure };

@@ -152,13 +152,17 @@ pub(super) fn accessible_topic(ctx: &mut Context, session: &Session, topic: &Str
 }
 
 pub(super) fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {
-    let ((segments, bytes), is_sealed) = (vnode.topic_totals(id), topic.state == vnode::TopicState::Sealed);
+    let ((segments, bytes), is_sealed) = (vnode.topic_totals(id), topic.state != vnode::TopicState::Active);
     TopicSummary {
         name: text(topic.name.as_str()),
-        state: if is_sealed { TopicState::Sealed } else { TopicState::Active },
+        state: match topic.state {
+            vnode::TopicState::Active => TopicState::Active,
+            vnode::TopicState::Sealed => TopicState::Sealed,
+            vnode::TopicState::Deleting => TopicState::Deleting,
+        },
         keyspace_bits: topic.keyspace.bits(),
         // Ranges are numbered from 0 and never deleted.
-        ranges: u32::try_from(topic.next_range_seq.0).unwrap_or(u32::MAX),
+        ranges: u32::try_from(topic.range_count()).unwrap_or(u32::MAX),
         active_ranges: if is_sealed { 0 } else { count(vnode.leaf_count_of(id)) },
         segments: count(segments),
         bytes,

@@ -20,6 +20,7 @@ mod requirements;
 mod ring;
 mod routes;
 mod segments;
+mod settings;
 mod topics;
 mod upgrade;
 mod user_lists;
@@ -47,7 +48,9 @@ use crate::maintenance::Maintenance;
 use crate::metadata::cluster_error_reason;
 use crate::metadata::deferred::Deferred;
 use crate::read::{self, Reader};
-use crate::runtime::tags::admin::{AdminClusterProposal, AdminIo, AdminRpc, AdminTimer, ClusterChange};
+use crate::runtime::tags::admin::{
+    AdminClusterProposal, AdminIo, AdminRpc, AdminTimer, Closure, ClusterChange,
+};
 use crate::runtime::tags::{Barrier, Scope};
 use crate::runtime::{ClusterResult, InternalEvent, ProposalError, ReplicaResponse};
 use crate::write::Writer;
@@ -122,6 +125,10 @@ impl Admin {
             policy_purge: policy_purge::PolicyPurge::default(),
             violations: violations::Violations::default(),
         }
+    }
+
+    pub(crate) fn observations(&self) -> &explain::Observations {
+        &self.explainer.observations
     }
 
     pub(crate) fn observations_mut(&mut self) -> &mut explain::Observations {
@@ -218,15 +225,19 @@ impl Admin {
             return self.ask(ctx, id, cluster_wide::Call::new(session, request), inquiry);
         }
         match request {
-            R::CreateTopic { topic, keyspace_bits } => {
+            R::CreateTopic { ref topic, keyspace_bits }
+            | R::CreateTopicWith { ref topic, keyspace_bits, .. } => {
+                let setup = settings::initial(&request)?;
                 // The limit on topics must notice a vnode that is filling up.
                 let name = TopicName::new(topic.as_deref().unwrap_or_default());
                 let owner = name.ok().map(|name| ctx.meta.vnode_for_name(&name));
                 self.refresh_summaries(ctx, |vnode| Some(vnode) == owner);
-                topics::create(ctx, &mut self.topic_reserve, id, session, &topic, keyspace_bits)
+                topics::create(ctx, &mut self.topic_reserve, id, session, topic, keyspace_bits, setup)
             }
+            R::AlterTopic { topic, settings } => settings::alter(ctx, id, &topic, &settings),
             R::SealTopic { topic } => topics::seal(ctx, id, &topic),
-            R::DeleteTopic { topic } => topics::delete(ctx, id, &topic),
+            R::DeleteTopic { topic } => topics::delete(ctx, id, &topic, Closure::Delete),
+            R::ForceDeleteTopic { topic } => topics::delete(ctx, id, &topic, Closure::ForceDelete),
             R::SplitRange { topic, range } => topics::split_range(ctx, id, &topic, range),
             R::MergeRanges { topic, a, b } => topics::merge_ranges(ctx, id, &topic, [a, b]),
             R::DescribeTopic { topic, from_range, max } => {
@@ -276,6 +287,8 @@ impl Admin {
             }
             R::BindTopicPolicy { topic, name } => policies::bind(ctx, id, &topic, name),
             R::GetPolicy { topic } => policies::get(ctx, &topic),
+            R::PreviewRetention(preview) => settings::preview(ctx, preview, None),
+            R::PreviewPolicy { .. } => settings::list_lowered(ctx, Default::default()),
             R::ListPolicies => policies::list(ctx),
 
             R::ClusterStatus { after, max } => {
@@ -298,6 +311,9 @@ impl Admin {
     }
 
     pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
+        if let InternalEvent::ClusterChanged = event {
+            policy_purge::hasten(deps.ctx);
+        }
         match event {
             InternalEvent::ClientDisconnected(connection) => {
                 self.deferred.forget(*connection);
@@ -406,6 +422,7 @@ pub(crate) fn on_cluster_proposal(ctx: &mut Context, tag: AdminClusterProposal, 
         (C::Flag, Ok(_)) => {
             ready(Payload::FlagEnabled(FlagEnabled { refusal: None, unsupported_by: Vec::new() }))
         }
+        (C::Policy, Ok(_)) => policies::announce(ctx, id),
         (C::UpgradeBarrier, Ok(_)) => upgrade::raise_version(ctx, id),
         (_, Ok(_)) => ready(Payload::Empty),
     };

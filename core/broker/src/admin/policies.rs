@@ -7,21 +7,26 @@
 //! - The checks precede the proposal, so a bind can race a delete. An unforced deletion therefore only
 //!   retires the policy, which keeps applying to such a topic (see `policy_purge`).
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 use metadata::cluster::{Command, Policy, PolicyName, Setting};
-use metadata::vnode::{self, Topic};
+use metadata::machine::Version;
+use metadata::vnode::{self, Alteration, Settings, Topic};
 use types::limits;
-use wire::{Reason, Str};
+use wire::{Payload, Reason, Str};
 
-use super::{Outcome, propose_cluster, ready, resolve_topic, topics};
+use super::{Outcome, PENDING, finish, propose_cluster, ready, resolve_topic, settings, topics};
 use crate::api::event::RequestId;
 use crate::api::policy::{EffectiveSetting, ListedPolicy, SettingSource, TopicPolicy};
 use crate::api::reply::Reply;
 use crate::context::Context;
-use crate::runtime::tags::admin::{ClusterChange, TopicChange};
+use crate::runtime::tags::admin::{AdminProposal, ClusterChange, TopicChange};
+use crate::runtime::{ProposalError, VnodeResult};
 
 /// Size of an empty list response.
-const LIST_BYTES: usize = 64;
+pub(super) const LIST_BYTES: usize = 64;
 /// Upper bound on one encoded policy: a fixed part, plus a name and an attribute that escaping may double in
 /// size.
 const POLICY_BYTES: usize = 256 + 2 * 2 * limits::POLICY_NAME_BYTES_MAX;
@@ -36,7 +41,48 @@ pub(super) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Poli
     if !is_name_usable || !policy.is_valid() {
         return Err(Reason::InvalidPolicy);
     }
-    propose_cluster(ctx, id, &Command::DefinePolicy { name, policy }, ClusterChange::Plain)
+    let (cluster, text) = (ctx.meta.cluster(), parsed.as_str());
+    let is_auto = |policy: &Policy| {
+        cluster.version() >= Version::V3 && Settings::of_auto_policy(text, policy).is_some()
+    };
+    // A client of release 0.2 would revert an operator's edit, and vnodes may be copying the values.
+    let old = cluster.policy(text);
+    if cluster.is_policy_bindable(text)
+        && old.is_some_and(|old| *old != policy && (is_auto(old) || is_auto(&policy)))
+    {
+        return Err(Reason::PolicyInUse);
+    }
+    let had_limits = old.is_some() || ctx.rt.config.retention.unresolved_age_ms_max.is_some();
+    let change = if had_limits && !is_auto(&policy) { ClusterChange::Policy } else { ClusterChange::Plain };
+    propose_cluster(ctx, id, &Command::DefinePolicy { name, policy }, change)
+}
+
+/// Delays the reply to a changed policy until the vnodes refuse what retention decided under the old one. A vnode
+/// without a quorum is left out, so that its outage stays confined to its own topics.
+pub(super) fn announce(ctx: &mut Context, id: RequestId) -> Outcome {
+    let mut vnodes = ctx.meta.all_vnodes();
+    vnodes.retain(|vnode| !ctx.meta.lacks_quorum(*vnode));
+    if vnodes.is_empty() || ctx.require_version(Version::V3).is_err() {
+        return ready(Payload::Empty);
+    }
+    let has_failed = Arc::new(AtomicBool::new(false));
+    for vnode in vnodes {
+        let tag = AdminProposal(id, TopicChange::AnnouncePolicy(Arc::clone(&has_failed)));
+        ctx.meta.propose_to(&mut ctx.rt, vnode, &vnode::Command::PoliciesChanged, tag);
+    }
+    PENDING
+}
+
+pub(super) fn on_announced(
+    ctx: &mut Context,
+    id: RequestId,
+    has_failed: Arc<AtomicBool>,
+    result: &VnodeResult,
+) {
+    has_failed.fetch_or(matches!(result, Err(ProposalError::Lost(_))), Ordering::Relaxed);
+    if let Some(has_failed) = Arc::into_inner(has_failed) {
+        finish(ctx, id, if has_failed.into_inner() { Err(Reason::Timeout) } else { ready(Payload::Empty) });
+    }
 }
 
 /// The caller has checked that no topic uses the policy.
@@ -49,15 +95,36 @@ pub(super) fn delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
 pub(super) fn force_delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
     let parsed = PolicyName::new(&name).map_err(|_| Reason::NoSuchPolicy)?;
     ctx.meta.cluster().policy(parsed.as_str()).ok_or(Reason::NoSuchPolicy)?;
-    propose_cluster(ctx, id, &Command::DeletePolicy { name }, ClusterChange::Plain)
+    propose_cluster(ctx, id, &Command::DeletePolicy { name }, ClusterChange::Policy)
 }
 
+/// Clients of release 0.2 set a topic's limits by binding an `auto.*` policy, and remove them by unbinding.
 pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -> Outcome {
-    let topic = resolve_topic(ctx, topic)?;
-    if let Some(name) = &policy {
-        bindable_policy(ctx, name)?;
+    let (topic, row) = settings::row_of(ctx, topic)?;
+    let name = policy.as_ref().map(|name| policy_to_bind(ctx, name)).transpose()?;
+    // A repeated unbind must not remove limits, and such a client must not believe that it has.
+    if name.is_none() && row.policy.is_none() && row.ext.settings != Settings::default() {
+        return Err(Reason::TopicHasOwnLimits);
     }
-    topics::propose(ctx, id, &vnode::Command::BindTopicPolicy { topic, policy }, TopicChange::BindPolicy)
+    let command = match name.and_then(|name| ctx.meta.cluster().auto_policy(name.as_str())) {
+        Some(own) => {
+            settings::require_version(ctx, &row.name)?;
+            let adopt = row.policy.map(|bound| (bound, Settings::default()));
+            vnode::Command::AlterTopic {
+                topic,
+                alteration: Alteration { adopt, changes: own.to_changes().collect() },
+            }
+        }
+        None => vnode::Command::BindTopicPolicy { topic, policy },
+    };
+    topics::propose(ctx, id, &command, TopicChange::Configure)
+}
+
+/// An `auto.*` policy may be retired at any time after a client has defined it.
+pub(super) fn policy_to_bind(ctx: &Context, name: &[u8]) -> Result<PolicyName, Reason> {
+    let auto =
+        PolicyName::new(name).ok().filter(|name| ctx.meta.cluster().auto_policy(name.as_str()).is_some());
+    auto.map_or_else(|| bindable_policy(ctx, name), Ok)
 }
 
 pub(super) fn get(ctx: &mut Context, topic: &Str) -> Outcome {
@@ -91,7 +158,7 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
     let name = topic.policy.as_ref().map(ToString::to_string);
     let definition = name.as_ref().and_then(|name| cluster.policy(name));
     let policy = definition.unwrap_or(Policy::inherit());
-    let mut warnings = ctx.meta.placement_warnings(policy);
+    let mut warnings = ctx.meta.placement_warnings(&topic.ext.settings.under(policy));
     if definition.is_some() && name.as_ref().is_some_and(|name| !cluster.is_policy_bindable(name)) {
         let text = "the policy was deleted, but applies until you unbind the topic or force the deletion";
         warnings.push(text.to_owned());
@@ -108,7 +175,7 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
         EffectiveSetting { value: value.or(Some(false)), source }
     };
     let (retention, placement) = (&config.retention, &policy.placement);
-    TopicPolicy {
+    let resolved = TopicPolicy {
         name,
         is_defined: definition.is_some(),
         age_ms_max: limit(&policy.age_ms_max, retention.age_ms_max, retention.unresolved_age_ms_max),
@@ -128,7 +195,56 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
         max_skew: count(&placement.max_skew, None),
         strict_domains: switch(&placement.strict_domains, config.placement.is_strict()),
         warnings,
+        overridden: Vec::new(),
+    };
+    with_own_settings(resolved, &topic.ext.settings.under(Policy::inherit()))
+}
+
+fn with_own_settings(mut all: TopicPolicy, own: &Policy) -> TopicPolicy {
+    /// Returns whether the topic has a value that is not in effect.
+    fn apply<T: Clone>(setting: &mut EffectiveSetting<T>, own: &Setting<T>) -> bool {
+        let is_set = !matches!(own, Setting::Inherit);
+        if is_set && setting.source == SettingSource::Default {
+            *setting = EffectiveSetting { value: own.or(None), source: SettingSource::Topic };
+        }
+        is_set && setting.source != SettingSource::Topic
     }
+    let has_other_ages = own.age_ms_max != Setting::Inherit && all.unread_age_ms_max.value.is_some();
+    let fields = [
+        ("retention", apply(&mut all.age_ms_max, &own.age_ms_max) || has_other_ages),
+        ("retention size", apply(&mut all.topic_bytes_max, &own.topic_bytes_max)),
+        ("replicas", apply(&mut all.replicas, &own.placement.replicas.map(|it| usize::from(*it)))),
+    ];
+    let (kind, name) =
+        (if all.is_defined { "" } else { "undefined " }, all.name.as_deref().unwrap_or_default());
+    for (field, _) in fields.into_iter().filter(|(_, is_overridden)| *is_overridden) {
+        all.overridden
+            .push(format!("the {kind}policy {name:?} overrides the topic's own {field} until you unbind it"));
+    }
+    all
+}
+
+/// The limits that a topic can set itself, each with its source.
+pub(super) fn describe_limits(ctx: &Context, topic: &Topic) -> String {
+    let all = effective_policy(ctx, topic);
+    let part = |label: &str, value: Option<String>, source| {
+        let name = all.name.as_deref().unwrap_or_default();
+        let source = match source {
+            SettingSource::Topic => "topic".to_owned(),
+            SettingSource::Default => "default".to_owned(),
+            SettingSource::Policy => format!("policy {name:?}"),
+            SettingSource::Undefined => format!("undefined policy {name:?}"),
+        };
+        format!("{label} {} ({source})", value.as_deref().unwrap_or("off"))
+    };
+    let age = if all.unread_age_ms_max.value.is_some() { &all.unread_age_ms_max } else { &all.age_ms_max };
+    let (size, replicas) = (&all.topic_bytes_max, &all.replicas);
+    [
+        part("retention", age.value.map(|ms| format!("{ms} ms")), age.source),
+        part("retention size", size.value.map(|bytes| format!("{bytes} bytes")), size.source),
+        part("replicas", replicas.value.map(|count| count.to_string()), replicas.source),
+    ]
+    .join(", ")
 }
 
 fn effective<T: Clone>(setting: &Setting<T>, default: Option<T>) -> EffectiveSetting<T> {

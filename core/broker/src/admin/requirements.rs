@@ -3,12 +3,14 @@
 //! A vnode's outage is confined to its own topics. A node serves nothing of a vnode that it has not loaded
 //! since it started. Of a loaded vnode without a quorum, it serves what needs no leader.
 
+use metadata::machine::Version;
+use metadata::vnode::TopicState;
 use peer::message::Forward;
 use peer::message::follow::TopicKey;
 use types::codec::Codec;
 use types::{RangeId, RangeSeq, TopicName};
 use wire::backup::Request as Step;
-use wire::request::{Commit, Depth, ResetGroup, Subject};
+use wire::request::{Commit, Depth, PreviewRetention, ResetGroup, Subject};
 use wire::{Reason, Request as R, Str};
 
 use super::{group_key, resolve_topic};
@@ -45,12 +47,14 @@ fn required_role(request: &R) -> Option<Role> {
     match request {
         R::CreateTopic { .. } | R::ListTopics { .. } | R::DescribeTopic { .. } | R::Routes { .. } => None,
         R::DescribeLayout { .. } | R::SeekTime { .. } => None,
+        R::CreateTopicWith { settings, .. } if settings.0.is_empty() => Some(Role::Operator),
         R::ListGroups { .. } | R::DescribeGroup { .. } | R::GroupLag { .. } => None,
         R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => None,
         // Verification reads whole replicas, which is too much load to allow a viewer.
         R::ListSegments { depth: Depth::Verify, .. }
         | R::SealTopic { .. }
         | R::DeleteTopic { .. }
+        | R::ForceDeleteTopic { .. }
         | R::SplitRange { .. }
         | R::MergeRanges { .. }
         | R::BindTopicPolicy { .. }
@@ -61,6 +65,8 @@ fn required_role(request: &R) -> Option<Role> {
         | R::EnableFlag { dry_run, .. } => Some(if *dry_run { Role::Viewer } else { Role::Operator }),
         R::GetPolicy { .. }
         | R::ListPolicies
+        | R::PreviewRetention(_)
+        | R::PreviewPolicy { .. }
         | R::ClusterStatus { .. }
         | R::DescribeRing { .. }
         | R::ListFlags
@@ -122,7 +128,8 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
     }
 }
 
-/// Predicts that the request's handler will not find its topic or range, which may be new.
+/// Predicts that the request's handler will not find its topic or range, which may be new, or will find a
+/// closed topic whose name may have been reused.
 pub(crate) fn lacks_topic_or_range<'a>(
     ctx: &mut Context,
     session: &Session,
@@ -131,7 +138,9 @@ pub(crate) fn lacks_topic_or_range<'a>(
     let (name, range) = match (request, need_of(request)) {
         // Readers wait for a missing topic, and run their own barrier when they give up.
         (Request::Fetch(_) | Request::Subscribe(_) | Request::OpenStream(_), _) => return None,
-        (Request::Wire(R::CreateTopic { .. } | R::LeaveGroup { .. }), _) => return None,
+        (Request::Wire(R::CreateTopicWith { .. } | R::CreateTopic { .. } | R::LeaveGroup { .. }), _) => {
+            return None;
+        }
         (
             Request::Wire(
                 R::Explain(Subject::Range { topic, range })
@@ -145,9 +154,10 @@ pub(crate) fn lacks_topic_or_range<'a>(
         _ => return None,
     };
     let is_missing = match resolve_topic(ctx, name) {
-        Ok(topic) => {
-            range.is_some_and(|seq| ctx.meta.state_for(topic).range(RangeId { topic, seq }).is_none())
+        Ok(topic) if matches!(request, Request::Produce(_) | Request::Wire(R::NewProducer { .. })) => {
+            ctx.meta.topic_state(topic) != Some(TopicState::Active)
         }
+        Ok(topic) => range.is_some_and(|seq| !ctx.meta.knows_range(RangeId { topic, seq })),
         // A request for an unavailable vnode is refused as such, or gets an explanation of the outage.
         Err(_) => TopicName::new(name.as_deref()?).is_ok_and(|name| {
             ctx.meta.is_name_loaded(&name) && !ctx.meta.lacks_quorum(ctx.meta.vnode_for_name(&name))
@@ -157,7 +167,8 @@ pub(crate) fn lacks_topic_or_range<'a>(
 }
 
 /// The metadata that a list or description shows. Operators need these during an outage too, so the local
-/// state answers if it cannot be brought up to date.
+/// state answers if it cannot be brought up to date. A seal or deletion is then refused if it resolves the name
+/// to a former topic.
 pub(super) fn reported_metadata<'a>(ctx: &mut Context, request: &'a Request) -> Option<Freshness<'a>> {
     let Request::Wire(request) = request else { return None };
     match request {
@@ -165,6 +176,12 @@ pub(super) fn reported_metadata<'a>(ctx: &mut Context, request: &'a Request) -> 
         R::DescribeTopic { topic, .. }
         | R::DescribeLayout { topic }
         | R::ListSegments { topic, .. }
+        | R::SealTopic { topic }
+        | R::DeleteTopic { topic }
+        | R::ForceDeleteTopic { topic }
+        | R::SeekTime { topic, at_ms: 0 }
+        | R::DescribeGroup { topic, .. }
+        | R::GroupLag { topic, .. }
         | R::ListGroups { topic, .. } => {
             resolve_topic(ctx, topic).ok().map(|_| Freshness::Topic(topic.as_deref()))
         }
@@ -181,6 +198,9 @@ pub(super) fn reported_metadata<'a>(ctx: &mut Context, request: &'a Request) -> 
 
 /// The metadata in which the request must see the changes that were acknowledged by other nodes.
 pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<Freshness<'a>> {
+    if let Request::DefinePolicy { .. } = request {
+        return ctx.meta.may_be_stale().then_some(Freshness::Cluster);
+    }
     let Request::Wire(request) = request else { return None };
     match request {
         _ if !ctx.meta.may_be_stale() => None,
@@ -196,15 +216,23 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         R::DescribeUsers { from: Some(user), .. } | R::ListAcls { username: Some(user) } => {
             ctx.meta.cluster().user(str::from_utf8(user).ok()?).is_none().then_some(Freshness::Cluster)
         }
-        R::BindTopicPolicy { topic, .. } | R::GetPolicy { topic } => {
+        R::BindTopicPolicy { topic, .. }
+        | R::GetPolicy { topic }
+        | R::AlterTopic { topic, .. }
+        | R::PreviewRetention(PreviewRetention { topic, .. }) => {
             Some(Freshness::ClusterAndTopic(topic.as_deref()))
         }
-        R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::Cluster),
+        R::CreateTopicWith { .. } if ctx.require_version(Version::V3).is_err() => Some(Freshness::Cluster),
+        R::PreviewPolicy { .. } | R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::Cluster),
         R::Backup(step) => match step {
             Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
             Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } => None,
             Step::PasswordHashes => Some(Freshness::Cluster),
-            Step::Read { segment, .. } if ctx.meta.contains_segment(*segment) => None,
+            Step::Read { segment, .. } | Step::GapEnd { segment, .. }
+                if ctx.meta.contains_segment(*segment) =>
+            {
+                None
+            }
             Step::Export { topic } if TopicName::new(topic).is_ok() => Some(Freshness::Topic(Some(topic))),
             _ => Some(Freshness::Everything),
         },
@@ -252,7 +280,10 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
         }
         (Request::Wire(R::Backup(step)), _) => match step {
             Step::Export { topic } | Step::Publish { topic, .. } => topic,
-            Step::Read { segment, .. } | Step::Place { segment, .. } | Step::Stage { segment, .. } => {
+            Step::Read { segment, .. }
+            | Step::GapEnd { segment, .. }
+            | Step::Place { segment, .. }
+            | Step::Stage { segment, .. } => {
                 return Some(TopicKey::Id(segment.range.topic));
             }
             Step::Topics | Step::PasswordHashes => return None,
@@ -305,10 +336,14 @@ fn need_of(request: &Request) -> Need<'_> {
         Request::Wire(
             R::CreateTopic { topic, .. }
             | R::BindTopicPolicy { topic, .. }
+            | R::CreateTopicWith { topic, .. }
+            | R::AlterTopic { topic, .. }
+            | R::PreviewRetention(PreviewRetention { topic, .. })
             | R::GetPolicy { topic }
             | R::Commit(Commit { topic, .. })
             | R::SealTopic { topic }
             | R::DeleteTopic { topic }
+            | R::ForceDeleteTopic { topic }
             | R::SplitRange { topic, .. }
             | R::MergeRanges { topic, .. }
             | R::SeekTime { topic, .. }

@@ -1,6 +1,7 @@
 //! Creates, seals and deletes topics, and splits and merges their ranges.
 
-use metadata::vnode::{Command, CreateTopic, Reply as Applied};
+use metadata::machine::Version;
+use metadata::vnode::{Command, CreateTopic, Refusal, Reply as Applied, Settings};
 use types::keyspace::{KeyHash, Keyspace};
 use types::{RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
@@ -13,8 +14,8 @@ use crate::auth;
 use crate::budget::Reserve;
 use crate::context::Context;
 use crate::metadata::MetadataError;
-use crate::runtime::VnodeResult;
-use crate::runtime::tags::admin::{AdminProposal, TopicChange};
+use crate::runtime::tags::admin::{AdminProposal, Closure, TopicChange};
+use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
 
 pub(super) fn create(
     ctx: &mut Context,
@@ -23,6 +24,7 @@ pub(super) fn create(
     session: &Session,
     topic: &Str,
     bits: u8,
+    setup: Option<(u32, Settings)>,
 ) -> Outcome {
     let name = topic.as_deref().unwrap_or_default();
     let is_operator = auth::has_role(ctx, session, Role::Operator);
@@ -46,16 +48,25 @@ pub(super) fn create(
         keyspace_bits: Keyspace::requested(bits).map_or(Keyspace::DEFAULT_BITS, Keyspace::bits),
         key_hash: KeyHash::Xxh32.id(),
     };
-    propose(ctx, id, &Command::CreateTopic(create), TopicChange::Create(name))
+    let Some((ranges, settings)) = setup else {
+        return propose(ctx, id, &Command::CreateTopic(create), TopicChange::Create(name));
+    };
+    super::settings::require_version(ctx, &name)?;
+    propose(ctx, id, &Command::CreateTopicWith { create, ranges, settings }, TopicChange::Create(name))
 }
 
 pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
     let topic = resolve_topic(ctx, topic)?;
-    propose(ctx, id, &Command::SealTopic { topic }, TopicChange::Seal(topic))
+    propose(ctx, id, &Command::SealTopic { topic }, TopicChange::Close(topic, Closure::Seal))
 }
 
-pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
+pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str, closure: Closure) -> Outcome {
     let topic = resolve_topic(ctx, topic)?;
+    if ctx.meta.may_be_stale() {
+        let can_mark = ctx.meta.cluster().version() >= Version::V3;
+        let command = if can_mark { Command::BeginDeletion { topic } } else { Command::SealTopic { topic } };
+        return propose(ctx, id, &command, TopicChange::Close(topic, closure));
+    }
     let name = ctx.meta.state_for(topic).topic(topic).ok_or(Reason::NoSuchTopic)?.name.as_str().to_owned();
     propose(ctx, id, &Command::DeleteTopic { topic }, TopicChange::Delete(name))
 }
@@ -77,14 +88,40 @@ pub(super) fn propose(ctx: &mut Context, id: RequestId, command: &Command, chang
 }
 
 pub(crate) fn on_proposal(ctx: &mut Context, AdminProposal(id, change): AdminProposal, result: VnodeResult) {
-    let result = result.map_err(|error| reason(&change, error.into())).map(|applied| {
-        log_change(ctx, change, &applied);
-        match applied {
-            Applied::RangeSplit { left, right } => Payload::Split { left: left.seq.0, right: right.seq.0 },
-            Applied::RangesMerged { child } => Payload::Merged(child.seq.0),
-            _ => Payload::Empty,
+    if let TopicChange::AnnouncePolicy(has_failed) = change {
+        return super::policies::on_announced(ctx, id, has_failed, &result);
+    }
+    if let Err(ProposalError::Refused(Refusal::InvalidSettings)) = result {
+        return super::finish(ctx, id, Err(Reason::InvalidTopicSetting));
+    }
+    match (&change, &result) {
+        (&TopicChange::Close(topic, closure), Ok(applied)) => {
+            log_change(ctx, change, applied);
+            return ctx.emit(InternalEvent::TopicClosed(id, topic, closure));
         }
-    });
+        // The vnode has not followed the cluster to version 3 yet.
+        (&TopicChange::Close(topic, _), Err(ProposalError::Refused(Refusal::UnknownCommand))) => {
+            return ctx.propose(&Command::SealTopic { topic }, AdminProposal(id, change));
+        }
+        // The range is unknown because its topic is.
+        (TopicChange::Split(range) | TopicChange::Merge([range, _]), Err(ProposalError::Refused(_)))
+            if ctx.meta.may_be_stale() && ctx.meta.topic_state(range.topic).is_none() =>
+        {
+            return ctx.reply(id, Err(Reason::Unavailable));
+        }
+        _ => {}
+    }
+    let result =
+        result.map_err(|error| ctx.meta.retriable_if_stale(reason(&change, error.into()))).map(|applied| {
+            log_change(ctx, change, &applied);
+            match applied {
+                Applied::RangeSplit { left, right } => {
+                    Payload::Split { left: left.seq.0, right: right.seq.0 }
+                }
+                Applied::RangesMerged { child } => Payload::Merged(child.seq.0),
+                _ => Payload::Empty,
+            }
+        });
     ctx.reply(id, result);
 }
 
@@ -93,7 +130,7 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
         (TopicChange::Create(name), Applied::TopicCreated { root }) => {
             ctx.log(LogEvent::TopicCreated { topic: name.as_str().to_owned(), range: *root });
         }
-        (TopicChange::Seal(topic), _) => {
+        (TopicChange::Close(topic, Closure::Seal), _) => {
             if let Some(topic) = ctx.meta.state_for(topic).topic(topic) {
                 ctx.rt.log(LogEvent::TopicSealed { topic: topic.name.as_str().to_owned() });
             }
@@ -112,10 +149,12 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
 fn reason(change: &TopicChange, error: MetadataError) -> Reason {
     match error {
         MetadataError::AlreadyExists => Reason::AlreadyExists,
+        MetadataError::Deleting => Reason::TopicDeleting,
         MetadataError::InvalidTopicName => Reason::InvalidTopicName,
         MetadataError::NoSuchTopic => Reason::NoSuchTopic,
         MetadataError::Unknown => Reason::Timeout,
         MetadataError::Unavailable => Reason::Unavailable,
+        MetadataError::UpgradePending => Reason::UpgradePending,
         MetadataError::Migrating => Reason::Migrating,
         _ if !matches!(change, TopicChange::Split(_) | TopicChange::Merge(_)) => Reason::InternalError,
         MetadataError::NoSuchRange => Reason::NoSuchRange,

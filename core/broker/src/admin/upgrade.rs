@@ -31,9 +31,9 @@ pub(super) fn report(ctx: &Context, segments_at_risk: u64) -> Outcome {
 /// Whether the flag would raise the format, and so end rollback, although a node is pinned to keep it
 /// possible.
 pub(super) fn is_flag_pinned(ctx: &Context, flag: &str) -> bool {
-    let UpgradeStatus { flags, nodes, machine_version, target_version, .. } = status(ctx);
+    let UpgradeStatus { flags, nodes, machine_version, target_version, floor, .. } = status(ctx);
     machine_version < target_version
-        && flags.iter().any(|other| other.name == flag)
+        && flags.iter().any(|other| other.name == flag && other.floor != floor)
         && nodes.iter().any(|node| node.pin.is_some_and(|pin| pin < target_version))
 }
 
@@ -51,8 +51,8 @@ fn status(ctx: &Context) -> UpgradeStatus {
     let newest = nodes.iter().max_by_key(|node| (node.machine_version_max, node.format_max));
     let newest = newest.map(|node| node.release.clone()).unwrap_or_default();
     let floor = |version, format| build.floor(Version(version), format).map_or(newest.clone(), Bytes::from);
-    let flags = build.flags().filter(|(flag, to)| {
-        !state.is_enabled(flag) && nodes.iter().any(|node| (1..*to).contains(&node.format))
+    let flags = build.flags().filter(|(_, to)| {
+        enabled_format(ctx) < *to && nodes.iter().any(|node| (1..*to).contains(&node.format))
     });
     let flags = flags.map(|(flag, to)| FormatFlag {
         name: flag.into(),

@@ -31,7 +31,7 @@ struct Counts {
 impl Violations {
     /// Rules that cannot be met count as at least one.
     pub(crate) fn of_topic(&self, ctx: &Context, topic: TopicId) -> usize {
-        let is_unmet = || !ctx.meta.placement_warnings(ctx.meta.policy_of(topic)).is_empty();
+        let is_unmet = || !ctx.meta.placement_warnings(&ctx.meta.policy_of(topic)).is_empty();
         self.counted.by_topic.get(&topic).copied().unwrap_or_else(|| is_unmet().into())
     }
 

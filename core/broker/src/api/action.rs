@@ -200,6 +200,10 @@ pub enum LogEvent {
         /// When the lockout expires.
         until: WallTime,
     },
+    /// The cluster's value of a setting replaces the one that this node was started with.
+    SettingOverridden(super::cluster_settings::OverriddenSetting),
+    /// The value that this node was started with is no longer overridden.
+    SettingAgreed { name: Arc<str> },
     /// Users could not be seeded.
     SeedFailed { detail: String },
     SegmentSealed {

@@ -27,6 +27,8 @@ struct Milestone {
 
 const V0_2: Milestone =
     Milestone { release: "0.2.0", version: Version(2), format: 2, flag: Some("format-2") };
+const V0_3: Milestone =
+    Milestone { release: "0.3.0", version: Version::V3, format: 3, flag: Some("format-3") };
 const CANARY: Milestone = Milestone {
     release: concat!(env!("CARGO_PKG_VERSION"), "-canary"),
     version: Version(Version::BUILD.0 + 1),
@@ -43,10 +45,11 @@ impl Build {
     pub const CURRENT: Self = Self {
         release: env!("CARGO_PKG_VERSION"),
         version_min: Self::PREVIOUS.version(),
-        milestones: &[V0_2],
+        milestones: &[V0_2, V0_3],
     };
     /// Stands in for the next release in the upgrade drill. No real release can open data that it has raised.
-    pub const CANARY: Self = Self { release: CANARY.release, milestones: &[V0_2, CANARY], ..Self::CURRENT };
+    pub const CANARY: Self =
+        Self { release: CANARY.release, milestones: &[V0_2, V0_3, CANARY], ..Self::CURRENT };
 
     /// The highest machine version that the build applies.
     #[must_use]
@@ -63,6 +66,12 @@ impl Build {
     /// The feature flags that the build supports, each with the format that it leads to.
     pub fn flags(self) -> impl Iterator<Item = (&'static str, u16)> {
         self.milestones.iter().filter_map(|milestone| Some((milestone.flag?, milestone.format)))
+    }
+
+    /// The flag that a cluster created at `version` enables. New directories need none for the previous release.
+    pub(crate) fn initial_flag(self, version: Version) -> Option<&'static str> {
+        let milestone = self.milestones.iter().rfind(|milestone| milestone.version <= version)?;
+        milestone.flag.filter(|_| milestone.format > Self::PREVIOUS.format())
     }
 
     /// The oldest release that supports both `version` and `format`, or `None` if it is newer than this build.

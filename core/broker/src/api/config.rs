@@ -53,6 +53,8 @@ pub struct Config {
     pub format: u16,
     /// What to do on a first start, when there is no metadata.
     pub bootstrap: BootstrapMode,
+    /// Whether other nodes can connect, and so may replace a corrupt Raft replica.
+    pub accepts_peers: bool,
     /// Number of members in each vnode's Raft group, capped by the number of nodes.
     pub vnode_replicas: usize,
     /// A non-member of a vnode evicts a topic that it has not used for one to two times this long.
@@ -132,7 +134,7 @@ pub struct Config {
     pub raft_log: storage::raft_log::Config,
 }
 
-/// Placement constraints for Raft members and segment replicas. Must be identical on all nodes.
+/// Placement constraints for Raft members and segment replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
     /// Node attribute that defines failure domains. Replicas are spread across as many of its values as
@@ -173,7 +175,7 @@ pub struct NodeIdentity {
     pub client: Option<Arc<str>>,
     /// Labels such as rack or zone.
     pub attributes: BTreeMap<Arc<str>, Arc<str>>,
-    /// Feature flags that this build supports.
+    /// Feature flags that the node supports. It adds those of its [`Build`].
     pub flags: BTreeSet<Arc<str>>,
     /// Nonzero, and increases with every restart.
     pub incarnation: Incarnation,
@@ -234,6 +236,7 @@ impl Config {
             machine_version_pin: None,
             format: Build::CURRENT.format(),
             bootstrap: BootstrapMode::Create { vnodes: 1 },
+            accepts_peers: false,
             vnode_replicas: 3,
             topic_idle: Duration::from_secs(60),
             replace_after: REPLACE_AFTER_DEFAULT,

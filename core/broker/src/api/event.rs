@@ -65,10 +65,14 @@ pub enum Event {
     /// The result of the driver's test writes changed: a text that names the directory and its fault, or
     /// `None` if it works again.
     VolumeTested(Volume, Option<String>),
+    /// How long the driver's test writes currently take, indexed by [`Volume`].
+    FsyncsTimed([std::time::Duration; 2]),
     /// The size of a volume, which the node only passes on to operators.
     VolumeMeasured(Volume, VolumeSpace),
     /// A node of another cluster answered at this listed peer address. Repeats with every attempt to connect.
     ForeignCluster(String),
+    /// The network path to this peer address failed its test. Repeats with every attempt to connect.
+    BadPath(String),
     /// Whether the connection of the next [`PeerEvent::Up`] runs through a third node. For diagnostics only.
     PeerRelayed(NodeId, bool),
     /// A message from a peer, or a change in its status.

@@ -9,6 +9,10 @@ pub enum HealthLogEvent {
     Withdrew { reason: String },
     /// This node is in service again.
     Returned,
+    /// This node hands over its primaries and Raft leaderships.
+    Slow { reason: String },
+    /// This node accepts them again.
+    NoLongerSlow,
     /// The named peer withdrew or fell silent.
     PeerExcluded { name: String, reason: String },
     /// The named peer is in service again.

@@ -101,7 +101,7 @@ pub enum SplitLimit {
     Topic,
     /// The cluster has reached `ranges_in_cluster`.
     Cluster,
-    /// The topic has created so many ranges that the remaining ones are reserved for manual splits.
+    /// The topic keeps so many ranges that the remaining ones are reserved for manual splits.
     History,
 }
 

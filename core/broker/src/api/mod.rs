@@ -2,6 +2,7 @@
 
 pub mod action;
 pub mod build;
+pub mod cluster_settings;
 pub mod config;
 pub mod dispatch;
 pub mod event;

@@ -53,6 +53,8 @@ pub struct TopicPolicy {
     pub strict_domains: EffectiveSetting<bool>,
     /// What an operator should know, such as a constraint that no node satisfies.
     pub warnings: Vec<String>,
+    /// One sentence for each of the topic's own settings that its policy overrides.
+    pub overridden: Vec<String>,
 }
 
 /// A policy's definition.
@@ -77,6 +79,8 @@ pub struct EffectiveSetting<T> {
 pub enum SettingSource {
     /// The topic's policy.
     Policy,
+    /// The topic's own settings.
+    Topic,
     /// The cluster default.
     Default,
     /// The topic is bound to a policy that does not exist.
@@ -147,6 +151,7 @@ pub(super) fn encode_effective(policy: TopicPolicy) -> Payload {
         "policy": policy.name,
         "defined": policy.is_defined,
         "warnings": policy.warnings,
+        "overridden": policy.overridden,
         "settings": {
             AGE: effective_json(policy.age_ms_max),
             BYTES: effective_json(policy.bytes_max),
@@ -167,6 +172,10 @@ pub(super) fn encode_effective(policy: TopicPolicy) -> Payload {
 
 fn effective_json<T: Into<Value>>(effective: EffectiveSetting<T>) -> Value {
     let source = match effective.source {
+        // Clients of release 0.2 reject any other source.
+        SettingSource::Topic => {
+            return json!({ "value": effective.value.map(Into::into), "from": "policy", "own": true });
+        }
         SettingSource::Policy => "policy",
         SettingSource::Default => "default",
         SettingSource::Undefined => "undefined",

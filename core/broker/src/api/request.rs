@@ -130,7 +130,8 @@ pub struct Scan {
     /// Reads only the ranges that cover this span, which must lie within one position of the cursor. The
     /// reply has all their records, including those of other spans.
     pub span: Option<KeySpan>,
-    /// Stops before this offset of the range that `span` is positioned in.
+    /// Stops before this offset of the range that `span` is positioned in. Offset 0 reads nothing, and only
+    /// moves the cursor out of removed ranges.
     pub until: Option<Offset>,
 }
 

@@ -42,6 +42,10 @@ pub struct Gauges {
     pub failures: StorageFailures,
     /// Local replicas that are not in the metadata, including those being deleted.
     pub orphan_replicas: usize,
+    /// Peers to which the direct network path fails its test.
+    pub bad_paths: usize,
+    /// Whether this node leaves primaries and Raft leaderships to nodes with faster disks.
+    pub is_slow: bool,
     pub reads: crate::budget::ReadGauges,
     pub store: store::Gauges,
     pub raft_log: raft_log::Gauges,

@@ -8,6 +8,8 @@ use super::TOLERANCE_MS;
 
 /// Beyond this many steps, the two oldest merge, which can only delay expiry.
 const STEPS_MAX: usize = 64;
+/// Seeks allow for this many corrections of the time.
+const SLOW_PERIODS_MAX: usize = 8;
 /// A single node believes a downtime up to this long. Must exceed the interval at which the driver saves.
 const DOWNTIME_BELIEVED_MS: u64 = 300_000;
 
@@ -20,6 +22,14 @@ pub struct Step {
     pub by_ms: u64,
 }
 
+/// A stretch of time that ended with a forward step, so that its timestamps may be too early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowPeriod {
+    /// Its first timestamp.
+    pub since: WallTime,
+    pub correction: Step,
+}
+
 /// What a node remembers about time. The driver keeps it across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
@@ -29,6 +39,10 @@ pub struct History {
     pub last: WallTime,
     /// The highest time that the node has used or disputed.
     pub highest: WallTime,
+    /// Since when the time has run without a step, and so with the same error.
+    pub steady_since: WallTime,
+    /// Oldest first. Unlike `steps`, these leave out ordinary downtime.
+    pub slow_periods: Vec<SlowPeriod>,
 }
 
 impl History {
@@ -41,6 +55,7 @@ impl History {
     /// Compares the first time of this process with the last one of its predecessor.
     pub(super) fn resume(&mut self, now: WallTime, is_alone: bool) {
         if self.last == WallTime(0) {
+            self.steady_since = now;
             return;
         }
         let Some(gap_ms) = now.0.checked_sub(self.last.0) else { return self.step(self.last, now) };
@@ -52,11 +67,35 @@ impl History {
             gap_ms.min(self.highest.0.saturating_sub(self.last.0))
         };
         if doubted_ms > TOLERANCE_MS {
-            self.step(WallTime(now.0 - doubted_ms), now);
+            self.shift_ages(WallTime(now.0 - doubted_ms), now);
+        }
+        // A predecessor that stopped behind a time that it had seen may have been slow.
+        if self.highest.0 <= self.last.0.saturating_add(TOLERANCE_MS) {
+            self.steady_since = now;
+        } else if now >= self.highest {
+            self.end_slow_period(Step { to: now, by_ms: gap_ms });
         }
     }
 
     pub(super) fn step(&mut self, from: WallTime, to: WallTime) {
+        self.shift_ages(from, to);
+        if to > from {
+            return self.end_slow_period(Step { to, by_ms: to.0 - from.0 });
+        }
+        // Steps into what is now the future corrected nothing.
+        let undone = self.slow_periods.extract_if(.., |period| period.correction.to > to);
+        self.steady_since = undone.map(|period| period.since).fold(to, WallTime::min);
+    }
+
+    fn end_slow_period(&mut self, correction: Step) {
+        let since = std::mem::replace(&mut self.steady_since, correction.to);
+        self.slow_periods.push(SlowPeriod { since, correction });
+        if self.slow_periods.len() > SLOW_PERIODS_MAX {
+            self.slow_periods.remove(0);
+        }
+    }
+
+    fn shift_ages(&mut self, from: WallTime, to: WallTime) {
         if to > from {
             self.steps.push(Step { to, by_ms: to.0 - from.0 });
             if self.steps.len() > STEPS_MAX {

@@ -16,12 +16,13 @@ mod history;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use peer::message::ClockSample;
 use types::{Instant, NodeId, WallTime};
 
-pub use self::history::{History, Step};
+pub use self::history::{History, SlowPeriod, Step};
 
 /// A timestamp that is more than this ahead of the cluster time came from a wrong clock.
 pub const FUTURE_MS: u64 = 60_000;
@@ -93,6 +94,27 @@ pub struct ClockStatus {
     /// The time is confirmed, or continues from a confirmed time on the monotonic clock.
     pub was_confirmed: bool,
     pub history: History,
+}
+
+impl ClockStatus {
+    /// The timestamps that a slow clock may have given to what really happened at or after `at`, if any are
+    /// before `at`.
+    pub(crate) fn slow_dates(&self, at: WallTime, now: WallTime) -> Option<RangeInclusive<WallTime>> {
+        // A client that asks for the future sides with the jump that this node still disputes.
+        let disputed = u64::try_from(self.skew_ms).ok().filter(|ms| *ms > TOLERANCE_MS && !self.is_confirmed);
+        let ongoing =
+            disputed.filter(|_| at.0 > now.0.saturating_add(TOLERANCE_MS)).map(|by_ms| SlowPeriod {
+                since: self.history.steady_since,
+                correction: Step { to: WallTime(now.0.saturating_add(by_ms)), by_ms },
+            });
+        let periods = self.history.slow_periods.iter().copied().chain(ongoing);
+        let dates = periods.filter(|it| it.since < at && at <= it.correction.to).map(|period| {
+            let date = |time: WallTime| WallTime(time.0.saturating_sub(period.correction.by_ms));
+            // The saved time, from which a step across a restart is measured, can be a minute old.
+            (date(at).max(period.since), WallTime(date(period.correction.to).0.saturating_add(FUTURE_MS)))
+        });
+        dates.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1))).map(|(first, last)| first..=last)
+    }
 }
 
 impl ClusterClock {
@@ -214,12 +236,13 @@ impl ClusterClock {
     }
 
     /// The best guess of a node that has not seen a majority yet: the time that its peers have confirmed, or
-    /// else the median clock. A tie goes to the earlier clock, because a range ignores a time that is
-    /// before its last append.
+    /// else the median clock. A tie goes to the later clock: nodes that start afterwards would expire
+    /// records that were dated behind, and their seeks would pass them.
     fn provisional_offset(&self) -> i64 {
         let mut confirmed: Vec<i64> = self.samples.values().filter_map(|peer| peer.cluster_time).collect();
         confirmed.sort_unstable();
-        lower_median(&confirmed).or_else(|| lower_median(&self.sorted_clocks())).unwrap_or(self.local)
+        let clocks = self.sorted_clocks();
+        lower_median(&confirmed).unwrap_or(clocks[clocks.len() / 2])
     }
 
     fn sorted_clocks(&self) -> Vec<i64> {

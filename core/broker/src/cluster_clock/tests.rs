@@ -116,7 +116,7 @@ fn small_steps_add_up_to_a_jump() {
 #[test]
 fn two_nodes_hold_for_as_long_as_they_disagree() {
     let mut rig = Rig::new(2);
-    assert_eq!(rig.after(1, &[MONTH, 0]), (0, false), "a tie at startup goes to the earlier clock");
+    assert_eq!(rig.after(1, &[-MONTH, 0]), (0, false), "a tie at startup goes to the later clock");
     assert_eq!(rig.after(1, &[0, 0]), (0, true));
     for clocks in [[MONTH, 0], [MONTH, 0], [-MONTH, 0], [0, MONTH], [0, -MONTH]] {
         assert_eq!(rig.after(86_400, &clocks), (0, false));

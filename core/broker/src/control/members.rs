@@ -2,7 +2,7 @@
 //!
 //! The group's leader makes one change at a time, as chosen by `placement::rebalance`. New members join as
 //! learners and are promoted once they have caught up. Old members are removed once the rest can do without
-//! them. A leader that must leave transfers leadership first.
+//! them. A leader that must leave transfers leadership first, and so does one with a slow disk.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -69,6 +69,14 @@ fn desired_cluster_group_members(ctx: &Context) -> Vec<NodeId> {
 fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
     let local = ctx.rt.config.node;
     let Some(group) = ctx.meta.group(id) else { return };
+    let is_fast_successor = |node: &NodeId| {
+        *node != local && !ctx.rt.liveness.is_slow(*node) && can_take_leadership(ctx, group, *node)
+    };
+    if ctx.rt.liveness.is_slow(local)
+        && let Some(successor) = desired.iter().copied().find(is_fast_successor)
+    {
+        return ctx.meta.transfer_leadership(&mut ctx.rt, id, Some(successor));
+    }
     let mut membership = raft_membership(ctx, group);
     // A departing voter that has only just disconnected still counts, so it stays until its replacements
     // are ready.
@@ -93,7 +101,7 @@ fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
         MembershipStep::Done => {
             // Move leadership to the first member, so that leaders are spread as evenly as members.
             let first = desired.first().copied();
-            let first = first.filter(|first| *first != local && can_take_leadership(ctx, group, *first));
+            let first = first.filter(is_fast_successor);
             return ctx.meta.transfer_leadership(&mut ctx.rt, id, first.filter(|_| id != CLUSTER));
         }
     };

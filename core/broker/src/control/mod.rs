@@ -87,6 +87,8 @@ impl Control {
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
         match event {
             InternalEvent::ClusterChanged => {
+                // At once, because the node may start to serve before the next pass.
+                upgrade::raise_format(ctx);
                 self.has_changes = true;
                 schedule_pass(ctx, Duration::ZERO);
             }
@@ -113,7 +115,6 @@ impl Control {
             if !upgrade::check_flags_supported(ctx) {
                 return;
             }
-            upgrade::raise_format(ctx);
         }
         // A node that will refuse the cluster must not register: its entry would block finalizing.
         if ctx.meta.may_refuse_cluster() {
@@ -131,7 +132,8 @@ impl Control {
         } else {
             self.lease.release(ctx)
         }
-        if has_peers {
+        // The founder must stay the only voter until it has created the ring, because no other node would.
+        if has_peers && ctx.meta.cluster().topology().is_some() {
             self.placer.reconcile(ctx, self.lease.fence(ctx.rt.now));
             self.members.reconcile(ctx);
         }

@@ -11,7 +11,7 @@ use types::{NodeId, VnodeId};
 use crate::api::action::{LogEvent, RegistrationConflict};
 use crate::api::config::{BootstrapMode, NodeIdentity};
 use crate::context::Context;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, FIRST_VNODE};
 use crate::runtime::tags::control::ControlClusterProposal;
 
 /// Whether the cluster metadata lists this node.
@@ -108,14 +108,19 @@ fn next_registration_command(ctx: &Context) -> Option<Command> {
             flags: flags.iter().map(|flag| bytes(flag)).collect(),
         }));
     }
-    // A ring at a lower version would look like a cluster whose upgrade was never finalized.
-    let has_version = state.version() >= super::upgrade::initial_version(&ctx.rt.config);
+    if let Some(declaration) = ctx.meta.missing_declaration() {
+        return Some(declaration);
+    }
+    // No node serves without a ring, so it comes after the versions and the format. A ring at a lower version
+    // would also look like a cluster whose upgrade was never finalized.
+    let version = state.version().min(ctx.meta.vnode_state(FIRST_VNODE).version());
+    let has_version = version >= super::upgrade::initial_version(&ctx.rt.config);
     let needs_ring = ctx.meta.leads(CLUSTER) && state.topology().is_none() && has_version;
     let BootstrapMode::Create { vnodes } = ctx.rt.config.bootstrap else { return None };
     let active = entry.state == NodeState::Active;
     (needs_ring && active).then(|| {
         let count = usize::try_from(vnodes.max(1)).unwrap_or(usize::MAX);
-        Command::SeedRing { placements: vec![vec![node]; count] }
+        super::upgrade::initial_flag(ctx).unwrap_or(Command::SeedRing { placements: vec![vec![node]; count] })
     })
 }
 

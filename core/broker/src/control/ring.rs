@@ -19,7 +19,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use metadata::cluster::{self as cluster_state, ChangeRing, RingAction, Topology};
+use metadata::cluster::{self as cluster_state, ChangeRing, RingAction, RingChange, Topology};
 use metadata::ring_change::{self, Direction, NextStep};
 use metadata::vnode::{Command, Ownership, Refusal, SetOwnership};
 use placement::rank::{self, Item};
@@ -128,6 +128,10 @@ impl RingChanger {
 
     fn plan_steps(&mut self, ctx: &mut Context, fence: FenceToken) {
         let Some(topology) = ctx.meta.cluster().topology() else { return };
+        let upgrades = missing_upgrades(ctx, topology);
+        if !upgrades.is_empty() {
+            return self.queue_steps(upgrades, fence);
+        }
         let token_ranges: VecDeque<_> =
             unassigned_token_ranges(ctx, topology).map(|set| initial_assignment(set, fence)).collect();
         if !token_ranges.is_empty() {
@@ -237,6 +241,18 @@ impl RingChanger {
             self.retire_fence(fence);
         }
     }
+}
+
+/// The steps that raise vnodes to the cluster's machine version before they gain or lose a token range.
+fn missing_upgrades(ctx: &Context, topology: &Topology) -> VecDeque<(VnodeId, Command)> {
+    let changing = topology.pending.iter().flat_map(|intent| match intent.change {
+        RingChange::Split { vnode, token, .. } => [Some(vnode), topology.ring.route(token)],
+        RingChange::Merge { vnode } => [Some(vnode), topology.ring.successor(vnode)],
+    });
+    let to = ctx.meta.cluster().version();
+    let vnodes = unassigned_token_ranges(ctx, topology).map(|(vnode, _)| vnode).chain(changing.flatten());
+    let behind = vnodes.filter(|vnode| ctx.meta.vnode_state(*vnode).version() < to);
+    behind.map(|vnode| (vnode, Command::Upgrade { to })).collect()
 }
 
 /// The step that assigns a vnode its first token range.

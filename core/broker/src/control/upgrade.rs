@@ -15,7 +15,7 @@ use super::RECONCILE_INTERVAL;
 use crate::api::action::{Action, StopReason};
 use crate::api::config::{BootstrapMode, Config};
 use crate::context::Context;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, FIRST_VNODE};
 use crate::runtime::tags::{ClusterProposal, Proposal};
 
 /// The part of the control loop that brings Raft groups to their version.
@@ -63,16 +63,31 @@ pub(super) fn initial_version(config: &Config) -> Version {
     config.machine_version_pin.map_or(build.version(), |pin| pin.clamp(build.version_min, build.version()))
 }
 
+/// The command that gives a new cluster the format of its machine version, unless it has that format.
+pub(super) fn initial_flag(ctx: &Context) -> Option<cluster::Command> {
+    let state = ctx.meta.cluster();
+    let flag = ctx.rt.config.build.initial_flag(state.version()).filter(|flag| !state.is_enabled(flag))?;
+    let capabilities = state.nodes().map(|(node, entry)| {
+        // A joining node that lacks the flag will be refused when it registers.
+        let may_support = entry.state == cluster::NodeState::Joining || entry.flags.contains(flag);
+        let (incarnation, flags) = (entry.incarnation, vec![flag.into()]);
+        may_support.then_some(cluster::NodeCapabilities { node, incarnation, flags })
+    });
+    let capabilities = capabilities.collect::<Option<_>>()?;
+    Some(cluster::Command::EnableFlag(cluster::EnableFlag { flag: flag.into(), capabilities }))
+}
+
 pub(crate) fn vnodes_behind(ctx: &Context) -> impl Iterator<Item = VnodeId> {
     let state = ctx.meta.cluster();
     let vnodes = state.topology().into_iter().flat_map(|topology| topology.placements.keys().copied());
+    let vnodes = vnodes.chain(state.topology().is_none().then_some(FIRST_VNODE));
     vnodes.filter(|vnode| ctx.meta.vnode_state(*vnode).version() < state.version())
 }
 
 /// Raises the data directories to the format of the enabled flags. The node then registers the new format.
 pub(super) fn raise_format(ctx: &mut Context) {
     let format = enabled_format(ctx);
-    if format > ctx.rt.config.format {
+    if format > ctx.rt.config.format && ctx.meta.left_behind().is_none() {
         ctx.rt.config.format = format;
         ctx.rt.out.push(Action::RaiseFormat(format));
     }

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use metadata::machine::Version;
+use metadata::vnode::{self, Command};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, MemberCommit, Refusal};
 use types::cursor::{Cursor, SpanPosition};
@@ -24,6 +26,7 @@ use crate::api::reply::Reply;
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::metadata::MetadataError;
+use crate::runtime::tags::groups::GroupsProposal;
 
 /// Pseudo-connection used in the request ids of commits forwarded by peers.
 pub(super) const PEER_CONNECTION: ConnectionId = ConnectionId(u64::MAX);
@@ -77,6 +80,7 @@ impl Error {
             Self::InvalidCursor | Self::Meta(MetadataError::Refused) => Reason::InvalidCursor,
             Self::NotOwner => Reason::NotOwner,
             Self::Overloaded => Reason::Overloaded,
+            Self::Meta(MetadataError::GroupReset) => Reason::GroupReset,
             Self::Meta(MetadataError::TooManyGroups) => Reason::TooManyGroups,
             Self::Meta(MetadataError::Unavailable) => Reason::Unavailable,
             Self::Meta(MetadataError::Migrating) => Reason::Migrating,
@@ -187,7 +191,9 @@ impl Committer {
         positions: Vec<SpanPosition>,
     ) {
         self.pending.insert(id, origin);
-        ctx.meta.commit_positions(&mut ctx.rt, id, &key.group, key.topic, positions);
+        let commit =
+            vnode::Commit { reset_epoch: ctx.meta.committed_epoch(key), ..new_commit(ctx, key, positions) };
+        ctx.meta.commit_positions(&mut ctx.rt, id, commit);
     }
 
     /// Handles the outcome of a commit that was forwarded to the coordinator.
@@ -229,6 +235,13 @@ impl Committer {
     }
 
     fn report_result(&mut self, ctx: &mut Context, id: RequestId, origin: Origin, result: Result<(), Error>) {
+        // Streams and members follow a reset by themselves.
+        let follows_reset = matches!(origin, Origin::Stream(_) | Origin::Peer(..));
+        let result = if follows_reset && result == Err(Error::Meta(MetadataError::GroupReset)) {
+            Ok(())
+        } else {
+            result
+        };
         match (origin, result) {
             (Origin::Stream(commit), _) => self.stream_results.push_back((id, commit, result)),
             (Origin::Peer(node, call, topic), _) => {
@@ -236,7 +249,7 @@ impl Committer {
                 let stored = |()| CommitReply::Stored { as_of: ctx.meta.topic_applied_index(topic) };
                 ctx.rt.respond(node, call, Message::CommitReply(result.map_or_else(error_to_reply, stored)));
             }
-            (_, Err(error)) => ctx.reply(id, Err(error.reason())),
+            (_, Err(error)) => ctx.reply(id, Err(ctx.meta.retriable_if_stale(error.reason()))),
             (Origin::Client, Ok(())) => ctx.reply(id, Reply::DONE),
             (Origin::Reset { lag_before, lag_after }, Ok(())) => {
                 ctx.reply(id, Reply::Ok(Payload::GroupReset { lag_before, lag_after }))
@@ -273,7 +286,7 @@ fn propose_positions(
     if cursor.topic != topic || !deps.ctx.meta.knows_positions(topic, &cursor.positions) {
         return Err(Error::InvalidCursor);
     }
-    let Cursor { member, mut positions, .. } = cursor;
+    let Cursor { member, mut positions, reset_epoch, .. } = cursor;
     let is_reset = member.is_none() && matches!(origin, Origin::Reset { .. } | Origin::Peer(..));
     if member.is_none() && !is_reset && deps.reader.has_fetched(id.connection) {
         members.local.attach_unnamed(key.clone(), id.connection);
@@ -296,14 +309,28 @@ fn propose_positions(
     if let Some(identity) = &member {
         positions = members.coordinator.owned_positions(&key, identity, positions);
     }
-    if positions.is_empty() {
+    if positions.is_empty() || member.is_some() && reset_epoch < deps.ctx.meta.last_reset(&key) {
         return Ok(false);
     }
-    deps.ctx.meta.commit_positions(&mut deps.ctx.rt, id, &key.group, topic, positions);
+    let commit = new_commit(deps.ctx, &key, positions);
+    if is_reset && stores_resets(deps.ctx, topic) {
+        deps.ctx.propose(&Command::ResetGroup(commit), GroupsProposal(id));
+    } else {
+        deps.ctx.meta.commit_positions(&mut deps.ctx.rt, id, vnode::Commit { reset_epoch, ..commit });
+    }
     if is_reset {
         members.coordinator.fences.begin(id, key);
     }
     Ok(true)
+}
+
+pub(super) fn new_commit(ctx: &Context, key: &GroupKey, positions: Vec<SpanPosition>) -> vnode::Commit {
+    vnode::Commit::new(key.topic, Bytes::copy_from_slice(key.group.as_bytes()), positions, ctx.rt.wall)
+}
+
+/// Whether the topic's vnode has reset epochs.
+pub(super) fn stores_resets(ctx: &Context, topic: TopicId) -> bool {
+    ctx.meta.state_for(topic).version() >= Version::V3
 }
 
 fn refusal_to_error(refusal: Refusal) -> Error {

@@ -10,6 +10,7 @@ use types::{Instant, limits};
 use crate::api::request::Fetch;
 use crate::api::session::Session;
 use crate::budget::{Charge, Pool};
+use crate::runtime::Runtime;
 
 /// The names of a topic, a group and a member.
 type MemberKey = [Box<[u8]>; 3];
@@ -20,15 +21,11 @@ pub(crate) struct ConsumerSlots {
     /// The expiry, slot and session of each member.
     members: BTreeMap<MemberKey, (Instant, Charge, Session)>,
     sweep_at: Instant,
-    /// The longest that a member remains in its group after the start of its last fetch.
-    lifetime: Duration,
 }
 
 impl ConsumerSlots {
-    pub(crate) fn new(capacity: usize, session_timeout: Duration) -> Self {
-        let lifetime = Duration::from_millis(u64::from(limits::FETCH_WAIT_MS_MAX) + limits::MEMBER_TICK_MS)
-            + session_timeout;
-        Self { pool: Pool::new(capacity), members: BTreeMap::new(), sweep_at: Instant(0), lifetime }
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { pool: Pool::new(capacity), members: BTreeMap::new(), sweep_at: Instant(0) }
     }
 
     /// Returns `None` if the user has no slot left.
@@ -41,16 +38,19 @@ impl ConsumerSlots {
     }
 
     /// Returns `false` if the fetch names a new member and the user has no slot left.
-    pub(crate) fn admit_member(&mut self, session: &Session, fetch: &Fetch, now: Instant) -> bool {
+    pub(crate) fn admit_member(&mut self, session: &Session, fetch: &Fetch, rt: &Runtime) -> bool {
         let Fetch { topic: Some(topic), group: Some(group), member: Some(member), .. } = fetch else {
             return true;
         };
         let key =
             [topic, group, member].map(|name| name[..name.len().min(limits::GROUP_NAME_BYTES_MAX)].into());
         let slot =
-            self.members.remove(&key).map(|(_, slot, _)| slot).or_else(|| self.take(&session.user, now));
+            self.members.remove(&key).map(|(_, slot, _)| slot).or_else(|| self.take(&session.user, rt.now));
         let Some(slot) = slot else { return false };
-        self.members.insert(key, (now.plus(self.lifetime), slot, session.clone()));
+        // The longest that a member remains in its group after the start of its last fetch.
+        let lifetime = Duration::from_millis(u64::from(limits::FETCH_WAIT_MS_MAX) + limits::MEMBER_TICK_MS)
+            + rt.config.group_session_timeout;
+        self.members.insert(key, (rt.now.plus(lifetime), slot, session.clone()));
         true
     }
 

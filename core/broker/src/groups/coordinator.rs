@@ -107,7 +107,14 @@ impl Group {
     }
 
     pub(super) fn next_generation(&self) -> Generation {
-        Generation(self.generation.0 + 1)
+        let next = Generation(self.generation.0 + 1);
+        // A vnode's groups share the counter, which a long term can exhaust. It then carries into the term,
+        // because under another vnode's tag the next group would repeat these generations.
+        let tag = vnode_tag(self.generation);
+        if vnode_tag(next) != tag {
+            return base_generation(VnodeId(tag), (self.generation.0 >> TERM_SHIFT) + 1);
+        }
+        next
     }
 
     /// The ranges that the member may read, in id order, and its standing.
@@ -374,6 +381,12 @@ impl Coordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn exhausted_counter_keeps_the_vnode_tag() {
+        let next = Group::new(Generation(0x6_02ff_ffff)).next_generation();
+        assert_eq!(next, Generation(0x7_0200_0000));
+    }
 
     #[test]
     fn generation_encodes_vnode_and_increases_with_term() {

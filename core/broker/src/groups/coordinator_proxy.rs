@@ -210,7 +210,7 @@ impl Proxy {
                 // Otherwise frequent heartbeats could outrun every query.
                 let repeated = remote.staged.take().filter(|staged| staged.cached.generation == generation);
                 let ticket = repeated.map_or(ticket, |staged| staged.ticket);
-                let cached = CachedAssignment { generation, ranges, standing, expires_at };
+                let cached = CachedAssignment { generation, ranges, spans: Vec::new(), standing, expires_at };
                 remote.staged = Some(StagedAssignment { cached, as_of, ticket, arrived_at: now });
                 self.staged.insert((key.clone(), member.clone()));
                 next
@@ -266,7 +266,7 @@ impl Proxy {
             ctx.meta.fetched_positions.get(key).is_some_and(|answer| answer.ticket >= staged.ticket)
         };
         // A range missing from the local metadata would be dropped from the assignment, and no member would
-        // read it.
+        // read it. If it was removed, the next heartbeat brings a newer assignment.
         let state = ctx.meta.state_for(topic);
         let has_ranges =
             staged.cached.ranges.iter().all(|&seq| state.range(RangeId { topic, seq }).is_some());
@@ -279,6 +279,8 @@ impl Proxy {
             }
             return await_metadata(ctx, now.plus(RETRY_BACKOFF));
         };
+        let cached =
+            CachedAssignment { spans: super::members::spans_of(ctx, topic, &cached.ranges), ..cached };
         let generation = cached.generation;
         if remote.assignment.replace(cached).is_none_or(|old| old.generation != generation) {
             self.changed.insert(key.clone());

@@ -29,7 +29,7 @@ pub(super) fn group_fetch(
 ) -> Result<(), Reason> {
     let name = request.topic.clone().unwrap_or_default();
     authorize_consumer(deps.ctx, session, &name, request.group.as_deref(), request.member.as_deref())?;
-    if !members.slots.admit_member(session, &request, deps.ctx.rt.now) {
+    if !members.slots.admit_member(session, &request, &deps.ctx.rt) {
         return Err(Reason::Overloaded);
     }
     let deadline = deps.reader.register_fetch(deps.ctx, id, session, &request);
@@ -89,8 +89,11 @@ pub(super) fn resume_group_fetch(
             let MemberAssignment { cursor, spans, .. } = members.member_assignment(deps.ctx, &key, &member);
             let saved = deps.ctx.meta.committed_positions(&key).expect("held or just fetched").to_vec();
             let positions = deps.reader.start_positions(deps.ctx, topic, &request, &saved, &spans);
+            let reset_epoch = deps.ctx.meta.committed_epoch(&key);
             let member = Some(Box::new(MemberFetch { key, cursor, request: detach(&request) }));
-            let read = deps.reader.new_fetch(deps.ctx, (name, topic), &request, positions, deadline, member);
+            let mut read =
+                deps.reader.new_fetch(deps.ctx, (name, topic), &request, positions, deadline, member);
+            read.reset_epoch = reset_epoch;
             deps.reader.continue_read(deps.ctx, deps.writer, id, read);
         }
     }

@@ -64,7 +64,7 @@ impl Members {
             proxy: Proxy::default(),
             client: CoordinatorClient::default(),
             local: LocalConsumers::default(),
-            slots: ConsumerSlots::new(config.budget.consumers, config.group_session_timeout),
+            slots: ConsumerSlots::new(config.budget.consumers),
         }
     }
 
@@ -162,7 +162,8 @@ impl Members {
             (None, Some(cached)) => (cached.generation, (cached.ranges.clone(), cached.standing)),
             (None, None) => Default::default(),
         };
-        let spans = spans_of(ctx, key.topic, &ranges);
+        let cached = self.proxy.assignment(key, member).filter(|_| group.is_none());
+        let spans = cached.map_or_else(|| spans_of(ctx, key.topic, &ranges), |cached| cached.spans.clone());
         MemberAssignment {
             cursor: CursorMember { member: member.clone(), generation },
             spans,
@@ -239,7 +240,9 @@ impl Members {
                 continue;
             }
             let (ranges, standing) = group.share_of(name, self.coordinator.fences.of(key));
-            let cached = CachedAssignment { generation: group.generation, ranges, standing, expires_at };
+            let spans = spans_of(ctx, key.topic, &ranges);
+            let cached =
+                CachedAssignment { generation: group.generation, ranges, spans, standing, expires_at };
             self.proxy.adopt(key, name.clone(), member.activity, has_assigned.then_some(cached), ctx.rt.now);
         }
     }

@@ -62,14 +62,13 @@ use crate::context::Context;
 use crate::metadata::deferred::{Deferred, Freshness};
 use crate::read::Reader;
 use crate::read::report::{Checkpoint, Report};
-use crate::runtime::tags::groups::{GroupsIo, GroupsRpc, GroupsTimer};
+use crate::runtime::tags::groups::{GroupsIo, GroupsProposal, GroupsRpc, GroupsTimer};
 use crate::runtime::tags::{Barrier, Scope};
-use crate::runtime::{InternalEvent, ProposalError, ReplicaResponse};
+use crate::runtime::{InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
 
 pub(crate) use coordinator::MemberStatus;
 pub(crate) use members::has_positions;
-pub(crate) use offset_reset::on_proposal;
 pub(crate) use peer::message::group::GroupKey;
 pub(crate) use stream::StreamInfo;
 
@@ -311,6 +310,7 @@ impl Groups {
             GroupsTimer::Eviction => {
                 self.evict_fetched_positions(deps.ctx);
                 self.streams.end_silent_streams(deps, &mut self.members);
+                self.streams.end_outdated_streams(deps, &mut self.members);
                 self.members.evict_silent_members(deps.ctx);
             }
             GroupsTimer::Leadership => self.members.check_leaderships(deps.ctx),
@@ -406,6 +406,19 @@ impl Groups {
     pub(crate) fn on_push_written(&mut self, deps: &mut Deps<'_>, id: RequestId) {
         self.streams.on_push_written(deps, &mut self.members, id);
         self.settle(deps);
+    }
+
+    /// Completes a reset or a deletion.
+    pub(crate) fn on_proposal(
+        &mut self,
+        deps: &mut Deps<'_>,
+        GroupsProposal(id): GroupsProposal,
+        result: VnodeResult,
+    ) {
+        match self.commits.is_committing(id) {
+            true => self.on_commit(deps, id, result.map(drop)),
+            false => offset_reset::on_group_deleted(deps.ctx, id, result),
+        }
     }
 
     pub(crate) fn on_commit(

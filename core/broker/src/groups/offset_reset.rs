@@ -1,7 +1,7 @@
 //! Describes, creates, resets and deletes consumer groups on request.
 //!
-//! The coordinator is first asked whether the group has members. A reset is then a commit through the
-//! coordinator, and a deletion an ordinary expiry. `reset_guard` keeps consumers from undoing them.
+//! The coordinator is first asked whether the group has members. A reset then goes through the
+//! coordinator. `reset_guard` describes what keeps consumers from undoing a reset or a deletion.
 //!
 //! Invariants:
 //! - Only a forced reset changes a group that has members.
@@ -20,7 +20,7 @@ use wire::{Payload, Reason};
 
 use super::admission::check_group_names;
 use super::bounds_check::Held;
-use super::commit::{Error, Origin};
+use super::commit::{Error, Origin, new_commit, stores_resets};
 use super::coordinator_client::{Outcome, Query, coordinator_hint};
 use super::lag::estimate_lag;
 use super::members::positions_of;
@@ -215,6 +215,10 @@ impl Groups {
                 let info = info(deps.ctx, deps.writer, deps.reader, &key, (generation, members));
                 deps.ctx.reply(id, Reply::Ok(Payload::Group(info)));
             }
+            GroupOperation::Delete if stores_resets(deps.ctx, key.topic) => {
+                let delete = Command::ResetGroup(new_commit(deps.ctx, &key, Vec::new()));
+                deps.ctx.propose(&delete, GroupsProposal(id));
+            }
             GroupOperation::Delete => {
                 self.members.coordinator.fence_deleted_group(deps.ctx, &key);
                 let group = Bytes::copy_from_slice(key.group.as_bytes());
@@ -230,7 +234,7 @@ impl Groups {
                 } else if creates {
                     self.commits.create(deps.ctx, origin, &key, positions);
                 } else {
-                    let cursor = Cursor { topic: key.topic, member: None, positions }.encode();
+                    let cursor = Cursor::new(key.topic, positions).encode();
                     self.commits.submit(deps, &mut self.members, origin, key, Some(&cursor));
                 }
             }
@@ -261,7 +265,7 @@ impl Groups {
 }
 
 /// Answers a request to delete a group.
-pub(crate) fn on_proposal(ctx: &mut Context, GroupsProposal(id): GroupsProposal, result: VnodeResult) {
+pub(super) fn on_group_deleted(ctx: &mut Context, id: RequestId, result: VnodeResult) {
     let reply = match result {
         Ok(_) => Reply::DONE,
         Err(error) => Reply::Failed(match error.into() {

@@ -302,6 +302,7 @@ pub(super) fn stored_positions(ctx: &Context, key: &GroupKey) -> Option<Committe
         at: meta.committed_at(key),
         topic_groups,
         charged_bytes,
+        reset_epoch: meta.committed_epoch(key),
         leader: meta.leader(meta.owner_of(key.topic)?),
     })
 }

@@ -85,6 +85,8 @@ pub(super) struct StagedAssignment {
 pub(super) struct CachedAssignment {
     pub(super) generation: Generation,
     pub(super) ranges: Vec<RangeSeq>,
+    /// Set on activation, because the assignment may outlast the rows of its ranges.
+    pub(super) spans: Vec<types::KeySpan>,
     pub(super) standing: Standing,
     pub(super) expires_at: Instant,
 }
@@ -343,6 +345,7 @@ mod tests {
         let cached = CachedAssignment {
             generation: Generation(7),
             ranges: Vec::new(),
+            spans: Vec::new(),
             standing: Standing::default(),
             expires_at: Instant(50),
         };

@@ -3,6 +3,9 @@
 //! Members commit through the coordinator, which *fences* the generations up to the reset: their cursors
 //! commit nothing, and their streams start again. The cursors of other consumers have no generation, so every
 //! node is asked for such consumers first, and the request is refused if there is one.
+//!
+//! Both are soft state. From machine version 3, the vnode also refuses every commit whose cursor has an earlier
+//! reset epoch, which covers disconnected consumers and a change of coordinator.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

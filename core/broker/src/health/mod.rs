@@ -5,18 +5,22 @@
 //! reports the connection as down to the rest of the node. The usual elections, fencing, failover and
 //! placement then apply, and a false alarm cannot lose data. The connection stays open for heartbeats.
 //!
+//! A node whose disk is only slow stays in service, but hands over what it leads (`speed`).
+//!
 //! Time is counted in ticks, so that a paused or starved process blames neither its disk nor its peers.
 
+mod speed;
 mod volumes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peer::Message;
-use peer::message::Heartbeat;
+use peer::message::{DiskSpeed, Heartbeat};
 use storage::disk::{Completion, ErrorKind};
 use types::NodeId;
 
+use self::speed::Speed;
 use self::volumes::Volumes;
 use crate::api::action::{Action, LogEvent};
 use crate::api::config::Config;
@@ -43,6 +47,7 @@ pub(crate) const LEFT_BEHIND: &str = "its release does not support machine versi
 pub(crate) struct Health {
     node: NodeId,
     volumes: Volumes,
+    speed: Speed,
     /// What this node tells its peers.
     local: Heartbeat,
     /// Connected and recently connected peers. A stuck core must not escape by reconnecting.
@@ -61,6 +66,7 @@ struct Peer {
     was_excluded: bool,
     silent_ticks: u32,
     heartbeat: Heartbeat,
+    speed: Option<DiskSpeed>,
 }
 
 impl Peer {
@@ -82,6 +88,7 @@ impl Peer {
         }
         let is_excluded = self.is_excluded();
         let is_up = self.closed_at.is_none() && !is_excluded && !is_local_withdrawn;
+        set_slow(ctx, node, is_up && self.speed.is_some_and(|speed| speed.is_slow));
         let was_up = std::mem::replace(&mut self.is_up, is_up);
         if std::mem::replace(&mut self.was_excluded, is_excluded) != is_excluded {
             let reason = self.heartbeat.fault.clone().unwrap_or_else(silence);
@@ -106,6 +113,7 @@ impl Health {
         Self {
             node: config.node,
             volumes: Volumes::default(),
+            speed: Speed::default(),
             local: Heartbeat::default(),
             peers: BTreeMap::new(),
             ticks: 0,
@@ -115,6 +123,17 @@ impl Health {
 
     pub(crate) fn volumes_mut(&mut self) -> &mut Volumes {
         &mut self.volumes
+    }
+
+    pub(crate) fn on_fsyncs_timed(&mut self, times: [Duration; 2]) {
+        self.speed.on_timed(times);
+        self.volumes.on_timed(times);
+    }
+
+    /// Names the directory whose fsyncs have been slow for a while, and their duration.
+    pub(crate) fn describe_slowness(&self, ctx: &Context) -> Option<String> {
+        let (volume, ms) = self.speed.lasting()?;
+        Some(format!("an fsync in {} took {ms} ms", ctx.rt.config.directories[volume]))
     }
 
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
@@ -172,8 +191,8 @@ impl Health {
         event: PeerEvent,
     ) -> [Option<PeerEvent>; 2] {
         if matches!(event, PeerEvent::Up) {
-            self.peers.entry(node).or_default();
-            ctx.rt.out.push(self.heartbeat_to(node));
+            self.peers.entry(node).or_default().speed = None;
+            ctx.rt.out.extend(self.heartbeat_to(node));
         }
         let Some(peer) = self.peers.get_mut(&node) else { return [None, Some(event)] };
         let withdrawn = self.local.withdrawn;
@@ -189,6 +208,10 @@ impl Health {
             }
             PeerEvent::Message(Message::Heartbeat(heartbeat)) => {
                 (peer.heartbeat, peer.silent_ticks) = (heartbeat, 0);
+                return [peer.update_service(ctx, node, withdrawn), None];
+            }
+            PeerEvent::Message(Message::DiskSpeed(speed)) => {
+                peer.speed = Some(speed);
                 return [peer.update_service(ctx, node, withdrawn), None];
             }
             PeerEvent::RpcFailed { .. } | PeerEvent::StatusChanged { .. } => return [None, Some(event)],
@@ -207,6 +230,7 @@ impl Health {
         ctx.rt.after(TICK, Timer::Health);
         self.ticks += 1;
         self.volumes.tick();
+        self.judge_speed(ctx);
         ctx.rt.space.was_cluster_full = ctx.meta.is_cluster_full(&ctx.rt);
         let (local, ticks) = (self.next_heartbeat(ctx), self.ticks);
         if local.withdrawn != self.is_withdrawn() {
@@ -225,12 +249,30 @@ impl Health {
         peers.filter_map(|(node, peer)| Some((*node, peer.update_service(ctx, *node, withdrawn)?))).collect()
     }
 
-    fn send_heartbeats(&self, ctx: &mut Context) {
-        ctx.rt.out.extend(self.connected().map(|(to, _)| self.heartbeat_to(*to)));
+    fn judge_speed(&mut self, ctx: &mut Context) {
+        // A withdrawn node keeps comparing, so that it does not return as a leader with a slow disk.
+        let peers = self.connected().filter(|(_, peer)| !peer.is_excluded());
+        let reports: Vec<_> = peers.map(|(_, peer)| peer.speed).collect();
+        self.speed.tick(&reports);
+        ctx.rt.liveness.are_most_disks_slow = self.speed.is_shared();
+        let is_slow = self.speed.is_slow();
+        if is_slow != ctx.rt.liveness.is_slow(self.node) {
+            set_slow(ctx, self.node, is_slow);
+            let reason = self.describe_slowness(ctx).filter(|_| is_slow);
+            let event = reason.map_or(HealthLogEvent::NoLongerSlow, |reason| HealthLogEvent::Slow { reason });
+            ctx.log(LogEvent::Health(event));
+            self.send_heartbeats(ctx);
+        }
     }
 
-    fn heartbeat_to(&self, to: NodeId) -> Action {
-        Action::Send { to, message: Message::Heartbeat(self.local.clone()) }
+    fn send_heartbeats(&self, ctx: &mut Context) {
+        ctx.rt.out.extend(self.connected().flat_map(|(to, _)| self.heartbeat_to(*to)));
+    }
+
+    fn heartbeat_to(&self, to: NodeId) -> impl Iterator<Item = Action> {
+        let messages =
+            [Some(Message::Heartbeat(self.local.clone())), self.speed.report().map(Message::DiskSpeed)];
+        messages.into_iter().flatten().map(move |message| Action::Send { to, message })
     }
 
     fn next_heartbeat(&mut self, ctx: &Context) -> Heartbeat {
@@ -275,6 +317,12 @@ impl Health {
 
     pub(crate) fn heartbeat_of(&self, node: NodeId) -> Option<&Heartbeat> {
         if node == self.node { Some(&self.local) } else { self.heartbeat(node) }
+    }
+}
+
+fn set_slow(ctx: &mut Context, node: NodeId, is_slow: bool) {
+    if ctx.rt.liveness.set_slow(node, is_slow) && is_slow {
+        ctx.emit(InternalEvent::NodeBecameSlow);
     }
 }
 

@@ -1,12 +1,17 @@
 //! Decides whether this node's storage is usable, from its disk jobs and the driver's test writes.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use storage::disk::JobId;
 
-use super::{STALL_TICKS, STALL_TIMEOUT};
+use super::speed::SLOW_MS;
+use super::{STALL_TICKS, STALL_TIMEOUT, TICK};
 use crate::api::action::Action;
 use crate::api::event::Volume;
+
+/// On a slow disk, a job may take as long as this many fsyncs, because it completes with its whole batch.
+const FSYNCS_PER_JOB_MAX: u32 = 256;
 
 /// The state of both data directories, indexed by [`Volume`].
 #[derive(Debug, Default)]
@@ -21,6 +26,10 @@ struct VolumeState {
     oldest: Option<JobId>,
     /// Ticks since `oldest` changed. A job's age would mistake a long queue that moves for a hang.
     stalled_ticks: u32,
+    /// Those of them that slow fsyncs explain. Withdrawing for these would cost the segments a replica.
+    excused_ticks: u32,
+    /// How long the driver's test write takes.
+    fsync_time: Duration,
 }
 
 impl Volumes {
@@ -41,16 +50,28 @@ impl Volumes {
         self.0[volume as usize].reported = problem;
     }
 
+    pub(super) fn on_timed(&mut self, times: [Duration; 2]) {
+        self.0.iter_mut().zip(times).for_each(|(volume, time)| volume.fsync_time = time);
+    }
+
     pub(super) fn tick(&mut self) {
         for volume in &mut self.0 {
             let oldest = volume.in_flight.first().copied();
             let is_stalled = std::mem::replace(&mut volume.oldest, oldest) == oldest && oldest.is_some();
             volume.stalled_ticks = if is_stalled { volume.stalled_ticks.saturating_add(1) } else { 0 };
+            if !is_stalled || volume.fsync_time >= STALL_TIMEOUT {
+                volume.excused_ticks = 0;
+            } else if volume.fsync_time.as_millis() >= SLOW_MS.into()
+                && TICK * volume.excused_ticks < volume.fsync_time * FSYNCS_PER_JOB_MAX
+            {
+                volume.excused_ticks += 1;
+            }
         }
     }
 
     pub(super) fn is_hung(&self, volume: Volume) -> bool {
-        self.0[volume as usize].stalled_ticks >= STALL_TICKS
+        let volume = &self.0[volume as usize];
+        volume.stalled_ticks >= STALL_TICKS + volume.excused_ticks
     }
 
     /// Describes what is wrong with `volume`, whose path is `directory`.
@@ -68,6 +89,22 @@ impl Volumes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slow_fsyncs_extend_the_timeout_unless_they_hang_too() {
+        let seconds_until_hung = |fsync_time: fn(Duration) -> Duration| {
+            let (mut volumes, mut elapsed) = (Volumes::default(), Duration::ZERO);
+            volumes.0[0].in_flight.insert(JobId(1));
+            while !volumes.is_hung(Volume::Log) {
+                volumes.on_timed([fsync_time(elapsed), Duration::ZERO]);
+                volumes.tick();
+                elapsed += TICK;
+            }
+            elapsed.as_secs()
+        };
+        assert_eq!(seconds_until_hung(|_| Duration::from_secs(1)), 266);
+        assert_eq!(seconds_until_hung(|elapsed| elapsed), 10);
+    }
 
     #[test]
     fn long_queue_is_not_a_hang_but_one_stuck_job_is() {

@@ -75,6 +75,10 @@ impl Budgets {
         }
     }
 
+    pub(super) fn exceeds_topic_limit(&self, id: SegmentId, sealed_at: WallTime) -> bool {
+        self.topics.get(&id.range.topic).is_some_and(|budget| budget.evicts((sealed_at, id)))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.topics.is_empty() && self.nodes.is_empty()
     }

@@ -4,8 +4,11 @@
 
 mod auto_split;
 mod byte_budgets;
+mod closer;
 mod consumed;
+mod expiry_preview;
 mod orphan_gc;
+mod range_removal;
 pub(crate) mod repair;
 mod retention;
 mod scrub;
@@ -22,9 +25,9 @@ use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
 
 pub(crate) use auto_split::{SplitStatus, auto_split_status};
+pub(crate) use expiry_preview::{preview_expiry, preview_loss};
 pub(crate) use orphan_gc::check_stale_metadata;
 pub(crate) use repair::{SealProgress, quarantine_replica};
-pub(crate) use retention::preview_expiry;
 
 /// The lower owners that maintenance calls.
 pub(crate) struct Deps<'a> {
@@ -37,7 +40,9 @@ pub(crate) struct Deps<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Maintenance {
     repair: repair::Repair,
+    closer: closer::Closer,
     retention: retention::Retention,
+    range_removal: range_removal::RangeRemoval,
     orphans: orphan_gc::OrphanGc,
     scrubber: scrub::Scrubber,
     auto_split: auto_split::AutoSplitter,
@@ -58,6 +63,14 @@ impl Maintenance {
         &self.retention
     }
 
+    pub(crate) fn closer(&self) -> &closer::Closer {
+        &self.closer
+    }
+
+    pub(crate) fn closer_mut(&mut self) -> &mut closer::Closer {
+        &mut self.closer
+    }
+
     pub(crate) fn orphans(&self) -> &orphan_gc::OrphanGc {
         &self.orphans
     }
@@ -73,6 +86,10 @@ impl Maintenance {
 
     pub(crate) fn on_event(&mut self, Deps { ctx, writer, .. }: &mut Deps<'_>, event: &InternalEvent) {
         self.repair.on_event(ctx, writer, event);
+        if let InternalEvent::ClusterChanged = event {
+            retention::hasten_adoption(ctx);
+        }
+        self.closer.on_event(ctx, event);
         match event {
             InternalEvent::Serving => {
                 // Delay the first sweep, because the wall clock may be wrong right after boot.
@@ -98,7 +115,11 @@ impl Maintenance {
 
     pub(crate) fn on_timer(&mut self, Deps { ctx, writer, .. }: &mut Deps<'_>, timer: MaintenanceTimer) {
         match timer {
-            MaintenanceTimer::RetentionSweep => self.retention.start_sweep(ctx),
+            MaintenanceTimer::RetentionSweep => {
+                self.range_removal.start_pass(ctx);
+                self.retention.start_sweep(ctx);
+            }
+            MaintenanceTimer::RangeRemoval => self.range_removal.step(ctx),
             MaintenanceTimer::RetentionStep => self.retention.step(ctx),
             MaintenanceTimer::ScrubPass => self.scrubber.start_pass(ctx),
             MaintenanceTimer::ScrubRead => self.scrubber.verify_next(ctx),
@@ -106,6 +127,7 @@ impl Maintenance {
             MaintenanceTimer::DeletedTopics => self.orphans.step_deleted_topics(ctx),
             MaintenanceTimer::RetryRemovals => self.orphans.start_removals(ctx),
             MaintenanceTimer::Repair(timer) => self.repair.on_timer(ctx, writer, &self.scrubber, timer),
+            MaintenanceTimer::Close(topic) => self.closer.step(ctx, topic),
             MaintenanceTimer::LoadReport => self.auto_split.report_loads(ctx, writer),
             MaintenanceTimer::AutoSplitScan => self.auto_split.step(ctx),
         }
@@ -142,9 +164,13 @@ impl Maintenance {
         let Deps { ctx, writer, .. } = deps;
         match tag {
             MaintenanceProposal::Expire(id) => self.retention.on_expired(ctx, id, result),
+            MaintenanceProposal::DeleteTopic(topic) => self.closer.on_proposal(ctx, topic, result),
             MaintenanceProposal::FailoverSeal(id) => self.repair.on_seal_result(ctx, writer, id),
             MaintenanceProposal::SetReplicas(id) => {
                 self.repair.on_replica_set_result(ctx, id, result.is_ok())
+            }
+            MaintenanceProposal::RemoveRanges(topic) => {
+                self.range_removal.on_result(ctx, topic.filter(|_| result.is_ok()))
             }
             MaintenanceProposal::Split(range) => self.auto_split.on_split_result(ctx, range, result),
             MaintenanceProposal::Merge(ranges) => self.auto_split.on_merge_result(ctx, ranges, result),

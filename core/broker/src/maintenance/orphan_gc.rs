@@ -364,11 +364,11 @@ fn classify(ctx: &Context, segment: SegmentId, status: Status) -> ReplicaClass {
         // The store defers the removal of a replica that it has not loaded yet. A failed removal is retried.
         Status::Present(_) | Status::Creating | Status::MetaPending | Status::Deleting => {}
     }
-    match vnode.range(segment.range) {
-        Some(range) if segment.seq >= range.next_segment_seq => ReplicaClass::Unregistered,
-        // Ranges are deleted only with their topic, and topic ids are never reused.
-        None if vnode.topic(segment.range.topic).is_some() => ReplicaClass::Unregistered,
-        Some(_) | None => ReplicaClass::Removed,
+    // Topic ids are never reused.
+    if vnode.was_allocated(segment) || vnode.topic(segment.range.topic).is_none() {
+        ReplicaClass::Removed
+    } else {
+        ReplicaClass::Unregistered
     }
 }
 
@@ -410,6 +410,8 @@ fn find_unregistered(
 /// Whether the configured policy allows deleting this orphan.
 fn may_delete_orphan(ctx: &Context, segment: SegmentId) -> bool {
     match ctx.rt.config.orphans {
+        // No data is left, and an operator who moved it away cannot remove its entry from the state log.
+        _ if ctx.replicas.store().is_missing(segment) => true,
         OrphanPolicy::Delete => true,
         // This includes deleted topics that this process has seen in a snapshot or log entry.
         OrphanPolicy::Known => {
@@ -425,8 +427,8 @@ fn may_delete_orphan(ctx: &Context, segment: SegmentId) -> bool {
 /// a segment that was sealed empty while this replica was missing.
 fn is_below_range_start(ctx: &Context, segment: SegmentId) -> bool {
     let vnode = ctx.meta.state_for(segment.range.topic);
-    let Some(range) = vnode.range(segment.range) else { return true };
-    let first = vnode.segments_of(segment.range).next().map_or(range.sealed_end, |(_, entry)| entry.start);
+    let Some(end) = vnode.sealed_end_of(segment.range) else { return true };
+    let first = vnode.segments_of(segment.range).next().map_or(end, |(_, entry)| entry.start);
     match ctx.replicas.store().status(segment) {
         Some(Status::Present(extent)) => extent.base < first,
         Some(Status::Deleting) | None => true,

@@ -11,26 +11,30 @@
 //!   limit.
 //! - A policy may keep unconsumed segments longer, but only up to its own limit. A topic without consumer
 //!   groups counts as unconsumed.
+//! - The vnode refuses a deletion if the topic's limits or any policy have changed since it was decided.
 //! - A replica is removed only after the segment's deletion has committed.
 //! - Ages count only the time that the driver has confirmed (see `cluster_clock`). Size limits always apply.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use metadata::cluster::Policy;
-use metadata::vnode::{Command, Export, Reply, Sealed, Segment, SegmentState, Topic};
+use metadata::machine::Version;
+use metadata::vnode::{
+    Alteration, Command, ExpiryBasis, Refusal, Reply, Sealed, Segment, SegmentState, Topic,
+};
+use types::topic_settings::RETENTION_TOPIC_BYTES;
 use types::{Instant, Offset, RangeId, SegmentId, TopicId, VnodeId, WallTime};
-use wire::backup::Expiry;
 
 use super::byte_budgets::Budgets;
 use super::consumed::consumed_by_all;
 use crate::api::maintenance_config::{ExpiryRefusal, LogEvent};
 use crate::context::Context;
-use crate::metadata::retention_rules::{Bounds, Limits, bounds, policy_bounds};
+use crate::metadata::retention_rules::{Bounds, bounds};
 use crate::metadata::{CLUSTER, MetadataError};
-use crate::runtime::VnodeResult;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
-use crate::runtime::tags::Barrier;
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
+use crate::runtime::tags::{Barrier, Proposal};
+use crate::runtime::{ProposalError, VnodeResult};
 
 /// Ranges scanned per step, so that a large sweep does not block the event loop.
 const RANGES_PER_STEP: usize = 500;
@@ -41,6 +45,9 @@ const ITEMS_PER_STEP: usize = 2_000;
 const WINDOW: usize = 2 * EXPIRING_MAX;
 /// Limit on in-flight deletion proposals.
 const EXPIRING_MAX: usize = 256;
+/// Topics that take over the values of their `auto.*` policy in one sweep, and the pause until the next.
+const ADOPTIONS_MAX: usize = 512;
+const ADOPTION_PAUSE: Duration = Duration::from_millis(500);
 
 /// Progress of the retention sweep.
 #[derive(Debug, Default)]
@@ -58,6 +65,12 @@ pub(crate) struct Retention {
     future_since: BTreeMap<SegmentId, Instant>,
     /// The sweep's read barrier leaves out the cluster Raft group, which did not answer.
     without_policies: bool,
+    /// The policy epoch of each vnode when the sweep's read barrier began.
+    policy_epochs: BTreeMap<VnodeId, u64>,
+    /// Topics with an `auto.*` policy that this sweep has found.
+    adoptions: usize,
+    /// Whether a topic of a led vnode has its own size limit.
+    has_own_budgets: bool,
     budgets: Budgets,
 }
 
@@ -73,7 +86,7 @@ enum Stage {
 ///
 /// `segments` lists the oldest in order, and the others hold `later_bytes`. Every group has consumed the
 /// offsets below `read`. `age_ms` takes a segment's index and seal time.
-fn count_expired<'a>(
+pub(super) fn count_expired<'a>(
     segments: impl DoubleEndedIterator<Item = &'a Segment> + Clone,
     later_bytes: u64,
     bounds: Bounds,
@@ -124,6 +137,9 @@ impl Retention {
         ctx.rt
             .timers
             .set(MaintenanceTimer::RetentionSweep, self.started_at.plus(ctx.rt.config.retention.interval));
+        if std::mem::take(&mut self.adoptions) > 0 {
+            hasten_adoption(ctx);
+        }
     }
 
     fn start_barrier(&mut self, ctx: &mut Context, without_policies: bool) {
@@ -132,6 +148,8 @@ impl Retention {
             return self.end_sweep(ctx);
         }
         self.without_policies = without_policies;
+        self.policy_epochs =
+            groups.iter().map(|it| (*it, ctx.meta.vnode_state(*it).policy_epoch())).collect();
         groups.extend((!without_policies).then_some(CLUSTER));
         ctx.meta.start_read_barrier(&mut ctx.rt, Barrier::Retention, groups);
     }
@@ -140,11 +158,19 @@ impl Retention {
         self.refused.clear();
         self.future_since.retain(|segment, _| ctx.meta.contains_segment(*segment));
         if confirmed {
+            let has_budget =
+                |(_, topic): (_, &Topic)| topic.ext.settings.limit(RETENTION_TOPIC_BYTES).value().is_some();
+            self.has_own_budgets =
+                self.policy_epochs.keys().any(|it| ctx.meta.vnode_state(*it).topics().any(has_budget));
             self.measure(ctx, Scan::default());
         } else if self.without_policies {
             self.end_sweep(ctx);
         } else {
             ctx.rt.log_maintenance(LogEvent::RetentionSkipped);
+            // The other nodes may meanwhile have agreed on this node's defaults.
+            if ctx.meta.overridden_settings().iter().any(|setting| setting.name.starts_with("RETENTION_")) {
+                return self.end_sweep(ctx);
+            }
             self.start_barrier(ctx, true);
         }
     }
@@ -164,6 +190,7 @@ impl Retention {
     fn measure(&mut self, ctx: &mut Context, mut scan: Scan<(VnodeId, SegmentId)>) {
         let (meta, defaults) = (&ctx.meta, &ctx.rt.config.retention);
         let has_topic_budgets = defaults.topic_bytes_max.is_some()
+            || self.has_own_budgets
             || meta.cluster().policies().any(|(_, policy)| policy.topic_bytes_max.value().is_some());
         // Leaving out a vnode whose state may be stale can only keep more.
         let include = |vnode| match defaults.node_bytes_max {
@@ -206,15 +233,18 @@ impl Retention {
                 _ => Visit::Again,
             }
         });
-        topics.into_iter().for_each(|topic| self.log_unresolved_policy(ctx, topic));
-        for (segment, bytes) in to_expire.into_iter().take(capacity) {
+        // A proposal may apply other entries, so the commands must record what the scan saw before the first.
+        let to_expire = to_expire.into_iter().take(capacity);
+        let to_expire: Vec<_> = to_expire.map(|(id, bytes)| (id, bytes, self.deletion(ctx, id))).collect();
+        for (segment, bytes, command) in to_expire {
             // A migrating topic may appear in two vnodes.
             if self.expiring.insert(segment, bytes).is_none() {
-                ctx.propose_as_leader(
-                    &Command::DeleteSegment { segment },
-                    MaintenanceProposal::Expire(segment),
-                );
+                ctx.propose_as_leader(&command, MaintenanceProposal::Expire(segment));
             }
+        }
+        for topic in topics {
+            self.log_unresolved_policy(ctx, topic);
+            self.adopt_auto_policy(ctx, topic);
         }
         if is_finished {
             ctx.rt.log_maintenance(LogEvent::RetentionSwept { elapsed: ctx.rt.now.since(self.started_at) });
@@ -222,6 +252,29 @@ impl Retention {
         }
         self.stage = Some(Stage::Expiring(scan));
         self.schedule_step(ctx);
+    }
+
+    fn deletion(&self, ctx: &Context, segment: SegmentId) -> Command {
+        let (topic, state) = (segment.range.topic, ctx.meta.state_for(segment.range.topic));
+        let Some(row) =
+            state.topic(topic).filter(|_| state.version().max(ctx.meta.cluster().version()) >= Version::V3)
+        else {
+            return Command::DeleteSegment { segment };
+        };
+        let epoch = ctx.meta.owner_of(topic).and_then(|vnode| self.policy_epochs.get(&vnode));
+        let basis = ExpiryBasis { limits: row.limits_digest(), policy_epoch: epoch.copied().unwrap_or(0) };
+        Command::ExpireSegment { segment, basis }
+    }
+
+    /// One entry copies the values and unbinds the topic. After a failure, the next sweep finds the topic again.
+    fn adopt_auto_policy(&mut self, ctx: &mut Context, topic: TopicId) {
+        let state = ctx.meta.state_for(topic);
+        let Some(row) = state.topic(topic).filter(|row| !self.awaits_policy(row)) else { return };
+        let alteration = Alteration::adopting(ctx.meta.cluster(), row);
+        self.adoptions += usize::from(alteration.adopt.is_some());
+        if alteration.adopt.is_some() && self.adoptions <= ADOPTIONS_MAX && state.version() >= Version::V3 {
+            ctx.propose_as_leader(&Command::AlterTopic { topic, alteration }, Proposal::Ignore);
+        }
     }
 
     /// At the limit of proposals, the next result resumes the sweep.
@@ -295,6 +348,11 @@ impl Retention {
     pub(super) fn on_expired(&mut self, ctx: &mut Context, segment: SegmentId, result: VnodeResult) {
         let bytes = self.expiring.remove(&segment).expect("a deletion is proposed once at a time");
         self.schedule_step(ctx);
+        // The next sweep decides again, under the new limits or once the vnode has the cluster's version.
+        if let Err(ProposalError::Refused(Refusal::LimitsChanged | Refusal::UnknownCommand)) = result {
+            self.refused.insert(segment.range);
+            return;
+        }
         let replicas = match result.map_err(MetadataError::from) {
             Ok(Reply::SegmentDeleted(removed)) => removed.replicas,
             Ok(reply) => unreachable!("unexpected reply to a deletion: {reply:?}"),
@@ -321,34 +379,12 @@ impl Retention {
     }
 }
 
-/// What the next sweep would delete of a topic that is about to be restored, under `policy` or else its own.
-/// Ages ignore a hold of the cluster time, which only postpones the deletion.
-pub(crate) fn preview_expiry(ctx: &Context, export: Export, policy: Option<&Policy>) -> Expiry {
-    let (defaults, (topic, row)) = (&ctx.rt.config.retention, export.topic());
-    let limits =
-        policy.map_or_else(|| bounds(defaults, ctx.meta.cluster(), row), |it| policy_bounds(defaults, it));
-    let (mut budgets, topic_budget) = (Budgets::default(), Limits { node: None, ..limits.budgets });
-    export.segments().for_each(|(id, segment)| budgets.measure(id, segment, topic_budget));
-    let sweep_ms = ctx.rt.wall.0.saturating_add(defaults.interval.as_millis().try_into().unwrap_or(u64::MAX));
-    let (vnode, mut by_age, mut by_size) = (export.into_vnode(), 0, 0);
-    for (range, row) in vnode.ranges_of(topic) {
-        let (ids, segments): (Vec<SegmentId>, Vec<&Segment>) = vnode.segments_of(range).unzip();
-        let read = limits.depends_on_groups().then(|| consumed_by_all(&vnode, range, row)).flatten();
-        let count = |limits| {
-            let age_ms = |_, at: WallTime| sweep_ms.saturating_sub(at.0);
-            count_expired(segments.iter().copied(), 0, limits, read.unwrap_or(Offset::ZERO), age_ms)
-        };
-        let add_records = |total: u64, count: usize| {
-            let lengths = segments[..count].iter().filter_map(|it| Some(it.end()?.since(it.start)));
-            lengths.fold(total, u64::saturating_add)
-        };
-        let evicted_end = budgets.evicted_end(&vnode, range, topic_budget, usize::MAX);
-        let evicted = ids.partition_point(|id| Some(id.seq) < evicted_end);
-        by_age = add_records(by_age, count(Bounds { bytes_max: None, ..limits }));
-        by_size =
-            add_records(by_size, count(Bounds { bytes_max: limits.bytes_max, ..Bounds::NONE }).max(evicted));
+/// Brings the next sweep forward while `auto.*` policies are to be replaced.
+pub(super) fn hasten_adoption(ctx: &mut Context) {
+    let is_between_sweeps = ctx.rt.timers.deadline(MaintenanceTimer::RetentionSweep).is_some();
+    if is_between_sweeps && ctx.meta.cluster().auto_policies().next().is_some() {
+        ctx.rt.timers.set_earliest(MaintenanceTimer::RetentionSweep, ctx.rt.now.plus(ADOPTION_PAUSE));
     }
-    Expiry { by_age, by_size, range_bytes_max: limits.bytes_max, node_bytes_max: limits.budgets.node }
 }
 
 /// The time that has certainly passed since `at`, or `None` while retention is held.
@@ -363,7 +399,8 @@ fn confirmed_age_ms(ctx: &Context, at: WallTime) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::api::maintenance_config::RetentionConfig;
-    use metadata::cluster::Setting;
+    use crate::metadata::retention_rules::policy_bounds;
+    use metadata::cluster::{Policy, Setting};
     use proptest::prelude::*;
     use types::NodeId;
 

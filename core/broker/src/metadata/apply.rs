@@ -166,11 +166,14 @@ impl Metadata {
             _ => None,
         };
         Some(match Command::read(command)? {
-            Command::CreateTopic(create) => InternalEvent::TopicCreated(create.name),
+            Command::CreateTopic(create) | Command::CreateTopicWith { create, .. } => {
+                InternalEvent::TopicCreated(create.name)
+            }
             Command::RestoreTopic(export) => {
                 InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
             }
             Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
+            Command::BeginDeletion { topic } => InternalEvent::TopicDeleting(topic),
             Command::DeleteTopic { topic } => {
                 InternalEvent::TopicDeleted { topic, name: self.names.forget(topic), segments: removed }
             }
@@ -182,8 +185,13 @@ impl Metadata {
             }
             Command::RegisterSegment(register) => InternalEvent::SegmentRegistered(register.segment),
             Command::SealSegment(seal) => InternalEvent::SegmentSealed(seal.segment),
-            Command::DeleteSegment { segment } => InternalEvent::SegmentDeleted(segment),
+            Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
+                InternalEvent::SegmentDeleted(segment)
+            }
             Command::SetOwnership(_) => InternalEvent::OwnershipChanged,
+            Command::ResetGroup(to) if to.positions.is_empty() => {
+                InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }
+            }
             Command::ExpireGroup(expire) => InternalEvent::GroupDeleted {
                 topic: expire.topic,
                 group: GroupName::new(&expire.group).ok()?,

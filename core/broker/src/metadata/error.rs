@@ -11,6 +11,8 @@ use crate::runtime::{ProposalError, ProposalFailure};
 pub enum MetadataError {
     #[error("the topic already exists")]
     AlreadyExists,
+    #[error("the topic is being deleted")]
+    Deleting,
     #[error("invalid topic name")]
     InvalidTopicName,
     /// The topic or segment does not exist.
@@ -31,6 +33,10 @@ pub enum MetadataError {
     /// The topic has reached its consumer group limit.
     #[error("too many consumer groups")]
     TooManyGroups,
+    #[error("the consumer group was reset")]
+    GroupReset,
+    #[error("the vnode has not reached the machine version of the command")]
+    UpgradePending,
     /// Refused for a reason that our own checks should have caught.
     #[error("refused")]
     Refused,
@@ -52,6 +58,7 @@ impl From<Refusal> for MetadataError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::AlreadyExists => Self::AlreadyExists,
+            Refusal::Deleting => Self::Deleting,
             Refusal::InvalidTopicName => Self::InvalidTopicName,
             Refusal::NoSuchTopic | Refusal::NoSuchSegment => Self::NoSuchTopic,
             Refusal::NoSuchRange => Self::NoSuchRange,
@@ -59,9 +66,11 @@ impl From<Refusal> for MetadataError {
             Refusal::NotBuddies => Self::NotBuddies,
             Refusal::TooManyRanges => Self::TooManyRanges,
             Refusal::Sealed => Self::Sealed,
+            Refusal::GroupReset => Self::GroupReset,
             Refusal::TooManyGroups => Self::TooManyGroups,
             Refusal::NotOwner | Refusal::Migrating => Self::Migrating,
             Refusal::TooManyTopics | Refusal::UnsupportedVersion | Refusal::StaleTerm => Self::Unavailable,
+            Refusal::UnknownCommand => Self::UpgradePending,
             _ => Self::Refused,
         }
     }

@@ -120,6 +120,11 @@ impl Metadata {
         indexes.any(|index| index.0 >= FORCED_INDEX_MIN)
     }
 
+    /// A snapshot of each topic that has left its vnode, and that this node has not seen in another.
+    pub(crate) fn in_transit_snapshots(&self) -> Vec<Bytes> {
+        self.in_transit().map(Vnode::encode_snapshot).collect()
+    }
+
     pub(crate) fn connected_peers(&self) -> &BTreeSet<NodeId> {
         &self.connected
     }

@@ -174,6 +174,11 @@ impl Metadata {
                 && self.covers_ring()
     }
 
+    /// Whether the topic was looked up by its name in a partial view, which brings no earlier tombstones.
+    pub(crate) fn may_lack_tombstone(&self, topic: TopicId) -> bool {
+        self.name_of(topic).is_some_and(|name| self.is_partial(self.vnode_for_name(&name)))
+    }
+
     /// Whether a view owns the name but has not loaded it. A stale ring can still route the name elsewhere.
     fn may_hide(&self, name: &TopicName) -> bool {
         self.views.keys().any(|vnode| self.covers(*vnode, token_of(name)) && !self.selects_name(*vnode, name))

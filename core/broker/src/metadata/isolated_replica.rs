@@ -4,6 +4,8 @@
 //! After a timeout, the node observes the group through a reachable peer as if it had no replica. It thus
 //! still learns what the leader decides about its segments. The replica keeps running, and becomes the source
 //! of the local state again once it has caught up.
+//!
+//! A follower on a slow node does the same, because its replica applies only the entries that it has fsynced.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +21,8 @@ const ISOLATION_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Isolation {
     since: BTreeMap<VnodeId, Instant>,
+    /// The groups that are observed because the local disk is slow.
+    bypassed: Vec<VnodeId>,
 }
 
 impl Metadata {
@@ -42,6 +46,23 @@ impl Metadata {
         }
         for group in self.isolated_groups().collect::<Vec<_>>() {
             self.with_state_machine(group, StateMachine::detach_replica, StateMachine::detach_replica);
+        }
+    }
+
+    /// Detaches the followers while this node is slow, so that its clients do not wait for its disk. Called
+    /// on every tick, before `check_isolation`, because a replica that catches up attaches itself.
+    pub(super) fn bypass_slow_replicas(&mut self, is_slow: bool) {
+        for group in std::mem::take(&mut self.isolation.bypassed) {
+            self.with_state_machine(group, StateMachine::reattach_replica, StateMachine::reattach_replica);
+        }
+        if !is_slow {
+            return;
+        }
+        let follows = |replica: &raft::Group| replica.leader().is_some_and(|it| self.connected.contains(&it));
+        let followers = self.host.groups().filter(|(_, replica)| follows(replica));
+        for group in followers.map(|(group, _)| group).collect::<Vec<_>>() {
+            self.with_state_machine(group, StateMachine::detach_replica, StateMachine::detach_replica);
+            self.isolation.bypassed.push(group);
         }
     }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use metadata::vnode::{RangeState, Segment, Vnode};
+use metadata::vnode::{RangeState, Segment, TopicState, Vnode};
 use types::cursor::SpanPosition;
 use types::{RangeId, SegmentId, Term, TopicId, TopicName, VnodeId};
+use wire::Reason;
 
 use super::Metadata;
 use crate::runtime::{InternalEvent, Runtime};
@@ -70,6 +71,20 @@ impl Metadata {
         topic.map_or_else(|| id.to_string(), |topic| topic.name.as_str().to_owned())
     }
 
+    pub(crate) fn topic_state(&self, topic: TopicId) -> Option<TopicState> {
+        self.state_for(topic).topic(topic).map(|row| row.state)
+    }
+
+    /// The error for a request whose topic was closed or deleted after its name was resolved. The name may have
+    /// belonged to a new topic all along, which only the read barrier of a retry can show.
+    pub(crate) fn retriable_if_stale(&self, reason: Reason) -> Reason {
+        match reason {
+            Reason::NoSuchTopic if self.may_be_stale() => Reason::Unavailable,
+            Reason::Unroutable if self.may_be_stale() => Reason::Sealed,
+            _ => reason,
+        }
+    }
+
     pub(crate) fn segment(&self, id: SegmentId) -> Option<&Segment> {
         self.state_for(id.range.topic).segment(id)
     }
@@ -110,8 +125,12 @@ impl Metadata {
 
     /// Whether every position names a known range of the topic and lies within that range's key span.
     pub(crate) fn knows_positions(&self, topic: TopicId, positions: &[SpanPosition]) -> bool {
-        let range = |seq| self.state_for(topic).range(RangeId { topic, seq });
-        positions.iter().all(|at| range(at.range).is_some_and(|range| range.span.covers(at.span)))
+        positions.iter().all(|at| self.state_for(topic).is_valid_position(topic, at))
+    }
+
+    /// Whether the local metadata has seen the range's creation. Its row may have been removed since.
+    pub(crate) fn knows_range(&self, id: RangeId) -> bool {
+        self.state_for(id.topic).topic(id.topic).is_some_and(|topic| id.seq < topic.next_range_seq)
     }
 
     /// Whether a broker could have issued the positions. This bounds their number by the topic's ranges.

@@ -13,6 +13,7 @@
 
 mod apply;
 mod cluster_age;
+mod cluster_settings;
 pub(crate) mod deferred;
 mod error;
 mod feed;
@@ -149,6 +150,7 @@ pub(crate) struct Metadata {
     connected: BTreeSet<NodeId>,
     /// Set when the node list or ring may have changed, until `ClusterChanged` is emitted.
     cluster_changed: bool,
+    cluster_settings: cluster_settings::ClusterSettings,
     now: Instant,
     /// Ticks left of the current fast election.
     extra_ticks: u8,
@@ -231,6 +233,7 @@ impl Metadata {
             role_changes: BTreeSet::new(),
             connected: BTreeSet::new(),
             cluster_changed: false,
+            cluster_settings: config.into(),
             now: Instant(0),
             extra_ticks: 0,
             lost_members: Vec::new(),
@@ -341,8 +344,12 @@ impl Metadata {
         if self.lost_replicas.is_empty() || (self.is_alone() && may_find_peers()) {
             return;
         }
+        // Only the cluster Raft group could show that no other node exists.
+        let awaits_peers = rt.config.accepts_peers
+            && self.bootstrap != BootstrapState::AwaitingApproval
+            && (self.host.has_lost_replica(CLUSTER) || !self.host.has_replica(CLUSTER));
         for group in std::mem::take(&mut self.lost_replicas).into_iter().map(group_name) {
-            if self.is_alone() {
+            if self.is_alone() && !awaits_peers {
                 let detail = format!("the log entries or the snapshot of {group} cannot be decoded");
                 return self.report(Lifecycle::Stop(StopReason::Damaged { detail }));
             }
@@ -383,6 +390,7 @@ impl Metadata {
         self.complete_read_barriers(rt);
         self.resume_ticks(rt);
         if std::mem::take(&mut self.cluster_changed) {
+            self.adopt_cluster_settings(rt);
             self.emit(InternalEvent::ClusterChanged);
         }
         if std::mem::take(&mut self.announces_next_step) || !self.completions.is_empty() {

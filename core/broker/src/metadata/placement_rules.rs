@@ -6,6 +6,8 @@
 //! | Domain attribute | Topic policy, else `spread_by` | `spread_by` |
 //! | A node's domain | Its own attribute | `topology`, else its own attribute |
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use metadata::cluster::{Node, NodeState, Policy, Setting};
 use placement::domains::Domains;
@@ -34,19 +36,19 @@ impl From<&Config> for Defaults {
 }
 
 impl Metadata {
-    #[cfg(test)]
     pub(crate) fn reload_defaults(&mut self, config: &Config) {
         self.defaults = config.into();
     }
 
-    /// The policy that the topic is bound to, or one that inherits every setting.
-    pub(crate) fn policy_of(&self, topic: TopicId) -> &Policy {
-        let name = self.state_for(topic).topic(topic).and_then(|row| row.policy.as_ref());
-        name.and_then(|name| self.cluster().policy(name.as_str())).unwrap_or(Policy::inherit())
+    /// The policy that the topic is bound to, if any, on top of the topic's own settings.
+    pub(crate) fn policy_of(&self, topic: TopicId) -> Cow<'_, Policy> {
+        let Some(row) = self.state_for(topic).topic(topic) else { return Cow::Borrowed(Policy::inherit()) };
+        let policy = row.policy.as_ref().and_then(|name| self.cluster().policy(name.as_str()));
+        row.ext.settings.under(policy.unwrap_or(Policy::inherit()))
     }
 
     pub(crate) fn replication_factor(&self, topic: TopicId) -> usize {
-        self.factor_of(self.policy_of(topic))
+        self.factor_of(&self.policy_of(topic))
     }
 
     fn factor_of(&self, policy: &Policy) -> usize {
@@ -70,7 +72,7 @@ impl Metadata {
     }
 
     pub(crate) fn segment_rules(&self, topic: TopicId) -> Rules {
-        self.rules_of(self.policy_of(topic))
+        self.rules_of(&self.policy_of(topic))
     }
 
     /// Chooses the replicas of a segment whose topic does not exist yet, and will be bound to `policy`.
@@ -79,10 +81,16 @@ impl Metadata {
         liveness: &Liveness,
         segment: SegmentId,
         policy: Option<&[u8]>,
+        own_replicas: Option<u8>,
     ) -> Result<Vec<NodeId>, Reason> {
         let policy = policy.and_then(|name| self.cluster().policy(std::str::from_utf8(name).ok()?));
         let policy = policy.unwrap_or(Policy::inherit());
-        let (rules, factor) = (self.rules_of(policy), self.factor_of(policy));
+        let factor = policy
+            .placement
+            .replicas
+            .or(own_replicas.filter(|count| *count > 0))
+            .map_or(self.factor_of(policy), usize::from);
+        let rules = self.rules_of(policy);
         let choose = |nodes: &[NodeId]| {
             let set = rules.choose(&rank(Item::Segment(segment), nodes), factor);
             (rules.accepts(&set) && set.len() >= self.replicas_min(factor)).then_some(set)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use peer::message::group::{Committed, GroupKey};
 use types::cursor::SpanPosition;
-use types::{Instant, NodeId, TopicId, VnodeId, WallTime};
+use types::{Instant, NodeId, ResetEpoch, TopicId, VnodeId, WallTime};
 
 use super::Metadata;
 
@@ -33,6 +33,19 @@ impl Metadata {
             true => Some(self.state_for(key.topic).positions(key.topic, &key.group)),
             false => Some(&self.fetched_positions.get(key)?.committed.positions),
         }
+    }
+
+    /// The epoch of the state that [`committed_positions`](Self::committed_positions) come from.
+    pub(crate) fn committed_epoch(&self, key: &GroupKey) -> ResetEpoch {
+        match self.holds_positions(key.topic) {
+            true => self.state_for(key.topic).reset_epoch(key.topic),
+            false => self.fetched_positions.get(key).map(|it| it.committed.reset_epoch).unwrap_or_default(),
+        }
+    }
+
+    /// The epoch of the group's last reset or deletion that this node knows of.
+    pub(crate) fn last_reset(&self, key: &GroupKey) -> ResetEpoch {
+        self.state_for(key.topic).last_reset(key.topic, &key.group)
     }
 
     /// The time of the group's last commit that this node knows of.

@@ -1,11 +1,11 @@
 //! Proposes commands. Each proposal completes exactly once, with its tag, after this node has applied its
 //! entry or has given up on it.
 
-use bytes::Bytes;
 use metadata::cluster;
-use metadata::vnode::{Command, Commit, Refusal, SpanPosition};
+use metadata::machine::Version;
+use metadata::vnode::{Command, Commit, Refusal};
 use raft::ProposalId;
-use types::{GroupName, Instant, NodeId, Term, TopicId, VnodeId};
+use types::{Instant, NodeId, ResetEpoch, Term, VnodeId};
 
 use super::origin::Origin;
 use super::redirect::{name_of, topic_of};
@@ -108,16 +108,12 @@ impl Metadata {
     }
 
     /// Queues a consumer group's commit after the earlier ones for the same topic.
-    pub(crate) fn commit_positions(
-        &mut self,
-        rt: &mut Runtime,
-        id: RequestId,
-        group: &GroupName,
-        topic: TopicId,
-        positions: Vec<SpanPosition>,
-    ) {
-        let group = Bytes::copy_from_slice(group.as_bytes());
-        self.commit(id, Commit { topic, group, positions, at: rt.wall });
+    pub(crate) fn commit_positions(&mut self, rt: &mut Runtime, id: RequestId, mut commit: Commit) {
+        // A forged epoch must not make an older vnode refuse the whole batch.
+        if self.state_for(commit.topic).version() < Version::V3 {
+            commit.reset_epoch = ResetEpoch::ZERO;
+        }
+        self.commit(id, commit);
         self.drain(rt);
     }
 
@@ -134,9 +130,13 @@ impl Metadata {
             positions <= POSITIONS_PER_ENTRY_MAX
         });
         let count = fitting.count().max(1);
-        let (ids, commits) =
+        let (ids, commits): (_, Vec<Commit>) =
             shard.commits.drain(..count).map(|(id, commit, deadline)| ((id, deadline), commit)).unzip();
-        self.submit(vnode, None, &Command::CommitPositions { commits }.encode(), Pending::Commits(ids));
+        let command = match commits.iter().any(|commit| commit.reset_epoch > ResetEpoch::ZERO) {
+            true => Command::CommitWithEpochs { commits },
+            false => Command::CommitPositions { commits },
+        };
+        self.submit(vnode, None, &command.encode(), Pending::Commits(ids));
         true
     }
 

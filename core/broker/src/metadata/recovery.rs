@@ -56,7 +56,8 @@ impl Catalog {
         // A migrating topic can be in two vnodes. The one that knows more of it goes first, and wins.
         rows.sort_by_cached_key(|(source, (id, row))| {
             let progress = source.ranges_of(*id).map(|(_, range)| 1 + u128::from(range.next_segment_seq.0));
-            Reverse((progress.sum::<u128>(), source.owns(&row.name) && source.migration_of(*id).is_none()))
+            let progress = (row.removed_ranges(), progress.sum::<u128>());
+            Reverse((progress, source.owns(&row.name) && source.migration_of(*id).is_none()))
         });
         let mut topics = BTreeSet::new();
         for (source, (id, row)) in rows {

@@ -130,7 +130,13 @@ impl Metadata {
         let refused = results.iter().any(Result::is_err);
         let decoded = if refused { Command::read(command) } else { None };
         let commits =
-            if let Some(Command::CommitPositions { commits }) = decoded { commits } else { Vec::new() };
+            if let Some(Command::CommitPositions { commits } | Command::CommitWithEpochs { commits }) =
+                decoded
+            {
+                commits
+            } else {
+                Vec::new()
+            };
         let mut commits = commits.into_iter();
         for ((id, deadline), result) in waiting.into_iter().zip(results) {
             match (result, commits.next()) {
@@ -199,7 +205,10 @@ impl Metadata {
 pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
     match command {
         Command::SealTopic { topic }
+        | Command::BeginDeletion { topic }
         | Command::DeleteTopic { topic }
+        | Command::RemoveRanges { topic, .. }
+        | Command::AlterTopic { topic, .. }
         | Command::BindTopicPolicy { topic, .. } => Some(*topic),
         Command::SplitRange { range }
         | Command::MergeRanges { a: range, .. }
@@ -209,10 +218,16 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
         Command::PrepareSegment(prepare) => Some(prepare.segment.range.topic),
         Command::SealSegment(seal) => Some(seal.segment.range.topic),
         Command::SetSegmentReplicas(set) => Some(set.segment.range.topic),
-        Command::DeleteSegment { segment } => Some(segment.range.topic),
+        Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
+            Some(segment.range.topic)
+        }
+        Command::ResetGroup(to) => Some(to.topic),
         Command::ExpireGroup(expire) => Some(expire.topic),
         Command::CreateTopic(_)
+        | Command::CreateTopicWith { .. }
+        | Command::PoliciesChanged
         | Command::CommitPositions { .. }
+        | Command::CommitWithEpochs { .. }
         | Command::BeginMigration(_)
         | Command::EndMigration(_)
         | Command::ExtractTopic(_)
@@ -226,7 +241,9 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
 /// The name of the topic that `command` creates, if any.
 pub(super) fn name_of(command: &Command) -> Option<TopicName> {
     match command {
-        Command::CreateTopic(create) => TopicName::new(&create.name).ok(),
+        Command::CreateTopic(create) | Command::CreateTopicWith { create, .. } => {
+            TopicName::new(&create.name).ok()
+        }
         Command::RestoreTopic(export) => Some(export.topic().1.name.clone()),
         _ => None,
     }

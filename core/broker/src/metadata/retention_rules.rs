@@ -33,12 +33,12 @@ pub(crate) struct Bounds {
     pub(crate) budgets: Limits,
 }
 
-/// Resolves a topic's limits from its policy and the defaults, or uses the fallback if the policy is
-/// undefined.
+/// Resolves a topic's limits from its policy, its own settings and the defaults. An undefined policy may have
+/// overridden either, so only the fallback applies then.
 pub(crate) fn bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topic) -> Bounds {
     match topic.policy.as_ref().map(|name| cluster.policy(name.as_str())) {
-        None => policy_bounds(defaults, Policy::inherit()),
-        Some(Some(policy)) => policy_bounds(defaults, policy),
+        None => policy_bounds(defaults, &topic.ext.settings.under(Policy::inherit())),
+        Some(Some(policy)) => policy_bounds(defaults, &topic.ext.settings.under(policy)),
         Some(None) => {
             let age_max = defaults.unresolved_age_ms_max;
             Bounds { age_max, read_age_max: age_max, ..Bounds::NONE }
@@ -71,6 +71,21 @@ impl Bounds {
         bytes_max: None,
         budgets: Limits { topic: None, node: None },
     };
+
+    /// Only the limits that are lower than in `old`.
+    pub(crate) fn below(self, old: Self) -> Self {
+        let lower = |new: Option<u64>, old: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
+        let age_max = lower(self.age_max, old.age_max);
+        Self {
+            age_max,
+            read_age_max: lower(self.read_age_max, old.read_age_max).or(age_max.and(self.read_age_max)),
+            bytes_max: lower(self.bytes_max, old.bytes_max),
+            budgets: Limits {
+                topic: lower(self.budgets.topic, old.budgets.topic),
+                node: lower(self.budgets.node, old.budgets.node),
+            },
+        }
+    }
 
     /// Whether consumer group progress affects what expires.
     pub(crate) fn depends_on_groups(&self) -> bool {

@@ -419,11 +419,17 @@ pub(crate) fn cover_all(token_ranges: &[TokenRange]) -> bool {
 /// Whether `state` has every range and segment of `topic` that `known` has. Prevents the stale state of a
 /// former owner from rolling the topic back.
 fn is_at_least_as_recent(state: &Vnode, known: &Vnode, topic: TopicId) -> bool {
-    known.ranges_of(topic).all(|(id, known)| {
-        state.range(id).is_some_and(|range| {
-            range.next_segment_seq >= known.next_segment_seq && range.sealed_end >= known.sealed_end
+    if state.topic(topic).map(|row| row.state) < known.topic(topic).map(|row| row.state) {
+        return false;
+    }
+    let removed = |vnode: &Vnode| vnode.topic(topic).map_or(0, Topic::removed_ranges);
+    removed(state) >= removed(known)
+        && known.ranges_of(topic).all(|(id, known)| {
+            state.is_range_removed(id)
+                || state.range(id).is_some_and(|range| {
+                    range.next_segment_seq >= known.next_segment_seq && range.sealed_end >= known.sealed_end
+                })
         })
-    })
 }
 
 #[cfg(test)]

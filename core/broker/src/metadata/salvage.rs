@@ -83,7 +83,9 @@ impl Catalog {
             let entry = raft::command_of(data).and_then(|entry| Origin::decode_entry(&entry).ok());
             let Some((origin, command)) = entry else { continue };
             // After a lost entry the state machine may refuse this command, but the name is still right.
-            if let Some(Command::CreateTopic(create)) = Command::read(&command).filter(|_| id != CLUSTER) {
+            if let Some(Command::CreateTopic(create) | Command::CreateTopicWith { create, .. }) =
+                Command::read(&command).filter(|_| id != CLUSTER)
+            {
                 self.names.extend(TopicName::new(&create.name).map(|name| (create.id, name)));
             }
             if *index > covered && !origin.has_stale_term(*term) {
@@ -120,8 +122,7 @@ impl Catalog {
     }
 
     fn was_allocated(&self, segment: SegmentId) -> bool {
-        let mut ranges = self.vnodes.values().filter_map(|vnode| vnode.range(segment.range));
-        ranges.any(|range| segment.seq < range.next_segment_seq)
+        self.vnodes.values().any(|vnode| vnode.was_allocated(segment))
     }
 
     /// Whether a vnode lists the topic as existing.

@@ -22,6 +22,7 @@ pub(super) enum Outcome {
     Refused(Refusal) = 0,
     PositionsCommitted(Vec<Option<Refusal>>) = 1,
     GroupExpired = 2,
+    PolicyEpochRaised = 9,
 }
 
 impl Outcome {
@@ -33,6 +34,7 @@ impl Outcome {
             Reply::PositionsCommitted(results) => {
                 Some(Self::PositionsCommitted(results.iter().map(|result| result.err()).collect()))
             }
+            Reply::PolicyEpochRaised => Some(Self::PolicyEpochRaised),
             Reply::GroupExpired => Some(Self::GroupExpired),
             _ => None,
         }
@@ -86,13 +88,17 @@ impl Metadata {
         };
         let reply = match (self.forwarder.outcome(key), Command::read(&command)) {
             (Some(Outcome::Refused(refusal)), _) => Reply::Refused(refusal),
-            (Some(Outcome::PositionsCommitted(refusals)), Some(Command::CommitPositions { commits }))
-                if refusals.len() == commits.len() =>
-            {
+            (
+                Some(Outcome::PositionsCommitted(refusals)),
+                Some(Command::CommitPositions { commits } | Command::CommitWithEpochs { commits }),
+            ) if refusals.len() == commits.len() => {
                 Reply::PositionsCommitted(refusals.into_iter().map(|it| it.map_or(Ok(()), Err)).collect())
             }
+            (Some(Outcome::PolicyEpochRaised), Some(Command::PoliciesChanged)) => Reply::PolicyEpochRaised,
             (Some(Outcome::GroupExpired), Some(Command::ExpireGroup(_))) => Reply::GroupExpired,
-            (None, Some(Command::CreateTopic(create))) => created(create.id)?,
+            (None, Some(Command::CreateTopic(create) | Command::CreateTopicWith { create, .. })) => {
+                created(create.id)?
+            }
             (None, Some(Command::RestoreTopic(export))) => created(export.topic().0)?,
             _ => return None,
         };

@@ -28,6 +28,7 @@ impl Metadata {
                 rt.after(TICK, timer);
                 self.host.mark_unreachable_leaders(is_unreachable);
                 self.host.tick();
+                self.bypass_slow_replicas(rt.is_serving() && rt.liveness.is_slow(self.node));
                 self.check_isolation();
                 self.observe_lease_renewal(rt);
                 self.expire_requests(rt);

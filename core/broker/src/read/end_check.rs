@@ -5,7 +5,7 @@
 //! fetch therefore passes a barrier and reads once more, and a seek passes one first. This needs no lease, so
 //! it also holds before the node notices the partition, and after a pause.
 //!
-//! - Replies that carry records never wait for a barrier.
+//! - Replies that carry records wait for a barrier only if a position seems to be beyond the end.
 //! - Each vnode has one barrier in progress, shared by the requests that arrived before it started.
 //! - While a peer is disconnected, waiting polls and streams are checked too, so that their clients can move.
 
@@ -18,7 +18,7 @@ use wire::Reason;
 
 use super::Reader;
 use super::report::{Checkpoint, Report};
-use super::state::{Read, ReadPurpose};
+use super::state::{BoundsBarrier, Read, ReadPurpose};
 use super::waiting::PendingFetch;
 use crate::api::event::RequestId;
 use crate::context::Context;
@@ -91,6 +91,19 @@ impl Reader {
         }
     }
 
+    /// Continues a read whose current position seems to be beyond the end, once the metadata is confirmed.
+    pub(super) fn resume_after_barrier(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        id: RequestId,
+        read: Read,
+    ) {
+        let waiter = Waiter { id, topic: read.id, seek_ms: None, attempts: 0 };
+        self.collector.suspend(id, read);
+        self.await_end_barrier(ctx, writer, waiter);
+    }
+
     pub(super) fn seek_after_barrier(
         &mut self,
         ctx: &mut Context,
@@ -104,14 +117,14 @@ impl Reader {
 
     fn await_end_barrier(&mut self, ctx: &mut Context, writer: &Writer, waiter: Waiter) {
         let meta = &ctx.meta;
-        // A deletion is final, so it needs no confirmation.
-        let Some(topic) = meta.state_for(waiter.topic).topic(waiter.topic) else {
-            return self.resume_end_waiter(ctx, writer, &waiter);
+        // For a deleted topic, the barrier shows whether its name has been reused.
+        let by_name = || Some(meta.vnode_for_name(&meta.state_for(waiter.topic).topic(waiter.topic)?.name));
+        let Some(vnode) = meta.owner_of(waiter.topic).or_else(by_name) else {
+            return self.fail_end_waiter(ctx, writer, &waiter, Reason::Unavailable);
         };
-        let vnode = meta.owner_of(waiter.topic).unwrap_or_else(|| meta.vnode_for_name(&topic.name));
         let checks = &mut self.end_checks;
         if checks.waiter_count >= limits::PENDING_FETCHES_MAX {
-            return self.fail_end_waiter(ctx, &waiter, Reason::Overloaded);
+            return self.fail_end_waiter(ctx, writer, &waiter, Reason::Overloaded);
         }
         checks.waiter_count += 1;
         probe!("read: a request waits for the next end barrier", checks.rounds.contains_key(&vnode));
@@ -149,7 +162,7 @@ impl Reader {
             } else if confirmed && waiter.attempts + 1 < ATTEMPTS_MAX {
                 self.await_end_barrier(ctx, writer, Waiter { attempts: waiter.attempts + 1, ..waiter });
             } else {
-                self.fail_end_waiter(ctx, &waiter, Reason::Unavailable);
+                self.fail_end_waiter(ctx, writer, &waiter, Reason::Unavailable);
             }
         }
         if !confirmed {
@@ -166,13 +179,22 @@ impl Reader {
         if let Some(at_ms) = seek_ms {
             return self.seeks.start_seek(ctx, writer, &mut self.collector.watermarks, id, topic, at_ms);
         }
-        let Some(read) = self.collector.resume(id) else { return };
+        let Some(mut read) = self.collector.resume(id) else { return };
+        if read.bounds_barrier == BoundsBarrier::Needed {
+            read.bounds_barrier = BoundsBarrier::Passed;
+            return self.continue_read(ctx, writer, id, read);
+        }
         self.checkpoint(ctx, writer, id, read, Checkpoint::EndConfirmed);
     }
 
-    fn fail_end_waiter(&mut self, ctx: &mut Context, waiter: &Waiter, reason: Reason) {
-        if waiter.seek_ms.is_some() || self.collector.resume(waiter.id).is_some() {
-            ctx.reply(waiter.id, Err(reason));
+    fn fail_end_waiter(&mut self, ctx: &mut Context, writer: &Writer, waiter: &Waiter, reason: Reason) {
+        match self.collector.resume(waiter.id) {
+            Some(mut read) if read.bounds_barrier == BoundsBarrier::Needed => {
+                read.bounds_barrier = BoundsBarrier::Failed;
+                self.continue_read(ctx, writer, waiter.id, read);
+            }
+            None if waiter.seek_ms.is_none() => {}
+            _ => ctx.reply(waiter.id, Err(reason)),
         }
     }
 

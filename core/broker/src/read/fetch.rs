@@ -13,7 +13,7 @@ use wire::response::Notices;
 
 use super::report::{Checkpoint, Report};
 use super::skipped_records::earliest_positions;
-use super::state::{MemberFetch, Read, ReadLimits, ReadPurpose};
+use super::state::{BoundsBarrier, MemberFetch, Read, ReadLimits, ReadPurpose};
 use super::waiting::PendingFetch;
 use super::{Reader, positions};
 use crate::api::event::RequestId;
@@ -34,9 +34,9 @@ use crate::write::Writer;
 pub(super) struct DeferredFetch {
     request: Fetch,
     deadline: Instant,
-    /// Whether it starts at a group's committed positions. If the barrier fails, it uses the locally known
-    /// ones, which may redeliver records but never skips any.
-    from_committed: bool,
+    /// Whether it starts at the beginning or at a group's committed positions. If the barrier fails, it uses the
+    /// local metadata, which may redeliver records but never skips any.
+    falls_back: bool,
 }
 
 impl Reader {
@@ -87,7 +87,7 @@ impl Reader {
         let may_be_stale = !is_fresh && ctx.meta.may_be_stale();
         if from_committed && may_be_stale {
             // The fetch must see positions that the group committed through other nodes.
-            return self.defer_fetch(ctx, id, DeferredFetch { request, deadline, from_committed });
+            return self.defer_fetch(ctx, id, DeferredFetch { request, deadline, falls_back: true });
         }
         let is_member = named_member(&request).is_some();
         let token = request.cursor.as_ref().filter(|_| !is_member);
@@ -100,6 +100,10 @@ impl Reader {
         if is_member {
             return self.report(ctx, Report::NeedsAssignment(id, request, deadline));
         }
+        // Nothing ties this reader to the local topic, whose name may belong to a new one by now.
+        if may_be_stale && !from_committed && cursor.is_none() {
+            return self.defer_fetch(ctx, id, DeferredFetch { request, deadline, falls_back: true });
+        }
         let group = named_group(&request);
         if let Some(group) = group.clone() {
             self.report(ctx, Report::UnnamedConsumer(GroupKey { topic, group }, id.connection));
@@ -108,6 +112,11 @@ impl Reader {
             // A search by key has one position, for the key's hash slot.
             [_] if request.scan.is_some() => ctx.meta.knows_positions(topic, positions),
             _ => ctx.meta.could_issue_positions(topic, positions),
+        };
+        let reset_epoch = match (&cursor, group.clone()) {
+            (Some(cursor), _) => cursor.reset_epoch,
+            (None, Some(group)) => ctx.meta.committed_epoch(&GroupKey { topic, group }),
+            (None, None) => ctx.meta.state_for(topic).reset_epoch(topic),
         };
         let saved = match cursor {
             None => match group.map(|group| ctx.meta.committed_positions(&GroupKey { topic, group })) {
@@ -118,13 +127,14 @@ impl Reader {
             Some(cursor) if cursor.topic == topic && is_known(&cursor.positions) => cursor.positions,
             Some(_) if may_be_stale => {
                 probe!("read: a cursor is ahead of the local metadata");
-                return self.defer_fetch(ctx, id, DeferredFetch { request, deadline, from_committed });
+                return self.defer_fetch(ctx, id, DeferredFetch { request, deadline, falls_back: false });
             }
             Some(_) => return ctx.reply(id, Err(Reason::InvalidCursor)),
         };
         let span = request.scan.and_then(|scan| scan.span).or(ctx.meta.state_for(topic).full_span_of(topic));
         let positions = self.start_positions(ctx, topic, &request, &saved, span.as_slice());
-        let read = self.new_fetch(ctx, (name, topic), &request, positions, deadline, None);
+        let mut read = self.new_fetch(ctx, (name, topic), &request, positions, deadline, None);
+        read.reset_epoch = reset_epoch;
         self.continue_read(ctx, writer, id, read);
     }
 
@@ -196,7 +206,7 @@ impl Reader {
                 && topic.is_some_and(|topic| !ctx.meta.holds_positions(topic))
             {
                 self.report(ctx, Report::NeedsAssignment(id, fetch.request, fetch.deadline));
-            } else if is_fresh || (fetch.from_committed && topic.is_some()) {
+            } else if is_fresh || (fetch.falls_back && topic.is_some()) {
                 self.start_fetch(ctx, writer, id, fetch.request, fetch.deadline, true);
             } else {
                 ctx.reply(id, Err(Reason::Unavailable));
@@ -207,6 +217,9 @@ impl Reader {
     /// Collects records, and then replies, waits, or hands a stream's read back to `groups`.
     pub(crate) fn continue_read(&mut self, ctx: &mut Context, writer: &Writer, id: RequestId, read: Read) {
         let Some(mut read) = self.collector.collect(ctx, writer, id, read) else { return };
+        if read.bounds_barrier == BoundsBarrier::Needed {
+            return self.resume_after_barrier(ctx, writer, id, read);
+        }
         let ReadPurpose::Fetch { deadline, .. } = read.purpose else {
             read.wakes_seen = self.wakes;
             return self.report(ctx, Report::StreamRead(id, read));
@@ -261,7 +274,7 @@ impl Reader {
             probe!("read: a missing topic is confirmed by a barrier");
             // The topic may exist and have committed positions, in which case this cursor would rewind the
             // consumer.
-            let fetch = DeferredFetch { request, deadline: ctx.rt.now, from_committed: false };
+            let fetch = DeferredFetch { request, deadline: ctx.rt.now, falls_back: false };
             return self.defer_fetch(ctx, id, fetch);
         }
         if expects_topic(&request) {
@@ -302,6 +315,13 @@ impl Reader {
         }
         if let Some(error) = read.failed().filter(|_| read.is_empty()) {
             return ctx.reply(id, Err(error));
+        }
+        // The end of a deleted topic must not pass for the end of its successor.
+        if read.is_empty()
+            && ctx.meta.may_be_stale()
+            && ctx.meta.topic(&read.topic).is_some_and(|topic| topic != read.id)
+        {
+            return ctx.reply(id, Err(Reason::Unavailable));
         }
         let reply = match read.into_fetched() {
             Some((fetched, _)) => Reply::Fetched(fetched),

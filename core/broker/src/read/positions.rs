@@ -17,7 +17,7 @@ use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
 
 use crate::probe::probe;
 
-/// The initial range of every topic, which covers the entire keyspace.
+/// The initial range of every topic, which covers the entire keyspace. Its row may have been removed.
 const ROOT: RangeSeq = RangeSeq(0);
 
 /// Builds positions that cover `spans`, taking each key from `preferred`, else `fallback`, else the start of
@@ -93,6 +93,19 @@ pub(crate) fn overlapping(positions: &[SpanPosition], span: KeySpan) -> std::ops
     let start = positions.partition_point(|position| position.span.end() <= span.start());
     let end = positions.partition_point(|position| position.span.start() < span.end());
     start..end.max(start)
+}
+
+/// Moves the positions that are in removed ranges to the start of the oldest ranges that remain for their keys.
+pub(crate) fn leave_removed(vnode: &Vnode, topic: TopicId, positions: &[SpanPosition]) -> Vec<SpanPosition> {
+    let mut moved = Vec::with_capacity(positions.len());
+    for position in positions {
+        if vnode.is_range_removed(RangeId { topic, seq: position.range }) {
+            moved.extend(vnode.roots_in(topic, position.span));
+        } else {
+            moved.push(*position);
+        }
+    }
+    coalesce(moved)
 }
 
 /// Replaces the fully consumed position at `index` with positions in its range's children and returns their

@@ -2,12 +2,14 @@
 //!
 //! Append times never decrease along a key's chain of ranges. The search therefore skips entire segments and
 //! ranges by their seal times and queries only the segment that contains the timestamp. Segments that a wrong
-//! clock dated in the future are skipped by the opening times of their successors.
+//! clock dated in the future are skipped by the opening times of their successors. Where the clock may have
+//! been slow, the search starts that much earlier.
 //!
 //! It sends one replica request at a time. It first waits for a high watermark that covers the acknowledged
 //! records: it queries a remote primary, and lets a local one finish its fsync.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use metadata::vnode::{Range, Segment};
@@ -28,7 +30,7 @@ use crate::api::session::{Operation, Role, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::probe::probe;
-use crate::replica::storage_error;
+use crate::replica::{is_data_corruption, storage_error};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::read::{ReadIo, ReadTimer};
 use crate::write::{Writer, ended_before};
@@ -48,6 +50,8 @@ struct Seek {
     awaited: BTreeSet<RangeId>,
     /// Replicas that have failed the current request. `None` if only the primary can answer it.
     tried: Option<Vec<NodeId>>,
+    /// Whether the segment is sealed, and all those replicas have lost their records.
+    is_lost: bool,
 }
 
 #[derive(Debug, Default)]
@@ -113,13 +117,13 @@ impl Seeks {
         at_ms: u64,
     ) {
         if ctx.meta.state_for(topic).topic(topic).is_none() {
-            return ctx.reply(id, Err(Reason::NoSuchTopic));
+            return ctx.reply(id, Err(ctx.meta.retriable_if_stale(Reason::NoSuchTopic)));
         }
         let full_span = ctx.meta.state_for(topic).full_span_of(topic);
         let beginning = positions::resolve(&[], &[], full_span.as_slice());
         let (at, ticket) = (WallTime(at_ms), watermarks.next_ticket());
         let (found, pending, awaited) = Default::default();
-        let mut seek = Seek { topic, at, found, pending, ticket, awaited, tried: None };
+        let mut seek = Seek { topic, at, found, pending, ticket, awaited, tried: None, is_lost: false };
         match at_ms {
             0 => seek.found = beginning,
             u64::MAX => seek.pending.extend(writable_positions(ctx, topic)),
@@ -146,6 +150,7 @@ impl Seeks {
                     let primary = active.and_then(|entry| entry.replicas.first().copied());
                     let node = primary.or_else(|| ctx.next_read_replica(segment, position.next, &[]));
                     seek.tried = primary.is_none().then(Vec::new);
+                    seek.is_lost = primary.is_none();
                     seek.pending.push(position);
                     return self.send_seek(ctx, id, seek, node.unwrap_or(ctx.rt.config.node), segment);
                 }
@@ -171,7 +176,8 @@ impl Seeks {
         positions.sort_unstable_by_key(|position| position.span.start());
         let positions = positions::coalesce(positions);
         let reply = if positions.len() <= limits::CURSOR_POSITIONS_MAX {
-            Reply::Ok(Payload::Cursor(Cursor { topic: seek.topic, member: None, positions }.encode()))
+            let reset_epoch = ctx.meta.state_for(seek.topic).reset_epoch(seek.topic);
+            Reply::Ok(Payload::Cursor(Cursor { reset_epoch, ..Cursor::new(seek.topic, positions) }.encode()))
         } else {
             Reply::Failed(Reason::InternalError)
         };
@@ -179,7 +185,7 @@ impl Seeks {
     }
 
     fn send_seek(&mut self, ctx: &mut Context, id: RequestId, seek: Seek, node: NodeId, segment: SegmentId) {
-        let at = seek.at;
+        let at = ctx.meta.segment(segment).map_or(seek.at, |entry| sought_in(ctx, entry, seek.at));
         self.waiting.insert(id, seek);
         ctx.request_replica(node, ReadIo::Seek { id, segment }, store::Request::SeekTime { segment, at });
     }
@@ -236,6 +242,11 @@ impl Seeks {
             store::Reply::Failed(error) => Err(error),
             reply => Err(storage_error(format!("unexpected reply to a seek: {reply:?}"))),
         };
+        seek.is_lost &= match &result {
+            Err(store::Error::NoSuchSegment) => true,
+            Err(store::Error::Damaged(damage)) => is_data_corruption(*damage),
+            _ => ctx.is_node_gone(node),
+        };
         if let Some(tried) = seek.tried.as_mut().filter(|_| result.is_err()) {
             tried.push(node);
             if let Some(next) = ctx.next_read_replica(segment, position.next, tried) {
@@ -250,6 +261,8 @@ impl Seeks {
                 seek.pending.push(position);
                 return self.continue_seek(ctx, writer, watermarks, id, seek);
             }
+            // Stop before the lost segment, so that the reader learns of it.
+            Err(_) if seek.is_lost => position.next,
             // This is backpressure, not a storage failure.
             Err(store::Error::Overloaded) => return ctx.reply(id, Err(Reason::Overloaded)),
             Err(_) if seek.tried.is_none() && node != ctx.rt.config.node => {
@@ -280,6 +293,16 @@ impl Seeks {
     }
 }
 
+/// The earlier dates that a slow clock may have given to records that were appended at or after `at`.
+fn slow_dates(ctx: &Context, at: WallTime) -> Option<RangeInclusive<WallTime>> {
+    ctx.rt.clock.as_ref()?.slow_dates(at, ctx.rt.wall)
+}
+
+/// The append time to look for in `segment`.
+fn sought_in(ctx: &Context, segment: &Segment, at: WallTime) -> WallTime {
+    slow_dates(ctx, at).filter(|dates| segment.opened_at <= *dates.end()).map_or(at, |dates| *dates.start())
+}
+
 /// For each key, the first range that may still get records. A parent does until its segment is sealed,
 /// because its primary may not have seen the split or merge.
 fn writable_positions(ctx: &Context, topic: TopicId) -> Vec<SpanPosition> {
@@ -304,6 +327,9 @@ fn seek_step(
 ) -> SeekStep {
     let vnode = ctx.meta.state_for(seek.topic);
     let range = RangeId { topic: seek.topic, seq: position.range };
+    if vnode.is_range_removed(range) {
+        return SeekStep::Descend(vnode.roots_in(seek.topic, position.span).collect());
+    }
     if watermarks.is_watermark_stale(ctx, range, seek.ticket) {
         return SeekStep::AwaitWatermark(position, range);
     }
@@ -335,10 +361,18 @@ fn seek_step(
             .end()
             .map_or_else(|| watermarks.locate(ctx, writer, range, from) != Location::End, |end| end > from)
     };
+    // A segment that was sealed before a slow period, but at a later date than any in it, separates that period
+    // from older segments with the same dates.
+    let older = slow_dates(ctx, seek.at).and_then(|dates| {
+        let is_older = |sealed| *dates.end() < sealed && sealed < seek.at;
+        Some(vnode.segments_of(range).rev().find(|(_, it)| it.sealed_at().is_some_and(is_older))?.0)
+    });
     // A segment's seal time is at least its last append time.
     let candidate = vnode.segments_of(range).find(|(id, segment)| {
         has_records(segment)
-            && segment.sealed_at().is_none_or(|sealed| sealed >= seek.at)
+            && segment.sealed_at().is_none_or(|sealed| {
+                sealed >= if Some(*id) > older { sought_in(ctx, segment, seek.at) } else { seek.at }
+            })
             && !ended_before(ctx, *id, segment, seek.at)
     });
     if let Some((segment, entry)) = candidate {

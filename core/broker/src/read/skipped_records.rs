@@ -21,6 +21,7 @@ use super::positions;
 use super::state::Read;
 use crate::api::maintenance_config::{LogEvent, SkipOrigin};
 use crate::context::Context;
+use crate::probe::probe;
 use crate::runtime::InternalEvent;
 use crate::write::Gaps;
 
@@ -130,8 +131,23 @@ impl SkipTracker {
             let from = SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO };
             (to > from.next).then(|| (from, to, Gaps::between(vnode, id, from.next..to)))
         });
+        let start = positions::resolve(&[], &[], vnode.full_span_of(topic).as_slice());
+        let removed = vnode.topic(topic).into_iter().flat_map(|row| row.unread_removed(&start));
+        let skips = removed.map(|(from, to)| (from, to, Gaps::default())).chain(skips);
         for (from, to, gaps) in skips.collect::<Vec<_>>() {
             self.log_skip(ctx, (topic, group.clone()), SkipOrigin::Start, from, to, gaps);
+        }
+    }
+
+    /// Moves a reader out of all removed ranges, and counts the offsets that it had not read there as expired.
+    pub(super) fn skip_removed_ranges(&mut self, ctx: &mut Context, read: &mut Read) {
+        let vnode = ctx.meta.state_for(read.id);
+        let unread = vnode.topic(read.id).into_iter().flat_map(|row| row.unread_removed(&read.positions));
+        let unread: Vec<_> = unread.collect();
+        probe!("read: a reader has missed records of a removed range", !unread.is_empty());
+        read.restart_at(positions::leave_removed(vnode, read.id, &read.positions));
+        for (from, to) in unread {
+            self.record_skip(ctx, read, from, to, Gaps::default());
         }
     }
 
@@ -212,7 +228,8 @@ impl SkipTracker {
     ) {
         let lost = if gaps.reserved > 0 { wire::response::Page::LOST_UNKNOWN } else { gaps.records };
         read.lost_offsets = read.lost_offsets.saturating_add(lost);
-        read.expired_offsets += to.since(position.next).saturating_sub(gaps.offsets());
+        let expired = to.since(position.next).saturating_sub(gaps.offsets());
+        read.expired_offsets = read.expired_offsets.saturating_add(expired);
         if read.scan.until.is_some() {
             // Someone is browsing. No consumer has missed these records, so no alert should fire.
             return;
@@ -241,7 +258,10 @@ impl SkipTracker {
         }
         let offsets = offsets.saturating_sub(gaps.reserved);
         // For a reader of part of a range, the count is only an upper bound.
-        let exact = ctx.meta.state_for(topic).range(range).is_some_and(|range| range.span == position.span);
+        let vnode = ctx.meta.state_for(topic);
+        let whole =
+            vnode.range(range).map(|it| it.span).or_else(|| vnode.topic(topic)?.removed_span(range.seq));
+        let exact = whole == Some(position.span);
         let suppressed = self.throttle_log((topic, group.clone()), ctx.rt.now, interval, skips_max);
         ctx.rt.log_maintenance(LogEvent::Skipped {
             topic: ctx.meta.topic_display_name(topic),
@@ -269,7 +289,8 @@ pub(crate) fn earliest_positions(ctx: &Context, topic: TopicId) -> Vec<SpanPosit
         (Gaps::between(vnode, range, Offset::ZERO..start).offsets() == 0).then_some((start, first.is_none()))
     };
     let is_gone = |position| start_of(position).is_some_and(|(_, is_empty)| is_empty);
-    let mut all = positions::resolve(&[], &[], vnode.full_span_of(topic).as_slice());
+    let mut all: Vec<_> =
+        vnode.full_span_of(topic).into_iter().flat_map(|all| vnode.roots_in(topic, all)).collect();
     let mut index = 0;
     while let Some(&position) = all.get(index) {
         all[index].next = start_of(position).map_or(Offset::ZERO, |(start, _)| start);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use peer::message::group::GroupKey;
 use types::cursor::{Cursor, CursorMember, FIXED_TOKEN_BYTES_MAX, POSITION_TOKEN_BYTES_MAX, SpanPosition};
-use types::{GroupName, Instant, KeySpan, Offset, RangeId, RangeSeq, TopicId, limits};
+use types::{GroupName, Instant, KeySpan, Offset, RangeId, RangeSeq, ResetEpoch, TopicId, limits};
 use wire::Reason;
 use wire::response::Notices;
 
@@ -68,7 +68,21 @@ pub(crate) struct Read {
     pub(super) was_suspended: bool,
     /// Whether this pass only looks for what the previous one may have missed.
     pub(super) is_recheck: bool,
+    /// The freshness ticket issued when a position first seemed to be beyond the end of its range.
+    pub(super) bounds_ticket: Option<u64>,
+    pub(super) bounds_barrier: BoundsBarrier,
+    /// The epoch to put in the cursor.
+    pub(crate) reset_epoch: ResetEpoch,
     pub(crate) purpose: ReadPurpose,
+}
+
+/// The read barrier that tells a position beyond the end from one in a segment that this node has not seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BoundsBarrier {
+    Unused,
+    Needed,
+    Passed,
+    Failed,
 }
 
 /// The kind of request that a reader serves.
@@ -139,6 +153,9 @@ impl Read {
             wakes_seen: 0,
             was_suspended: false,
             is_recheck: false,
+            bounds_ticket: None,
+            bounds_barrier: BoundsBarrier::Unused,
+            reset_epoch: ResetEpoch::ZERO,
             purpose,
         };
         read.rescan_all();
@@ -148,6 +165,9 @@ impl Read {
     /// Starts a new pass over the positions that overlap `span`, or over all of them.
     pub(crate) fn rescan(&mut self, span: Option<KeySpan>) {
         self.failed = None;
+        if self.bounds_barrier == BoundsBarrier::Failed {
+            self.bounds_barrier = BoundsBarrier::Unused;
+        }
         (self.allowance.was_queued, self.was_suspended, self.is_recheck) = (false, false, false);
         let Some(span) = span else { return self.rescan_all() };
         let indices = positions::overlapping(&self.positions, span);
@@ -231,7 +251,7 @@ impl Read {
         if positions.len() > limits::CURSOR_POSITIONS_MAX {
             return None;
         }
-        let cursor = Cursor { topic: self.id, member, positions };
+        let cursor = Cursor { topic: self.id, member, positions, reset_epoch: self.reset_epoch };
         let fetched = Fetched {
             topic: self.topic,
             count: self.count,
@@ -296,6 +316,13 @@ impl Read {
         self.next_position();
     }
 
+    /// Fails the whole read. Otherwise the records of a busy range would hide the error for good.
+    pub(super) fn abort(&mut self, error: Reason) {
+        self.slices.clear();
+        (self.count, self.lost_offsets, self.expired_offsets, self.remaining) = (0, 0, 0, 0);
+        self.failed = Some(error);
+    }
+
     pub(super) fn next_position(&mut self) {
         self.remaining = self.remaining.saturating_sub(self.positions[self.index].span.size());
         self.index = (self.index + 1) % self.positions.len();
@@ -308,6 +335,15 @@ impl Read {
         let total: u64 = self.positions.iter().map(|position| position.span.size()).sum();
         self.index = new.start;
         self.remaining = (self.remaining + size).min(total);
+    }
+
+    /// Starts a new pass at other positions for the same keys.
+    pub(super) fn restart_at(&mut self, positions: Vec<SpanPosition>) {
+        let added = positions.len().saturating_sub(self.positions.len());
+        self.bytes_max = self.bytes_max.saturating_sub(added * POSITION_TOKEN_BYTES_MAX);
+        self.index %= positions.len().max(1);
+        self.positions = positions;
+        self.rescan_all();
     }
 
     /// Takes what fits from a slice that starts at the current position and returns the remainder.

@@ -128,8 +128,9 @@ impl Reader {
             return;
         }
         let vnode = ctx.meta.state_for(range.topic);
-        let Some((topic, entry)) = vnode.topic(range.topic).zip(vnode.range(range)) else { return };
-        let span = entry.span;
+        let Some(topic) = vnode.topic(range.topic) else { return };
+        // One batch of entries may both seal a range and remove it.
+        let span = vnode.range(range).map_or(topic.keyspace.full_span(), |entry| entry.span);
         for (id, pending) in self.long_polls.take_span(topic.name.as_str().as_bytes(), span) {
             self.resume_long_poll(ctx, writer, id, pending, Some(span));
         }

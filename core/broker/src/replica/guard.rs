@@ -29,6 +29,12 @@ pub(super) fn check(meta: &Metadata, request: &Request) -> Result<(), Reply> {
         {
             Err(Reply::NotServed)
         }
+        // A stale primary's own failover would leave orphans.
+        Request::Create { segment, epoch, .. }
+            if epoch > EPOCH_FIRST && meta.has_tombstone(segment.range.topic) =>
+        {
+            Err(Reply::NotServed)
+        }
         // The peer retries, or orphan GC deletes the replica later.
         Request::Delete { segment } if !is_sealed_or_deleted(meta, segment) => Err(Reply::NotServed),
         _ => Ok(()),
@@ -42,12 +48,15 @@ fn is_sealed_or_deleted(meta: &Metadata, segment: SegmentId) -> bool {
     if vnode.references_segment(segment) {
         return vnode.segment(segment).is_some_and(|entry| !entry.is_active());
     }
-    vnode.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
+    vnode.was_allocated(segment)
 }
 
-/// Whether the topic is unlisted, although this node has known it. A restart can lose the route and the
+/// Whether the topic is unlisted, although this node may have known it. A restart can lose the route and the
 /// tombstone, so a former replica counts too. Any other unlisted topic is taken to be new.
 fn may_be_deleted(meta: &Metadata, topic: TopicId, had_replica: bool) -> bool {
     meta.state_for(topic).topic(topic).is_none()
-        && (had_replica || meta.owner_of(topic).is_some() || meta.has_tombstone(topic))
+        && (had_replica
+            || meta.owner_of(topic).is_some()
+            || meta.has_tombstone(topic)
+            || meta.may_lack_tombstone(topic))
 }

@@ -103,7 +103,7 @@ impl Replicas {
     }
 
     pub(crate) fn checkpoint_for_shutdown(&mut self, rt: &mut Runtime) {
-        self.store.checkpoint_for_shutdown(&mut self.store_actions);
+        self.store.checkpoint_for_shutdown(rt.config.format < 3, &mut self.store_actions);
         self.drain(rt);
     }
 

@@ -1,7 +1,7 @@
 //! Chooses the replica to read from, and remembers which nodes new segments should avoid.
 //!
 //! A complete local replica is read first, then remote replicas in set order, reachable ones first. For an
-//! active segment, that order starts with the primary, which has all committed records.
+//! active segment, that order starts with the primary, which has all committed records. Slow nodes come last.
 
 use std::time::Duration;
 
@@ -26,11 +26,14 @@ impl Replicas {
         let entry = meta.segment(segment);
         // The segment is not in the metadata. Try only the local store, which will report it missing.
         let Some(entry) = entry else { return Some(local).filter(|_| tried.is_empty()) };
-        let is_primary = entry.is_active() && entry.replicas.first() == Some(&local);
+        // On a slow node, a read would queue behind the fsyncs that seal the replica.
+        let is_fast = |node: &NodeId| rt.liveness.is_up(*node) && !rt.liveness.is_slow(*node);
+        let prefers_peer = !is_fast(&local) && entry.replicas.iter().any(is_fast);
+        let is_primary = !prefers_peer && entry.is_active() && entry.replicas.first() == Some(&local);
         if tried.is_empty()
             && (is_primary
                 || entry.replicas[..] == [local]
-                || self.can_read_locally(segment, from, entry.end()))
+                || !prefers_peer && self.can_read_locally(segment, from, entry.end()))
         {
             return Some(local);
         }
@@ -39,7 +42,8 @@ impl Replicas {
             return None;
         }
         let untried = || entry.replicas.iter().copied().filter(|node| !tried.contains(node));
-        untried().find(|node| *node != local && rt.liveness.is_up(*node)).or_else(|| untried().next())
+        let reachable = untried().filter(|node| *node != local && rt.liveness.is_up(*node));
+        reachable.min_by_key(|node| !is_fast(node)).or_else(|| untried().next())
     }
 
     /// Whether the local replica is believed to hold the record at `from`.

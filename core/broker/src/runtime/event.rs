@@ -35,11 +35,14 @@ pub(crate) enum InternalEvent {
         node: NodeId,
         is_up: bool,
     },
+    /// This node or a peer should hand over its primaries and Raft leaderships.
+    NodeBecameSlow,
 
     // From `metadata`, in log order and on every node. The proposer's completion follows a vnode's event.
     /// A topic with this name was created or restored.
     TopicCreated(Bytes),
     TopicSealed(TopicId),
+    TopicDeleting(TopicId),
     TopicDeleted {
         topic: TopicId,
         /// Set if this node has ever resolved the name.
@@ -118,6 +121,8 @@ pub(crate) enum InternalEvent {
     LeadershipsTransferred,
 
     // From `admin`.
+    /// A request has closed the topic in the metadata. Its reply must wait until no primary can write to it.
+    TopicClosed(RequestId, TopicId, tags::admin::Closure),
     /// The connection's user changed their own password, and keeps this session.
     SessionRenewed(ConnectionId, Session),
 }

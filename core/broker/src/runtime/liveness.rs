@@ -14,12 +14,16 @@
 //! - Suspect and unknown peers are not treated as dead.
 //! - Reports about an older incarnation do not apply to the current one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use membership::Status;
 use types::{Incarnation, Instant, NodeId, limits};
 
 use crate::api::event::PeerEvent;
+
+/// Longer than it takes to reconnect over a working network.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
 
 /// A peer's health as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,11 +55,21 @@ pub(crate) struct Liveness {
     peers: BTreeMap<NodeId, PeerState>,
     /// The cluster's registered nodes, with the incarnation that each last announced.
     registered: BTreeMap<NodeId, Incarnation>,
+    /// The nodes in service, this one included, whose disks are much slower than those of the others.
+    slow: BTreeSet<NodeId>,
+    /// Fsyncs are slow on this node and on most others, so moving work would not help.
+    pub(crate) are_most_disks_slow: bool,
 }
 
 impl Liveness {
     pub(crate) fn new(local: NodeId) -> Self {
-        Self { local, peers: BTreeMap::new(), registered: BTreeMap::new() }
+        Self {
+            local,
+            peers: BTreeMap::new(),
+            registered: BTreeMap::new(),
+            slow: BTreeSet::new(),
+            are_most_disks_slow: false,
+        }
     }
 
     pub(crate) fn on_event(&mut self, node: NodeId, event: &PeerEvent, now: Instant) {
@@ -92,6 +106,20 @@ impl Liveness {
         }
     }
 
+    /// Returns whether that is a change.
+    pub(crate) fn set_slow(&mut self, node: NodeId, is_slow: bool) -> bool {
+        if is_slow { self.slow.insert(node) } else { self.slow.remove(&node) }
+    }
+
+    /// Whether `node` should be neither a primary nor a Raft leader. It remains usable as a replica.
+    pub(crate) fn is_slow(&self, node: NodeId) -> bool {
+        self.slow.contains(&node)
+    }
+
+    pub(crate) fn slow_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.slow.iter().copied()
+    }
+
     /// Gets or creates a peer's entry. Returns `None` if the table is full.
     fn peer_mut(&mut self, node: NodeId) -> Option<&mut PeerState> {
         let has_capacity = self.peers.len() < limits::NODES_MAX;
@@ -122,6 +150,14 @@ impl Liveness {
     /// Whether `node` is connected or is this node.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         node == self.local || self.peers.get(&node).is_some_and(|peer| peer.is_up)
+    }
+
+    /// Whether this node has lost the connections to all its peers a while ago. Its writes should then fail
+    /// instead of waiting, so that its clients move.
+    pub(crate) fn is_cut_off(&self, now: Instant) -> bool {
+        let peers = || self.registered.keys().filter_map(|node| self.peers.get(node));
+        let lost_at = || peers().filter_map(|peer| peer.disconnected_at).max();
+        !peers().any(|peer| peer.is_up) && lost_at().is_some_and(|at| now.since(at) >= CUT_OFF_AFTER)
     }
 
     /// Whether `node` is disconnected and its current incarnation was declared down.

@@ -4,7 +4,7 @@ use wire::request::Subject;
 
 use super::idempotence::Producer;
 use super::*;
-use crate::cluster_clock::ClockStatus;
+use crate::cluster_clock::{ClockStatus, ClusterClock};
 
 const MONTH_MS: i64 = 30 * 86_400_000;
 
@@ -74,6 +74,76 @@ fn slow_clock_hides_no_record_from_a_seek() {
     assert_eq!(read_from(broker, start), ["right", "slow"]);
     jump(broker, MONTH_MS);
     assert_eq!(read_from(broker, start), ["right", "slow"]);
+}
+
+/// A single node whose time comes from a [`ClusterClock`], as in the server.
+struct Clocked {
+    broker: TestBroker,
+    clock: ClusterClock,
+    now: types::Instant,
+    true_ms: u64,
+}
+
+impl Clocked {
+    fn new(segment_bytes: u64) -> Self {
+        let mut broker = TestBroker::with(|config| config.segment_bytes = segment_bytes);
+        assert_eq!(broker.call(create("t")), Reply::DONE);
+        Self { true_ms: broker.wall.0, broker, clock: ClusterClock::default(), now: types::Instant(0) }
+    }
+
+    /// Runs for four minutes with a clock that is `error_ms` ahead, stores `value`, and returns the true time.
+    fn store(&mut self, error_ms: i64, value: &str) -> u64 {
+        for _ in 0..2 {
+            (self.now, self.true_ms) = (self.now.plus(Duration::from_secs(120)), self.true_ms + 120_000);
+            self.clock.set_peers([]);
+            let wall = types::WallTime(self.true_ms.saturating_add_signed(error_ms));
+            self.broker.wall = self.clock.read(self.now, wall).time;
+            if let Some(status) = self.clock.take_status() {
+                self.broker.step(Event::Clock(status));
+            }
+            self.broker.run_to_idle();
+        }
+        store(&mut self.broker, value);
+        self.true_ms
+    }
+
+    fn restart_clock(&mut self) {
+        self.clock = ClusterClock::new(self.clock.history().clone());
+    }
+}
+
+#[test]
+fn seek_finds_records_that_were_dated_behind() {
+    for (restarts, segment_bytes) in [(false, 1), (true, 1), (false, 1 << 20), (true, 1 << 20)] {
+        let mut node = Clocked::new(segment_bytes);
+        let values = ["right", "slow", "still slow", "corrected"];
+        let times = [(0, 0), (1, -MONTH_MS), (2, -MONTH_MS), (3, 0)].map(|(index, error_ms)| {
+            if restarts {
+                node.restart_clock();
+            }
+            node.store(error_ms, values[index])
+        });
+        for (index, time) in times.into_iter().enumerate() {
+            assert_eq!(read_from(&mut node.broker, time), values[index..], "{restarts} {segment_bytes}");
+        }
+    }
+}
+
+#[test]
+fn seek_allows_for_a_suspend_but_not_for_downtime() {
+    let mut node = Clocked::new(1 << 20);
+    node.store(0, "old");
+    node.true_ms += MONTH_MS as u64;
+    node.restart_clock();
+    let restarted = node.store(0, "restarted");
+    assert_eq!(read_from(&mut node.broker, restarted - 3_600_000), ["restarted"]);
+    node.true_ms += MONTH_MS as u64;
+    let resumed = node.store(0, "resumed");
+    // The node accepts the jump after an hour.
+    for _ in 0..20 {
+        assert_eq!(read_from(&mut node.broker, resumed)[0], "resumed");
+        node.store(0, "later");
+    }
 }
 
 #[test]

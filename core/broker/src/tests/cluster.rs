@@ -8,6 +8,7 @@ mod corruption;
 mod dead_nodes;
 mod dead_vnode;
 mod default_users;
+mod deletion;
 mod explain;
 mod explain_outages;
 mod false_end;
@@ -37,9 +38,11 @@ mod replicas;
 mod ring;
 mod rolling_restart;
 mod scattered_damage;
+mod settings;
 mod sick_nodes;
 mod stale_views;
 mod streams;
+mod topic_limits;
 mod upgrade;
 mod wake_ups;
 mod write_guards;
@@ -388,6 +391,8 @@ fn set_identity(config: &mut Config, node: usize) {
     config.identity.client = Some(format!("n{node}:4040").into());
     // A low threshold makes lagging nodes catch up by snapshot.
     config.snapshot_entries = 10;
+    // As in the server, the cluster's flags raise the format of new directories.
+    config.format = crate::Build::PREVIOUS.format();
 }
 
 #[test]
@@ -624,7 +629,7 @@ fn snapshot_install_reconciles_local_segments() {
     cluster.wait_until("another node takes over leadership", |cluster| {
         (0..3).any(|node| node != isolated && cluster.nodes[node].node.ctx.meta.leads(FIRST_VNODE))
     });
-    let delete = Request::Wire(wire::Request::DeleteTopic { topic: name(deleted) });
+    let delete = Request::Wire(wire::Request::ForceDeleteTopic { topic: name(deleted) });
     assert_eq!(cluster.call(other, delete), Reply::DONE);
     let split_request = Request::Wire(wire::Request::SplitRange { topic: name(split), range: 0 });
     assert_eq!(cluster.call(other, split_request), Reply::Ok(Payload::Split { left: 1, right: 2 }));

@@ -152,3 +152,21 @@ fn explain_range_lists_the_damaged_offsets() {
     let text = std::str::from_utf8(&fact.1).unwrap();
     assert!(text.contains(&format!("offsets {} to {}", Offset(4), Offset(6))), "{text}");
 }
+
+#[test]
+fn deleted_sealed_segment_is_a_reported_gap_for_reads_and_seeks() {
+    for restarts in [true, false] {
+        let mut broker = broker_with_sealed_segment();
+        let (segment, _) = broker.node.ctx.replicas.store().replicas().next().unwrap();
+        broker.log.remove(&segment.to_string());
+        if restarts {
+            broker.restart();
+        }
+        let sought = broker.call(wire::Request::SeekTime { topic: name("t"), at_ms: 1 });
+        let Reply::Ok(Payload::Cursor(cursor)) = sought else { panic!("{sought:?}") };
+        for cursor in [None, Some(cursor)] {
+            let reply = broker.call(Request::Fetch(Fetch { cursor, ..fetch("t") }));
+            assert!(matches!(&reply, Reply::Fetched(it) if (it.count, it.lost) == (1, 10)), "{reply:?}");
+        }
+    }
+}

@@ -110,9 +110,9 @@ impl Disk {
         &mut self.contents[index]
     }
 
-    /// Removes every subdirectory out of band.
+    /// Removes every file and directory out of band.
     pub(super) fn wipe(&mut self) {
-        self.files.retain(|path, _| path.dir.is_none());
+        self.files.clear();
         self.dirs.clear();
     }
 

@@ -419,3 +419,28 @@ fn request_dated_ahead_of_the_primary_is_stored_once_across_a_restart() {
     }
     assert_eq!(all_values(&mut broker), ["a"]);
 }
+
+/// A request is always a little older than the segment that it opens.
+#[test]
+fn first_request_after_expired_or_unreadable_history_is_new() {
+    for has_expired in [true, false] {
+        let mut broker = TestBroker::with_topic_on(OnDisk);
+        assert!(matches!(broker.call(split(0)), Reply::Ok(_)));
+        let (low, high) = low_and_high_keys();
+        let old = Producer::new(&mut broker).request(0, produce_keyed("t", &[(&low, "old")]));
+        assert_eq!(broker.call(old.clone()), produced(1));
+        broker.restart();
+        let topic = broker.node.ctx.meta.topic(&Bytes::from_static(b"t")).unwrap();
+        let (segment, _) = broker.node.ctx.meta.state_for(topic).segments().next().unwrap();
+        if has_expired {
+            broker.apply_command(&Command::DeleteSegment { segment });
+        } else {
+            broker.log.fail_reads = Some(storage::disk::ErrorKind::Io);
+        }
+        broker.wall.0 += 1000;
+        let new = Producer::new(&mut broker).request(0, produce_keyed("t", &[(&low, "a"), (&high, "b")]));
+        broker.wall.0 += 5;
+        assert_eq!(broker.call(new), produced(2), "expired: {has_expired}");
+        assert!(matches!(broker.call(old), Reply::Failed(_)), "a retry is not stored twice");
+    }
+}

@@ -3,6 +3,7 @@
 use crate::api::policy::{EffectiveSetting, SettingSource, TopicPolicy};
 
 use metadata::cluster::{Policy, Setting};
+use types::topic_settings::{REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
 
 use super::*;
 
@@ -12,6 +13,30 @@ pub(super) fn define(policy_name: &'static str, policy: Policy) -> Request {
 
 pub(super) fn bind(topic: &'static str, policy_name: Option<&'static str>) -> Request {
     Request::Wire(wire::Request::BindTopicPolicy { topic: name(topic), name: policy_name.and_then(name) })
+}
+
+pub(super) fn changes(settings: &[(&'static str, Option<&'static str>)]) -> wire::request::SettingChanges {
+    wire::request::SettingChanges(
+        settings.iter().map(|(key, value)| (Bytes::from(*key), value.and_then(name))).collect(),
+    )
+}
+
+pub(super) fn alter(topic: &'static str, key: &'static str, value: &'static str) -> Request {
+    wire::Request::AlterTopic { topic: name(topic), settings: changes(&[(key, Some(value))]) }.into()
+}
+
+pub(super) fn create_with(
+    topic: &'static str,
+    ranges: u32,
+    key: &'static str,
+    value: &'static str,
+) -> Request {
+    let settings = changes(&[(key, Some(value))]);
+    wire::Request::CreateTopicWith { topic: name(topic), keyspace_bits: 4, ranges, settings }.into()
+}
+
+pub(super) fn max_age(ms: u64) -> Policy {
+    Policy { age_ms_max: Setting::Value(ms), ..Policy::default() }
 }
 
 fn delete(policy_name: &'static str, force: bool) -> Request {
@@ -132,4 +157,50 @@ fn bind_that_races_a_delete_keeps_the_policy_in_effect() {
     assert_eq!(metadata::cluster::Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
     assert_eq!(broker.call(delete("p", true)), Reply::DONE);
     assert_eq!(get(&mut broker, "t").topic_bytes_max, effective(None, SettingSource::Undefined));
+}
+
+#[test]
+fn topic_is_created_with_all_its_settings_or_not_at_all() {
+    let mut broker = TestBroker::new();
+    for (ranges, key, value) in [
+        (0, REPLICAS, "1"),
+        (17, REPLICAS, "1"),
+        (1, REPLICAS, "-1"),
+        (1, REPLICAS, "17"),
+        (1, RETENTION_MS, "1d"),
+        (1, "typo", "1"),
+    ] {
+        assert_eq!(broker.call(create_with("t", ranges, key, value)), failed(Reason::InvalidTopicSetting));
+    }
+    let producer = Permissions { produce: true, ..NO_PERMISSIONS };
+    for request in [create_with("t", 1, RETENTION_MS, "1"), alter("t", RETENTION_MS, "1")] {
+        assert_eq!(broker.call_as(producer, request), failed(Reason::PermissionDenied));
+    }
+    assert_eq!(broker.call(create_with("t", 5, RETENTION_MS, "90")), Reply::DONE);
+    assert_eq!(broker.call(create_with("t", 1, RETENTION_MS, "1")), failed(Reason::AlreadyExists));
+    broker.restart();
+    assert_eq!(get(&mut broker, "t").age_ms_max, effective(Some(90), SettingSource::Topic));
+    let (state, topic, _) = broker.node.ctx.meta.all_topics().next().unwrap();
+    assert_eq!(state.leaf_count_of(topic), 5);
+    assert_eq!(metadata::vnode::Vnode::decode_snapshot(state.encode_snapshot()).as_ref(), Ok(state));
+}
+
+#[test]
+fn concurrent_changes_are_merged_and_a_policy_overrides_only_its_fields() {
+    let mut broker = TestBroker::with_topic();
+    let requests = [RETENTION_MS, RETENTION_TOPIC_BYTES].map(|key| broker.send(alter("t", key, "7")));
+    broker.run_to_idle();
+    assert_eq!(requests.map(|id| broker.reply(id)), [Some(Reply::DONE), Some(Reply::DONE)]);
+    assert_eq!(broker.call(define("p", max_age(5))), Reply::DONE);
+    assert_eq!(broker.call(bind("t", Some("p"))), Reply::DONE);
+    let bound = get(&mut broker, "t");
+    assert_eq!(bound.age_ms_max, effective(Some(5), SettingSource::Policy));
+    assert_eq!(bound.topic_bytes_max, effective(Some(7), SettingSource::Topic));
+    assert_eq!(
+        bound.overridden,
+        [r#"the policy "p" overrides the topic's own retention until you unbind it"#]
+    );
+    assert_eq!(broker.call(bind("t", None)), Reply::DONE);
+    assert_eq!(broker.call(bind("t", None)), failed(Reason::TopicHasOwnLimits));
+    assert_eq!(get(&mut broker, "t").age_ms_max, effective(Some(7), SettingSource::Topic));
 }

@@ -81,7 +81,7 @@ fn lag_counts_every_span_of_a_position() {
     };
     // The high span has read the merged range, and the low span has not started its parent.
     let positions = vec![half(0, 1 << 15, 1, 0), half(1 << 15, 1 << 16, 3, 2)];
-    let cursor = Cursor { topic, member: None, positions }.encode();
+    let cursor = Cursor::new(topic, positions).encode();
     assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::DONE);
     let group = broker.call(wire::Request::DescribeGroup { topic: name("t"), group: name("g") });
     let Reply::Ok(Payload::Group(info)) = group else { panic!("{group:?}") };

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use metadata::cluster::{Policy, Setting};
 use types::GroupName;
+use types::topic_settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
 
 use super::*;
 use crate::api::maintenance_config::{LogEvent as MaintenanceEvent, SkipOrigin};
@@ -492,4 +493,39 @@ fn burst_above_the_topic_budget_keeps_its_newest_records() {
     (0..3).for_each(|_| broker.age(MINUTE));
     let kept = retained(&mut broker, "t");
     assert!(kept.contains(&99) && (25..50).contains(&kept.len()), "{kept:?}");
+}
+
+#[test]
+fn own_limit_deletes_what_its_preview_shows_and_nothing_of_another_topic() {
+    use wire::request::{PreviewRetention, RetentionChange};
+    for (key, value, expected) in [(RETENTION_MS, "300000", 3), (RETENTION_TOPIC_BYTES, "150", 4)] {
+        let mut broker = new_broker(InMemory, |_| {});
+        assert_eq!(broker.call(policies::alter("t", key, "90000000")), Reply::DONE);
+        assert_eq!(broker.call(policies::create_with("u", 1, key, "90000000")), Reply::DONE);
+        (0..3).for_each(|_| assert_eq!(broker.call(produce("u", &["u"])), produced(1)));
+        broker.produce_records(3);
+        broker.age(10 * MINUTE);
+        broker.produce_records(2);
+        let change = RetentionChange::Alter(policies::changes(&[(key, Some(value))]));
+        let preview = PreviewRetention { topic: name("t"), change, active: Vec::new() };
+        let reply = broker.call(wire::Request::PreviewRetention(preview));
+        let Reply::Ok(Payload::Policies(json)) = reply else { panic!("{reply:?}") };
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&json).unwrap()["records"], expected);
+        assert_eq!(broker.call(policies::alter("t", key, value)), Reply::DONE);
+        broker.age(2 * MINUTE);
+        assert_eq!((broker.expired(), broker.fetch_page(fetch("u")).values.len()), (expected, 3));
+    }
+}
+
+#[test]
+fn undefined_policy_suspends_the_own_limits_too() {
+    let mut broker = new_broker(InMemory, |_| {});
+    assert_eq!(broker.call(policies::alter("t", RETENTION_MS, "1")), Reply::DONE);
+    broker.bind(Some("missing"));
+    broker.produce_records(2);
+    broker.age(3 * MINUTE);
+    assert_eq!(broker.expired(), 0);
+    broker.define("missing", Policy::default());
+    broker.age(2 * MINUTE);
+    assert_eq!(broker.expired(), 2);
 }

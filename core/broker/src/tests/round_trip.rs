@@ -120,7 +120,7 @@ proptest! {
         for from in 0..=records.len() {
             let span = KeySpan::new(0, 1 << 16).unwrap();
             let positions = vec![SpanPosition { range: RangeSeq(0), span, next: Offset(from as u64) }];
-            let cursor = Cursor { topic, member: None, positions }.encode();
+            let cursor = Cursor::new(topic, positions).encode();
             let (read, _) = read_all(&mut broker, Some(cursor), 1000);
             prop_assert_eq!(&read[..], &encode(records[from..].iter().copied())[..], "from {}", from);
         }

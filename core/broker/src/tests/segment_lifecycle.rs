@@ -152,6 +152,24 @@ fn range_continues_after_its_only_replica_is_corrupted() {
 }
 
 #[test]
+fn reader_that_finds_corruption_before_the_seal_after_a_restart_can_retry() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    broker.step(Event::Shutdown);
+    broker.run_to_idle();
+    broker.log.flip(".log", 72 + 5);
+    broker.restart_and_run_jobs(0);
+    while !broker.ready {
+        assert_eq!(broker.run_jobs(1), 0);
+    }
+    broker.raft.stalled = true;
+    assert_eq!(broker.call(Request::Fetch(fetch("t"))), failed(Reason::Unavailable));
+    broker.raft.stalled = false;
+    assert_eq!(broker.call(produce("t", &["b"])), produced(1));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["b"]);
+}
+
+#[test]
 fn corrupt_batch_is_restored_from_the_tail_cache() {
     let mut broker = TestBroker::with_topic_on(OnDisk);
     for value in ["a", "b", "c"] {

@@ -397,12 +397,8 @@ fn stored_group_name_stays_usable_until_it_is_deleted() {
     broker.call(produce("t", &["a"]));
     let token = broker.fetch_page(fetch("t")).cursor;
     let cursor = types::cursor::Cursor::decode(&token).unwrap();
-    let stored = ::metadata::vnode::Commit {
-        topic: cursor.topic,
-        group: text(OLD),
-        positions: cursor.positions,
-        at: broker.node.ctx.rt.wall,
-    };
+    let stored =
+        ::metadata::vnode::Commit::new(cursor.topic, text(OLD), cursor.positions, broker.node.ctx.rt.wall);
     broker.apply_command(&Command::CommitPositions { commits: vec![stored] });
     broker.restart();
     assert_eq!(broker.call(commit("t", OLD, &token)), Reply::DONE);

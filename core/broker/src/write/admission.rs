@@ -146,7 +146,8 @@ impl Admission {
             (_, None) => {}
             (Requester::Client(id), Some(Ok(count))) => ctx.reply(id, Reply::Ok(Payload::Stored(count))),
             (Requester::Client(id), Some(Err(error))) => {
-                ctx.reply(id, Reply::Failed(ctx.meta.produce_failure_reason(&ctx.rt, error.reason())));
+                let reason = ctx.meta.produce_failure_reason(&ctx.rt, error.reason());
+                ctx.reply(id, Reply::Failed(ctx.meta.retriable_if_stale(reason)));
             }
             (Requester::Peer { node, call, index }, Some(result)) => {
                 self.record_outcome(ctx, (node, call), index, to_peer_outcome(result));

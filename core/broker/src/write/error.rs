@@ -11,6 +11,8 @@ pub(crate) enum Error {
     /// The session may not produce.
     Denied,
     NoSuchTopic,
+    /// The topic is being deleted. Nothing was stored.
+    Deleting,
     /// No active range covers a record's key.
     Unroutable,
     /// Too many requests are in flight. Nothing was stored.
@@ -50,6 +52,7 @@ impl Error {
         match self {
             Self::Denied => Reason::PermissionDenied,
             Self::NoSuchTopic => Reason::NoSuchTopic,
+            Self::Deleting => Reason::TopicDeleting,
             Self::Unroutable => Reason::Unroutable,
             Self::Overloaded => Reason::Overloaded,
             Self::Storage => Reason::Storage,
@@ -79,6 +82,7 @@ impl Error {
             // `NoSuchTopic` stays accurate, because deleting a topic deletes any stored sub-batches.
             Self::Denied
             | Self::NoSuchTopic
+            | Self::Deleting
             | Self::Storage
             | Self::Unavailable
             | Self::InsufficientDomains
@@ -114,7 +118,7 @@ pub(super) fn to_peer_outcome(result: Result<u32, Error>) -> Outcome {
             return Outcome::Unknown(UnknownOutcome::Storage);
         }
         Err(Error::NoSuchTopic) => Refusal::NoSuchTopic,
-        Err(Error::Unroutable) => Refusal::Sealed,
+        Err(Error::Unroutable | Error::Deleting) => Refusal::Sealed,
         Err(Error::Overloaded) => Refusal::Overloaded,
         Err(Error::TooLarge) => Refusal::Unroutable,
         Err(Error::Unavailable | Error::Migrating) => Refusal::Unavailable,

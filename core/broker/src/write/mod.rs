@@ -178,6 +178,17 @@ impl Writer {
         self.range(id).is_some_and(|range| matches!(range.state, WriterState::Stopped))
     }
 
+    /// Whether a previous process left `segment` open, and its seal is queued or making progress.
+    pub(crate) fn is_recovering(&self, segment: SegmentId) -> bool {
+        self.range(segment.range).is_some_and(|range| match &range.state {
+            WriterState::Stale { segment: stale, .. } => *stale == segment,
+            WriterState::Sealing(it) => {
+                it.segment == segment && it.cause == SealCause::Restart && !it.is_stuck()
+            }
+            _ => false,
+        })
+    }
+
     pub(crate) fn is_registering(&self, id: RangeId) -> bool {
         self.range(id).is_some_and(|range| matches!(range.state, WriterState::Registering))
     }

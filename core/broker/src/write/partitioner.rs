@@ -58,6 +58,10 @@ pub(super) fn repartition_records(
     original: RangeId,
     records: Records,
 ) -> Result<Vec<SubBatch>, Error> {
+    if vnode.is_range_removed(original) {
+        // Its descendants can no longer be told from other ranges.
+        return Err(Error::Unavailable);
+    }
     let (is_idempotent, span) = (records.sequence.is_some(), vnode.range(original).map(|range| range.span));
     let mut keyless_at = span.map_or(0, |span| span.start());
     let sub_batches = partition(vnode, original.topic, &mut keyless_at, records)?;

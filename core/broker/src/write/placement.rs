@@ -52,10 +52,39 @@ pub(crate) fn primary_candidates(ctx: &Context, topic: TopicId) -> Vec<NodeId> {
     if ctx.meta.policy_of(topic).has_constraints() {
         let rules = ctx.meta.segment_rules(topic);
         nodes.retain(|node| rules.allows(*node));
+        prefer_fast(ctx, &mut nodes);
         let least = nodes.iter().map(|node| rules.penalty(*node)).min();
         nodes.retain(|node| Some(rules.penalty(*node)) == least);
     }
+    prefer_fast(ctx, &mut nodes);
     nodes
+}
+
+/// Removes the slow nodes, unless there are no others.
+fn prefer_fast(ctx: &Context, nodes: &mut Vec<NodeId>) {
+    if !nodes.iter().all(|node| ctx.rt.liveness.is_slow(*node)) {
+        nodes.retain(|node| !ctx.rt.liveness.is_slow(*node));
+    }
+}
+
+/// Whether `primary` is slow, and another node would open the topic's next segments.
+pub(crate) fn should_hand_over(ctx: &Context, topic: TopicId, primary: NodeId) -> bool {
+    let is_slow = |node| ctx.rt.liveness.is_slow(node);
+    is_slow(primary) && !primary_candidates(ctx, topic).into_iter().all(is_slow)
+}
+
+/// Whether `replicas` can commit without waiting for a slow node.
+pub(crate) fn has_fast_quorum(ctx: &Context, replicas: &[NodeId]) -> bool {
+    let is_fast = |node: &&NodeId| ctx.rt.liveness.is_up(**node) && !ctx.rt.liveness.is_slow(**node);
+    replicas.iter().filter(is_fast).count() >= quorum::ack_count(replicas.len())
+}
+
+/// Whether a slow node delays this primary's segment, but would not delay the next one.
+pub(crate) fn is_slowed(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
+    let is_better = |set: Vec<NodeId>| set.len() >= replicas.len() && has_fast_quorum(ctx, &set);
+    replicas.iter().any(|node| ctx.rt.liveness.is_slow(*node))
+        && (should_hand_over(ctx, segment.range.topic, ctx.rt.config.node)
+            || !has_fast_quorum(ctx, replicas) && choose_replicas(ctx, segment).is_some_and(is_better))
 }
 
 fn usable_nodes(ctx: &Context) -> impl Iterator<Item = NodeId> {
@@ -100,6 +129,8 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     let pool = nodes.len().min(factor.saturating_sub(1) + SPARE_FOLLOWERS);
     let rotated = rank(Item::Segment(segment), &nodes[..pool]);
     nodes[..pool].copy_from_slice(&rotated);
+    // A slow follower is the last choice, but better than a missing one.
+    nodes.sort_by_key(|node| ctx.rt.liveness.is_slow(*node));
     nodes.insert(0, local);
     // A node that failed recently is better than too few replicas.
     let missing = quorum::ack_count(factor).saturating_sub(nodes.len());

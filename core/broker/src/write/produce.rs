@@ -2,7 +2,7 @@
 //! to the local range or to the forwarder. Every record is routed before any is appended.
 
 use bytes::Bytes;
-use metadata::vnode::RangeState;
+use metadata::vnode::{RangeState, TopicState};
 use peer::message::primary::{Append, Outcome, Refusal, SubBatch as ForwardedSubBatch};
 use types::{NodeId, RangeId, TopicId, WallTime};
 use wire::Payload;
@@ -187,7 +187,8 @@ impl Writer {
             return Err(Refusal::Unavailable);
         }
         let vnode = ctx.meta.state_for(range.topic);
-        let entry = vnode.range(range).ok_or(Refusal::NoSuchTopic)?;
+        let missing = || if vnode.is_range_removed(range) { Refusal::Sealed } else { Refusal::NoSuchTopic };
+        let entry = vnode.range(range).ok_or_else(missing)?;
         if entry.state != RangeState::Active {
             probe!("write: a sub-batch is forwarded to a retired range");
             return Err(Refusal::Sealed);
@@ -201,7 +202,7 @@ impl Writer {
             return Err(Refusal::NotPrimary { hint: Some(placement::preferred_primary(ctx, range)) });
         }
         // Replicas will store this checksum. A mismatch means that the records were corrupted after leaving
-        // the client.
+        // the client, or that `Closer` only asks whether the range is sealed.
         if crc32fast::hash(&records) != crc {
             return Err(Refusal::Unavailable);
         }
@@ -252,5 +253,8 @@ fn writable_topic(
     if !is_authorized(ctx, session, Operation::Produce, name) {
         return Err(Error::Denied);
     }
-    ctx.meta.topic_and_only_range(name).ok_or(Error::NoSuchTopic)
+    match ctx.meta.topic_and_only_range(name).ok_or(Error::NoSuchTopic)? {
+        (topic, None) if ctx.meta.topic_state(topic) == Some(TopicState::Deleting) => Err(Error::Deleting),
+        found => Ok(found),
+    }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use broker::{Fetched, Reply, Request, Session};
 use types::Instant;
+use wire::response::{TopicState, TopicSummary};
 use wire::{ApiKey, BatchPage, Payload, Reason, Response, features};
 
 use super::{Connection, InputState};
@@ -56,6 +57,8 @@ impl<H: Host> Connection<H> {
         let Some(mut slot) = self.in_flight.finish(number) else { return };
         match &mut reply {
             Reply::Fetched(fetched) => self.prepare_records(fetched),
+            Reply::Ok(Payload::Topic(info)) => self.prepare_topic(&mut info.summary),
+            Reply::Ok(Payload::Topics(page)) => page.topics.iter_mut().for_each(|it| self.prepare_topic(it)),
             Reply::Subscribed => {
                 self.streams.insert(number, slot.correlation_id, slot.operation == ApiKey::Subscribe);
                 self.host.on_streaming(true);
@@ -76,9 +79,17 @@ impl<H: Host> Connection<H> {
         }
     }
 
+    /// An older client would reject the whole page for a state that it does not know.
+    fn prepare_topic(&self, topic: &mut TopicSummary) {
+        if topic.state == TopicState::Deleting && !self.has_feature(features::TOPIC_DELETING) {
+            topic.state = TopicState::Sealed;
+        }
+    }
+
     /// An older client would not retry an error that it does not know.
     pub(super) fn known_reason(&self, reason: Reason) -> Reason {
         match reason {
+            Reason::TopicDeleting if !self.has_feature(features::TOPIC_DELETING) => Reason::Unavailable,
             Reason::StorageFull if !self.has_feature(features::STORAGE_FULL) => Reason::Storage,
             Reason::StalePermissions if !self.has_feature(features::STALE_PERMISSIONS) => Reason::Unavailable,
             _ => reason,

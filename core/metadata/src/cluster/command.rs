@@ -6,12 +6,12 @@
 
 use bytes::{Bytes, BytesMut};
 use types::codec::{self, Codec, Format, Reader, Variants, Writer};
-use types::{FenceToken, NodeId, RaftIndex, WallTime};
+use types::{FenceToken, Incarnation, NodeId, RaftIndex, WallTime};
 
 use super::users::OptionalRole;
 use super::{
-    AcquireLease, AddNode, ChangeNode, ChangeRing, EnableFlag, LockoutRules, Operation, PasswordHash,
-    Permissions, Policy, Refusal, Role, SetNode,
+    AcquireLease, AddNode, ChangeNode, ChangeRing, Declaration, EnableFlag, LockoutRules, Operation,
+    PasswordHash, Permissions, Policy, Refusal, Role, SetNode,
 };
 use crate::machine::{Envelope, Version};
 
@@ -109,6 +109,8 @@ pub enum Command {
     ReleaseLease { candidate: NodeId, fence: FenceToken } = 113,
     /// Enables a feature flag permanently. Idempotent.
     EnableFlag(EnableFlag) = 128,
+    /// Records the cluster-wide settings that a node was started with. Proposed by that node.
+    DeclareSettings { node: NodeId, incarnation: Incarnation, settings: Declaration } = 144,
     /// Changes nothing, and is refused below `version`, which must be at least 2. Tests the version gate.
     Noop {
         #[codec(absent = Version::FIRST)]
@@ -171,6 +173,7 @@ impl Command {
             Self::DefinePolicy { policy, .. } if policy.is_extended() => Version(2),
             Self::RetirePolicy { .. } | Self::PurgePolicy { .. } => Version(2),
             Self::Grant(grant) | Self::Revoke(grant) if grant.operation == Operation::Group => Version(2),
+            Self::DeclareSettings { .. } => Version::V3,
             Self::Noop { version } => *version,
             _ => Version(1),
         }
@@ -194,6 +197,7 @@ impl Kind {
         match self {
             Self::Grant | Self::Revoke | Self::DefinePolicy => matches!(version, 1 | 2),
             Self::RetirePolicy | Self::PurgePolicy => version == 2,
+            Self::DeclareSettings => version == 3,
             Self::Noop => version >= 2,
             _ => version == 1,
         }

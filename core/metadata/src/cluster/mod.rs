@@ -1,5 +1,5 @@
 //! The state machine of the cluster Raft group: users, ACLs, login lockouts, storage policies, nodes, the
-//! ring, the lease and feature flags.
+//! ring, the lease, feature flags and cluster-wide settings.
 //!
 //! Each table has its own module and snapshot section. A command changes one table, except that deleting a
 //! user also deletes its grants and lockouts. Password verification, authorization, topic policy bindings,
@@ -27,6 +27,7 @@ mod read;
 mod recovery;
 mod reply;
 mod ring;
+mod settings;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -48,6 +49,7 @@ pub use nodes::{
 pub use policy::{Constraints, InvalidPolicyName, Policy, PolicyName, Setting};
 pub use reply::{Refusal, Reply};
 pub use ring::{ChangeRing, Intent, RingAction, RingChange, Topology};
+pub use settings::{Declaration, DeclaredValue};
 pub use snapshot::Error as SnapshotError;
 pub use users::{
     InvalidPasswordHash, InvalidUserName, PasswordHash, Permissions, Role, User, UserName, UserRevision,
@@ -71,6 +73,7 @@ pub struct Cluster {
     topology: Option<Topology>,
     lease: Lease,
     flags: flags::Flags,
+    settings: settings::Settings,
 }
 
 impl Cluster {
@@ -89,6 +92,7 @@ impl Cluster {
             topology: None,
             lease: Lease::default(),
             flags: flags::Flags::default(),
+            settings: settings::Settings::default(),
         }
     }
 
@@ -163,6 +167,9 @@ impl Cluster {
             Command::AcquireLease(acquire) => self.acquire_lease(acquire),
             Command::ReleaseLease { candidate, fence } => Ok(self.release_lease(candidate, fence)),
             Command::EnableFlag(enable) => self.enable_flag(&enable),
+            Command::DeclareSettings { node, incarnation, settings } => {
+                self.declare_settings(node, incarnation, settings)
+            }
             Command::Noop { .. } => Ok(Reply::Upgraded(self.version)),
             Command::Upgrade { to } => {
                 self.version = self.version.max(to);

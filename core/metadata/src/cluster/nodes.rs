@@ -272,6 +272,7 @@ impl Cluster {
         }
         self.nodes.by_id.remove(&id);
         self.nodes.removed.insert(id);
+        self.settle_settings();
         // Do not release the node's lease. The node may not know that it was removed, and may use the lease
         // until it expires.
         Ok(self.nodes.bump_revision())

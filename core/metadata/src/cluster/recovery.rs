@@ -34,7 +34,9 @@ impl Cluster {
             pending: None,
             next_vnode: VnodeId(count as u64),
         });
-        Self { version, applied, nodes, topology, lease: Lease::default(), ..self.clone() }
+        let mut state = Self { version, applied, nodes, topology, lease: Lease::default(), ..self.clone() };
+        state.settle_settings();
+        state
     }
 
     /// This state at `applied`, with the `lost` nodes removed as if by force and the lease released.
@@ -46,7 +48,10 @@ impl Cluster {
         nodes.revision.0 = nodes.revision.0.saturating_add(1);
         // A vnode refuses tokens below the highest that it has seen.
         let fence = FenceToken(self.lease.fence.0.saturating_add(FENCE_JUMP));
-        Self { applied, nodes, lease: Lease { holder: None, fence, ..self.lease }, ..self.clone() }
+        let mut state =
+            Self { applied, nodes, lease: Lease { holder: None, fence, ..self.lease }, ..self.clone() };
+        state.settle_settings();
+        state
     }
 
     /// The ids of all nodes that were ever removed.

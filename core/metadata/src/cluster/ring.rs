@@ -62,6 +62,15 @@ impl Topology {
         }
     }
 
+    /// The vnodes from which and to which the pending change moves topics.
+    #[must_use]
+    pub fn transfer(&self) -> Option<[VnodeId; 2]> {
+        Some(match &self.pending.as_ref()?.change {
+            RingChange::Split { vnode, token, .. } => [self.ring.route(*token)?, *vnode],
+            RingChange::Merge { vnode } => [*vnode, self.ring.successor(*vnode)?],
+        })
+    }
+
     /// The ring after the pending change, or the current ring if none is pending.
     #[must_use]
     pub fn ring_after(&self) -> Ring {

@@ -44,6 +44,8 @@ const NODES: u8 = 5;
 const RING: u8 = 6;
 const LEASE: u8 = 7;
 const FLAGS: u8 = 8;
+/// From machine version 3 on.
+const SETTINGS: u8 = 9;
 /// The current format of every section.
 const SECTION_FORMAT: u8 = 1;
 
@@ -83,6 +85,9 @@ impl Cluster {
         put_section(&mut out, RING, |out| self.topology.encode_to(out));
         put_section(&mut out, LEASE, |out| self.lease.encode_to(out));
         put_section(&mut out, FLAGS, |out| self.flags.encode_to(out));
+        if self.version >= Version::V3 {
+            put_section(&mut out, SETTINGS, |out| self.settings.encode_to(out));
+        }
         out.freeze()
     }
 
@@ -118,6 +123,9 @@ impl Cluster {
             state.topology = read_section(&mut reader, RING, |reader| Ok(reader.read()?))?;
             state.lease = read_section(&mut reader, LEASE, |reader| Ok(reader.read()?))?;
             state.flags = read_section(&mut reader, FLAGS, |reader| Ok(reader.read()?))?;
+        }
+        if version >= Version::V3 {
+            state.settings = read_section(&mut reader, SETTINGS, |reader| Ok(reader.read()?))?;
         }
         reader.finish()?;
         Ok(state)

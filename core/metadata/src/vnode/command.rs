@@ -5,11 +5,11 @@
 
 use bytes::{Bytes, BytesMut};
 use types::codec::Variants;
-use types::{FenceToken, RangeId, SegmentId, TopicId};
+use types::{FenceToken, RangeId, RangeSeq, SegmentId, TopicId};
 
 use super::{
-    Commit, CreateTopic, ExpireGroup, Export, Migration, PrepareSegment, Refusal, RegisterSegment,
-    SealSegment, SetOwnership, SetSegmentReplicas,
+    Alteration, Commit, CreateTopic, ExpireGroup, ExpiryBasis, Export, Migration, PrepareSegment, Refusal,
+    RegisterSegment, SealSegment, SetOwnership, SetSegmentReplicas, Settings, extension,
 };
 use crate::machine::{Envelope, Version};
 
@@ -24,8 +24,19 @@ pub enum Command {
     SealTopic { topic: TopicId } = 2,
     /// Removes a topic, its ranges, segments and positions.
     DeleteTopic { topic: TopicId } = 3,
+    /// Closes a topic like `SealTopic`, and marks it for `DeleteTopic` once no primary can write to it.
+    /// Idempotent. Needs machine version 3.
+    BeginDeletion { topic: TopicId } = 23,
     /// Sets or clears a topic's storage policy binding. The policy need not be defined.
     BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
+    /// Adds a topic with its settings, split into `ranges` active ranges.
+    CreateTopicWith { create: CreateTopic, ranges: u32, settings: Settings } = 26,
+    /// Changes some of a topic's own settings.
+    AlterTopic { topic: TopicId, alteration: Alteration } = 27,
+    /// Like `DeleteSegment`, unless the topic's limits may have changed since retention decided on it.
+    ExpireSegment { segment: SegmentId, basis: ExpiryBasis } = 28,
+    /// Voids the decisions that retention has made so far for topics with a policy.
+    PoliciesChanged = 36,
     /// Splits an active range into two halves.
     SplitRange { range: RangeId } = 8,
     /// Merges two active buddy ranges into one.
@@ -34,6 +45,12 @@ pub enum Command {
     SplitByLoad { range: RangeId } = 19,
     /// An automatic merge. Both ranges must result from automatic splits.
     MergeByLoad { a: RangeId, b: RangeId } = 20,
+    /// Removes some of the retired ranges that, like all their ancestors, have no segments.
+    RemoveRanges {
+        topic: TopicId,
+        /// Spares the ranges that were retired after the topic's `next_range_seq` had this value.
+        below: RangeSeq,
+    } = 29,
     /// Opens the next segment of a range.
     RegisterSegment(RegisterSegment) = 4,
     /// Registers the active segment's successor in advance.
@@ -50,6 +67,13 @@ pub enum Command {
         /// Applied in this order.
         commits: Vec<Commit>,
     } = 7,
+    /// Like `CommitPositions`, which does not encode the reset epochs.
+    CommitWithEpochs {
+        #[codec(with = Vec<super::reset::WithEpoch>)]
+        commits: Vec<Commit>,
+    } = 32,
+    /// Sets a consumer group's positions, or deletes it if there are none. Earlier reads can no longer commit.
+    ResetGroup(Commit) = 33,
     /// Deletes the positions of an idle consumer group.
     ExpireGroup(ExpireGroup) = 12,
     /// Fences a topic for migration. Idempotent.
@@ -80,7 +104,7 @@ impl Command {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        Envelope::write_header(self.kind().version(), self.kind().number(), &mut out);
+        Envelope::write_header(self.version(), self.kind().number(), &mut out);
         self.encode_fields(&mut out);
         out.freeze()
     }
@@ -93,15 +117,33 @@ impl Command {
 
     /// Decodes the command in an envelope that passed the version gate.
     pub(super) fn decode(Envelope { version, kind, body }: Envelope) -> Result<Self, Refusal> {
-        let kind = Kind::from_number(kind).filter(|kind| kind.version() == version);
-        Self::decode_fields(kind.ok_or(Refusal::UnknownCommand)?, body).map_err(|_| Refusal::InvalidCommand)
+        let is_known = |kind: &Kind| {
+            kind.version() == version
+                || version == extension::VERSION && matches!(kind, Kind::InsertTopic | Kind::RestoreTopic)
+        };
+        let kind = Kind::from_number(kind).filter(is_known).ok_or(Refusal::UnknownCommand)?;
+        let command = Self::decode_fields(kind, body).ok();
+        command.filter(|command| command.version() == version).ok_or(Refusal::InvalidCommand)
+    }
+
+    /// The lowest machine version that applies this command.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        if let Self::InsertTopic { export, .. } | Self::RestoreTopic(export) = self {
+            return self.kind().version().max(export.version());
+        }
+        self.kind().version()
     }
 }
 
 impl Kind {
     /// The machine version that introduced the command.
     fn version(self) -> Version {
-        Version(if self == Self::RestoreTopic { 2 } else { 1 })
+        match self.number() {
+            ..=21 => Version(1),
+            22 => Version(2),
+            23.. => Version(3),
+        }
     }
 }
 

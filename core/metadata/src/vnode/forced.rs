@@ -5,12 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{NodeId, RaftIndex, SegmentId, TokenRange, WallTime};
+use types::{NodeId, RaftIndex, SegmentId, TopicId, TopicName, VnodeId, WallTime};
 
 use super::ownership::RingView;
+use super::range::RangeState;
 use super::split_merge::Trigger;
 use super::tables::Tables;
 use super::{LocalReplica, Ownership, Vnode};
+use crate::cluster::Topology;
 
 /// The segment replicas on all surviving nodes.
 #[derive(Debug)]
@@ -46,28 +48,114 @@ impl Vnode {
         }
     }
 
-    /// Catches up with a ring that has no change pending. Topics outside `tokens` are in other vnodes by now.
-    pub fn follow_ring(&mut self, ring_version: u64, tokens: TokenRange) {
-        if ring_version < self.ring_view.ring_version {
+    /// Catches up with the ring, as the vnode `id`. `partner` is the other vnode of a pending change that
+    /// involves this one. `in_transit` has the topics that some node saw leave a vnode, and not yet arrive.
+    pub fn follow_ring(
+        &mut self,
+        id: VnodeId,
+        topology: &Topology,
+        partner: Option<&Self>,
+        in_transit: &[Self],
+    ) {
+        if topology.version < self.ring_view.ring_version {
             return;
         }
-        self.ring_view = RingView { ring_version, ownership: Ownership::Tokens(tokens) };
-        self.migrating.clear();
-        let moved = self.topics().filter(|(_, row)| !self.owns(&row.name));
-        for topic in moved.map(|(topic, _)| topic).collect::<Vec<_>>() {
+        let [old, new] = [&topology.ring, &topology.ring_after()]
+            .map(|ring| ring.token_range(id).map_or(Ownership::Nothing, Ownership::Tokens));
+        let covers = |ownership, name: &TopicName| {
+            RingView { ring_version: 0, ownership }.covers(name.as_str().as_bytes())
+        };
+        let intent = topology.pending.as_ref().filter(|_| partner.is_some());
+        let ring_version = intent.map_or(topology.version, |intent| intent.start_version);
+        if intent.is_none() || self.ring_view.ring_version < ring_version {
+            // Earlier changes have moved the other topics. A pending one resumes with no owner for its tokens.
+            self.remove_topics(|_, name| !covers(old, name));
+            self.migrating.clear();
+            let is_source = topology.transfer().is_some_and(|[source, _]| source == id);
+            self.ring_view = RingView { ring_version, ownership: if is_source { new } else { old } };
+        }
+        for (state, (topic, row)) in in_transit.iter().flat_map(|it| it.topics().map(move |row| (it, row))) {
+            let is_replaced = self.topic_by_name(&row.name).is_some_and(|(other, _)| other != topic);
+            let belongs = (covers(old, &row.name) || covers(new, &row.name)) && !self.has_deleted(topic);
+            if belongs && !is_replaced && state.progress(topic) > self.progress(topic) {
+                self.version = self.version.max(state.version);
+                let tables = state.tables.copy_topic(topic);
+                if tables.positions.groups(topic).next().is_none() {
+                    self.update_from_view(&Self { tables, ..self.restricted_to([]) });
+                } else {
+                    self.tables.remove_topic(topic);
+                    self.tables.extend(tables);
+                }
+            }
+        }
+        let Some(partner) = partner.filter(|it| it.ring_view.ring_version >= ring_version) else { return };
+        // Two different copies of a topic would block the change. One that the partner has fenced stays in
+        // both, because its extraction there may be in flight.
+        let fenced = partner.migrating.keys().filter(|topic| self.topic(**topic).is_some());
+        let copies: Vec<_> = fenced.filter_map(|topic| partner.export(*topic)).collect();
+        self.remove_topics(|topic, name| partner.topic(topic).is_some() || partner.owns(name));
+        self.version = copies.iter().map(super::Export::version).fold(self.version, Ord::max);
+        copies.into_iter().for_each(|export| self.tables.extend(export.tables));
+    }
+
+    /// Orders two copies of a topic by age, and then by whether they have its positions.
+    fn progress(&self, topic: TopicId) -> Option<impl Ord + use<>> {
+        let ranges = self.leaf_ranges_of(topic).map(|(_, it)| (it.next_segment_seq, it.sealed_end));
+        let has_positions = self.tables.positions.groups(topic).next().is_some();
+        Some((self.topic(topic)?.next_range_seq, Vec::from_iter(ranges), has_positions))
+    }
+
+    fn remove_topics(&mut self, is_gone: impl Fn(TopicId, &TopicName) -> bool) {
+        let gone = self.topics().filter(|(topic, row)| is_gone(*topic, &row.name));
+        for topic in gone.map(|(topic, _)| topic).collect::<Vec<_>>() {
+            self.migrating.remove(&topic);
             self.tables.remove_topic(topic);
         }
     }
 
     /// Makes the metadata refer to the replicas of its topics. Returns the segments that contradict it.
-    pub fn adopt_replicas(&mut self, inventory: &Inventory) -> BTreeSet<SegmentId> {
+    /// Topics that the `partner` has too must stay identical to its copies.
+    pub fn adopt_replicas(&mut self, inventory: &Inventory, partner: Option<&Self>) -> BTreeSet<SegmentId> {
         let mut contradictions = BTreeSet::new();
-        for id in inventory.best.keys() {
+        for id in
+            inventory.best.keys().filter(|id| partner.is_none_or(|it| it.topic(id.range.topic).is_none()))
+        {
             if self.topic(id.range.topic).is_some() && self.tables.adopt_found(*id, inventory).is_none() {
                 contradictions.insert(*id);
             }
         }
         contradictions
+    }
+
+    /// If a whole replica set is gone, so may be every trace of a range's last segment. Its offsets would then be
+    /// used again, and readers that had passed them would skip the new records. An empty segment on the lost
+    /// nodes makes failover reserve them. `sealed` are the segments with a sealed replica.
+    pub fn reserve_unknown_tails(
+        &mut self,
+        topic: TopicId,
+        inventory: &Inventory,
+        sealed: &BTreeSet<SegmentId>,
+    ) -> usize {
+        let tails = self.leaf_ranges_of(topic).filter_map(|(range, row)| {
+            let previous =
+                self.segments_of(range).next_back().map_or(usize::MAX, |(_, it)| it.replicas.len());
+            let nodes = inventory.gone.get(..inventory.replication_factor.min(previous))?;
+            let active = self.active_segment(range).map(|(id, _)| id);
+            let mut replicas = BTreeMap::new();
+            if let Some(id) = active {
+                replicas.insert(id, inventory.best.get(sealed.get(&id)?)?.clone());
+            }
+            let end = active.map_or(row.sealed_end, |id| replicas[&id].end);
+            let id = SegmentId { range, seq: row.next_segment_seq };
+            replicas.insert(id, LocalReplica { base: end, end, bytes: 0, sample_key: None });
+            (row.state == RangeState::Active).then_some((id, replicas, nodes))
+        });
+        let tails: Vec<_> = tails.collect();
+        for (id, replicas, nodes) in &tails {
+            self.tables.ranges.set_prepared(id.range, None);
+            self.tables.register_found(*id, replicas, nodes, inventory.now);
+        }
+        tails.len()
     }
 
     /// This state as the one that the log has at `applied`.
@@ -82,6 +170,9 @@ impl Tables {
     fn adopt_found(&mut self, id: SegmentId, inventory: &Inventory) -> Option<()> {
         let (found, holders) = (inventory.best.get(&id)?, inventory.holders.get(&id)?);
         let is_empty = found.end == found.base;
+        if self.is_removed(id.range) {
+            return Some(());
+        }
         if self.ranges.get(id.range).is_none() {
             // A sole range can only have been split. With more, a guess could reorder keys.
             self.split_range(self.ranges.only_leaf(id.range.topic)?, Trigger::Manual).ok()?;
@@ -106,5 +197,66 @@ impl Tables {
         self.ranges.set_prepared(id.range, None);
         // An empty replica that does not fit was prepared and discarded. Its number is used up either way.
         self.register_found(id, &inventory.best, &nodes, inventory.now).or(is_empty.then_some(()))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use types::keyspace::KeyHash;
+    use types::{Offset, RangeId, RangeSeq, Ring};
+
+    use super::*;
+    use crate::cluster::{Intent, RingChange};
+    use crate::vnode::CreateTopic;
+
+    const TOPIC: TopicId = TopicId(1);
+
+    fn with_splits(splits: u64) -> Vnode {
+        let (mut vnode, key_hash) = (Vnode::default(), KeyHash::Xxh32.id());
+        vnode
+            .tables
+            .create_topic(CreateTopic { name: "t".into(), id: TOPIC, keyspace_bits: 8, key_hash })
+            .unwrap();
+        for seq in (0..splits).map(RangeSeq) {
+            vnode.tables.split_range(RangeId { topic: TOPIC, seq }, Trigger::Manual).unwrap();
+        }
+        vnode
+    }
+
+    #[test]
+    fn interrupted_migration_is_left_with_the_newest_copy_only() {
+        let ring = Ring::initial(2).unwrap();
+        let vnode = ring.route(KeyHash::Xxh32.of(b"t")).unwrap();
+        let pending = Some(Intent { start_version: 5, change: RingChange::Merge { vnode } });
+        let topology =
+            Topology { version: 5, ring, placements: BTreeMap::new(), pending, next_vnode: VnodeId(2) };
+        let [source, target] = topology.transfer().unwrap();
+        let ranges_after = |id, mut stale: Vnode, partner: Vnode, in_transit: &[Vnode]| {
+            let ring_view = RingView { ring_version: 5, ownership: Ownership::Nothing };
+            stale.follow_ring(id, &topology, Some(&Vnode { ring_view, ..partner }), in_transit);
+            stale.leaf_ranges_of(TOPIC).count()
+        };
+        let (empty, in_transit) = (Vnode::default, [1, 2, 0].map(with_splits));
+        assert_eq!(ranges_after(target, empty(), empty(), &in_transit), 3);
+        assert_eq!(ranges_after(source, with_splits(0), empty(), &in_transit), 3);
+        assert_eq!(ranges_after(source, with_splits(0), with_splits(2), &in_transit), 0);
+        assert_eq!(ranges_after(source, with_splits(0), empty(), &[]), 1);
+    }
+
+    #[test]
+    fn idle_range_gets_a_lost_tail_only_if_a_whole_replica_set_is_gone() {
+        for (gone, expected) in [(2, None), (3, Some(Offset(0)))] {
+            let (mut vnode, (best, holders, now)) = (with_splits(0), Default::default());
+            let inventory = Inventory {
+                best,
+                holders,
+                gone: (0..gone).map(NodeId).collect(),
+                replication_factor: 3,
+                now,
+            };
+            vnode.reserve_unknown_tails(TOPIC, &inventory, &BTreeSet::new());
+            assert_eq!(vnode.active_segments().next().map(|(_, it)| it.start), expected);
+        }
     }
 }

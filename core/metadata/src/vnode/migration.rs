@@ -65,7 +65,7 @@ impl Export {
     #[must_use]
     pub fn into_vnode(self) -> Vnode {
         let ring_view = RingView { ring_version: 0, ownership: Ownership::Nothing };
-        Vnode { tables: self.tables, ring_view, ..Vnode::default() }
+        Vnode { version: self.version(), tables: self.tables, ring_view, ..Vnode::default() }
     }
 
     /// The migration that the topic was fenced for. For an unfenced topic, the migration that brought it to

@@ -24,27 +24,32 @@
 //! - M-11, M-12, M-17: a fenced topic does not change. An export is inserted unmodified. Every topic is
 //!   within the vnode's token range unless it is migrating.
 //! - M-13: a committed position is removed only by an overlapping commit, group expiry or topic deletion.
-//! - M-14: a range's parents are older than it and never change.
+//! - M-14: a range's parents are older than it, and change only by being removed together.
 //! - A group's positions are sorted, disjoint and coalesced, and each is within the span of the range it
 //!   names.
 
 mod command;
+mod extension;
 mod forced;
 mod migration;
 mod overlay;
 mod overview;
 mod ownership;
 mod partial;
+mod partitions;
 mod position;
 mod range;
+mod range_removal;
 mod read;
 mod recovery;
 mod refusal;
 mod reply;
+mod reset;
 mod restore;
 mod rows;
 mod segment;
 mod segment_table;
+mod settings;
 mod snapshot;
 mod split_merge;
 mod tables;
@@ -59,21 +64,25 @@ use types::{FenceToken, RaftIndex, TopicId, cursor};
 
 pub use command::Command;
 pub use cursor::SpanPosition;
+pub use extension::TopicExtension;
 pub use forced::Inventory;
 pub use migration::{Export, Migration, MigrationId};
 pub use overview::{RangeDetail, SegmentDetail, TopicDetail, TopicOverview};
 pub use ownership::{Ownership, SetOwnership};
 pub use partial::Audience;
+pub use partitions::Partition;
 pub use position::{Commit, ExpireGroup, PositionUsage};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
 pub use refusal::Refusal;
 pub use reply::{Removed, Reply};
+pub use reset::Resets;
 pub use segment::{
     PrepareSegment, REPLICAS_MAX, RegisterSegment, SealSegment, Sealed, Segment, SegmentState,
     SetSegmentReplicas,
 };
 pub use segment_table::RemovedSegments;
+pub use settings::{Alteration, ExpiryBasis, Settings};
 pub use snapshot::Error as SnapshotError;
 pub use topic::{CreateTopic, Topic, TopicState};
 pub use types::TokenRange;
@@ -102,6 +111,8 @@ pub struct Vnode {
     tables: tables::Tables,
     /// The most recently deleted topics, with the log index of each deletion. Empty before machine version 2.
     tombstones: BTreeMap<TopicId, RaftIndex>,
+    /// See [`Vnode::policy_epoch`].
+    policy_epoch: u64,
 }
 
 impl Vnode {
@@ -118,6 +129,7 @@ impl Vnode {
             migrating: BTreeMap::new(),
             tables: tables::Tables::default(),
             tombstones: BTreeMap::new(),
+            policy_epoch: 0,
         }
     }
 
@@ -206,7 +218,17 @@ impl Vnode {
                 if is_owned { self.tables.create_topic(create) } else { Err(Refusal::NotOwner) }
             }
             Command::SealTopic { topic } => self.writable_tables(topic)?.seal_topic(topic),
+            Command::BeginDeletion { topic } => self.writable_tables(topic)?.begin_deletion(topic),
             Command::DeleteTopic { topic } => self.delete_topic(topic),
+            Command::CreateTopicWith { create, ranges, settings } => {
+                self.create_topic_with(create, ranges, settings)
+            }
+            Command::AlterTopic { topic, alteration } => self.alter_topic(topic, alteration),
+            Command::ExpireSegment { segment, basis } => self.expire_segment(segment, basis),
+            Command::PoliciesChanged => {
+                self.policy_epoch = self.policy_epoch.saturating_add(1);
+                Ok(Reply::PolicyEpochRaised)
+            }
             Command::BindTopicPolicy { topic, policy } => {
                 self.writable_tables(topic)?.bind_topic_policy(topic, policy)
             }
@@ -220,6 +242,9 @@ impl Vnode {
                 self.writable_tables(range.topic)?.split_range(range, Trigger::Load)
             }
             Command::MergeByLoad { a, b } => self.writable_tables(a.topic)?.merge_ranges(a, b, Trigger::Load),
+            Command::RemoveRanges { topic, below } => {
+                self.writable_tables(topic)?.remove_ranges(topic, below)
+            }
             Command::RegisterSegment(register) => {
                 self.writable_tables(register.segment.range.topic)?.register_segment(register)
             }
@@ -233,8 +258,9 @@ impl Vnode {
             Command::DeleteSegment { segment } => {
                 self.writable_tables(segment.range.topic)?.delete_segment(segment)
             }
-            Command::CommitPositions { commits } => {
-                let commit = |commit: Commit| self.writable_tables(commit.topic)?.commit(commit);
+            Command::ResetGroup(to) => self.reset_group(to),
+            Command::CommitPositions { commits } | Command::CommitWithEpochs { commits } => {
+                let commit = |commit: Commit| self.commit_unless_reset(commit);
                 Ok(Reply::PositionsCommitted(commits.into_iter().map(commit).collect()))
             }
             Command::ExpireGroup(expire) => self.writable_tables(expire.topic)?.expire_group(expire),

@@ -21,7 +21,7 @@ pub struct TopicOverview {
     pub keyspace_size: u64,
     /// The bound storage policy.
     pub policy: Option<PolicyName>,
-    /// Includes split and merged ranges.
+    /// Includes split and merged ranges until their rows are removed.
     pub range_count: usize,
     /// Number of writable ranges.
     pub active_range_count: usize,
@@ -82,11 +82,10 @@ impl Vnode {
             state: topic.state,
             keyspace_size: topic.keyspace.size(),
             policy: topic.policy.clone(),
-            // Ranges are numbered from 0 and never deleted.
-            range_count: usize::try_from(topic.next_range_seq.0).unwrap_or(usize::MAX),
+            range_count: usize::try_from(topic.range_count()).unwrap_or(usize::MAX),
             active_range_count: match topic.state {
                 TopicState::Active => self.tables.ranges.leaf_count(id),
-                TopicState::Sealed => 0,
+                TopicState::Sealed | TopicState::Deleting => 0,
             },
             segment_count: segments.count,
             active_segment_count: segments.active,

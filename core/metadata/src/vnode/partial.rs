@@ -33,7 +33,7 @@ impl Vnode {
     #[must_use]
     pub fn restricted_to(&self, topics: impl IntoIterator<Item = TopicId>) -> Self {
         let (migrating, tables, tombstones) = (BTreeMap::new(), Tables::default(), BTreeMap::new());
-        let mut partial = Self { is_partial: true, migrating, tables, tombstones, ..*self };
+        let mut partial = Self { is_partial: true, migrating, tables, tombstones, policy_epoch: 0, ..*self };
         for topic in topics {
             partial.copy_rows(self, topic);
             partial.tombstones.extend(self.tombstones.get_key_value(&topic));
@@ -93,16 +93,23 @@ impl Vnode {
         self.tombstones.iter().filter(move |(_, at)| **at > index).map(|(topic, _)| *topic)
     }
 
-    /// Who needs `entry` if it is applied next and succeeds. `None` if it can change only positions.
+    /// Who needs `entry` if it is applied next and succeeds. `None` if it changes no partial state.
     #[must_use]
     pub fn audience_of(&self, entry: &Bytes) -> Option<Audience> {
-        if Envelope::decode(entry).ok()?.kind == Kind::CommitPositions.number() {
+        if matches!(
+            Kind::from_number(Envelope::decode(entry).ok()?.kind)?,
+            Kind::CommitPositions | Kind::CommitWithEpochs
+        ) {
             return None;
         }
         let topic = match Command::read(entry)? {
-            Command::CommitPositions { .. } | Command::ExpireGroup(_) => return None,
+            Command::ResetGroup(to) => to.topic,
+            Command::CommitPositions { .. } | Command::CommitWithEpochs { .. } | Command::ExpireGroup(_) => {
+                return None;
+            }
+            Command::PoliciesChanged => return None,
             Command::SetOwnership(_) | Command::Upgrade { .. } => return Some(Audience::All),
-            Command::CreateTopic(create) => {
+            Command::CreateTopic(create) | Command::CreateTopicWith { create, .. } => {
                 return Some(Audience::Topic(create.id, TopicName::new(&create.name).ok()?));
             }
             Command::InsertTopic { export, .. } | Command::RestoreTopic(export) => {
@@ -110,7 +117,10 @@ impl Vnode {
             }
             Command::BeginMigration(it) | Command::EndMigration(it) | Command::ExtractTopic(it) => it.topic,
             Command::SealTopic { topic }
+            | Command::BeginDeletion { topic }
             | Command::DeleteTopic { topic }
+            | Command::RemoveRanges { topic, .. }
+            | Command::AlterTopic { topic, .. }
             | Command::BindTopicPolicy { topic, .. } => topic,
             Command::SplitRange { range }
             | Command::SplitByLoad { range }
@@ -120,7 +130,9 @@ impl Vnode {
             Command::PrepareSegment(it) => it.segment.range.topic,
             Command::SealSegment(it) => it.segment.range.topic,
             Command::SetSegmentReplicas(it) => it.segment.range.topic,
-            Command::DeleteSegment { segment } => segment.range.topic,
+            Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
+                segment.range.topic
+            }
         };
         Some(Audience::Topic(topic, self.topic(topic)?.name.clone()))
     }

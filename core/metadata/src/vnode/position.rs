@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 use types::codec::Codec;
-use types::{GroupName, RangeId, TopicId, WallTime, limits};
+use types::{GroupName, ResetEpoch, TopicId, WallTime, limits};
 
 use super::overlay::overlay;
 use super::tables::Tables;
@@ -32,6 +32,17 @@ pub struct Commit {
     pub positions: Vec<SpanPosition>,
     /// The proposer's clock, used to expire idle groups.
     pub at: WallTime,
+    /// The epoch in which the consumer started to read.
+    #[codec(absent = ResetEpoch::ZERO)]
+    pub reset_epoch: ResetEpoch,
+}
+
+impl Commit {
+    /// A commit that precedes every reset.
+    #[must_use]
+    pub fn new(topic: TopicId, group: Bytes, positions: Vec<SpanPosition>, at: WallTime) -> Self {
+        Self { topic, group, positions, at, reset_epoch: ResetEpoch::ZERO }
+    }
 }
 
 /// Arguments of [`Command::ExpireGroup`](super::Command::ExpireGroup).
@@ -161,7 +172,7 @@ impl Positions {
 
 impl Tables {
     pub(super) fn commit(&mut self, commit: Commit) -> Result<(), Refusal> {
-        let Commit { topic, group, positions, at } = commit;
+        let Commit { topic, group, positions, at, .. } = commit;
         if self.topics.get(topic).is_none() {
             return Err(Refusal::NoSuchTopic);
         }
@@ -212,10 +223,6 @@ impl Tables {
     /// Whether the positions are sorted and disjoint, and each is within the range it names.
     pub(super) fn are_valid_positions(&self, topic: TopicId, positions: &[SpanPosition]) -> bool {
         let ordered = positions.is_sorted_by(|a, b| a.span.end() <= b.span.start());
-        let inside = |position: &SpanPosition| {
-            let range = self.ranges.get(RangeId { topic, seq: position.range });
-            range.is_some_and(|range| range.span.covers(position.span))
-        };
-        ordered && positions.iter().all(inside)
+        ordered && positions.iter().all(|position| self.is_valid_position(topic, position))
     }
 }

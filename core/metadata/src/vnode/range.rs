@@ -20,13 +20,13 @@ pub struct Range {
     pub span: KeySpan,
     pub state: RangeState,
     /// The ranges that this one replaced, sorted by span: none for a root, one after a split, two after a
-    /// merge. Never changes.
+    /// merge. The range becomes a root when their rows are removed.
     pub parents: Vec<RangeSeq>,
     /// Number of the next segment; only grows.
     pub next_segment_seq: SegmentSeq,
     /// Exclusive end of the last sealed segment, including lost offsets. Kept when that segment is deleted.
     pub sealed_end: Offset,
-    /// The latest seal time of any deleted segment, or 0 if none was deleted. No deleted record is newer.
+    /// The latest seal time of any deleted segment, also of a removed ancestor, or 0. No deleted record is newer.
     pub removed_until: WallTime,
     /// The number of consecutive automatic splits that led to this range. Automatic merges may undo only that
     /// many.
@@ -96,8 +96,6 @@ pub(super) struct Ranges {
     prepared: OrdSet<(NodeId, RangeId)>,
     /// Each replaced range's children, sorted by span.
     children: OrdMap<RangeId, Vec<RangeSeq>>,
-    /// The spans that splits and merges have produced.
-    spans: OrdMap<TopicId, Arc<BTreeSet<KeySpan>>>,
 }
 
 pub(super) fn id_bounds(topic: TopicId) -> std::ops::RangeInclusive<RangeId> {
@@ -127,9 +125,6 @@ impl Ranges {
         for seq in &range.parents {
             self.children.entry(RangeId { topic: id.topic, seq: *seq }).or_default().push(id.seq);
         }
-        if !range.parents.is_empty() {
-            Arc::make_mut(self.spans.entry(id.topic).or_default()).insert(range.span);
-        }
         self.prepared.extend(prepared_replicas(id, &range));
         self.by_id.insert(id, range);
     }
@@ -149,10 +144,10 @@ impl Ranges {
         from.map_while(move |(holder, range)| (*holder == node).then_some(*range))
     }
 
-    /// Whether some range of the topic has, or had, exactly this span.
-    pub(super) fn has_span(&self, topic: TopicId, span: KeySpan) -> bool {
-        self.spans.get(&topic).is_some_and(|spans| spans.contains(&span))
-            || self.get(RangeId { topic, seq: RangeSeq(0) }).is_some_and(|root| root.span == span)
+    /// Removes a replaced range. The caller must clear the `parents` of its children.
+    pub(super) fn remove_retired(&mut self, id: RangeId) -> Range {
+        self.children.remove(&id);
+        self.by_id.remove(&id).expect("the caller looked it up")
     }
 
     /// Marks a leaf as replaced. The caller must add its children in the same command.
@@ -179,7 +174,6 @@ impl Ranges {
             self.children.remove(&id);
         }
         self.leaf_count -= self.leaves.remove(&topic).map_or(0, |leaves| leaves.len());
-        self.spans.remove(&topic);
     }
 
     /// Sorted by id.

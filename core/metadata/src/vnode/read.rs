@@ -44,6 +44,13 @@ impl Vnode {
         self.tables.topics.by_name()
     }
 
+    /// The topics that are being deleted, or are sealed but still have an active segment. Uses an index.
+    pub fn closing_topics(&self) -> impl Iterator<Item = TopicId> {
+        self.tables.topics.closed().filter_map(|(id, state)| {
+            (state == TopicState::Deleting || self.active_segments_of(id).next().is_some()).then_some(id)
+        })
+    }
+
     /// All topic ids, in ascending order. Faster than [`Vnode::topics`].
     pub fn topic_ids(&self) -> impl Iterator<Item = TopicId> {
         self.tables.topics.iter().map(|(id, _)| id)
@@ -69,7 +76,8 @@ impl Vnode {
     /// boundaries only, so anything finer is forged.
     #[must_use]
     pub fn are_at_range_boundaries(&self, topic: TopicId, positions: &[SpanPosition]) -> bool {
-        positions.iter().all(|position| self.tables.ranges.has_span(topic, position.span))
+        let topic = self.topic(topic);
+        positions.iter().all(|position| topic.is_some_and(|topic| topic.has_span(position.span)))
     }
 
     /// The committed positions of all topics.
@@ -190,6 +198,13 @@ impl Vnode {
         after: Option<SegmentId>,
     ) -> impl Iterator<Item = (SegmentId, &Segment)> {
         self.tables.segments.active_after(after)
+    }
+
+    /// The active segments of one topic, also those of its retired ranges, sorted by id.
+    pub fn active_segments_of(&self, topic: TopicId) -> impl Iterator<Item = (SegmentId, &Segment)> {
+        let range = RangeId { topic, seq: RangeSeq(0) };
+        let later = self.active_segments_after(Some(SegmentId { range, seq: types::SegmentSeq(u64::MAX) }));
+        self.active_segment(range).into_iter().chain(later.take_while(move |(id, _)| id.range.topic == topic))
     }
 
     /// The number of registered segments in all topics.

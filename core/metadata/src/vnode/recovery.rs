@@ -62,6 +62,7 @@ impl Vnode {
             tables.ranges.set_prepared(id, None);
         }
         tables.rewind_positions(replicas);
+        self.version = self.version.max(tables.version());
         self.tables.extend(tables);
         true
     }
@@ -70,6 +71,9 @@ impl Vnode {
 impl Tables {
     /// Makes the metadata refer to a local replica. Returns `None` if the two contradict each other.
     fn adopt(&mut self, id: SegmentId, replicas: &Replicas, survivor: Survivor) -> Option<()> {
+        if self.is_removed(id.range) {
+            return Some(());
+        }
         let local = replicas.get(&id)?;
         let (topic, range) = (self.topics.get(id.range.topic)?, self.ranges.get(id.range)?);
         // After a lost split or merge, later ones give their range numbers to other spans.
@@ -146,7 +150,7 @@ impl Tables {
                 position.next = position.next.min(active.map_or(range.sealed_end, |local| local.end));
             }
             let group = Bytes::copy_from_slice(group.as_bytes());
-            let commit = Commit { topic, group, positions, at: committed.committed_at };
+            let commit = Commit::new(topic, group, positions, committed.committed_at);
             self.commit(commit).expect("the group has committed the same spans before");
         }
     }

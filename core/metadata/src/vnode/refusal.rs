@@ -128,4 +128,16 @@ pub enum Refusal {
     /// The vnode has seen a newer lease token.
     #[error("stale_fence")]
     StaleFence = 41,
+    /// The topic's settings or its initial range count exceed their bounds.
+    #[error("invalid_settings")]
+    InvalidSettings = 50,
+    /// The limits under which the segment expired may no longer apply.
+    #[error("limits_changed")]
+    LimitsChanged = 51,
+    /// The name belongs to a topic that is being deleted.
+    #[error("deleting")]
+    Deleting = 45,
+    /// The consumer group was reset or deleted after the commit's read had started.
+    #[error("group_reset")]
+    GroupReset = 60,
 }

@@ -27,6 +27,7 @@ pub enum Reply {
     RangesMerged {
         child: RangeId,
     },
+    RangesRemoved,
     /// The segment is active.
     SegmentRegistered,
     SegmentPrepared,
@@ -36,9 +37,12 @@ pub enum Reply {
     ReplicasSet,
     /// The topic's policy binding was set or cleared.
     PolicyBound,
+    TopicAltered,
+    PolicyEpochRaised,
     /// One result per commit, in command order.
     PositionsCommitted(Vec<Result<(), Refusal>>),
     GroupExpired,
+    GroupReset,
     /// The topic is fenced for the migration.
     MigrationBegun,
     /// The topic is unfenced or absent.

@@ -28,6 +28,12 @@ impl Export {
         self.tables.segments.iter()
     }
 
+    /// Replaces the topic's own settings.
+    pub fn set_settings(&mut self, settings: super::Settings) {
+        let (id, _) = self.topic();
+        self.tables.topics.get_mut(id).expect("an export has its topic").ext.settings = settings;
+    }
+
     /// Takes the group positions of an earlier export, unless that is of another topic.
     pub fn use_positions_of(&mut self, earlier: Self) {
         if earlier.topic().0 == self.topic().0 {
@@ -45,7 +51,9 @@ impl Export {
         segments: &BTreeMap<SegmentId, Segment>,
     ) -> Bytes {
         let mut tables = Tables::default();
-        tables.topics.insert(topic, Topic { policy, last_migration: None, ..self.topic().1.clone() });
+        // A deletion that began during the backup must not go on in the restored topic.
+        let state = self.topic().1.state.min(super::TopicState::Sealed);
+        tables.topics.insert(topic, Topic { state, policy, last_migration: None, ..self.topic().1.clone() });
         for (original, row) in self.ranges() {
             let range = RangeId { topic, ..original };
             let mut sealed_end =
@@ -65,10 +73,10 @@ impl Export {
             let mut positions = committed.positions.clone();
             for position in &mut positions {
                 let range = tables.ranges.get(RangeId { topic, seq: position.range });
-                position.next = position.next.min(range.expect("every range was copied").sealed_end);
+                position.next = range.map_or(position.next, |range| position.next.min(range.sealed_end));
             }
             let group = Bytes::copy_from_slice(group.as_bytes());
-            let commit = Commit { topic, group, positions, at: committed.committed_at };
+            let commit = Commit::new(topic, group, positions, committed.committed_at);
             tables.commit(commit).expect("the group has committed the same spans before");
         }
         Self { tables }.encode()
@@ -81,7 +89,8 @@ impl Vnode {
         if !self.ring_view.covers(topic.name.as_str().as_bytes()) {
             return Err(Refusal::NotOwner);
         }
-        if self.topic_by_name(&topic.name).is_some() || self.topic(id).is_some() || self.has_deleted(id) {
+        self.tables.topics.check_name_is_free(&topic.name)?;
+        if self.topic(id).is_some() || self.has_deleted(id) {
             return Err(Refusal::AlreadyExists);
         }
         if export.segments().any(|(_, segment)| segment.is_active()) {

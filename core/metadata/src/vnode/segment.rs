@@ -162,7 +162,7 @@ impl Tables {
         if self.segments.get(id).is_some() {
             return Err(Refusal::SegmentExists);
         }
-        let range = self.ranges.get(id.range).ok_or(Refusal::NoSuchRange)?;
+        let range = self.ranges.get(id.range).ok_or_else(|| self.missing_range(id.range))?;
         if range.state != RangeState::Active {
             return Err(Refusal::Sealed);
         }
@@ -189,7 +189,7 @@ impl Tables {
     /// discards it. Discarding is safe, because nothing is appended to it before activation.
     pub(super) fn prepare_segment(&mut self, prepare: PrepareSegment) -> Result<Reply, Refusal> {
         let PrepareSegment { segment: id, replicas } = prepare;
-        let range = self.ranges.get(id.range).ok_or(Refusal::NoSuchRange)?;
+        let range = self.ranges.get(id.range).ok_or_else(|| self.missing_range(id.range))?;
         if range.state != RangeState::Active {
             return Err(Refusal::Sealed);
         }

@@ -5,6 +5,7 @@
 //!            ring_version:u64 ownership(00 | 01 after:u32 upto:u32 | 02)  lease:u64
 //!            migrating(count:u32 (topic:u128 migration:u128)*)  tables
 //!            tombstones(count:u32 (topic:u128 index:u64)*), from machine version 2
+//!            policy_epoch:u64, from machine version 3
 //! ```
 //!
 //! The storage layer's checksum detects disk corruption. This decoder checks logical consistency, so that no
@@ -14,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use types::codec::{self, Codec, Reader};
 
 use super::tables::Tables;
-use super::{Export, Vnode};
+use super::{Export, Vnode, extension};
 use crate::machine::Version;
 
 const MAGIC: [u8; 3] = *b"MVN";
@@ -49,6 +50,9 @@ impl Vnode {
         if self.version >= Version(2) {
             self.tombstones.encode_to(&mut out);
         }
+        if self.version >= Version::V3 {
+            self.policy_epoch.encode_to(&mut out);
+        }
         out.freeze()
     }
 
@@ -79,7 +83,13 @@ impl Vnode {
         if version >= Version(2) {
             state.tombstones = reader.read()?;
         }
+        if version >= Version::V3 {
+            state.policy_epoch = reader.read()?;
+        }
         reader.finish()?;
+        if version < extension::VERSION && state.tables.is_extended() {
+            return Err(Error::Inconsistent("the rows need a newer machine version"));
+        }
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
             return Err(Error::Inconsistent("fence on an unknown topic"));
         }

@@ -47,6 +47,10 @@ impl Tables {
         let load_splits = trigger.load_splits_after_split(range.load_splits);
         let (low, high) = range.span.split().ok_or(Refusal::CannotSplit)?;
         self.check_range_limits(id.topic, 2, 1)?;
+        let topic = self.topics.get(id.topic).expect("a range's topic exists");
+        if !topic.has_span(low) && topic.partition_count() >= limits::PARTITIONS_PER_TOPIC_MAX {
+            return Err(Refusal::TooManyRanges);
+        }
         self.ranges.mark_replaced(id);
         let half = |span| Range { load_splits, ..Range::new(span, vec![id.seq]) };
         let left = self.add_range(id.topic, half(low));
@@ -79,7 +83,7 @@ impl Tables {
 
     /// Looks up a range and requires it to be active.
     fn active_range(&self, id: RangeId) -> Result<&Range, Refusal> {
-        let range = self.ranges.get(id).ok_or(Refusal::NoSuchRange)?;
+        let range = self.ranges.get(id).ok_or_else(|| self.missing_range(id))?;
         match range.state {
             RangeState::Active => Ok(range),
             RangeState::Sealed | RangeState::Replaced => Err(Refusal::Sealed),
@@ -89,15 +93,21 @@ impl Tables {
     /// Checks that the topic can have `added` more ranges in total and `added_active` more active ranges.
     fn check_range_limits(&self, id: TopicId, added: u64, added_active: usize) -> Result<(), Refusal> {
         let topic = self.topics.get(id).expect("a range's topic exists");
-        let total = topic.next_range_seq.0.saturating_add(added);
+        let total = topic.range_count().saturating_add(added);
         let leaves = self.ranges.leaf_count(id) + added_active;
         let fits =
             total <= limits::RANGES_PER_TOPIC_MAX as u64 && leaves <= limits::ACTIVE_RANGES_PER_TOPIC_MAX;
-        if fits { Ok(()) } else { Err(Refusal::TooManyRanges) }
+        if fits && topic.next_range_seq.0.checked_add(added).is_some() {
+            Ok(())
+        } else {
+            Err(Refusal::TooManyRanges)
+        }
     }
 
     fn add_range(&mut self, topic: TopicId, range: Range) -> RangeId {
-        let next = &mut self.topics.get_mut(topic).expect("the caller looked it up").next_range_seq;
+        let row = self.topics.get_mut(topic).expect("the caller looked it up");
+        row.on_range_added(range.span);
+        let next = &mut row.next_range_seq;
         let id = RangeId { topic, seq: *next };
         *next = RangeSeq(next.0 + 1);
         self.ranges.insert(id, range);

@@ -2,15 +2,19 @@
 //! export for one.
 //!
 //! ```text
-//! tables   = topics ranges segments positions           each count:u32 and its rows
+//! tables     = [ffffffff extensions] topics ranges segments positions      each count:u32 and its rows
+//! extensions = length:u32, then the extension of each topic, in row order
 //! ```
+//!
+//! The extensions are present only if the rows need machine version 3. Older builds refuse the marker, as an
+//! impossible number of topics.
 //!
 //! Rows are in strictly increasing key order and the decoder requires it, so equal tables give equal bytes.
 //! Derived indexes are not stored. The decoder also checks consistency between rows, so that no later command
 //! runs on invalid state.
 
 use bytes::BytesMut;
-use types::codec::{Reader, Writer};
+use types::codec::{Codec, Reader, Writer};
 use types::{RangeId, SegmentId, TopicId, limits};
 
 use super::overlay::is_canonical;
@@ -20,7 +24,9 @@ use super::segment::is_valid_replica_set;
 use super::segment_table::{RemovedSegments, Segments};
 use super::snapshot::Error;
 use super::topic::{TopicState, Topics};
-use super::{Range, Removed, Sealed, Segment, SegmentState};
+use super::{Range, Removed, Sealed, Segment, SegmentState, Topic};
+
+const EXTENSION_MARKER: [u8; 4] = [0xff; 4];
 
 /// The rows of a set of topics, with their indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,6 +80,12 @@ impl Tables {
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
+        if self.is_extended() {
+            let mut extensions = BytesMut::new();
+            self.topics.iter().for_each(|(_, topic)| topic.ext.encode_to(&mut extensions));
+            out.put_raw(&EXTENSION_MARKER);
+            out.put_blob(&extensions);
+        }
         out.put_rows(self.topics.len(), self.topics.iter());
         out.put_rows(self.ranges.len(), self.ranges.iter());
         out.put_rows(self.segments.len(), self.segments.iter());
@@ -83,16 +95,25 @@ impl Tables {
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
         let mut tables = Self::default();
-        tables.decode_topics(reader)?;
+        let mut extensions = None;
+        if reader.rest().starts_with(&EXTENSION_MARKER) {
+            reader.take(EXTENSION_MARKER.len())?;
+            extensions = Some(Reader::new(reader.blob()?));
+        }
+        tables.decode_topics(reader, &mut extensions)?;
         tables.decode_ranges(reader)?;
         tables.decode_segments(reader)?;
         tables.decode_positions(reader)?;
+        if extensions.map(Reader::finish).transpose()?.is_some() != tables.is_extended() {
+            return Err(Error::Inconsistent("the rows do not fit their encoding"));
+        }
         Ok(tables)
     }
 
-    fn decode_topics(&mut self, reader: &mut Reader) -> Result<(), Error> {
+    fn decode_topics(&mut self, reader: &mut Reader, extensions: &mut Option<Reader>) -> Result<(), Error> {
         for row in reader.rows()? {
-            let (id, topic) = row?;
+            let (id, mut topic): (_, Topic) = row?;
+            topic.ext = extensions.as_mut().map(Reader::read).transpose()?.unwrap_or_default();
             if !self.topics.insert(id, topic) {
                 return Err(Error::Inconsistent("duplicate topic name"));
             }
@@ -104,11 +125,17 @@ impl Tables {
         for row in reader.rows()? {
             let (id, range) = row?;
             self.check_range(id, &range)?;
+            self.topics.get_mut(id.topic).expect("checked above").on_range_added(range.span);
             self.ranges.insert(id, range);
         }
-        // Ranges are never deleted individually, so every allocated number must be present.
-        let has_all_ranges = |(id, topic): (TopicId, &super::Topic)| {
-            self.ranges.of_topic(id).count() as u64 == topic.next_range_seq.0
+        let has_all_ranges = |(id, topic): (TopicId, &Topic)| {
+            let roots = self.ranges.of_topic(id).filter(|(_, range)| range.parents.is_empty());
+            let partitions = topic.partitions_in(topic.keyspace.full_span());
+            self.ranges.of_topic(id).count() as u64 == topic.range_count()
+                && self.ranges.of_topic(id).all(|(range, _)| range.seq < topic.next_range_seq)
+                && roots.map(|(_, root)| root.span.size()).sum::<u64>() == topic.keyspace.size()
+                && partitions.enumerate().last().map(|(at, last)| (at + 1, last.span.end()))
+                    == Some((topic.partition_count(), topic.keyspace.size()))
         };
         if !self.topics.iter().all(has_all_ranges) {
             return Err(Error::Inconsistent("ranges of a topic are missing"));
@@ -129,7 +156,7 @@ impl Tables {
             (parent.state == RangeState::Replaced).then_some(parent.span)
         };
         let span_valid = match range.parents.len() {
-            0 => id.seq.0 == 0 && range.span == topic.keyspace.full_span(),
+            0 => topic.has_span(range.span) && topic.partitions_in(range.span).all(|it| it.root == id.seq),
             1 => parent(0)
                 .and_then(types::KeySpan::split)
                 .is_some_and(|(low, high)| range.span == low || range.span == high),
@@ -140,10 +167,12 @@ impl Tables {
         };
         let state_valid = match range.state {
             RangeState::Active => topic.state == TopicState::Active,
-            RangeState::Sealed => topic.state == TopicState::Sealed,
+            RangeState::Sealed => topic.state != TopicState::Active,
             RangeState::Replaced => true,
         };
-        if span_valid && state_valid {
+        // Stored partitions already reflect every split.
+        let partitions_valid = topic.removed_ranges() == 0 || topic.has_span(range.span);
+        if span_valid && state_valid && partitions_valid {
             Ok(())
         } else {
             Err(Error::Inconsistent("a range does not fit its topic"))

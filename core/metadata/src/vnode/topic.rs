@@ -3,14 +3,14 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use types::codec::Codec;
 use types::keyspace::KeyHash;
 use types::{Keyspace, RangeId, RangeSeq, TopicId, TopicName, limits};
 
 use super::range::Range;
 use super::tables::Tables;
-use super::{MigrationId, Refusal, Reply};
+use super::{MigrationId, Refusal, Reply, TopicExtension};
 use crate::cluster::PolicyName;
 
 /// A row of the topic table.
@@ -29,6 +29,8 @@ pub struct Topic {
     pub policy: Option<PolicyName>,
     /// The migration that brought the topic to this vnode. In an export, the migration it was exported for.
     pub last_migration: Option<MigrationId>,
+    #[codec(absent = TopicExtension::default())]
+    pub ext: TopicExtension,
 }
 
 /// Arguments of [`Command::CreateTopic`](super::Command::CreateTopic).
@@ -44,13 +46,15 @@ pub struct CreateTopic {
     pub key_hash: u8,
 }
 
-/// Whether a topic accepts writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+/// Whether a topic accepts writes. It moves only to greater states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum TopicState {
     /// Its leaf ranges are active.
     Active = 1,
     /// Permanently read-only.
     Sealed = 2,
+    /// Read-only, and removed once no primary can write to it. Its name is not free yet.
+    Deleting = 3,
 }
 
 /// The topic table, with an index by name.
@@ -58,6 +62,8 @@ pub enum TopicState {
 pub(super) struct Topics {
     by_id: OrdMap<TopicId, Topic>,
     by_name: OrdMap<TopicName, TopicId>,
+    /// The topics that are not active.
+    closed: OrdSet<TopicId>,
 }
 
 impl Topics {
@@ -67,6 +73,19 @@ impl Topics {
 
     pub(super) fn id_of(&self, name: &TopicName) -> Option<TopicId> {
         self.by_name.get(name).copied()
+    }
+
+    /// The name of a deleting topic is refused differently, so that no client settles for that topic.
+    pub(super) fn check_name_is_free(&self, name: &TopicName) -> Result<(), Refusal> {
+        match self.id_of(name) {
+            Some(id) if self.by_id[&id].state == TopicState::Deleting => Err(Refusal::Deleting),
+            Some(_) => Err(Refusal::AlreadyExists),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn closed(&self) -> impl Iterator<Item = (TopicId, TopicState)> {
+        self.closed.iter().map(|id| (*id, self.by_id[id].state))
     }
 
     /// Sorted by id.
@@ -93,6 +112,7 @@ impl Topics {
     pub(super) fn insert(&mut self, id: TopicId, topic: Topic) -> bool {
         let free = !self.by_id.contains_key(&id) && !self.by_name.contains_key(&topic.name);
         if free {
+            self.closed.extend((topic.state != TopicState::Active).then_some(id));
             self.by_name.insert(topic.name.clone(), id);
             self.by_id.insert(id, topic);
         }
@@ -107,6 +127,7 @@ impl Topics {
     pub(super) fn remove(&mut self, id: TopicId) -> Option<Topic> {
         let topic = self.by_id.remove(&id)?;
         self.by_name.remove(&topic.name);
+        self.closed.remove(&id);
         Some(topic)
     }
 }
@@ -114,7 +135,8 @@ impl Topics {
 impl Tables {
     pub(super) fn create_topic(&mut self, create: CreateTopic) -> Result<Reply, Refusal> {
         let name = TopicName::new(&create.name).map_err(|_| Refusal::InvalidTopicName)?;
-        if self.topics.id_of(&name).is_some() || self.topics.get(create.id).is_some() {
+        self.topics.check_name_is_free(&name)?;
+        if self.topics.get(create.id).is_some() {
             return Err(Refusal::AlreadyExists);
         }
         let keyspace = Keyspace::from_bits(create.keyspace_bits).ok_or(Refusal::InvalidKeyspaceBits)?;
@@ -125,8 +147,8 @@ impl Tables {
         let root = RangeId { topic: create.id, seq: RangeSeq(0) };
         let next_range_seq = RangeSeq(1);
         let state = TopicState::Active;
-        let topic =
-            Topic { name, keyspace, key_hash, state, next_range_seq, policy: None, last_migration: None };
+        let (policy, last_migration, ext) = (None, None, TopicExtension::default());
+        let topic = Topic { name, keyspace, key_hash, state, next_range_seq, policy, last_migration, ext };
         assert!(self.topics.insert(create.id, topic), "both the id and the name were looked up above");
         self.ranges.insert(root, Range::root(keyspace));
         Ok(Reply::TopicCreated { root })
@@ -134,9 +156,15 @@ impl Tables {
 
     pub(super) fn seal_topic(&mut self, id: TopicId) -> Result<Reply, Refusal> {
         let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
-        topic.state = TopicState::Sealed;
+        topic.state = topic.state.max(TopicState::Sealed);
+        self.topics.closed.insert(id);
         self.ranges.seal_topic(id);
         Ok(Reply::TopicSealed)
+    }
+
+    pub(super) fn begin_deletion(&mut self, id: TopicId) -> Result<Reply, Refusal> {
+        self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?.state = TopicState::Deleting;
+        self.seal_topic(id)
     }
 
     pub(super) fn delete_topic(&mut self, id: TopicId) -> Result<Reply, Refusal> {

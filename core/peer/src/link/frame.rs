@@ -29,6 +29,9 @@ const PONG: u16 = 5;
 const CREDIT: u16 = 6;
 const CANCEL: u16 = 7;
 const UNSUPPORTED: u16 = 8;
+const PROBE: u16 = 9;
+const ECHO: u16 = 10;
+const PATH_PASSED: u16 = 11;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
@@ -90,6 +93,12 @@ pub(super) enum ConnectionFrame {
     Cancel(u32),
     /// Reports a message kind that the sender does not know. `call` is 0 for a one-way message.
     Unsupported { kind: u16, call: u32 },
+    /// Tests the network path with this many bytes of padding.
+    Probe(usize),
+    /// Answers a probe with as much padding.
+    Echo(usize),
+    /// The sender's first test of the path has passed.
+    PathPassed,
     /// A frame kind from a newer build.
     Unrecognized(u16),
 }
@@ -105,6 +114,9 @@ impl ConnectionFrame {
             Self::Credit { .. } => (CREDIT, 4 + 8),
             Self::Cancel(_) => (CANCEL, 4),
             Self::Unsupported { .. } => (UNSUPPORTED, 2 + 4),
+            Self::Probe(length) => (PROBE, *length),
+            Self::Echo(length) => (ECHO, *length),
+            Self::PathPassed => (PATH_PASSED, 0),
             Self::Unrecognized(kind) => (*kind, 0),
         };
         put_header(bytes, length, CONNECTION_STREAM, kind);
@@ -121,7 +133,8 @@ impl ConnectionFrame {
                 bytes.put_u16(*kind);
                 bytes.put_u32(*call);
             }
-            Self::Unrecognized(_) => {}
+            Self::Probe(_) | Self::Echo(_) => bytes.put_bytes(0, length),
+            Self::PathPassed | Self::Unrecognized(_) => {}
         }
     }
 
@@ -136,6 +149,9 @@ impl ConnectionFrame {
             CREDIT => Self::Credit { stream: reader.u32()?, bytes: reader.u64()? },
             CANCEL => Self::Cancel(reader.u32()?),
             UNSUPPORTED => Self::Unsupported { kind: reader.u16()?, call: reader.u32()? },
+            PROBE => return Ok(Self::Probe(body.len())),
+            ECHO => return Ok(Self::Echo(body.len())),
+            PATH_PASSED => Self::PathPassed,
             other => return Ok(Self::Unrecognized(other)),
         };
         reader.finish()?;
@@ -160,6 +176,9 @@ mod tests {
                 ConnectionFrame::Credit { stream: 0x1_0002, bytes: 7 },
                 "0000000c000000000006000100020000000000000007",
             ),
+            (ConnectionFrame::Probe(2), "000000020000000000090000"),
+            (ConnectionFrame::Echo(1), "0000000100000000000a00"),
+            (ConnectionFrame::PathPassed, "0000000000000000000b"),
             (ConnectionFrame::Cancel(5), "0000000400000000000700000005"),
             (ConnectionFrame::Unsupported { kind: 0x2fff, call: 5 }, "000000060000000000082fff00000005"),
         ] {

@@ -167,7 +167,10 @@ fn refusal_error(refusal: Refusal, detail: String) -> Error {
 
 /// Converts the number in a peer's refusal frame to an error.
 pub(super) fn refused_by_peer(reason: u16) -> Error {
-    Refusal::from_number(reason).map_or(Error::UnknownRefusal(reason), Error::RefusedByPeer)
+    match Refusal::from_number(reason) {
+        Some(Refusal::BadPath) => Error::BadPath,
+        known => known.map_or(Error::UnknownRefusal(reason), Error::RefusedByPeer),
+    }
 }
 
 fn format_versions((lowest, highest): (u16, u16)) -> String {

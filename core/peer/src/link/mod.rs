@@ -14,6 +14,7 @@ mod frame;
 mod handshake;
 mod inbox;
 mod outbox;
+mod path;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use types::{ControlPlaneId, Instant, NodeId, VectoredBuf, limits};
 
 pub use calls::CallId;
 pub use inbox::WindowPermit;
+pub use path::PathTest;
 
 use crate::auth::{Role, Trust};
 use crate::hello::{Peer, PeerIdentity};
@@ -33,6 +35,7 @@ use frame::{CONNECTION_STREAM, ConnectionFrame, Frame};
 use handshake::{Handshake, Step};
 use inbox::{Inbox, RawMessage};
 use outbox::Outbox;
+use path::Path;
 
 const PING_AFTER: Duration = Duration::from_millis(limits::PEER_PING_MS);
 const IDLE_TIMEOUT: Duration = Duration::from_millis(limits::PEER_IDLE_TIMEOUT_MS);
@@ -72,6 +75,9 @@ pub enum Error {
     /// Nothing was received within the timeout.
     #[error("the peer stopped responding")]
     IdleTimeout,
+    /// A [`PathTest`] failed at either end.
+    #[error("the network path drops large packets or loses too many; check its MTU and packet loss")]
+    BadPath,
     #[error("protocol violation by the peer: {0}")]
     Malformed(&'static str),
 }
@@ -104,6 +110,8 @@ pub enum CallFailure {
 pub enum Received {
     /// The peer has authenticated and messages may now be sent. Always the first event.
     Up(Peer),
+    /// The test that [`Link::test_path`] started has passed at both ends. No message precedes this event.
+    PathConfirmed,
     /// A message that expects no reply.
     OneWay {
         message: Message,
@@ -158,6 +166,10 @@ pub struct Link {
     events: VecDeque<Received>,
     /// The sequence number of a ping that still needs a pong.
     pending_pong: Option<u64>,
+    /// The size of a probe that still needs an echo.
+    pending_echo: Option<usize>,
+    /// `None` unless both ends test the path.
+    path: Option<Path>,
     last_received: Instant,
     /// The time and sequence number of the last ping sent.
     last_ping: (Instant, u64),
@@ -203,6 +215,8 @@ impl Link {
             cancels: VecDeque::new(),
             events: VecDeque::new(),
             pending_pong: None,
+            pending_echo: None,
+            path: None,
             last_received: now,
             last_ping: (now, 0),
             last_polled: now,
@@ -219,6 +233,25 @@ impl Link {
     #[must_use]
     pub fn advertised_features(&self) -> u64 {
         self.advertised_features
+    }
+
+    /// Starts the first test of the path. Call it right after [`Received::Up`] if both ends have the feature
+    /// [`PeerIdentity::TESTS_PATH`], and send nothing until [`Received::PathConfirmed`].
+    pub fn test_path(&mut self, test: PathTest, now: Instant) {
+        self.path = Some(Path::new(now));
+        self.retest_path(test, now);
+    }
+
+    /// Tests a confirmed path again while it carries messages. Only a failure is reported. Does nothing
+    /// during another test, or if the path was never tested.
+    pub fn retest_path(&mut self, test: PathTest, now: Instant) {
+        if let Some(probe) = self.path.as_mut().and_then(|path| path.start(test, now)) {
+            probe.encode(self.out.fields());
+        }
+    }
+
+    fn is_path_unconfirmed(&self) -> bool {
+        self.path.as_ref().is_some_and(Path::is_unconfirmed)
     }
 
     /// The buffer to append received bytes to. After each append, call [`receive`](Self::receive) until it
@@ -248,6 +281,9 @@ impl Link {
         let mut next_frame = || {
             if let Some(number) = self.pending_pong.take() {
                 return Some(ConnectionFrame::Pong(number));
+            }
+            if let Some(bytes) = self.pending_echo.take() {
+                return Some(ConnectionFrame::Echo(bytes));
             }
             if let Some((stream, bytes)) = self.inbox.take_credit() {
                 return Some(ConnectionFrame::Credit { stream: stream.number(), bytes });
@@ -373,6 +409,7 @@ impl Link {
     }
 
     fn on_frame(&mut self, frame: Frame) -> Result<(), Error> {
+        let is_path_unconfirmed = self.is_path_unconfirmed();
         match &mut self.state {
             State::Failed(error) => Err(error.clone()),
             State::Handshake(handshake) => {
@@ -394,6 +431,7 @@ impl Link {
             State::Up if frame.stream == CONNECTION_STREAM => {
                 self.on_connection_frame(decode_connection_frame(frame)?)
             }
+            State::Up if is_path_unconfirmed => Err(Error::Malformed("message during the path test")),
             State::Up => match self.inbox.on_frame(frame).map_err(Error::Malformed)? {
                 None => Ok(()),
                 Some(raw) => self.on_message(raw),
@@ -408,6 +446,16 @@ impl Link {
             }
             ConnectionFrame::Refused(reason) => return Err(handshake::refused_by_peer(reason)),
             ConnectionFrame::Ping(number) => self.pending_pong = Some(number),
+            ConnectionFrame::Probe(bytes) => self.pending_echo = Some(bytes),
+            ConnectionFrame::Echo(_) | ConnectionFrame::PathPassed => {
+                let Some(path) = &mut self.path else { return Ok(()) };
+                if frame == ConnectionFrame::PathPassed {
+                    path.on_peer_passed();
+                } else if let Some(next) = path.on_echo(self.last_received)? {
+                    next.encode(self.out.fields());
+                }
+                self.events.extend(path.confirm().then_some(Received::PathConfirmed));
+            }
             // A pong only refreshes the idle timer. Frame kinds from newer builds are ignored.
             ConnectionFrame::Pong(_) | ConnectionFrame::Unrecognized(_) => {}
             ConnectionFrame::Credit { stream, bytes } => {
@@ -481,8 +529,10 @@ impl Link {
             }
             State::Up => {}
         }
-        if now.since(self.last_received) >= IDLE_TIMEOUT {
-            return Err(self.fail(Error::IdleTimeout));
+        let is_test_overdue = self.path.as_ref().is_some_and(|path| path.is_overdue(now));
+        if now.since(self.last_received) >= IDLE_TIMEOUT || is_test_overdue {
+            let error = if self.is_path_unconfirmed() { Error::BadPath } else { Error::IdleTimeout };
+            return Err(self.fail(error));
         }
         while let Some((call, sent_at)) = self.outgoing_calls.pop_expired(now) {
             self.cancels.push_back(call);
@@ -523,6 +573,7 @@ impl Link {
         }
         let final_refusal = match &error {
             Error::Refused { refusal, .. } => Some(*refusal),
+            Error::BadPath => Some(Refusal::BadPath),
             Error::Malformed(_) => Some(Refusal::Malformed),
             Error::RefusedByPeer(_)
             | Error::UnknownRefusal(_)

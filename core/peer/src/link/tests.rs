@@ -464,3 +464,33 @@ fn unknown_message_bodies_are_not_buffered() {
     pair.feed(1, &bytes, START);
     assert_eq!((pair.errors[1].clone(), pair.links[1].inbox.buffered_bytes()), (None, 0));
 }
+
+#[test]
+fn path_is_confirmed_only_if_large_frames_pass_in_both_directions() {
+    let testing = || {
+        let mut pair = Pair::connected();
+        pair.links[0].test_path(PathTest::SIZE, START);
+        pair.links[1].test_path(PathTest::HEAVY_LOSS, START);
+        pair
+    };
+    let mut pair = testing();
+    pair.run(START);
+    pair.links[0].retest_path(PathTest::HEAVY_LOSS, START);
+    pair.run(START);
+    assert_eq!(pair.errors, [None, None]);
+    assert_eq!(pair.events, [[Received::PathConfirmed], [Received::PathConfirmed]]);
+
+    for narrow in 0..2 {
+        let (mut pair, mut is_blocked) = (testing(), false);
+        for now in (0..limits::PEER_IDLE_TIMEOUT_MS + 100).map(after_ms) {
+            for from in 0..2 {
+                _ = pair.links[from].tick(now);
+                let bytes = take_all(&mut pair.links[from]);
+                is_blocked |= from == narrow && bytes.len() > 9000;
+                pair.feed(1 - from, if from == narrow && is_blocked { &[] } else { &bytes }, now);
+            }
+        }
+        assert_eq!(pair.errors, [Some(Error::BadPath), Some(Error::BadPath)]);
+        assert_eq!(pair.events, [vec![], vec![]]);
+    }
+}

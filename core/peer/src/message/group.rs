@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use types::codec::{self, Codec, Format, Reader, Writer};
 use types::cursor::SpanPosition;
-use types::{Generation, GroupName, MemberName, NodeId, RaftIndex, RangeSeq, TopicId, WallTime, limits};
+use types::{
+    Generation, GroupName, MemberName, NodeId, RaftIndex, RangeSeq, ResetEpoch, TopicId, WallTime, limits,
+};
 
 /// Identifies a consumer group. It uses the topic id, so a recreated topic has distinct groups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
@@ -186,6 +188,9 @@ pub struct Committed {
     pub charged_bytes: u64,
     /// The vnode's leader, if known.
     pub leader: Option<NodeId>,
+    /// The topic's epoch at these positions. Zero below machine version 3.
+    #[codec(trailing)]
+    pub reset_epoch: ResetEpoch,
 }
 
 fn are_disjoint(positions: &[SpanPosition]) -> bool {

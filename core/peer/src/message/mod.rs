@@ -92,6 +92,7 @@ pub enum Message {
     ClockProbe(Instant) = 0x1006,
     ClockSample(ClockSample) = 0x1007,
     Heartbeat(Heartbeat) = 0x100c,
+    DiskSpeed(DiskSpeed) = 0x1012,
     TraceParent(primary::TraceParent) = 0x1010,
     /// A packet of the failure detector. Nodes with TLS send it here instead of over UDP.
     Gossip(#[codec(len = ..=limits::MEMBER_PACKET_BYTES_MAX)] Bytes) = 0x1011,
@@ -126,6 +127,15 @@ impl Heartbeat {
     fn is_valid(&self) -> bool {
         self.fault.as_ref().is_none_or(|fault| fault.len() <= Self::FAULT_BYTES_MAX)
     }
+}
+
+/// How fast the sender's disks are. Follows each [`Heartbeat`]. Release 0.2.0 neither sends nor reads it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct DiskSpeed {
+    /// The duration of the latest test write on the slower volume.
+    pub fsync_ms: u32,
+    /// The sender is much slower than the others, and should be neither a primary nor a Raft leader.
+    pub is_slow: bool,
 }
 
 /// A node's clocks, sent in answer to [`Message::ClockProbe`].
@@ -321,9 +331,11 @@ impl Message {
                 }
                 _ => StreamId::for_key(Class::Control, 0),
             },
-            Self::ClockProbe(_) | Self::ClockSample(_) | Self::Heartbeat(_) | Self::Gossip(_) => {
-                StreamId::for_key(Class::Control, 0)
-            }
+            Self::ClockProbe(_)
+            | Self::ClockSample(_)
+            | Self::Heartbeat(_)
+            | Self::DiskSpeed(_)
+            | Self::Gossip(_) => StreamId::for_key(Class::Control, 0),
             Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),
             Self::Forward(forward) => StreamId::for_key(Class::Request, forward.session),
             Self::Observe(observe) => StreamId::for_key(Class::Bulk, observe.vnode.0),

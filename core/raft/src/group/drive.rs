@@ -48,7 +48,11 @@ impl Group {
             self.send(message, after_persist, out);
         }
         for message in ready.take_persisted_messages() {
-            self.send(message, true, out);
+            // A heartbeat reply vouches only for the term. If it waited for entries, slow disks would make
+            // the leader step down for lack of a quorum.
+            let is_ready = message.msg_type == eraftpb::MessageType::MsgHeartbeatResponse
+                && self.persists.durable().term >= Term(message.term);
+            self.send(message, !is_ready, out);
         }
         for state in ready.take_read_states() {
             self.reads.on_confirmed(&state.request_ctx, RaftIndex(state.index));

@@ -19,6 +19,10 @@ use crate::members::ReplicaId;
 
 /// Ticks between the campaigns of successive members when the leader is unreachable, and before a retry.
 const STAGGER_TICKS: usize = 2;
+/// After this many terms without a leader, each further one doubles the timeout. A vote takes two fsyncs, so
+/// with slow disks every election would otherwise time out.
+const BACKOFF_AFTER_TERMS: u32 = 2;
+const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 
 /// Election timer state.
 #[derive(Clone, Debug)]
@@ -30,13 +34,21 @@ pub(super) struct Election {
     previous_leader: u64,
     /// Applies to the next tick only.
     leader_unreachable: bool,
+    /// Terms that this member has entered since it last knew a leader.
+    leaderless_terms: u32,
 }
 
 impl Election {
     /// Timeouts are drawn from `[ticks, 2 * ticks)`.
     pub(super) fn new(seed: u64, ticks: u32) -> Self {
-        let mut election =
-            Self { state: seed, ticks, timeout: 0, previous_leader: NO_REPLICA, leader_unreachable: false };
+        let mut election = Self {
+            state: seed,
+            ticks,
+            timeout: 0,
+            previous_leader: NO_REPLICA,
+            leader_unreachable: false,
+            leaderless_terms: 0,
+        };
         election.randomize_timeout();
         election
     }
@@ -55,6 +67,7 @@ impl Election {
     /// Clears the previous leader when a new term starts.
     pub(super) fn forget_leader(&mut self) {
         self.previous_leader = NO_REPLICA;
+        self.leaderless_terms = self.leaderless_terms.saturating_add(1);
     }
 }
 
@@ -78,6 +91,14 @@ impl Group {
     /// unreachable or a vote was rejected. Clears the `leader_unreachable` flag.
     fn take_election_timeout(&mut self) -> usize {
         let raft = &self.engine.raft;
+        if raft.leader_id != NO_REPLICA {
+            self.election.leaderless_terms = 0;
+        }
+        let doublings = self.election.leaderless_terms.saturating_sub(BACKOFF_AFTER_TERMS);
+        if doublings > 0 && raft.state != StateRole::PreCandidate {
+            self.election.leader_unreachable = false;
+            return self.election.timeout << doublings.min(BACKOFF_DOUBLINGS_MAX);
+        }
         let is_refused = raft.state == StateRole::Candidate && raft.prs().tally_votes().1 > 0;
         if !std::mem::take(&mut self.election.leader_unreachable) && !is_refused {
             return self.election.timeout;

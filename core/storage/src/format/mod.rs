@@ -9,3 +9,4 @@ pub mod meta;
 pub mod portable;
 pub mod raft_log;
 pub mod raft_snapshot;
+pub mod state_log;

@@ -18,17 +18,24 @@ pub use self::rebuild::rebuild_meta;
 use crate::disk::Path;
 use crate::format::batch::{Batch, HEADER_BYTES, Header, MAGIC, SHARED_BYTES, Seed, Undecodable};
 use crate::format::meta::Meta;
+use crate::format::state_log::{Checkpoint, Checkpoints};
 use crate::store::journal;
 use crate::store::replay::{JournalContents, Patch};
 
-/// The parsed journal of a log directory.
+/// The parsed journal of a log directory, and the checkpoints in its state log.
 #[derive(Debug, Default)]
-pub struct Journal(JournalContents);
+pub struct Journal(JournalContents, Checkpoints);
 
 impl Journal {
     /// Parses both files. `load` returns a file's content, which is empty if the file is missing.
-    pub fn parse(load: impl FnMut(Path) -> Bytes) -> Self {
-        Self(JournalContents::read([0, 1].map(journal::Journal::path).map(load)))
+    pub fn parse(checkpoints: Checkpoints, load: impl FnMut(Path) -> Bytes) -> Self {
+        Self(JournalContents::read([0, 1].map(journal::Journal::path).map(load), &checkpoints), checkpoints)
+    }
+
+    /// The segments whose replica is known to have had records.
+    #[must_use]
+    pub fn checkpoints(&self) -> &Checkpoints {
+        &self.1
     }
 
     /// Whether fsynced frames of unknown replicas are lost.
@@ -85,7 +92,11 @@ pub struct Salvage<'a, R> {
 }
 
 impl<'a, R: FnMut(u64, &mut [u8])> Salvage<'a, R> {
-    pub fn new(replica: Replica, journal: &'a Journal, file_len: u64, read: R) -> Self {
+    pub fn new(mut replica: Replica, journal: &'a Journal, file_len: u64, read: R) -> Self {
+        if let Some(meta) = &mut replica.meta {
+            let checkpoint = Checkpoint::latest(meta, journal.1.get(&meta.segment).copied());
+            (meta.durable_position, meta.durable_end) = (checkpoint.position, checkpoint.end);
+        }
         let meta = replica.meta;
         let mut synced_watermark = meta.map_or(0, |meta| meta.durable_position);
         let (mut len, mut patches) = (file_len, Vec::new());

@@ -229,6 +229,8 @@ pub struct TailSearch {
     pub frames_end: u64,
     /// Whether the bytes where the next header would be are all zero.
     pub clean: bool,
+    /// What those bytes have in place of a base offset.
+    base_offset: Option<u64>,
 }
 
 impl TailSearch {
@@ -245,7 +247,15 @@ impl TailSearch {
             synced_watermark: 0,
             frames_end: start,
             clean: true,
+            base_offset: None,
         }
+    }
+
+    /// Whether the tail starts with the remains of the frame at `offset`, and not with padding or the old
+    /// bytes of a recycled file. This only decides whether dropping it is logged.
+    #[must_use]
+    pub fn resembles_header_of(&self, offset: Offset) -> bool {
+        !self.clean && self.base_offset.is_some_and(|found| (found ^ offset.0).count_ones() <= 1)
     }
 
     /// The next read, or `None` once the whole tail has been searched.
@@ -259,6 +269,7 @@ impl TailSearch {
     pub fn feed(&mut self, data: &[u8]) {
         if self.read_at == self.start {
             self.clean = data.iter().take(HEADER_BYTES).all(|byte| *byte == 0);
+            self.base_offset = data.get(12..).and_then(<[u8]>::first_chunk).copied().map(u64::from_be_bytes);
         }
         for at in self.finder.find_iter(data) {
             let Some(bytes) = data[at..].first_chunk::<HEADER_BYTES>() else { break };

@@ -52,6 +52,10 @@ pub struct Config {
     pub journal_replicas_min: usize,
     /// A replica with more than this to write bypasses the journal and gets its own write and fsync.
     pub journal_write_bytes_max: u64,
+    /// Minimum size of each of the two state log files.
+    pub state_log_bytes_min: u64,
+    /// Release 0.2.0, which ignores the state log, may have used the directory last.
+    pub allows_rollback: bool,
 }
 
 impl Default for Config {
@@ -77,6 +81,8 @@ impl Default for Config {
             journal_bytes: limits::JOURNAL_BYTES,
             journal_replicas_min: limits::JOURNAL_REPLICAS_MIN,
             journal_write_bytes_max: limits::JOURNAL_WRITE_BYTES_MAX,
+            state_log_bytes_min: limits::STATE_LOG_BYTES_MIN,
+            allows_rollback: false,
         }
     }
 }

@@ -34,6 +34,8 @@ pub struct Gauges {
     pub journal_replicas: usize,
     /// Whether the journal is ready or can be created on demand.
     pub journal_usable: bool,
+    /// Whether the last write to the state log failed.
+    pub state_log_failing: bool,
     /// Log files of deleted replicas available for reuse.
     pub recycled_files: usize,
     /// Zero-filled log files available for use.
@@ -85,6 +87,7 @@ impl Store {
             journal_bytes: shared.journal.bytes(),
             journal_replicas: shared.journal.dependent_count(),
             journal_usable: shared.journal.is_usable(),
+            state_log_failing: shared.state_log.is_failing(),
             recycled_files: shared.recycled.len(),
             preallocated_files: shared.prealloc.ready.len(),
             ..Gauges::default()

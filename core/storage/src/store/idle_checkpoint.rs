@@ -1,4 +1,5 @@
-//! Checkpoints the durable end of idle replicas in their `copy.meta`.
+//! Checkpoints the durable end of idle replicas in their `copy.meta`, so that a directory describes itself.
+//! The state log has the end much sooner, so the limits here matter only if that is lost.
 //!
 //! Each checkpoint costs two fsyncs. No request waits for it, but it competes with appends for the device, so
 //! a tick's checkpoints run in small sequential groups. If that takes too long, the rest are submitted
@@ -15,8 +16,6 @@ use super::shared_state::SharedState;
 
 /// Maximum checkpoints per tick.
 const PER_TICK: usize = 32;
-/// Maximum checkpoints at shutdown, which waits for them.
-const AT_SHUTDOWN: usize = 256;
 /// Concurrent checkpoints. This bounds how many an append can queue behind.
 const PER_GROUP: usize = 4;
 /// How long after a tick its checkpoints are limited to small groups.
@@ -39,10 +38,9 @@ impl SharedState {
 }
 
 impl Store {
-    /// Checkpoints without waiting for idleness, so that corruption of the last flush while the node is down
-    /// is not mistaken for a torn write.
+    /// Checkpoints every replica at once, for a next process that cannot rely on the state log.
     pub(super) fn checkpoint_now(&mut self) {
-        for segment in self.shared.needs_checkpoint.keys().copied().take(AT_SHUTDOWN).collect::<Vec<_>>() {
+        for segment in self.shared.needs_checkpoint.keys().copied().collect::<Vec<_>>() {
             self.with_replica(segment, |replica, shared| replica.checkpoint(shared));
         }
     }

@@ -62,8 +62,12 @@ pub trait SegmentStore: Any + Debug + Send {
     /// Runs background work, such as checkpoints and preallocation. Call it a few times per second.
     fn tick(&mut self, _now: Instant, _out: &mut Vec<Action>) {}
 
-    /// Records where each replica ends, so that the next start can tell corruption from a torn write.
-    fn checkpoint_for_shutdown(&mut self, _out: &mut Vec<Action>) {}
+    /// Records where each replica ends, so that the next start can tell corruption from a torn write. Later
+    /// appends are recorded by the [`flush`](Self::flush) that follows their reply. The driver must run the
+    /// submitted jobs, but need not report their completions.
+    ///
+    /// With `allows_rollback`, the ends are also recorded where release 0.2.0 finds them.
+    fn checkpoint_for_shutdown(&mut self, _allows_rollback: bool, _out: &mut Vec<Action>) {}
 
     /// Segments whose replica was created here but has disappeared without a `Delete` request.
     fn missing_replicas(&self) -> Box<dyn Iterator<Item = SegmentId> + '_> {

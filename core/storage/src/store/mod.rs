@@ -6,8 +6,8 @@
 //!
 //! - Replicas are independent: a failure takes only that replica out of service (INV-27).
 //! - Everything a reply reports is durable before the reply is sent.
-//! - A creation marker (`layout::marker`) distinguishes a manually deleted replica from one that never
-//!   existed.
+//! - A creation marker (`layout::marker`) or an entry in the state log distinguishes a manually deleted
+//!   replica from one that never existed.
 //! - An idle replica uses no file descriptor and a few hundred bytes of memory.
 
 mod config;
@@ -26,6 +26,7 @@ mod replica;
 mod request;
 mod shared_state;
 mod startup;
+mod state_log;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -69,11 +70,15 @@ impl SegmentStore for Store {
     }
 
     fn flush(&mut self, now: Instant, out: &mut Vec<Action>) {
+        let submitted = self.shared.actions.len();
         if !self.shared.dirty.is_empty() && self.shared.pacer.is_due(now) {
             self.flush_dirty();
             if self.shared.dirty.is_empty() {
                 self.shared.pacer.on_flushed(&self.shared.config, now);
             }
+        }
+        if self.shared.actions.len() > submitted || self.shared.state_log.is_stopping {
+            self.shared.write_state_if_due();
         }
         out.append(&mut self.shared.actions);
     }
@@ -107,6 +112,7 @@ impl SegmentStore for Store {
             Some(JobOwner::ReclaimRecycled(name, chunk)) => {
                 self.shared.on_recycled_reclaimed(name, chunk, result.is_err())
             }
+            Some(JobOwner::StateLog(write)) => self.shared.on_state_written(&write, result),
             Some(JobOwner::Checkpoint) => self.on_checkpoint_completed(),
             Some(JobOwner::Preallocate(chunk)) => self.on_prealloc_completed(chunk, result),
             Some(JobOwner::Read(segment, op)) => {
@@ -131,6 +137,9 @@ impl SegmentStore for Store {
 
     fn tick(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.shared.now = now;
+        if self.shared.inflight.is_empty() {
+            self.shared.write_state_if_due();
+        }
         self.checkpoint_idle();
         self.write_back();
         self.retry_meta_reads();
@@ -153,11 +162,17 @@ impl SegmentStore for Store {
     }
 
     fn missing_replicas(&self) -> Box<dyn Iterator<Item = SegmentId> + '_> {
-        Box::new(self.shared.markers.iter().copied().filter(|segment| !self.replicas.contains_key(segment)))
+        let markers = &self.shared.markers;
+        let unmarked =
+            self.shared.state_log.checkpoints().keys().filter(|segment| !markers.contains(segment));
+        Box::new(
+            markers.iter().chain(unmarked).copied().filter(|segment| !self.replicas.contains_key(segment)),
+        )
     }
 
     fn is_missing(&self, segment: SegmentId) -> bool {
-        self.shared.markers.contains(&segment) && !self.replicas.contains_key(&segment)
+        let has_entry = self.shared.state_log.checkpoints().contains_key(&segment);
+        (has_entry || self.shared.markers.contains(&segment)) && !self.replicas.contains_key(&segment)
     }
 
     fn release_markers(&mut self, is_recorded: &dyn Fn(SegmentId) -> bool, out: &mut Vec<Action>) {
@@ -170,13 +185,17 @@ impl SegmentStore for Store {
             .filter(is_present)
             .filter(|segment| is_recorded(*segment));
         for segment in due.take(RELEASES_MAX).collect::<Vec<_>>() {
+            self.shared.state_log.forget(self.shared.now, segment);
             self.shared.remove_marker(segment);
         }
         self.finish_step(out);
     }
 
-    fn checkpoint_for_shutdown(&mut self, out: &mut Vec<Action>) {
-        self.checkpoint_now();
+    fn checkpoint_for_shutdown(&mut self, allows_rollback: bool, out: &mut Vec<Action>) {
+        self.shared.write_state_for_shutdown();
+        if allows_rollback || self.shared.state_log.is_failing() {
+            self.checkpoint_now();
+        }
         self.finish_step(out);
     }
 
@@ -226,12 +245,13 @@ impl Store {
                 self.replicas.insert(segment, replica);
             }
             Request::Delete { .. } => {
+                self.shared.state_log.forget(self.shared.now, segment);
                 self.shared.remove_marker(segment);
                 self.shared.reply(id, Reply::Deleted);
             }
             // A missing replica may have acknowledged records, so it must not look like one that never
             // existed.
-            Request::Fence { .. } if self.shared.markers.contains(&segment) => {
+            Request::Fence { .. } if self.is_missing(segment) => {
                 self.shared.reply(id, Reply::Failed(Error::Damaged(META_DAMAGED)));
             }
             _ => self.shared.reply(id, Reply::Failed(Error::NoSuchSegment)),

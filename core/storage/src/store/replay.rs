@@ -4,7 +4,8 @@
 //! or the next generation's header, reports as fsynced. Undecodable bytes below `S` are corruption. At or
 //! above `S` they belong to an incomplete flush, none of which was acknowledged.
 //!
-//! - Torn write: that record and everything after it are dropped.
+//! - Torn write: that record and everything after it are dropped, except for records that the state log
+//!   shows to have been durable.
 //! - Corrupt payload: the record's header gives the position that the replica's log must reach. If it does
 //!   not, the replica's recovery reports damage.
 //! - Corrupt record header, or both file headers lost: the affected replicas are unknown, so every unsealed
@@ -19,6 +20,7 @@ use crate::format::batch::Nonce;
 use crate::format::journal::{
     FILE_HEADER_BYTES, FileHeader, HEADER_BYTES, Header, MAGIC, RECORDS_AT, SECOND_HEADER_AT,
 };
+use crate::format::state_log::Checkpoints;
 
 /// The journal's contents for one incarnation of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,6 +47,8 @@ pub(crate) struct JournalContents {
     pub(crate) segments: BTreeMap<SegmentId, ReplaysByNonce>,
     /// Generations up to this one have lost frames of unknown replicas.
     pub(crate) unknown_loss: Option<u64>,
+    /// The log position and size of the frames that were dropped as a torn write.
+    pub(super) torn: BTreeMap<SegmentId, (u64, u64)>,
     /// The highest sequence seen.
     pub(super) sequence: u64,
 }
@@ -60,7 +64,7 @@ struct ScannedFile {
 
 impl JournalContents {
     /// Parses both files.
-    pub(crate) fn read(files: [Bytes; 2]) -> Self {
+    pub(crate) fn read(files: [Bytes; 2], checkpoints: &Checkpoints) -> Self {
         let mut contents = Self::default();
         let mut scanned: Vec<ScannedFile> = Vec::new();
         let mut headers_lost = false;
@@ -94,30 +98,37 @@ impl JournalContents {
         }
         for file in scanned {
             contents.sequence = contents.sequence.max(file.file_header.sequence);
-            contents.add_file(file, synced.pop().unwrap_or(0));
+            contents.add_file(file, synced.pop().unwrap_or(0), checkpoints);
         }
         contents
     }
 
     /// Adds the records of a file that is known to have been fsynced below `synced`.
-    fn add_file(&mut self, file: ScannedFile, synced: u64) {
+    fn add_file(&mut self, file: ScannedFile, synced: u64, checkpoints: &Checkpoints) {
         let is_corruption = |at: u64| at < synced;
-        let torn_at = file.gaps.iter().copied().filter(|at| !is_corruption(*at)).min().unwrap_or(u64::MAX);
+        let mut torn_at =
+            file.gaps.iter().copied().filter(|at| !is_corruption(*at)).min().unwrap_or(u64::MAX);
         if file.gaps.iter().any(|at| is_corruption(*at)) {
             self.unknown_loss = self.unknown_loss.max(Some(file.file_header.sequence));
         }
         for (at, header, payload) in file.records {
-            if at >= torn_at {
-                return;
+            let len = u64::from(header.payload_len);
+            if payload.is_none() && !is_corruption(at) {
+                torn_at = torn_at.min(at);
+            }
+            let checkpoint = checkpoints.get(&header.segment).filter(|it| it.nonce == header.nonce);
+            if at >= torn_at && checkpoint.is_none_or(|it| header.position >= it.position) {
+                self.torn.entry(header.segment).or_insert((header.position, 0)).1 += len;
+                continue;
+            }
+            // The log file has these bytes, or those that a later process wrote in their place.
+            if at >= torn_at && checkpoint.is_some_and(|it| header.position < it.written) {
+                continue;
             }
             let replay = self.segments.entry(header.segment).or_default().entry(header.nonce).or_default();
             match payload {
                 Some(bytes) => replay.patches.push(Patch { position: header.position, bytes }),
-                None if is_corruption(at) => {
-                    let end = header.position + u64::from(header.payload_len);
-                    replay.durable_end = replay.durable_end.max(end);
-                }
-                None => return,
+                None => replay.durable_end = replay.durable_end.max(header.position + len),
             }
         }
     }

@@ -166,7 +166,7 @@ pub enum Status {
     /// Creation is in progress and may still fail.
     Creating,
     /// The replica exists. If it is unsealed and has not been opened since startup, the extent's end is only
-    /// the last checkpoint in `copy.meta`.
+    /// the last checkpoint.
     Present(Extent),
     /// Reading `copy.meta` failed and will be retried.
     MetaPending,
@@ -267,7 +267,13 @@ pub enum Action {
 /// State changes that should be logged for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogEvent {
-    /// Recovery dropped a tail that was never acknowledged.
+    /// One state log file was corrupt or missing. It is rewritten from the other, and nothing is lost.
+    StateLogDegraded,
+    /// Both state log files are corrupt or missing, so corruption in a replica's last flush may go unnoticed.
+    StateLogLost,
+    /// A write to the state log failed. Failed retries are not logged.
+    StateLogFailed { detail: String },
+    /// Recovery dropped an invalid tail that nothing shows to have been durable.
     TornTail {
         segment: SegmentId,
         /// Where the log ends now.

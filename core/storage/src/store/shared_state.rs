@@ -13,6 +13,7 @@ use super::prealloc_pool::{PreallocChunk, PreallocPool, RecycledFile};
 use super::removals::{ReclaimChunk, Removals};
 use super::replica::{FrameBoundary, ReadOp, Recheck};
 use super::startup::StartupJob;
+use super::state_log::{StateLog, StateWrite};
 use super::{Action, Config, LogEvent, Reply, RequestId};
 use crate::disk::{FileId, Job, JobId, Name, Path, Step};
 use crate::format::batch::Nonce;
@@ -37,7 +38,9 @@ pub(super) enum JobOwner {
     CreateRollback(SegmentId),
     /// Truncation or removal of an expired recycled file.
     ReclaimRecycled(Name, ReclaimChunk),
-    /// A checkpoint of an idle replica's durable end.
+    /// A write to the state log.
+    StateLog(StateWrite),
+    /// A checkpoint in an idle replica's `copy.meta`.
     Checkpoint,
     /// A preallocation write.
     Preallocate(PreallocChunk),
@@ -79,8 +82,8 @@ pub(super) struct SharedState {
     /// replicas.
     cached: VecDeque<(SegmentId, Offset, usize)>,
     cached_bytes: usize,
-    /// Replicas whose durable end has advanced since it was last checkpointed, with the time of the last
-    /// write.
+    /// Replicas whose durable end has advanced since it was written to `copy.meta`, with the time of the
+    /// last write.
     pub(super) needs_checkpoint: BTreeMap<SegmentId, Instant>,
     pub(super) checkpoints: IdleCheckpoints,
     /// Log files of deleted replicas that are available for reuse, oldest first.
@@ -91,6 +94,7 @@ pub(super) struct SharedState {
     pub(super) removals: Removals,
     pub(super) prealloc: PreallocPool,
     pub(super) journal: Journal,
+    pub(super) state_log: StateLog,
     /// Startup is in progress, so requests are rejected.
     pub(super) starting: bool,
     /// In-flight quarantine writes that startup must wait for.
@@ -137,6 +141,7 @@ impl SharedState {
             removals: Removals::default(),
             prealloc: PreallocPool::default(),
             journal,
+            state_log: StateLog::default(),
             starting: true,
             pending_quarantines: 0,
             totals: super::Totals::default(),

@@ -12,6 +12,7 @@ mod cluster;
 mod consume;
 mod inspect;
 mod produce;
+mod settings;
 
 use bytes::{Buf, Bytes, BytesMut};
 use types::codec::{Codec, Length, Writer};
@@ -22,6 +23,7 @@ pub use cluster::NodeChange;
 pub use consume::{Commit, Fetch, ResetGroup, StreamAck, Subscribe};
 pub use inspect::{Depth, Subject};
 pub use produce::{Produce, ProduceBatch, ProduceIdempotent, checksum};
+pub use settings::{PreviewRetention, RetentionChange, SettingChanges};
 
 use crate::{ApiKey, Malformed, Str};
 

@@ -72,6 +72,8 @@ pub enum TopicState {
     Active = 0,
     /// Permanently read-only.
     Sealed = 1,
+    /// Read-only, and removed once no node can write to it any more.
+    Deleting = 2,
 }
 
 /// A range's lifecycle state.
@@ -92,6 +94,7 @@ impl TopicState {
         match self {
             Self::Active => "active",
             Self::Sealed => "sealed",
+            Self::Deleting => "deleting",
         }
     }
 }

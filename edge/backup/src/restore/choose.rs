@@ -64,7 +64,8 @@ fn deleted_since(previous: &Manifest, chosen: &Manifest, wanted: &[String]) -> V
     topics
         .filter_map(|(name, topic)| {
             let deleted = topic.segments().filter(|(id, ..)| !kept.contains(id));
-            let records: u64 = deleted.map(|(.., content)| content.copied_end() - content.start).sum();
+            let records: u64 =
+                deleted.flat_map(|(.., content)| &content.chunks).map(|it| it.end - it.start).sum();
             (records > 0).then(|| {
                 format!(
                     "{records} records of topic {name} are not in this backup; `--backup {}` has them",

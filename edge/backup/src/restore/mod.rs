@@ -10,6 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use client::topic_setup::Limit;
 use metadata::cluster::PolicyName;
+use metadata::vnode::Settings;
 use serde::Serialize;
 use types::{TopicId, WallTime};
 use wire::Reason;
@@ -62,6 +63,7 @@ struct Plan<'a> {
     topic: &'a Topic,
     id: TopicId,
     policy: Option<String>,
+    settings: Settings,
     pieces: Vec<Piece<'a>>,
 }
 
@@ -91,7 +93,8 @@ pub async fn restore(
     for (name, topic) in &manifest.topics {
         let pieces = plan::pieces(topic, &prefixes);
         let id = ids(topic).with_gaps(&pieces).first_unused(cluster, topic).await?;
-        plans.push(Plan { name, topic, id, policy: topic.policy().map(str::to_owned), pieces });
+        let settings = topic.export.topic().1.ext.settings.clone();
+        plans.push(Plan { name, topic, id, settings, policy: topic.policy().map(str::to_owned), pieces });
     }
     let exports = plans.iter().map(|plan| plan.export().len());
     let largest = exports.chain(prefixes.values().map(|prefix| prefix.batch_bytes_max)).max();
@@ -193,7 +196,9 @@ impl Plan<'_> {
     async fn place(&mut self, cluster: &Cluster) -> Result<()> {
         for piece in &mut self.pieces {
             let segment = piece.id_in(self.id);
-            piece.row.replicas = plan::place(cluster, self.topic, self.policy.as_deref(), segment).await?;
+            piece.row.replicas =
+                plan::place(cluster, self.topic, self.policy.as_deref(), self.settings.replicas(), segment)
+                    .await?;
         }
         Ok(())
     }
@@ -210,7 +215,9 @@ impl Plan<'_> {
     fn export(&self) -> Bytes {
         let segments = self.pieces.iter().map(|piece| (piece.id_in(self.id), piece.row.clone())).collect();
         let policy = self.policy.as_ref().map(|name| PolicyName::new(name.as_bytes()).expect("a valid name"));
-        self.topic.export.encode_restored(self.id, policy, &segments)
+        let mut export = self.topic.export.clone();
+        export.set_settings(self.settings.clone());
+        export.encode_restored(self.id, policy, &segments)
     }
 
     async fn publish(&self, cluster: &Cluster) -> Result<()> {

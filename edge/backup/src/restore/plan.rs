@@ -48,7 +48,7 @@ impl TopicIds {
     pub(super) async fn first_unused(self, cluster: &Cluster, topic: &Topic) -> Result<TopicId> {
         for id in (self.0..=self.0 | Self::LOW_BITS).map(TopicId) {
             let probe = SegmentId { range: RangeId { topic: id, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
-            match place(cluster, topic, topic.policy(), probe).await {
+            match place(cluster, topic, topic.policy(), None, probe).await {
                 Err(error) if error.is(Reason::AlreadyExists) => {}
                 result => return result.map(|_| id),
             }
@@ -61,9 +61,13 @@ pub(super) async fn place(
     cluster: &Cluster,
     topic: &Topic,
     policy: Option<&str>,
+    replicas: Option<u8>,
     segment: SegmentId,
 ) -> Result<Vec<NodeId>> {
-    match cluster.step(Request::Place { segment, policy: policy.map(|name| name.to_owned().into()) }).await {
+    match cluster
+        .step(Request::Place { segment, replicas, policy: policy.map(|name| name.to_owned().into()) })
+        .await
+    {
         Ok(Response::Replicas(nodes)) => Ok(nodes),
         Ok(_) => Err(Error::bad_response()),
         Err(error) if error.is(Reason::Unsupported) => Err(Error::Target(

@@ -5,11 +5,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use client::topic_setup::{Limit, policy_name};
+use client::topic_setup::Limit;
+use metadata::machine::Version;
 use metadata::vnode::{Export, Segment};
 use serde_json::Value;
 use types::NodeId;
+use types::topic_settings::{REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
 use wire::backup::{Expiry, Request, Response};
+use wire::{Payload, Reason};
 
 use super::{Plan, RestoreOptions};
 use crate::access::{self, Policies};
@@ -23,6 +26,16 @@ pub(super) async fn check(
     policies: &mut Policies,
     options: &RestoreOptions,
 ) -> Result<Vec<String>> {
+    let Payload::UpgradeStatus(status) = cluster.call(wire::Request::UpgradeStatus { stop: None }).await?
+    else {
+        return Err(Error::bad_response());
+    };
+    let has_own_limits = Version(status.machine_version) >= Version::V3;
+    if has_own_limits {
+        adopt_auto_policies(plans, policies);
+    } else if plans.iter().any(|plan| plan.settings != Default::default()) {
+        return Err(client::Error::Refused(Reason::UpgradePending).into());
+    }
     if cluster.is_previous_release() {
         let has_limits = options.retention_ms.or(options.retention_bytes).is_some();
         let text = "a broker of release 0.2 cannot tell which records would expire; upgrade it, or check its \
@@ -37,7 +50,11 @@ pub(super) async fn check(
         let age = options.retention_ms.filter(|_| expiry.by_age > 0);
         let size = options.retention_bytes.filter(|_| is_too_large);
         if age.or(size).is_some() {
-            plan.policy = target.derive_policy(plan.policy.as_deref(), age, size, expiry);
+            if has_own_limits {
+                let limits = [(RETENTION_MS, age), (RETENTION_TOPIC_BYTES, size)].into_iter();
+                plan.settings.merge(limits.filter_map(|(key, it)| Some((key.to_owned(), it?.to_setting()))));
+            }
+            plan.policy = target.derive_policy(plan.policy.as_deref(), [age, size], expiry, has_own_limits);
             let policy = plan.policy.as_deref().unwrap_or("none");
             warnings.push(format!("topic {} gets the new retention (policy: {policy})", plan.name));
         }
@@ -64,6 +81,30 @@ pub(super) async fn check(
     }
     warnings.extend(losses.iter().map(|loss| format!("retention will delete {loss}")));
     Ok(warnings)
+}
+
+/// Gives each topic the values that its `auto.*` policy had in the backup. One with other fields stays a policy.
+fn adopt_auto_policies(plans: &mut [Plan<'_>], policies: &mut Policies) {
+    let change = |(key, value): (&String, &Value)| {
+        let name = match key.as_str() {
+            "retention.max_age_ms" => RETENTION_MS,
+            "retention.max_topic_bytes" => RETENTION_TOPIC_BYTES,
+            "replication_factor" => REPLICAS,
+            _ => return None,
+        };
+        Some((name.to_owned(), value.as_u64().map_or(Limit::Off, Limit::Max).to_setting()))
+    };
+    policies.retain(|name, definition| {
+        let fields = definition.as_object().filter(|_| name.starts_with("auto."));
+        let Some(changes) = fields.and_then(|it| it.iter().map(change).collect::<Option<Vec<_>>>()) else {
+            return true;
+        };
+        for plan in plans.iter_mut().filter(|plan| plan.policy.as_ref() == Some(name)) {
+            plan.policy = None;
+            plan.settings.merge(changes.clone());
+        }
+        false
+    });
 }
 
 fn describe(topic: &str, expiry: Expiry) -> Vec<String> {
@@ -167,15 +208,17 @@ impl Target<'_> {
     }
 
     /// Adds a policy like `base` with other limits, and returns its name. Other topics may use `base` itself.
+    /// If the topic has the new limits itself, the policy only has to stop overriding them.
     fn derive_policy(
         &mut self,
         base: Option<&str>,
-        age: Option<Limit>,
-        size: Option<Limit>,
+        [age, size]: [Option<Limit>; 2],
         expiry: &Expiry,
+        are_own: bool,
     ) -> Option<String> {
         let mut settings = self.definition(base).and_then(Value::as_object).cloned().unwrap_or_default();
         let range_size = size.map(|size| if size == Limit::Default { size } else { Limit::Off });
+        let [age, size] = [age, size].map(|limit| limit.map(|it| if are_own { Limit::Default } else { it }));
         for (key, limit) in [
             ("retention.max_age_ms", age),
             ("retention.read_max_age_ms", age.and(Some(Limit::Default))),
@@ -193,7 +236,11 @@ impl Target<'_> {
         if settings.is_empty() {
             return None;
         }
-        let mut names = policy_name(&settings).into_iter().chain((1_u64..).map(|n| format!("restored.{n}")));
+        let mut names = base
+            .filter(|_| self.definition(base).is_some())
+            .map(str::to_owned)
+            .into_iter()
+            .chain((1_u64..).map(|n| format!("restored.{n}")));
         let settings = Value::Object(settings);
         let name = names.find(|name| self.definition(Some(name)).is_none_or(|other| *other == settings))?;
         self.policies.insert(name.clone(), settings);

@@ -103,6 +103,9 @@ async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
     enable_flag(&client, &args).await?;
     if !args.json {
         print::line(&format_args!("permanently enabled flag {}", args.flag))?;
+        if before.machine_version < before.target_version {
+            print::line(&"next: the upgrade is not finalized yet; see `malachi upgrade status`")?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -7,6 +7,7 @@ mod cluster;
 mod completions;
 #[cfg(feature = "server")]
 mod config;
+mod consent;
 mod consume;
 #[cfg(feature = "server")]
 mod data;

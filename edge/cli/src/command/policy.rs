@@ -2,10 +2,13 @@
 
 use std::process::ExitCode;
 
+use client::topic_setup::Change;
 use serde_json::{Map, Value, json};
 use types::selector::{self, ParseError, Selector};
-use views::policy::{Policies, TopicPolicy};
+use views::policy::{Policies, PolicySource, TopicPolicy};
 
+use super::consent::Consent;
+use super::topic;
 use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
 use crate::units;
@@ -18,14 +21,14 @@ pub(crate) enum Command {
     /// List storage policies
     #[command(visible_alias = "ls")]
     List(List),
-    /// Create or replace a policy; omitted settings inherit the cluster defaults
+    /// Create or replace a policy; omitted settings are left to each topic and the cluster defaults
     Define(Box<Define>),
     /// Delete a policy that no topic is bound to
     #[command(visible_alias = "rm")]
     Delete(Delete),
     /// Apply a policy to a topic
     Bind(Bind),
-    /// Remove a topic's policy, so that it uses the cluster defaults
+    /// Remove a topic's policy, so that it uses its own settings and the cluster defaults
     Unbind(Unbind),
 }
 
@@ -104,6 +107,8 @@ pub(crate) struct Define {
     #[arg(long, value_name = "on|off", value_parser = switch)]
     auto_split: Option<Value>,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -127,6 +132,8 @@ pub(crate) struct Bind {
     /// Policy name
     name: String,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -135,6 +142,8 @@ pub(crate) struct Bind {
 pub(crate) struct Unbind {
     /// Topic name
     topic: String,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -196,24 +205,31 @@ fn switch(text: &str) -> Result<Value, String> {
 
 async fn get(args: Get) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let response = client.topic_policy(&args.topic).await?;
-    let response: Value = serde_json::from_slice(&response)?;
+    let policy = TopicPolicy::parse(&client.topic_policy(&args.topic).await?)?;
     if args.json {
-        return Ok(print::json(&serde_json::from_value::<TopicPolicy>(response)?)?);
+        return Ok(print::json(&policy)?);
     }
+    let response = serde_json::to_value(&policy)?;
     let mut table = Table::new(&["SETTING", "VALUE", "SOURCE"]);
     for (name, setting) in response["settings"].as_object().into_iter().flatten() {
-        let from = match (setting["from"].as_str(), response["policy"].as_str()) {
-            (Some("policy"), Some(policy)) => format!("policy \"{}\"", print::printable(policy)),
-            (Some("undefined"), Some(policy)) => {
-                format!("policy \"{}\" (undefined)", print::printable(policy))
-            }
-            (from, _) => print::printable(from.unwrap_or_default()),
-        };
+        let from = source_cell(serde_json::from_value(setting["from"].clone())?, policy.policy.as_deref());
         table.row(vec![print::printable(name), display_value(&setting["value"]), from]);
     }
-    print_warnings(&response["policy"], &response);
+    for warning in policy.warnings.iter().chain(&policy.overridden) {
+        print::note(&format_args!("warning: {}", print::printable(warning)));
+    }
     Ok(table.print("(no settings)")?)
+}
+
+/// Says where an effective setting comes from.
+pub(super) fn source_cell(source: PolicySource, policy: Option<&str>) -> String {
+    let policy = print::printable(policy.unwrap_or_default());
+    match source {
+        PolicySource::Topic => "topic".to_owned(),
+        PolicySource::Default => "default".to_owned(),
+        PolicySource::Policy => format!("policy \"{policy}\""),
+        PolicySource::Undefined => format!("policy \"{policy}\" (undefined)"),
+    }
 }
 
 async fn list(args: List) -> anyhow::Result<()> {
@@ -271,7 +287,9 @@ async fn define(args: Define) -> anyhow::Result<()> {
     ];
     let settings: Map<String, Value> =
         flags.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-    client.define_policy(&args.name, &json!(settings).to_string()).await?;
+    let json = json!(settings).to_string();
+    args.consent.obtain(&client, Change::Define(&args.name, &json)).await?;
+    client.define_policy(&args.name, &json).await?;
     // The policy is defined, even if it cannot be read back.
     let listed: Value =
         serde_json::from_slice(&client.list_policies().await.unwrap_or_default()).unwrap_or_default();
@@ -289,12 +307,18 @@ async fn delete(args: Delete) -> anyhow::Result<()> {
 
 async fn bind(args: Bind) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
+    args.consent.obtain(&client, Change::Bind(&args.topic, Some(&args.name))).await?;
     client.bind_policy(&args.topic, Some(&args.name)).await?;
+    topic::policy(&client, &args.topic).await;
     Ok(print::line(&format_args!("Topic \"{}\" bound to policy \"{}\"", args.topic, args.name))?)
 }
 
 async fn unbind(args: Unbind) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
+    args.consent.obtain(&client, Change::Bind(&args.topic, None)).await?;
     client.bind_policy(&args.topic, None).await?;
-    Ok(print::line(&format_args!("Topic \"{}\" now uses the cluster defaults", args.topic))?)
+    Ok(print::line(&format_args!(
+        "Topic \"{}\" now uses its own settings and the cluster defaults",
+        args.topic
+    ))?)
 }

@@ -3,13 +3,15 @@
 use std::io::{BufRead, IsTerminal};
 use std::process::ExitCode;
 
-use client::topic_setup::{self, Limit, SetupError, TopicSettings};
+use client::topic_setup::{self, Change, Limit, SetupError, TopicSettings};
 use client::{Client, Depth, Error, Reason, TopicSummary};
 use futures_util::{StreamExt, stream};
 use views::policy::TopicPolicy;
 use views::quantity;
 use views::topic::{Range, Topic, TopicCreated, TopicDeleted, TopicSealed, TopicWithRanges};
 
+use super::consent::Consent;
+use super::policy::source_cell;
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::print::{self, Progress, Table};
@@ -36,7 +38,8 @@ pub(crate) enum Command {
     Create(Create),
     /// Change a topic's number of ranges, retention or replication factor
     ///
-    /// Settings that you omit stay as they are. A lower retention limit also deletes existing records.
+    /// Settings that you omit stay as they are. If a lower limit deletes existing records, the command shows
+    /// how many and asks first. A bound policy overrides the settings that it has itself.
     #[command(aliases = ["edit", "update"])]
     Alter(Alter),
     /// Make a topic permanently read-only
@@ -97,6 +100,8 @@ pub(crate) struct Alter {
     #[command(flatten)]
     settings: SettingArgs,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     target: TopicArgs,
 }
 
@@ -111,15 +116,27 @@ struct SettingArgs {
     /// Delete the oldest records while the whole topic is larger than this, such as 10GB (or "off", "default")
     #[arg(long, alias = "retention-bytes", value_name = "SIZE", value_parser = parse_size, allow_negative_numbers = true)]
     retention_size: Option<Limit>,
-    /// Replicas of each segment (1 to 16)
-    #[arg(long, short, alias = "replication-factor", value_name = "N")]
-    replicas: Option<u8>,
+    /// Replicas of each segment (1 to 16, or "default")
+    #[arg(long, short, alias = "replication-factor", value_name = "N", value_parser = parse_replicas)]
+    replicas: Option<Limit>,
 }
 
 impl From<SettingArgs> for TopicSettings {
     fn from(SettingArgs { ranges, retention, retention_size, replicas }: SettingArgs) -> Self {
-        Self { ranges, retention_ms: retention, retention_bytes: retention_size, replicas }
+        let default_replicas = replicas == Some(Limit::Default);
+        let replicas = if let Some(Limit::Max(count)) = replicas {
+            Some(count.try_into().unwrap_or(u8::MAX))
+        } else {
+            None
+        };
+        Self { ranges, retention_ms: retention, retention_bytes: retention_size, replicas, default_replicas }
     }
+}
+
+fn parse_replicas(text: &str) -> Result<Limit, &'static str> {
+    Limit::parse(text, |text| text.parse().ok())
+        .filter(|it| *it != Limit::Off)
+        .ok_or("expected a number or default")
 }
 
 pub(super) fn parse_age(text: &str) -> Result<Limit, &'static str> {
@@ -135,8 +152,12 @@ pub(super) fn parse_size(text: &str) -> Result<Limit, &'static str> {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
     /// Skip the confirmation prompt (required when standard input is not a terminal)
-    #[arg(long, short, alias = "force", short_alias = 'f')]
+    #[arg(long, short, short_alias = 'f')]
     yes: bool,
+    /// Free the name after 10 s even if nodes do not answer. A node that is cut off but running can then still
+    /// acknowledge records into the deleted topic, and those are lost
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     target: TopicArgs,
 }
@@ -214,15 +235,18 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
         field("retention", settings.max_age_ms.value.map_or_else(off, units::duration_cell));
         field("retention_size", settings.max_topic_bytes.value.map_or_else(off, units::size_cell));
         field("replicas", settings.replication_factor.value.unwrap_or(1).to_string());
+        field("retention_from", source_cell(settings.max_age_ms.from, policy.as_deref()));
+        field("retention_size_from", source_cell(settings.max_topic_bytes.from, policy.as_deref()));
+        field("replicas_from", source_cell(settings.replication_factor.from, policy.as_deref()));
         field("policy", policy.unwrap_or_else(|| "-".to_owned()));
     }
     Ok(table.print("")?)
 }
 
 /// Reads the topic's settings and prints their warnings. `None` if this user cannot read them.
-async fn policy(client: &Client, topic: &str) -> Option<TopicPolicy> {
-    let policy: TopicPolicy = serde_json::from_slice(&client.topic_policy(topic).await.ok()?).ok()?;
-    for warning in &policy.warnings {
+pub(super) async fn policy(client: &Client, topic: &str) -> Option<TopicPolicy> {
+    let policy = TopicPolicy::parse(&client.topic_policy(topic).await.ok()?).ok()?;
+    for warning in policy.warnings.iter().chain(&policy.overridden) {
         print::note(&format_args!("warning: {}", print::printable(warning)));
     }
     Some(policy)
@@ -238,10 +262,10 @@ pub(super) fn split_progress(target: Option<u32>) -> impl FnMut(u32) {
 }
 
 /// Runs `setup`. If it stops halfway, even by Ctrl-C, the error says how to finish.
-async fn set_up(
+async fn set_up<T>(
     topic: &str,
-    setup: impl Future<Output = Result<(), SetupError<Error>>>,
-) -> anyhow::Result<()> {
+    setup: impl Future<Output = Result<T, SetupError<Error>>>,
+) -> anyhow::Result<T> {
     let advice = format!("`malachi topic alter {topic}` with the same options finishes it");
     tokio::select! {
         result = setup => result.map_err(|error| match error {
@@ -286,13 +310,14 @@ async fn create(args: Create) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn alter(Alter { settings, target }: Alter) -> anyhow::Result<()> {
+async fn alter(Alter { settings, consent, target }: Alter) -> anyhow::Result<()> {
     let (settings, topic) = (TopicSettings::from(settings), &target.topic);
     anyhow::ensure!(
         settings != TopicSettings::default(),
         failure::usage("give --ranges, --retention, --retention-size or --replicas")
     );
     let mut client = target.connect.open(connect::ADMIN).await?;
+    consent.obtain(&client, Change::Alter(topic, settings)).await?;
     let setup = topic_setup::alter(&mut client, topic, settings, split_progress(settings.ranges));
     set_up(topic, Box::pin(setup)).await?;
     policy(&client, topic).await;
@@ -307,7 +332,13 @@ async fn seal(args: TopicArgs) -> anyhow::Result<()> {
 }
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
-    let Delete { target, yes } = args;
+    let Delete { target, yes, force } = args;
+    if force {
+        print::note(
+            &"warning: with --force, a node that is cut off but running can still acknowledge records into \
+              the deleted topic, and those are lost",
+        );
+    }
     let client = target.connect.open(connect::ADMIN).await?;
     if !yes {
         // Report a misspelt name before asking to type it again.
@@ -319,7 +350,11 @@ async fn delete(args: Delete) -> anyhow::Result<()> {
             "confirmation did not match; the topic was not deleted"
         ));
     }
-    client.delete_topic(&target.topic).await?;
+    if force {
+        client.force_delete_topic(&target.topic).await?;
+    } else {
+        client.delete_topic(&target.topic).await?;
+    }
     print_result(&target, "deleted", &TopicDeleted { topic: target.topic.clone(), deleted: true })
 }
 

@@ -97,12 +97,23 @@ async fn status(client: &Client, json: bool) -> anyhow::Result<()> {
     for (label, lines) in [("cannot finalize", &status.blockers), ("warning", &status.warnings)] {
         lines.iter().try_for_each(|line| print::line(&format_args!("{label}: {line}")))?;
     }
-    suggest_flags(&status)
+    suggest_steps(&status)
 }
 
-fn suggest_flags(status: &UpgradeStatus) -> anyhow::Result<()> {
-    for flag in status.format_flags.iter().filter(|_| status.machine_version == status.target_version) {
-        print::line(&format_args!("next: migrate the data directories with `malachi flag enable {flag}`"))?;
+fn suggest_steps(status: &UpgradeStatus) -> anyhow::Result<()> {
+    let mut label = "next";
+    if status.machine_version < status.target_version {
+        if !status.blockers.is_empty() {
+            return Ok(());
+        }
+        print::line(&"next: once you no longer need to roll back, run `malachi upgrade finalize`")?;
+        label = "then";
+    }
+    // The highest format includes the others.
+    if let Some(flag) = status.format_flags.last() {
+        print::line(&format_args!(
+            "{label}: migrate the data directories with `malachi flag enable {flag}`"
+        ))?;
     }
     Ok(())
 }
@@ -146,7 +157,7 @@ async fn finalize(client: &Client, yes: bool, json: bool) -> anyhow::Result<()> 
         return Ok(print::json(&plan.done())?);
     }
     print::line(&describe(&plan.done()))?;
-    suggest_flags(&status)
+    suggest_steps(&status)
 }
 
 async fn wait_for_vnodes(client: &Client, version: u16) -> anyhow::Result<UpgradeStatus> {

@@ -102,7 +102,7 @@ pub(crate) fn report(error: &anyhow::Error) {
     let is_refusal = [Reason::Sealed, Reason::Migrating].map(Code::from).contains(code)
         && !matches!(&*invocation.operation, "produce" | "loadtest");
     let outcome_unknown = failure.outcome_unknown && invocation.writes && !is_refusal;
-    let next_step = match brokers() {
+    let next_step = match failure.broker() {
         Some(broker) if [Code::CONNECT_FAILED, Code::CONNECTION_LOST].contains(code) => {
             format!("Is the server running at {broker}? {}", code.next_step)
         }
@@ -118,6 +118,7 @@ pub(crate) fn report(error: &anyhow::Error) {
     print::note(&format_args!("{label} {}", print::printable(&failure.to_string())));
     print::note(&format_args!("  Operation: {}", invocation.describe()));
     if let Some(Destination { brokers, user, profile }) = DESTINATION.get() {
+        let brokers = failure.broker.as_ref().unwrap_or(brokers);
         let profile = profile.as_ref().map(|name| format!(", profile {name:?}")).unwrap_or_default();
         print::note(&format_args!("  Broker:    {brokers} (as user {user:?}{profile})"));
     }
@@ -187,7 +188,7 @@ impl Invocation {
             "cause": failure.cause,
             "operation": self.operation,
             "target": target,
-            "broker": brokers(),
+            "broker": failure.broker(),
             "user": DESTINATION.get().map(|destination| &destination.user),
         })
     }
@@ -200,11 +201,17 @@ struct Failure {
     code: Code,
     cause: String,
     outcome_unknown: bool,
+    /// The broker that failed, if the client went to it by itself.
+    broker: Option<String>,
 }
 
 impl Failure {
     fn new(code: Code, cause: impl Display) -> Self {
-        Self { code, cause: cause.to_string(), outcome_unknown: false }
+        Self { code, cause: cause.to_string(), outcome_unknown: false, broker: None }
+    }
+
+    fn broker(&self) -> Option<&str> {
+        self.broker.as_deref().or(brokers())
     }
 
     /// Classifies the first error of a known type in the chain. Any context around it prefixes the cause.
@@ -259,7 +266,11 @@ impl From<&Error> for Failure {
             Error::AssignmentLost => Self::new(Reason::NotOwner.into(), error),
             Error::TooLarge { .. } => Self::new(Reason::FrameTooLarge.into(), error),
         };
-        Self { outcome_unknown: error.effect() == Effect::Unknown, ..failure }
+        Self {
+            outcome_unknown: error.effect() == Effect::Unknown,
+            broker: error.broker().map(str::to_owned),
+            ..failure
+        }
     }
 }
 

@@ -54,7 +54,7 @@ impl RetryLog {
             fields["retries"] = self.retries.into();
             return print::note(&json!({ "retry": fields }));
         }
-        let (operation, broker) = (invocation.describe(), super::brokers().unwrap_or_default());
+        let (operation, broker) = (invocation.describe(), failure.broker().unwrap_or_default());
         self.is_reconnecting |= error.is_connection_lost();
         let action = if error.is_connection_lost() { ", reconnecting" } else { "" };
         print::note(&format_args!("Retry {} of {operation} at {broker}{action}: {failure}", self.retries));

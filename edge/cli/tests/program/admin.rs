@@ -43,6 +43,7 @@ fn topics_are_listed_described_sealed_and_deleted() {
 #[test]
 fn a_half_created_topic_is_reported() {
     let fake = FakeBroker::scripted(|request| match request {
+        Request::CreateTopicWith { .. } => ScriptAction::Refuse(Reason::UpgradePending),
         Request::GetPolicy { .. } => ScriptAction::Refuse(Reason::NoSuchTopic),
         Request::SplitRange { range: 2, .. } => ScriptAction::Refuse(Reason::NoQuorum),
         _ => ScriptAction::Serve,

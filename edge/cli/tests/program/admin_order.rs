@@ -4,6 +4,7 @@ use client::{Batch, Client, Options, Reason};
 use serde_json::json;
 
 use crate::http::client::enable_console;
+use crate::policies::malachi;
 use crate::process::node::{Node, runtime, start_cluster, three_nodes};
 use crate::process::{Fixture, wait_for};
 
@@ -66,4 +67,42 @@ fn node_without_a_quorum_refuses_logins_and_keeps_its_sessions() {
     let mut restarted = nodes[0].spawn();
     restarted.allow_log(" WARN ");
     wait_for("a login", || log_in(vec![]).is_ok());
+}
+
+#[test]
+fn deletion_waits_for_an_unreachable_primary_unless_it_is_forced() {
+    let mut nodes = three_nodes();
+    let console = enable_console(&mut nodes[0].fixture);
+    let (mut brokers, runtime) = (start_cluster(&nodes), runtime());
+    let run = |line: &str| malachi(&nodes[0].fixture, "admin", &line.split(' ').collect::<Vec<_>>());
+    // With this many ranges, every node has the only replica of one.
+    for topic in ["waits", "forced"] {
+        run(&format!("topic create {topic} --ranges 32 --replicas 1")).unwrap();
+        let mut batch = Batch::default();
+        (0..500_u32).for_each(|key| batch.push_parts(Some(&key.to_be_bytes()), b"value", 1));
+        runtime.block_on(async { nodes[0].admin().await.produce_batch(topic, batch).await.unwrap() });
+    }
+    brokers
+        .iter_mut()
+        .flatten()
+        .for_each(|it| [" WARN ", " ERROR "].into_iter().for_each(|level| it.allow_log(level)));
+    brokers[2].take().unwrap().kill();
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| run("topic delete forced --yes --force").unwrap());
+        let error = run("topic delete waits --yes").unwrap_err();
+        assert!(error.contains("topic_deleting"), "{error}");
+    });
+    assert!(run("topic list").is_ok_and(|list| list.contains("deleting") && !list.contains("forced")));
+    assert_eq!(
+        console.login("admin", "admin123").get("/api/v1/topics/waits").ok()["state"],
+        json!("deleting")
+    );
+    assert!(run("topic create waits --if-not-exists").unwrap_err().contains("topic_deleting"));
+    let (Ok(report) | Err(report)) = run("explain range waits 40");
+    assert!(report.contains("waiting for c"), "{report}");
+
+    let mut restarted = nodes[2].spawn();
+    restarted.allow_log(" WARN ");
+    wait_for("the name to be free", || run("topic create waits").is_ok());
 }

@@ -240,6 +240,23 @@ fn damage_costs_only_its_batches_and_the_next_backup_repairs_it() {
 }
 
 #[test]
+fn batches_that_the_source_has_lost_cost_no_others() {
+    let fixture = Fixture::new();
+    crate::corruption::write_segment(&fixture, &["victim", "second", "casualty", "fourth"]);
+    ["victim", "casualty"].iter().for_each(|marker| fixture.corrupt_record(marker.as_bytes()));
+    let mut broker = fixture.start();
+    broker.allow_log("malachi_server::log_events");
+    let dir = fixture.dir.path().join("backup").display().to_string();
+    refused(&fixture, &format!("backup create {dir}"), &["offsets 0 to 0", "offsets 2 to 2"]);
+    ok(&fixture, &format!("backup create {dir} --allow-gaps"));
+    ok(&fixture, "topic delete t --yes");
+    refused(&fixture, &format!("restore {dir}"), &["offsets 2 to 2"]);
+    ok(&fixture, &format!("restore {dir} --allow-gaps"));
+    assert_eq!(ok(&fixture, "consume t"), "second\nfourth\n");
+    refused(&fixture, "consume t --fail-on-loss", &["records_lost: 2 unread records"]);
+}
+
+#[test]
 fn a_damaged_manifest_has_a_copy_and_blocks_no_other_backup() {
     let source = Fixture::new();
     let _broker = source.start();
@@ -308,13 +325,35 @@ fn a_restore_that_retention_would_undo_needs_a_limit_or_consent() {
     ok(&source, "topic delete t --yes");
     let restored = json(&source, &format!("restore {dir} --topic t --allow-expiry"));
     assert!(restored.to_string().contains(losses[0]), "{restored}");
-    ok(&source, "policy delete auto.age-30m --force");
-    ok(&source, "topic delete sibling --yes");
+    ok(&source, "policy bind t tiny --yes");
+    ok(&source, "policy delete tiny --force");
+    ok(&source, "topic delete big --yes");
     refused(
         &source,
-        &format!("restore {dir} --topic sibling"),
+        &format!("restore {dir} --topic big"),
         &["restore_would_expire", "30 records of topic t"],
     );
+}
+
+#[test]
+fn auto_policies_in_a_backup_become_the_limits_of_their_topics() {
+    let (old, new) = (Fixture::new().with("MALACHI_RA_MACHINE_VERSION", "2"), Fixture::new());
+    let _brokers = (old.start(), new.start());
+    let [first, second] = ["first", "second"].map(|name| old.dir.path().join(name).display().to_string());
+    refused(&old, "topic create t --retention 90d", &["upgrade_pending"]);
+    for line in ["topic create t", "policy define auto.age-90d --max-age 100d", "policy bind t auto.age-90d"]
+    {
+        ok(&old, line);
+    }
+    produce(&old, 0..1);
+    ok(&old, &format!("backup create {first}"));
+    ok(&new, &format!("restore {first}"));
+    let age = json(&new, "policy get t")["settings"]["retention.max_age_ms"].take();
+    assert_eq!(age, serde_json::json!({ "value": 8_640_000_000_u64, "from": "topic" }));
+    assert_eq!(json(&new, "policy ls"), serde_json::json!([]));
+    ok(&new, &format!("backup create {second}"));
+    ok(&old, "topic delete t --yes");
+    refused(&old, &format!("restore {second}"), &["upgrade_pending"]);
 }
 
 /// Starts a slow transfer and freezes it once `phase` has made progress. Then runs `meanwhile` and sends the signal
@@ -375,7 +414,7 @@ fn expire_records_during_a_backup(flag: &str) {
     ok(&source, "policy define tiny --max-bytes 100000");
     produce(&source, 0..400);
     let expire = || {
-        ok(&source, "policy bind t tiny");
+        ok(&source, "policy bind t tiny --yes");
         wait_for("retention", || history(&source, None).get(&0).is_none_or(|left| left.len() < 30));
     };
     let output = interrupt(&source, &format!("backup create {dir}{flag}"), "copying", expire, "-CONT");

@@ -80,7 +80,7 @@ fn assert_unharmed(nodes: &[Node], values: &str) {
     assert_eq!(from(now - day_ms), values);
     assert_eq!(from(now + day_ms), "");
     run(node, &["policy", "define", "short", "--max-age-ms", "0"]);
-    run(node, &["policy", "bind", "t", "short"]);
+    run(node, &["policy", "bind", "t", "short", "--yes"]);
     wait_for("every segment to expire", || total(nodes, EXPIRED) >= values.lines().count() as u64);
 }
 
@@ -134,7 +134,7 @@ fn records_stamped_by_a_slow_boot_clock_survive_restarts() {
         assert_eq!(run(node, &["consume", "t"]), "slow\ncorrected\n");
     }
     run(node, &["policy", "define", "short", "--max-age-ms", "0"]);
-    run(node, &["policy", "bind", "t", "short"]);
+    run(node, &["policy", "bind", "t", "short", "--yes"]);
     wait_for("retention to work again", || total(&nodes, EXPIRED) >= 2);
     broker.stop();
 }
@@ -174,7 +174,7 @@ fn single_node_that_starts_ahead_keeps_its_records_and_recovers() {
     assert_eq!(run(node, &["consume", "t", "--since", &from]), "new\n");
     assert_sweeps_expire_nothing(&nodes);
     run(node, &["policy", "define", "short", "--max-age-ms", "0"]);
-    run(node, &["policy", "bind", "t", "short"]);
+    run(node, &["policy", "bind", "t", "short", "--yes"]);
     wait_for("every segment to expire", || total(&nodes, EXPIRED) >= 5);
     broker.stop();
 }

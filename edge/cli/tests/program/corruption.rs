@@ -65,7 +65,7 @@ fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
 }
 
 /// Runs a broker that writes one batch per value to a new segment of the topic `t`.
-fn write_segment(fixture: &Fixture, values: &[&str]) {
+pub(crate) fn write_segment(fixture: &Fixture, values: &[&str]) {
     let broker = fixture.start();
     let mut raw = RawClient::logged_in(fixture, "admin");
     raw.request(1, &raw::create("t"));
@@ -124,11 +124,7 @@ fn destroyed_copy_meta_is_rebuilt_from_the_log() {
             || fixture.command(&["data", "rebuild-meta", segment]).output().unwrap().status.success();
         assert!(!rebuild(), "an intact file is kept");
         fs::write(dir.join("copy.meta"), [0; 104]).unwrap();
-        let mut broker = fixture.start();
-        broker.allow_log("malachi_server::log_events");
-        wait_told(&fixture, "explain range t 0", &["only_replica_failed", "data rebuild-meta"]);
-        assert!(!rebuild(), "the broker is running");
-        assert!(broker.stop().success() && rebuild());
+        assert!(rebuild());
 
         let mut broker = fixture.start();
         broker.allow_log("malachi_server::log_events");
@@ -138,6 +134,36 @@ fn destroyed_copy_meta_is_rebuilt_from_the_log() {
         wait_told(&fixture, "consume t", &["first", "second", segment]);
         wait_told(&fixture, "explain range t 0", &["possibly none"]);
         broker.kill();
+    }
+}
+
+#[test]
+fn broker_rebuilds_a_lost_copy_meta_before_it_seals_the_segment() {
+    for deleted in 0..2 {
+        let fixture = Fixture::new();
+        let dirs = two_segments(&fixture);
+        fs::remove_file(dirs[deleted].join("copy.meta")).unwrap();
+        fs::write(dirs[1 - deleted].join("copy.meta"), [0; 104]).unwrap();
+        let mut broker = fixture.start();
+        ["malachi_server::log_events", "rebuilt a corrupt"].into_iter().for_each(|it| broker.allow_log(it));
+        wait_told(&fixture, "explain range t 0", &["possibly none"]);
+        wait_told(&fixture, "consume t", &["first", "second"]);
+    }
+}
+
+#[test]
+fn deleted_segment_is_a_gap_until_its_files_return() {
+    let fixture = Fixture::new();
+    let (dir, aside) = (two_segments(&fixture).remove(0), fixture.dir.path().join("aside"));
+    for path in [dir.clone(), dir.join("00000000000000000000.log")] {
+        for (from, to, expected) in [(&path, &aside, "records_lost"), (&aside, &path, "first")] {
+            fs::rename(from, to).unwrap();
+            let mut broker = fixture.start();
+            broker.allow_log("malachi_server::log_events");
+            wait_told(&fixture, "consume t --fail-on-loss", &[expected]);
+            wait_told(&fixture, "consume t", &["second"]);
+            assert!(broker.stop().success());
+        }
     }
 }
 

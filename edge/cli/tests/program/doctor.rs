@@ -73,21 +73,22 @@ fn doctor_checks_every_node_and_passes_none_that_is_down() {
         create_topic(&nodes[0], topic, &runtime());
     }
     expect(fixture, "policy define cheap --replication-factor 1 --max-age-ms 60000", 0, &[]);
-    expect(fixture, "policy bind scratch cheap", 0, &[]);
+    expect(fixture, "policy bind scratch cheap --yes", 0, &[]);
     let findings = [
         "FAIL mode development",
         "FAIL passwords public development password in use: admin, producer, consumer, app",
         "FAIL tls traffic between nodes",
-        "FAIL acls [a, b] ",
+        "FAIL acls the produce",
         "FAIL replication topics with fewer than 3 replicas: scratch Fix:",
         "FAIL retention topics that grow until the disk is full: orders Fix:",
         "FAIL limits [c] the connection limits are off",
-        "FAIL settings MALACHI_ACL_STRICT is false on a, b; true on c",
+        "FAIL settings [c] MALACHI_ACL_STRICT is true, but the cluster's value applies: false",
         "pass clock within",
         "log volume: median",
         " 0 unknown",
     ];
     expect(fixture, "doctor", 2, &findings);
+    assert!(brokers[2].as_ref().unwrap().output().contains("using the cluster's value of a setting"));
     assert!(!expect(fixture, "explain node c", 0, &[]).contains("checkup"));
     assert!(!expect(fixture, "explain node c --json", 0, &[]).contains("checkup"));
 

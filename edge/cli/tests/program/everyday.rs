@@ -102,7 +102,11 @@ fn topics_are_created_and_altered_with_settings() {
     prints(fixture, "topic describe web", "policy\t-\n");
     prints(fixture, "policy define shared --max-age 1h --max-topic-bytes 1KiB", "defined");
     prints(fixture, "policy bind web shared", "bound");
-    fails(fixture, "topic alter web --retention 1d", "uses the policy \"shared\"");
+    prints(
+        fixture,
+        "topic alter web --retention 1d",
+        "the policy \"shared\" overrides the topic's own retention",
+    );
     prints(fixture, "topic describe web", "retention\t3600000\nretention_size\t1024\n");
 
     prints(fixture, "produce orders --sample 10", "10");
@@ -112,6 +116,37 @@ fn topics_are_created_and_altered_with_settings() {
     for line in ["topic describe ordres", "consume order", "produce oders --sample 1", "group ls Orders"] {
         fails(fixture, line, "Did you mean \"orders\"?");
     }
+}
+
+#[test]
+fn a_change_that_deletes_records_is_shown_first_and_affects_no_other_topic() {
+    let fixture = &with_profile();
+    let _broker = fixture.start();
+    for topic in ["a", "b"] {
+        prints(fixture, &format!("topic create {topic} --ranges 2 --retention 90d --replicas 1"), "created");
+        prints(fixture, &format!("produce {topic} --sample 10"), "10");
+    }
+    assert_eq!(run(fixture, "policy ls").unwrap(), "");
+    prints(fixture, "policy define brief --max-age 1s", "defined");
+    for line in ["topic alter a --retention 1s", "topic alter a --retention-size 1", "policy bind a brief"] {
+        fails(fixture, line, "topic \"a\": 10 records");
+    }
+    prints(fixture, "topic describe a", "retention\t7776000000\nretention_size\toff\n");
+    prints(fixture, "policy define long --max-age 30d", "defined");
+    prints(fixture, "policy bind a long", "overrides");
+    prints(fixture, "topic alter a --retention 1s --replicas default", "overrides");
+    prints(
+        fixture,
+        "topic describe a",
+        "retention_from\tpolicy \"long\"\nretention_size_from\tdefault\nreplicas_from\tdefault",
+    );
+    for line in ["policy define long --max-age 1s", "policy define long", "policy unbind a"] {
+        fails(fixture, line, "topic \"a\": 10 records");
+    }
+    prints(fixture, "policy unbind a --yes", "topic \"a\": 10 records");
+    prints(fixture, "policy unbind a", "its own settings");
+    prints(fixture, "explain range a 1", "retention 1000 ms (topic)");
+    prints(fixture, "policy get b", "retention.max_age_ms\t7776000000\ttopic");
 }
 
 #[test]

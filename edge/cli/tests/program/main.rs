@@ -80,8 +80,11 @@ mod scattered_damage;
 mod security;
 mod shell;
 #[cfg(feature = "server")]
-mod stderr;
+mod slow_disk;
 #[cfg(feature = "server")]
+mod state_log;
+#[cfg(feature = "server")]
+mod stderr;
 mod streaming;
 mod subscribe;
 #[cfg(feature = "server")]

@@ -262,3 +262,29 @@ fn peers_resolve_a_changed_address_by_name() {
     cluster.wait_reconnected(moved);
     wait_converged(&cluster.all());
 }
+
+#[test]
+#[ignore = "needs netns, nftables"]
+fn links_that_drop_large_packets_are_not_used_until_they_are_repaired() {
+    let (cluster, large) = (Cluster::start(Addressing::Ipv4), "x".repeat(8192));
+    cluster.create(0, "t");
+    (0..9).for_each(|pair| cluster.wait_explained(pair / 3, pair % 3, "alive"));
+    cluster.produce(0, "t", &large);
+    let primary = (0..3).max_by_key(|index| cluster.nodes[*index].metric("malachi_open_segments")).unwrap();
+    let [one, other] = others(primary);
+    let links = || cluster.nodes[primary].metrics(["malachi_peers_up", "malachi_peers_bad_path"]);
+
+    cluster.hosts.drop_large_packets(&[one, other], primary);
+    cluster.produce(one, "t", &large);
+    wait_for("both links to be out of use", || links() == [Some(0), Some(2)]);
+    cluster.produce(other, "t", &large);
+    cluster.wait_explained(one, primary, "bad_path");
+    cluster.brokers[one].as_ref().unwrap().wait_for_output("drops large packets");
+
+    cluster.hosts.drop_large_packets(&[one], primary);
+    wait_for("a relay to replace the bad link", || links() == [Some(2), Some(1)]);
+    (0..3).for_each(|index| cluster.produce(index, "t", &large));
+
+    cluster.hosts.drop_large_packets(&[], primary);
+    wait_for("the direct link to return", || links() == [Some(2), Some(0)]);
+}

@@ -60,7 +60,10 @@ fn a_policy_is_defined_bound_shown_and_removed() {
     for limit in ["retention.read_max_age_ms", "retention.max_age_ms"] {
         assert_eq!(settings["settings"][limit], serde_json::json!({ "value": null, "from": "undefined" }));
     }
-    assert_eq!(run_ok(&["policy", "unbind", "orders"]), "Topic \"orders\" now uses the cluster defaults\n");
+    assert_eq!(
+        run_ok(&["policy", "unbind", "orders"]),
+        "Topic \"orders\" now uses its own settings and the cluster defaults\n"
+    );
     assert!(run_ok(&["policy", "get", "orders"]).contains("retention.max_age_ms\t1000\tdefault\n"));
 
     let denied = Err("Error: permission_denied".to_owned());

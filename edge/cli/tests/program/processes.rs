@@ -258,3 +258,20 @@ fn copy_dir(from: &Path, to: &Path) {
         }
     }
 }
+
+#[test]
+fn first_node_that_lost_its_disks_creates_no_second_cluster() {
+    let waiting =
+        |node: Node, wait| Node { fixture: node.fixture.with("MALACHI_BOOTSTRAP_WAIT_MS", wait), ..node };
+    let [a, b, _] = three_nodes();
+    let a = waiting(a, "1");
+    let (first, mut second) = (a.start(), b.start());
+    second.allow_log(" WARN ");
+    first.kill();
+    [a.fixture.log_dir(), a.fixture.raft_dir()].iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    let a = waiting(a, "1m");
+    let (mut empty, message) = (a.spawn(), "an existing cluster expects one of its nodes");
+    [" WARN ", message].into_iter().for_each(|pattern| empty.allow_log(pattern));
+    empty.wait_for_output(message);
+    assert!(!a.is_ready() && a.cluster_id().is_none());
+}

@@ -282,6 +282,7 @@ fn an_adopted_log_directory_serves_none_of_the_old_records_and_keeps_them_all() 
         let mut broker = fixture.start();
         broker.allow_log("boot::adoption");
         broker.allow_log("orphaned-");
+        broker.allow_log("clock history is unreadable");
         runtime().block_on(async {
             let client = admin(&fixture).await;
             let _ = client.create_topic("t", 0).await;

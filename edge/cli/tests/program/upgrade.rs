@@ -36,8 +36,10 @@ fn install(fixture: &mut Fixture, variable: &str) {
 
 #[test]
 fn format_rises_only_when_the_operator_asks() {
-    let fixture = Fixture::new();
+    let mut fixture = Fixture::new().with(PIN, "2");
     assert!(fixture.start().stop().success());
+    assert!(markers_start_with(&fixture, "format=2\n"));
+    fixture.env.pop();
     for dir in [fixture.log_dir(), fixture.raft_dir()] {
         let node = std::fs::read_to_string(dir.join("malachi.node")).unwrap();
         std::fs::write(dir.join("malachi.format"), format!("malachi 1\nnode {node}")).unwrap();
@@ -45,12 +47,18 @@ fn format_rises_only_when_the_operator_asks() {
     }
     let broker = fixture.start();
     wait_for("the format to be registered", || status(&fixture)["nodes"][0]["format"] == 1);
-    let output = run(&fixture, "upgrade finalize").unwrap();
-    assert!(output.contains("nothing to finalize") && output.contains("flag enable format-2"), "{output}");
+    let output = run(&fixture, "upgrade status").unwrap();
+    assert!(output.contains("upgrade finalize") && output.contains("flag enable format-3"), "{output}");
     assert!(markers_start_with(&fixture, "malachi 1\n"));
     run(&fixture, "flag enable format-2").unwrap();
     wait_for("the new format", || status(&fixture)["nodes"][0]["format"] == 2);
+    assert_eq!(status(&fixture)["rollback_floor"], "0.2.0");
+    let output = run(&fixture, "upgrade finalize --yes").unwrap();
+    assert!(output.contains("from 2 to 3") && output.contains("flag enable format-3"), "{output}");
     assert!(markers_start_with(&fixture, "format=2\n"));
+    run(&fixture, "flag enable format-3").unwrap();
+    wait_for("the last format", || markers_start_with(&fixture, "format=3\n"));
+    assert!(!run(&fixture, "upgrade status").unwrap().contains("next:"));
     assert!(broker.stop().success());
     assert!(fixture.start().stop().success());
 }
@@ -88,8 +96,25 @@ fn data_of_the_previous_release_is_served_once_it_is_finalized() {
     run(&fixture, "flag enable format-2").unwrap();
     wait_for("the new format", || markers_start_with(&fixture, "format=2\n"));
     assert!(broker.stop().success());
-    let _rolled_back = fixture.start();
+    let rolled_back = fixture.start();
     assert_eq!(run(&fixture, "consume t").unwrap(), RECORDS.repeat(2));
+    assert!(rolled_back.stop().success());
+
+    let old = fixture.binary.take();
+    let broker = fixture.start();
+    wait_for("the new release to be registered", || run(&fixture, "upgrade check").is_ok());
+    for line in ["upgrade finalize --yes", "flag enable format-3", &format!("produce t --file {input}")] {
+        run(&fixture, line).unwrap();
+    }
+    assert!(broker.stop().success());
+    fixture.binary = old;
+    let (code, line) = fixture.start_expecting_failure();
+    assert!(code == Some(78) && line.contains("0.3.0 or newer"), "{code:?}: {line}");
+    let old = fixture.binary.take();
+    let _upgraded = fixture.start();
+    fixture.binary = old;
+    assert_eq!(run(&fixture, "consume t").unwrap(), RECORDS.repeat(3));
+    assert_eq!(run(&fixture, "consume t --group g").unwrap(), RECORDS);
 
     let target = Fixture::new();
     let _broker = target.start();
@@ -132,8 +157,8 @@ fn second_node_of_three_cannot_be_stopped() {
     let nodes = three_nodes();
     let mut brokers = start_cluster(&nodes);
     let a = &nodes[0].fixture;
-    assert!(markers_start_with(a, "format=2\n"));
-    assert_eq!(nodes[0].metric("malachi_machine_version"), Some(2));
+    assert!(nodes.iter().all(|node| markers_start_with(&node.fixture, "format=3\n")));
+    assert_eq!(nodes[0].metric("malachi_machine_version"), Some(3));
     assert!(run(a, "upgrade check x").unwrap_err().contains("no_such_node"));
     wait_for("b to be dispensable", || run(a, "upgrade check b").is_ok());
     brokers[2].take().unwrap().kill();

@@ -25,6 +25,7 @@ fn start(fixture: &Fixture) -> Broker {
 fn allow_storage_logs(broker: &mut Broker) {
     broker.allow_log("malachi_server::log_events");
     broker.allow_log(TARGET_FAILED);
+    broker.allow_log("rebuilt a corrupt or missing copy.meta");
 }
 
 #[test]
@@ -95,7 +96,7 @@ fn on_a_full_volume_positions_are_committed_and_segments_expire() {
     let read = |line| admin(&fixture, line).unwrap().lines().count();
     assert_eq!((read("consume kept --group g --limit 2"), read("consume kept --group g")), (2, 3));
     admin(&fixture, "policy define brief --max-bytes 0").unwrap();
-    admin(&fixture, "policy bind large brief").unwrap();
+    admin(&fixture, "policy bind large brief --yes").unwrap();
     let probe =
         "loadtest --topic after --duration 1 --connections 1 --record-size 100000 --rate 20 --max-errors 0";
     wait_for("writes to be accepted again", || admin(&fixture, probe).is_ok());

@@ -83,7 +83,11 @@ impl Client {
     }
 
     /// Changes the given settings of a topic and keeps the others. See [`topic_setup::alter`].
-    pub async fn alter_topic(&self, topic: &str, settings: TopicSettings) -> Result<(), SetupError<Error>> {
+    pub async fn alter_topic(
+        &self,
+        topic: &str,
+        settings: TopicSettings,
+    ) -> Result<Vec<String>, SetupError<Error>> {
         topic_setup::alter(&mut self.clone(), topic, settings, drop).await
     }
 
@@ -148,8 +152,20 @@ impl Client {
     }
 
     /// Deletes a topic, its records and its consumer groups' committed positions.
+    ///
+    /// Fails with `topic_deleting` if, after 10 s, an unreachable node may still write to the topic.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
         self.call_empty(Request::DeleteTopic { topic: text(topic) }).await
+    }
+
+    /// Like [`delete_topic`](Self::delete_topic), but frees the name after 10 s in any case. A node that is
+    /// cut off but running can then still acknowledge records into the deleted topic, and those are lost.
+    pub async fn force_delete_topic(&self, topic: &str) -> Result<(), Error> {
+        match self.call_empty(Request::ForceDeleteTopic { topic: text(topic) }).await {
+            // A broker of release 0.2.0 never waits.
+            Err(Error::Refused(wire::Reason::UnknownApiKey)) => self.delete_topic(topic).await,
+            result => result,
+        }
     }
 
     /// Splits a range in half. Returns the ids of the lower and the upper child.

@@ -72,16 +72,16 @@ pub(super) type PendingResponse = oneshot::Receiver<Result<Response, Error>>;
 impl Connection {
     /// Opens a connection and starts its task, which ends after the last clone is dropped.
     pub(super) async fn open(options: Options) -> Result<Self, Error> {
-        Self::start(options, |error| error).await
+        Self::start(None, options).await
     }
 
     /// Opens a direct route. Any later failure to reconnect is an [`Error::ConnectFailed`], so that producers
     /// fall back to the bootstrap broker whatever has taken over the address.
     pub(super) async fn open_direct(options: Options) -> Result<Self, Error> {
-        Self::start(options, |error| Error::ConnectFailed(Arc::new(std::io::Error::other(error)))).await
+        Self::start(Some(options.address.clone()), options).await
     }
 
-    async fn start(options: Options, reconnect_error: fn(Error) -> Error) -> Result<Self, Error> {
+    async fn start(direct_address: Option<String>, options: Options) -> Result<Self, Error> {
         let in_flight_max = options.in_flight_max.max(1);
         let mut brokers = Brokers::new(options);
         let (socket, hello) = brokers.connect().await?;
@@ -93,7 +93,7 @@ impl Connection {
             brokers,
             outage: OutageDetector::new(Instant::now()),
             in_flight_max,
-            reconnect_error,
+            direct_address,
             reset: Arc::clone(&reset),
             commands: receiver,
             session: Arc::clone(&session),
@@ -142,8 +142,8 @@ struct Task {
     brokers: Brokers,
     outage: OutageDetector,
     in_flight_max: usize,
-    /// Converts a failure to reconnect into the error that requests get.
-    reconnect_error: fn(Error) -> Error,
+    /// Set for a direct route.
+    direct_address: Option<String>,
     reset: Arc<Notify>,
     commands: mpsc::Receiver<Command>,
     session: Arc<AtomicU64>,
@@ -263,13 +263,16 @@ impl Task {
             command.ticket.complete(Err(self.last_error.clone()));
             return None;
         }
-        match self.brokers.connect().await.map_err(self.reconnect_error) {
+        match self.brokers.connect().await {
             Ok((mut socket, hello)) => {
                 *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = hello;
                 self.send(&mut socket, command);
                 Some(socket)
             }
-            Err(error) => {
+            Err(mut error) => {
+                if let Some(address) = &self.direct_address {
+                    error = Error::ConnectFailed(error.at_broker(address));
+                }
                 self.fail_session(error.clone());
                 command.ticket.complete(Err(error));
                 None
@@ -281,6 +284,10 @@ impl Task {
         if socket.link.in_flight() == 0 {
             return;
         }
+        let error = match (&error, self.direct_address.as_ref().or(self.brokers.current_fallback())) {
+            (Error::Network(_) | Error::Closed, Some(address)) => Error::Network(error.at_broker(address)),
+            _ => error,
+        };
         self.fail_session(error.clone());
         if error.reason() != Some(wire::Reason::SessionExpired) {
             self.brokers.advance();

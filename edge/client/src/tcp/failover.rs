@@ -49,6 +49,11 @@ impl Brokers {
         Ok((socket, hello))
     }
 
+    /// The address of the open connection, unless that is the bootstrap address.
+    pub(super) fn current_fallback(&self) -> Option<&String> {
+        self.options.fallback_addresses.get(self.index.checked_sub(1)?)
+    }
+
     /// Makes the next connection attempt start with another broker.
     pub(super) fn advance(&mut self) {
         self.index += 1;

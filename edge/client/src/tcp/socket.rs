@@ -237,6 +237,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::KEEPALIVE
         | features::STORAGE_FULL
         | features::STALE_PERMISSIONS
+        | features::TOPIC_DELETING
         | features::LOGIN_RETRY
         | features::READER_NOTICES
         | discovery

@@ -117,6 +117,8 @@ async fn lost_request_is_retried_via_bootstrap_with_the_same_sequence() {
     let failing = failing.topic("t");
     let bootstrap = bootstrap_broker(&[(16, Some(&failing.address))]);
     let mut producer = connect(&bootstrap).await.producer("t", 1);
+    let (lost, named) = std::sync::mpsc::channel();
+    producer.on_retry(move |error| lost.send(error.broker().map(str::to_owned)).unwrap());
     let before = send_until(&mut producer, 0, "k", || failing.values("t").len() >= 2).await;
     // The third request loses its connection, which starts the broker's cooldown.
     for number in before..before + 10 {
@@ -124,6 +126,7 @@ async fn lost_request_is_retried_via_bootstrap_with_the_same_sequence() {
     }
     producer.flush().await.unwrap();
     assert_eq!(failing.values("t").len(), 3);
+    assert_eq!(named.try_recv(), Ok(Some(failing.address.clone())));
     let retried = failing.with(|state| state.sequences[2]);
     assert!(
         bootstrap.with(|state| state.sequences.contains(&retried)),

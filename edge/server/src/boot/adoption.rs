@@ -47,6 +47,9 @@ fn archive(log_dir: &Path, raft_dir: &Path, archive_dir: &Path) -> io::Result<()
             tracing::warn!(directory = name, "moved orphaned directory");
         }
     }
+    for name in storage::format::state_log::FILES {
+        ignore_not_found(fs::rename(log_dir.join(name), archive_dir.join(name)))?;
+    }
     // The archived marker needs its node id even if the adoption stops right after moving it.
     ignore_not_found(
         fs::copy(log_dir.join(marker::NODE_FILE), archive_dir.join(marker::NODE_FILE)).map(drop),

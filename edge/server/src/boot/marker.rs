@@ -9,8 +9,8 @@
 //! `requires` is the oldest release that reads the format. The owning node's id is in `malachi.node`, which is
 //! written first and means nothing without a marker.
 //!
-//! In format 1 the marker has the lines `malachi 1` and `node ID` instead. Such a marker stays until the
-//! feature flag `format-2` is enabled.
+//! In format 1 the marker has the lines `malachi 1` and `node ID` instead. Such a marker stays until a
+//! feature flag raises the format.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +22,7 @@ use super::{FatalError, MARKER, atomic_file};
 pub(crate) const NODE_FILE: &str = "malachi.node";
 const LEGACY_PREFIX: &str = "malachi 1\nnode ";
 const LEGACY_FORMAT: u16 = 1;
-/// The format of new directories. A node that joins a cluster raises them to that of its flags.
+/// The format of new directories. The node raises them to that of its cluster's flags before it serves.
 pub(super) const BASELINE_FORMAT: u16 = 2;
 const _: () = assert!(BASELINE_FORMAT <= Build::PREVIOUS.format(), "adding a node must not end rollback");
 

@@ -34,6 +34,8 @@ pub(crate) struct Checkup {
     id: NodeId,
     /// The part that cannot change while the process runs.
     fixed: NodeReport,
+    configured: Vec<views::setting::Setting>,
+    requires_login: bool,
     certificates: Vec<Arc<Tls>>,
     passwords: passwords::Passwords,
 }
@@ -51,9 +53,16 @@ impl Checkup {
         for dir in [&config.storage.log_dir, &config.storage.raft_dir] {
             findings.extend(host::file_system(dir));
         }
-        let fixed =
-            NodeReport { findings, shared_settings: settings::shared(config), ..NodeReport::default() };
-        Self { id, fixed, certificates, passwords: passwords::Passwords::new(auth) }
+        let fixed = NodeReport { findings, ..NodeReport::default() };
+        let (configured, requires_login) = (config.settings.to_vec(), config.http.requires_login);
+        Self {
+            id,
+            fixed,
+            configured,
+            requires_login,
+            certificates,
+            passwords: passwords::Passwords::new(auth),
+        }
     }
 
     /// Adds a report if `action` sends this node's explanation of itself, to a client or to a peer.
@@ -91,6 +100,9 @@ impl Checkup {
             measured.extend(host::fsync(name, volume.fsync_times(), volume.problem()));
         }
         let mut report = self.fixed.clone();
+        let overridden = node.overridden_settings();
+        report.shared_settings = settings::shared(&self.configured, &overridden);
+        measured.extend(settings::check_shared(&report.shared_settings, &overridden, self.requires_login));
         report.is_pending = measured.iter().any(|finding| finding.status == Status::Unknown);
         report.time_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         report.findings.extend(measured);

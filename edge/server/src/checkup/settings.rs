@@ -1,40 +1,53 @@
 //! The checks that follow from a node's configuration.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
+use broker::OverriddenSetting;
+use broker::api::cluster_settings::is_cluster_wide;
 use views::checkup::Status::{Fail, Warn};
 use views::checkup::{Check, Finding};
+use views::setting::Setting;
 
-use crate::config::Config;
+use crate::config::{Config, report};
 
-/// Prefixes of the settings for which a difference makes the behaviour depend on which node leads or answers.
-const SHARED: [&str; 13] = [
-    "ACL_STRICT",
-    "GROUP_ACL_STRICT",
-    "MAX_FRAME_SIZE",
-    "MIN_DOMAINS",
-    "NODE_DOMAINS",
-    "PLACEMENT_POLICY",
-    "REPLICATION_FACTOR",
-    "RETENTION_MAX_",
-    "SEGMENT_BALANCE",
-    "SEGMENT_MAX_",
-    "SPREAD_BY",
-    "STOP_AT_DATA_LOSS",
-    "VNODE_",
-];
+/// Prefixes of the settings that should be equal on all nodes, although each node uses its own value.
+const COMPARED: [&str; 2] = ["MAX_FRAME_SIZE", "SEGMENT_MAX_"];
 /// The default limit in a container of 512 MiB.
 const MEMORY_MIB_MIN: usize = 384;
 
-pub(super) fn shared(config: &Config) -> BTreeMap<String, Option<String>> {
-    let is_shared =
-        |name: &str| SHARED.iter().any(|prefix| name.trim_start_matches("MALACHI_").starts_with(prefix));
-    let settings = config.settings.iter().filter(|setting| is_shared(&setting.name));
-    settings.map(|setting| (setting.name.clone(), setting.value.clone())).collect()
+/// The values that a node uses, by variable.
+type Shared = BTreeMap<String, Option<String>>;
+
+pub(super) fn shared(configured: &[Setting], overridden: &[OverriddenSetting]) -> Shared {
+    let is_shared = |setting: &Setting| {
+        let name = setting.name.trim_start_matches("MALACHI_");
+        is_cluster_wide(name) || COMPARED.iter().any(|prefix| name.starts_with(prefix))
+    };
+    let settings = report::effective(configured, overridden).into_iter().filter(is_shared);
+    settings.map(|setting| (setting.name, setting.value)).collect()
 }
 
 pub(super) fn check(config: &Config, descriptors: u64) -> Vec<Finding> {
-    [mode(config), tls(config), acls(config), replication(config), limits(config, descriptors)].concat()
+    [mode(config), tls(config), limits(config, descriptors)].concat()
+}
+
+/// The checks of values that can change while the node runs.
+pub(super) fn check_shared(
+    shared: &Shared,
+    overridden: &[OverriddenSetting],
+    requires_login: bool,
+) -> Vec<Finding> {
+    let differences = overridden.iter().flat_map(|OverriddenSetting { name, configured, effective }| {
+        let [own, used] = [configured, effective].map(|text| if text.is_empty() { "unset" } else { &**text });
+        let detail = format!("MALACHI_{name} is {own}, but the cluster's value applies: {used}");
+        Check::single("settings", Fail, detail, "start every node with the same value")
+    });
+    [acls(shared, requires_login), replication(shared), differences.collect()].concat()
+}
+
+fn value<T: FromStr + Default>(shared: &Shared, name: &str) -> T {
+    shared.get(&format!("MALACHI_{name}")).and_then(|text| text.as_ref()?.parse().ok()).unwrap_or_default()
 }
 
 fn mode(config: &Config) -> Vec<Finding> {
@@ -66,27 +79,29 @@ fn tls(config: &Config) -> Vec<Finding> {
     check.or_pass("every port that other hosts can reach uses TLS")
 }
 
-fn acls(config: &Config) -> Vec<Finding> {
+fn acls(shared: &Shared, requires_login: bool) -> Vec<Finding> {
     let mut check = Check::new("acls");
-    if !config.identity.acl_strict {
+    if !value::<bool>(shared, "ACL_STRICT") {
         let fix = "give access with `malachi acl grant`, then set MALACHI_ACL_STRICT=true";
         check.add(Fail, "the produce and consume permissions cover every topic", fix);
     }
-    if !config.identity.group_acl_strict {
+    if !value::<bool>(shared, "GROUP_ACL_STRICT") {
         let fix = "grant each group with `malachi acl grant`, then set MALACHI_GROUP_ACL_STRICT=true";
         check.add(Warn, "a topic's consumers can move any group that no grant reserves", fix);
     }
-    if !config.http.requires_login {
+    if !requires_login {
         let fix = "unset MALACHI_DASHBOARD_AUTH_ENABLED, and scrape with MALACHI_METRICS_TOKEN";
         check.add(Warn, "metrics and topic names need no login", fix);
     }
     check.or_pass("topics and groups need a grant")
 }
 
-fn replication(config: &Config) -> Vec<Finding> {
+fn replication(shared: &Shared) -> Vec<Finding> {
     let mut check = Check::new("replication");
-    let (records, metadata) = (config.cluster.segment_replicas, config.cluster.vnode_replicas);
-    for (name, factor) in [("REPLICATION_FACTOR", records), ("VNODE_REPLICATION_FACTOR", metadata)] {
+    let factors =
+        ["REPLICATION_FACTOR", "VNODE_REPLICATION_FACTOR"].map(|name| (name, value::<usize>(shared, name)));
+    let [(_, records), (_, metadata)] = factors;
+    for (name, factor) in factors {
         if factor < 3 {
             let detail = format!("with a factor of {factor}, one failure leaves no majority");
             check.add(Fail, detail, format!("set MALACHI_{name}=3"));

@@ -18,18 +18,35 @@ const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);
 /// Interval between the later log lines.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Processes peer events until the node knows which cluster it belongs to.
+/// Processes peer events until the node knows which cluster it belongs to. A node without seeds creates a
+/// cluster after `create_after`, unless a member of an existing one has dialed it.
 ///
 /// Cluster names are compared only here. Members go by the cluster id, so that a rolling rename keeps the quorum.
 pub(super) async fn run(
     mut bootstrap: Bootstrap,
+    create_after: Option<Duration>,
     cluster_name: Option<&str>,
     events: &mut mpsc::Receiver<PeerEvent>,
 ) -> Result<Discovery, FatalError> {
     let mut log_at = Instant::now() + FIRST_LOG_DELAY;
+    let mut create_at = create_after.map(|wait| Instant::now() + wait);
+    let mut dialed_by: Option<String> = None;
+    if create_at.is_some() {
+        tracing::info!(
+            "listening for an existing cluster before creating one; see MALACHI_BOOTSTRAP_WAIT_MS"
+        );
+    }
     loop {
-        let Ok(event) = timeout_at(log_at, events.recv()).await else {
-            log_waiting(&bootstrap);
+        let Ok(event) = timeout_at(create_at.unwrap_or(log_at), events.recv()).await else {
+            match &dialed_by {
+                _ if create_at.is_some() => return Ok(Discovery::Create),
+                Some(address) => tracing::error!(
+                    address,
+                    "an existing cluster expects one of its nodes at this address, so this empty node creates \
+                     none; mount that node's directories, or list a member in MALACHI_SEED_NODES to replace it"
+                ),
+                None => log_waiting(&bootstrap),
+            }
             log_at = Instant::now() + LOG_INTERVAL;
             continue;
         };
@@ -66,6 +83,10 @@ pub(super) async fn run(
                 }
             }
             PeerEvent::Down { node, .. } => bootstrap.on_disconnected(node),
+            PeerEvent::Refused {
+                address,
+                cause: CloseCause::Protocol(Error::Refused { refusal: PeerRefusal::UnexpectedNode, .. }),
+            } if create_at.is_some() => (create_at, dialed_by) = (None, Some(address)),
             _ => {}
         }
     }

@@ -68,7 +68,7 @@ impl AdmittedPeers {
             | PeerEvent::Response { node, .. }
             | PeerEvent::Failed { node, .. } => self.nodes.contains(node),
             PeerEvent::Cancelled { .. } => true,
-            PeerEvent::Refused { cause, .. } => is_foreign_cluster(cause),
+            PeerEvent::Refused { cause, .. } => is_foreign_cluster(cause) || cause.is_bad_path(),
         };
         is_accepted.then_some(event)
     }

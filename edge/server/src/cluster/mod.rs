@@ -126,7 +126,10 @@ impl Cluster {
             cluster_name: config.cluster.cluster_name.clone(),
             node: data_dirs.node,
             incarnation: data_dirs.incarnations.first,
-            features: peer::message::Heartbeat::FEATURE | PeerIdentity::RELAYS | gossip,
+            features: peer::message::Heartbeat::FEATURE
+                | PeerIdentity::RELAYS
+                | PeerIdentity::TESTS_PATH
+                | gossip,
             name: config.cluster.name.to_string(),
             build: env!("CARGO_PKG_VERSION").to_owned(),
             address: config.cluster.peer.to_string(),
@@ -172,8 +175,9 @@ impl Cluster {
             names,
             data_dirs.cluster_identity,
         );
-        let found =
-            discovery::run(bootstrap, config.cluster.cluster_name.as_deref(), &mut self.events).await?;
+        let create_after = list.is_empty().then_some(config.cluster.bootstrap_wait);
+        let name = config.cluster.cluster_name.as_deref();
+        let found = discovery::run(bootstrap, create_after, name, &mut self.events).await?;
         let cluster_identity = persist_identity(&config.storage, found).await?;
         self.peers.set_cluster_id(cluster_identity.control_plane);
         self.peers.reconnect_all();
@@ -294,6 +298,11 @@ pub(crate) fn local_identity(
     ) {
         StartupPlan::PeersRequired => Err(peering_disabled_error("was bootstrapped by another node")),
         StartupPlan::Resume(known) => Ok(Some(known)),
+        // The first node of a cluster needs no seeds. If it has lost its disks, the others still dial it, and a
+        // second cluster at its address would take records that their consumers never see.
+        StartupPlan::Create if config.cluster.peering_enabled && !config.cluster.bootstrap_wait.is_zero() => {
+            Ok(None)
+        }
         StartupPlan::Create => {
             crate::boot::persist_cluster_identity(&config.storage, Discovery::Create).map(Some)
         }

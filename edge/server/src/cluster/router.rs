@@ -232,6 +232,9 @@ impl PeerRouter {
             {
                 Event::ForeignCluster(address)
             }
+            PeerEvent::Refused { address, cause } if cause.is_bad_path() && self.is_listed(&address) => {
+                Event::BadPath(address)
+            }
             PeerEvent::Refused { .. } => return None,
         })
     }

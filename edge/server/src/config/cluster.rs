@@ -27,6 +27,8 @@ pub(crate) struct Cluster {
     pub(crate) role: Role,
     /// How many seeds must answer before this node creates a cluster.
     pub(crate) bootstrap_quorum: Quorum,
+    /// How long an empty node without seeds listens for an existing cluster.
+    pub(crate) bootstrap_wait: Duration,
     /// The entries of `MALACHI_SEED_NODES`, excluding this node.
     pub(crate) seeds: Vec<Seed>,
     /// Whether to open the peer port.
@@ -138,6 +140,7 @@ pub(super) fn cluster(
         peer: address.as_str().into(),
         role,
         bootstrap_quorum: if values.flag("BOOTSTRAP_WITH_MAJORITY") { Quorum::Majority } else { Quorum::All },
+        bootstrap_wait: values.millis("BOOTSTRAP_WAIT_MS"),
         peering_enabled: peering_enabled(values),
         seeds,
         vnodes: u32::try_from(values.number("INITIAL_VNODES")).expect("the setting's range fits"),
@@ -213,6 +216,10 @@ fn placement(values: &mut Values) -> Placement {
     });
     if let Some(Err(error)) = values.text("SPREAD_BY").map(types::selector::check_key) {
         values.refuse("SPREAD_BY", &format!("is invalid: {error}"));
+    }
+    // The cluster metadata limits the size of a node's cluster-wide settings.
+    if values.list("NODE_DOMAINS").join(",").len() > 64 * 1024 {
+        values.refuse("NODE_DOMAINS", "is longer than 64 KiB; use MALACHI_NODE_ATTRIBUTES instead");
     }
     let topology =
         values.pairs("NODE_DOMAINS").into_iter().map(|(node, value)| (node.into(), value.into())).collect();

@@ -22,7 +22,7 @@ mod monitoring;
 pub(crate) mod peer;
 mod peer_tls;
 mod probe;
-mod report;
+pub(crate) mod report;
 mod setting;
 mod sources;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use views::setting::{Setting, SettingEffect, SettingOrigin};
 
-use super::list::{SECTIONS, Section};
+use super::list::{PREFIX, SECTIONS, Section};
 use super::setting::Effect;
 use super::sources::{Origin, Sources};
 use super::values::Resolved;
@@ -77,6 +77,19 @@ pub fn show(file: Option<&Path>, listing: Listing, out: &mut dyn Write) -> std::
         writeln!(std::io::stderr(), "{problem}")?;
     }
     Ok(if values.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// The `configured` settings, with the cluster's value in place of each overridden one.
+pub(crate) fn effective(configured: &[Setting], overridden: &[broker::OverriddenSetting]) -> Vec<Setting> {
+    let mut settings = configured.to_vec();
+    for setting in &mut settings {
+        if let Some(found) = overridden.iter().find(|it| setting.name.strip_prefix(PREFIX) == Some(&*it.name))
+        {
+            setting.value = (!found.effective.is_empty()).then(|| found.effective.to_string());
+            setting.origin = SettingOrigin::Cluster;
+        }
+    }
+    settings
 }
 
 pub(super) fn view(resolved: &Resolved) -> Setting {

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use broker::VolumeSpace;
 use storage::disk::ErrorKind;
@@ -38,6 +38,8 @@ pub struct VolumeHealth {
     problem: Arc<RwLock<Option<Problem>>>,
     space: Arc<RwLock<Option<VolumeSpace>>>,
     fsync_times: Arc<RwLock<Vec<Duration>>>,
+    /// When the running test write began, and how long the previous one took, even if it failed.
+    test_write: Arc<RwLock<(Option<Instant>, Duration)>>,
 }
 
 /// Why a data directory is unusable.
@@ -72,7 +74,19 @@ struct Problem {
 
 impl VolumeHealth {
     pub(super) fn new(dir: PathBuf) -> Self {
-        Self { dir, problem: Arc::default(), space: Arc::default(), fsync_times: Arc::default() }
+        Self {
+            dir,
+            problem: Arc::default(),
+            space: Arc::default(),
+            fsync_times: Arc::default(),
+            test_write: Arc::default(),
+        }
+    }
+
+    /// How long the latest test write took, or the running one has taken if that is longer.
+    pub(crate) fn fsync_time(&self) -> Duration {
+        let (running, latest) = *self.test_write.read().unwrap_or_else(PoisonError::into_inner);
+        running.map_or(latest, |since| since.elapsed().max(latest))
     }
 
     /// How long the latest successful test writes took.
@@ -163,8 +177,11 @@ fn probe(shared: &Shared, lock: Inode) -> Result<(), Failure> {
         free_bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
     });
     *shared.health.space.write().unwrap_or_else(PoisonError::into_inner) = space;
-    let started_at = std::time::Instant::now();
+    let started_at = Instant::now();
+    let test_write = || shared.health.test_write.write().unwrap_or_else(PoisonError::into_inner);
+    test_write().0 = Some(started_at);
     let written = root.lock.write_all_at(b"\n", 0).and_then(|()| root.lock.sync_data());
+    *test_write() = (None, started_at.elapsed());
     written.map_err(|error| failure::from_io("test write", &error))?;
     let mut times = shared.health.fsync_times.write().unwrap_or_else(PoisonError::into_inner);
     times.insert(0, started_at.elapsed());

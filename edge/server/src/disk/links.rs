@@ -21,7 +21,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use storage::disk::{ErrorKind, Name, Path};
-use storage::format::journal;
+use storage::format::{journal, state_log};
 use storage::segment::layout;
 use types::SegmentId;
 
@@ -62,18 +62,20 @@ impl Inode {
     }
 }
 
-/// A file that holds acknowledged data.
+/// A file that holds acknowledged data, or the proof of it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     /// Sorts first, which `Links::check_raft_log` relies on.
     RaftLog(Name),
     Journal(Name),
+    StateLog(Name),
     SegmentLog(SegmentId),
 }
 
 impl Key {
     fn of(Path { dir, name }: &Path) -> Option<Self> {
         match dir.as_ref().map(Name::as_str) {
+            None if state_log::FILES.contains(&name.as_str()) => Some(Self::StateLog(name.clone())),
             None => name.as_str().ends_with(".wal").then(|| Self::RaftLog(name.clone())),
             Some("journal") => Some(Self::Journal(name.clone())),
             Some(dir) if layout::is_log(name.as_str()) => layout::parse_dir(dir).map(Self::SegmentLog),
@@ -109,7 +111,9 @@ impl Links {
     pub(super) fn track(&self, path: &Path, inode: Inode) -> Option<Arc<Link>> {
         let key = Key::of(path)?;
         let mut links = lock(&self.links);
-        if let Some(known) = links.get(&key).filter(|known| known.path == *path) {
+        // The state log is rewritten in full after it is reopened, so any file will do.
+        let keeps_inode = !matches!(key, Key::StateLog(_));
+        if let Some(known) = links.get(&key).filter(|known| keeps_inode && known.path == *path) {
             *lock(&known.checked_at) = None;
             return Some(known.clone());
         }

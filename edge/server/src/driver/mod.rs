@@ -411,6 +411,8 @@ impl Driver {
 
     /// Passes changes in free space and in the results of the test writes to the node.
     fn report_volumes(&mut self) {
+        let times = self.volumes.each_ref().map(|(health, _)| health.fsync_time());
+        self.node.step(self.now, Event::FsyncsTimed(times), &mut self.actions);
         for (volume, (health, reported)) in [Volume::Log, Volume::Raft].into_iter().zip(&mut self.volumes) {
             if let Some(space) = health.space()
                 && self.reported_space[volume as usize].replace(space) != Some(space)
@@ -488,7 +490,10 @@ impl Driver {
         }
         self.reporter.tick(&self.node, &mut self.deps.peer_router);
         self.deps.peer_router.flush();
-        self.disks.log.submit_all(self.log_jobs.drain(..));
+        // The jobs may be in a format that the markers do not announce.
+        if !matches!(*self.state.borrow(), State::Stopped(StopReason::FormatNotRaised { .. })) {
+            self.disks.log.submit_all(self.log_jobs.drain(..));
+        }
         self.logger.flush_if_due(&self.node);
     }
 

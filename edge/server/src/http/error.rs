@@ -160,18 +160,18 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::InvalidAcl | R::InvalidOperation => ("acl", StatusCode::BAD_REQUEST),
         R::InvalidPolicy => ("policy", StatusCode::BAD_REQUEST),
         R::NoSuchPolicy => ("policy", StatusCode::NOT_FOUND),
-        R::PolicyInUse => ("policy", StatusCode::CONFLICT),
-        R::InvalidTopicName => ("topic", StatusCode::BAD_REQUEST),
+        R::PolicyInUse | R::TopicHasOwnLimits => ("policy", StatusCode::CONFLICT),
+        R::InvalidTopicName | R::InvalidTopicSetting => ("topic", StatusCode::BAD_REQUEST),
         R::NoSuchTopic => ("topic", StatusCode::NOT_FOUND),
-        R::AlreadyExists | R::TooManyTopics | R::TopicTooLarge | R::Unroutable => {
+        R::AlreadyExists | R::TooManyTopics | R::TopicDeleting | R::TopicTooLarge | R::Unroutable => {
             ("topic", StatusCode::CONFLICT)
         }
         R::NoSuchRange => ("range", StatusCode::NOT_FOUND),
         R::CannotSplit | R::NotBuddies | R::Sealed | R::TooManyRanges => ("range", StatusCode::CONFLICT),
         R::InvalidGroup => ("group", StatusCode::BAD_REQUEST),
         R::NoSuchGroup => ("group", StatusCode::NOT_FOUND),
-        R::GroupActive | R::TooManyGroups => ("group", StatusCode::CONFLICT),
-        R::InvalidCursor => ("records", StatusCode::BAD_REQUEST),
+        R::GroupActive | R::GroupReset | R::TooManyGroups => ("group", StatusCode::CONFLICT),
+        R::InvalidCursor | R::PositionBeyondEnd => ("records", StatusCode::BAD_REQUEST),
         R::DataLoss | R::NoSuchStream | R::StreamClosed => ("records", StatusCode::GONE),
         R::OutOfOrder | R::OutOfWindow | R::ProducerFenced | R::ProducerForgotten => {
             ("records", StatusCode::CONFLICT)

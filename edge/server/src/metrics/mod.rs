@@ -47,7 +47,8 @@ pub(crate) use sampled::{CoreStats, SampledMetrics};
 /// Content type of the Prometheus text format.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The kinds of log event that operators are advised to alert on. They are exported from the start.
-const ALERTED_LOG_EVENTS: [&str; 11] = [
+const ALERTED_LOG_EVENTS: [&str; 12] = [
+    "state_log_lost",
     "records_lost",
     "replica_quarantined",
     "replica_stopped",

@@ -66,6 +66,8 @@ const CORE: &[Series] = &[
 const CLUSTER: &[Series] = &[
     ("malachi_nodes", "Nodes registered in the cluster", |s| count(s.gauges.cluster.nodes)),
     ("malachi_peers_up", "Peers that this node is connected to", |s| count(s.gauges.cluster.peers_up)),
+    ("malachi_peers_bad_path", "Peers whose direct link is not used, because it drops large packets or loses too many", |s| count(s.gauges.bad_paths)),
+    ("malachi_node_slow", "1 while this node leaves primaries and Raft leaderships to others, because its disk is slow", |s| count(usize::from(s.gauges.is_slow))),
     ("malachi_peers_relayed", "Peers that this node reaches only through another node", |s| count(s.peers_relayed)),
     ("malachi_vnode_domain_violations", "Vnodes led by this node whose members break a constraint or span fewer failure domains than MALACHI_MIN_DOMAINS", |s| count(s.gauges.domain_violations.vnodes)),
     ("malachi_machine_version", "Machine version of the cluster Raft group, as far as this node has applied its log", |s| s.gauges.cluster.machine_version.into()),
@@ -103,6 +105,7 @@ const STORE: &[Series] = &[
     ("malachi_store_journal_replicas", "Segment replicas with data that is only in the journal, counted once per journal file", |s| count(s.gauges.store.journal_replicas)),
     ("malachi_store_journal_usable", "1 if the journal is available, so that small appends to many segments can share one fsync; \
          otherwise 0", |s| u64::from(s.gauges.store.journal_usable)),
+    ("malachi_store_state_log_failing", "1 while checkpoints cannot be written to the state log; otherwise 0", |s| u64::from(s.gauges.store.state_log_failing)),
     ("malachi_store_recycled_files", "Log files of deleted replicas kept for reuse", |s| count(s.gauges.store.recycled_files)),
     ("malachi_store_preallocated_files", "Preallocated, zero-filled log files ready for use", |s| count(s.gauges.store.preallocated_files)),
 ];

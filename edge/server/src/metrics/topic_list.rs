@@ -102,6 +102,7 @@ impl From<TopicStats> for TopicRow {
             state: match overview.state {
                 TopicState::Active => "active",
                 TopicState::Sealed => "sealed",
+                TopicState::Deleting => "deleting",
             },
             keyspace_size: overview.keyspace_size,
             policy: overview.policy.map(|policy| policy.as_str().to_owned()),

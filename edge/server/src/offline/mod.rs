@@ -14,12 +14,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use broker::metadata::salvage::Catalog;
+use storage::format::state_log::{self, Health};
 use storage::raft_log::SalvagedLog;
 use storage::salvage::Journal;
 use storage::segment::layout;
 use types::{NodeId, SegmentId, TopicId};
 
 pub(crate) use install::check_finished;
+pub(crate) use rebuild_meta::rebuild_lost_metas;
 pub use rebuild_meta::rebuild_meta;
 pub use recover::{Recovery, Risk};
 pub use topic::{Cause, Depth, Gap, SegmentReport};
@@ -61,10 +63,26 @@ impl NodeData {
         check_finished(raft_dir)?;
         let entries: BTreeSet<String> = files::list(log_dir)?.into_iter().collect();
         let mut problems = Vec::new();
-        let journal = Journal::parse(|path| files::load(log_dir.join(path.to_string()), &mut problems));
+        let state = read_state_log(log_dir);
+        let journal = Journal::parse(state.checkpoints, |path| {
+            files::load(log_dir.join(path.to_string()), &mut problems)
+        });
         let journal_unreadable = !problems.is_empty();
         if journal.has_unknown_loss() {
             problems.push("the journal is corrupt; unsealed replicas may lack their last records".to_owned());
+        }
+        match state.health {
+            Health::Intact | Health::Torn => {}
+            // Release 0.2.0 has no state log, and a partial copy of a directory needs none.
+            Health::Absent if !state_log::FILES.iter().any(|name| entries.contains(*name)) => {}
+            Health::Degraded => {
+                problems
+                    .push("one state log file is damaged, which the broker repairs at startup".to_owned());
+            }
+            Health::Lost | Health::Absent => problems.push(
+                "the state log is corrupt; damage to a replica's last write may pass for a torn write"
+                    .to_owned(),
+            ),
         }
         let [node, raft_node] = [log_dir, raft_dir].map(|dir| {
             let marker = boot::read_marker(dir).ok().flatten();
@@ -130,4 +148,9 @@ impl NodeData {
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         topics
     }
+}
+
+/// A read error shows in the result's health.
+fn read_state_log(log_dir: &Path) -> state_log::Contents {
+    state_log::Contents::read(&state_log::FILES.map(|name| files::load(log_dir.join(name), &mut Vec::new())))
 }

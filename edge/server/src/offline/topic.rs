@@ -294,6 +294,7 @@ impl NodeData {
         if replica.is_none() && sealed_end.is_none() {
             let exists = |name: storage::disk::Name| self.entries.contains(name.as_str());
             if !report.problems.is_empty()
+                || (is_assigned && self.journal.checkpoints().contains_key(&report.id))
                 || (exists(layout::marker(report.id)) && !exists(layout::dir(report.id)))
             {
                 report.add_gap(Cause::Missing, reached, *successor_start);

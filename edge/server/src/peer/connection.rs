@@ -68,6 +68,8 @@ struct Connection {
     node: Option<NodeId>,
     /// The name from the handshake. The peer may not be in the metadata yet.
     node_name: Option<String>,
+    /// The authenticated peer, while the network path to it is being tested.
+    untested: Option<Peer>,
     /// Whether this is, or was, the active connection to the peer.
     is_registered: bool,
     /// The connection that this one replaced, until that one has delivered its `Down` event.
@@ -100,6 +102,7 @@ pub(super) async fn run(
         dialled_by,
         node: None,
         node_name: None,
+        untested: None,
         is_registered: false,
         predecessor: None,
         done: watch::channel(()),
@@ -188,10 +191,28 @@ impl Connection {
                 () = stopped(stop) => CloseCause::ShuttingDown,
             };
         }
-        match self.on_authenticated(peer) {
-            Ok(()) => self.drive(transport, stop).await,
-            Err(cause) => cause,
+        let PeerIdentity { node, incarnation, features, .. } = peer.identity;
+        let is_relayed = self.is_relayed(&peer);
+        if features & self.link.advertised_features() & PeerIdentity::TESTS_PATH != 0 {
+            // In one packet with a probe, the proof would be dropped too, and the dialer could not name the
+            // fault. A write error repeats in `drive`.
+            drop(timeout(LINGER, flush(&mut self.link, transport)).await);
+            self.link.test_path(self.shared.path_test(&peer.identity, is_relayed), self.shared.clock.now());
+            self.untested = Some(peer);
+        } else if let Err(cause) = self.on_authenticated(peer) {
+            return cause;
         }
+        let cause = self.drive(transport, stop).await;
+        if self.is_registered {
+            self.shared.on_path_closed(node, incarnation, &cause);
+        } else if cause.is_bad_path() {
+            self.shared.paths.on_refused(is_relayed);
+        }
+        cause
+    }
+
+    fn is_relayed(&self, peer: &Peer) -> bool {
+        (peer.identity.features | self.link.advertised_features()) & PeerIdentity::RELAYED != 0
     }
 
     async fn drive(
@@ -201,6 +222,7 @@ impl Connection {
     ) -> CloseCause {
         let (mut reader, mut writer) = tokio::io::split(transport);
         let (mut unflushed, events) = (false, self.shared.events.clone());
+        let mut retests = self.shared.paths.retests.subscribe();
         // Reuse both futures across iterations, because registering either takes a lock.
         let mut stopped = pin!(stopped(stop));
         let mut timer = pin!(sleep_until(self.shared.clock.to_tokio(self.link.next_wake())));
@@ -254,6 +276,10 @@ impl Connection {
                 },
                 Some(commands) = self.commands.1.recv() => self.execute_batch(commands),
                 () = &mut timer => {
+                    // The timer fires often enough. Another branch would cost a lock per message.
+                    if self.is_registered && retests.has_changed().unwrap_or(false) {
+                        self.link.retest_path(*retests.borrow_and_update(), self.shared.clock.now());
+                    }
                     let ticked = self.link.tick(self.shared.clock.now()).map_err(CloseCause::from);
                     timer.as_mut().reset(self.shared.clock.to_tokio(self.link.next_wake()));
                     ticked
@@ -284,6 +310,10 @@ impl Connection {
     fn on_received(&mut self, received: Received) -> Result<(), CloseCause> {
         let (event, window_permit) = match received {
             Received::Up(_) => unreachable!("a link authenticates once"),
+            Received::PathConfirmed => {
+                let peer = self.untested.take().expect("a path is confirmed once");
+                return self.on_authenticated(peer);
+            }
             Received::OneWay { message, permit } => {
                 (PeerEvent::Message { node: self.peer_id(), message }, Some(permit))
             }
@@ -304,7 +334,9 @@ impl Connection {
             }
             Received::Unsupported { kind } => {
                 tracing::debug!(
-                    node = %self.peer_id(), node_name = self.node_name, kind,
+                    node = self.node.map(tracing::field::display),
+                    node_name = self.node_name,
+                    kind,
                     "peer does not support a message kind"
                 );
                 return Ok(());
@@ -317,8 +349,7 @@ impl Connection {
     /// Tries to register this as the active connection to the newly authenticated peer.
     fn on_authenticated(&mut self, mut peer: Peer) -> Result<(), CloseCause> {
         let node = peer.identity.node;
-        let is_relayed =
-            (peer.identity.features | self.link.advertised_features()) & PeerIdentity::RELAYED != 0;
+        let is_relayed = self.is_relayed(&peer);
         let entry = Entry {
             connection: self.number,
             incarnation: peer.identity.incarnation,

@@ -192,7 +192,11 @@ fn is_transient_refusal(cause: &CloseCause) -> bool {
             refusal.is_transient()
         }
         CloseCause::Protocol(
-            Error::UnknownRefusal(_) | Error::HandshakeTimeout | Error::IdleTimeout | Error::Malformed(_),
+            Error::UnknownRefusal(_)
+            | Error::BadPath
+            | Error::HandshakeTimeout
+            | Error::IdleTimeout
+            | Error::Malformed(_),
         )
         | CloseCause::Transport(_)
         | CloseCause::ShuttingDown => false,
@@ -202,11 +206,17 @@ fn is_transient_refusal(cause: &CloseCause) -> bool {
 /// Whether the cause is a refusal that needs operator action.
 fn is_permanent_refusal(cause: &CloseCause) -> bool {
     match cause {
+        // An empty node at a member's address must be dialed before it creates a cluster of its own.
+        CloseCause::Protocol(Error::RefusedByPeer(Refusal::UnexpectedNode)) => false,
         CloseCause::Protocol(Error::Refused { refusal, .. } | Error::RefusedByPeer(refusal)) => {
             !refusal.is_transient()
         }
         CloseCause::Protocol(
-            Error::UnknownRefusal(_) | Error::HandshakeTimeout | Error::IdleTimeout | Error::Malformed(_),
+            Error::UnknownRefusal(_)
+            | Error::BadPath
+            | Error::HandshakeTimeout
+            | Error::IdleTimeout
+            | Error::Malformed(_),
         )
         | CloseCause::Transport(_)
         | CloseCause::ShuttingDown => false,
@@ -224,7 +234,10 @@ pub(super) async fn start_link(
         None => (Box::new(stream), Bytes::new()),
         Some(tls) => {
             let host = host(&target.address);
-            let (stream, binding) = timeout(HANDSHAKE_TIMEOUT, tls.connect(host, stream)).await??;
+            let late = "the TLS handshake timed out: the peer is frozen, or the path drops large packets";
+            let connected = timeout(HANDSHAKE_TIMEOUT, tls.connect(host, stream)).await;
+            let (stream, binding) =
+                connected.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, late))??;
             (Box::new(stream), binding)
         }
     };

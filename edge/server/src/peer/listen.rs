@@ -130,7 +130,9 @@ fn is_misconfiguration(cause: &CloseCause) -> bool {
             !refusal.is_transient()
         }
         CloseCause::Protocol(Error::UnknownRefusal(_)) => true,
-        CloseCause::Protocol(Error::HandshakeTimeout | Error::IdleTimeout | Error::Malformed(_))
+        CloseCause::Protocol(
+            Error::BadPath | Error::HandshakeTimeout | Error::IdleTimeout | Error::Malformed(_),
+        )
         | CloseCause::Transport(_)
         | CloseCause::ShuttingDown => false,
     }

@@ -11,6 +11,7 @@
 mod connection;
 mod dial;
 mod listen;
+mod paths;
 mod relay;
 mod table;
 mod tls;
@@ -119,6 +120,13 @@ pub enum CloseCause {
     ShuttingDown,
 }
 
+impl CloseCause {
+    /// Whether the network path failed its test.
+    pub(crate) fn is_bad_path(&self) -> bool {
+        *self == Self::Protocol(peer::Error::BadPath)
+    }
+}
+
 /// Why a call got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
@@ -200,6 +208,7 @@ struct Shared {
     queue_bytes_max: usize,
     clock: Clock,
     table: ConnectionTable,
+    paths: paths::Paths,
     events: mpsc::Sender<PeerEvent>,
     connections: AtomicU64,
     targets: watch::Receiver<Vec<Target>>,
@@ -300,6 +309,7 @@ impl Peers {
             queue_bytes_max,
             clock: Clock::new(),
             table: ConnectionTable::new(),
+            paths: paths::Paths::new(),
             events,
             connections: AtomicU64::new(1),
             targets: targets.subscribe(),

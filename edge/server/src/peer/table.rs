@@ -234,6 +234,10 @@ impl ConnectionTable {
         sent
     }
 
+    pub(super) fn is_connected(&self, node: NodeId) -> bool {
+        self.entries().contains_key(&node)
+    }
+
     pub(super) fn is_direct(&self, node: NodeId) -> bool {
         self.entries().get(&node).is_some_and(|entry| !entry.is_relayed)
     }
@@ -253,7 +257,7 @@ impl ConnectionTable {
 
     /// Waits until there is no connection to `node`.
     pub(super) async fn wait_disconnected(&self, node: NodeId) {
-        self.wait_while(|| self.entries().contains_key(&node)).await;
+        self.wait_while(|| self.is_connected(node)).await;
     }
 
     /// Waits until there is no direct connection to `node`.

@@ -63,7 +63,7 @@ impl World {
             }
         }
         positions.sort_unstable_by_key(|position| position.span.start());
-        Some(Cursor { topic: topic.id, member: None, positions }.encode())
+        Some(Cursor::new(topic.id, positions).encode())
     }
 
     fn read_range(

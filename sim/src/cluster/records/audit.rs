@@ -56,7 +56,7 @@ impl World {
                 return true;
             }
             state.topic(segment.range.topic).is_some_and(|topic| state.owns(&topic.name))
-                && state.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
+                && state.was_allocated(segment)
                 && !state.references_segment(segment)
         })
     }

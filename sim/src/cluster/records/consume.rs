@@ -122,6 +122,14 @@ impl World {
             Reply::Fetched(fetched) => {
                 let known_backlog = reader.known_backlog.take().filter(|_| fetched.count == 0 && !may_skip);
                 recovery::check_empty_page(format_args!("reader {index} on node {id}"), known_backlog)?;
+                if fetched.notices.expired > 0
+                    && let Ok(cursor) = Cursor::decode(&fetched.cursor)
+                    && !self.records.loss.may_report_expiry(cursor.topic, &reader.progress.seen)
+                {
+                    let detail =
+                        format!("node {id} reported expired records, but reader {index} missed none");
+                    return Err(Violation::new("READS", detail));
+                }
                 // A gap is reported at once. That page moves the cursor, so it does not mean the end.
                 let is_end = fetched.count == 0 && fetched.notices.expired == 0 && fetched.lost == 0;
                 let unread = reader.unread.filter(|id| is_end && !self.records.model.is_dropped(*id));
@@ -132,7 +140,10 @@ impl World {
                 Ok(())
             }
             Reply::Failed(
-                reason @ (Reason::InternalError | Reason::PermissionDenied | Reason::InvalidCursor),
+                reason @ (Reason::InternalError
+                | Reason::PermissionDenied
+                | Reason::InvalidCursor
+                | Reason::PositionBeyondEnd),
             ) => Err(Violation::new("READS", format!("node {id} failed a valid fetch with {reason:?}"))),
             Reply::Failed(_) => {
                 self.summary.reads_failed += 1;

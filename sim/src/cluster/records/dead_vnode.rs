@@ -109,7 +109,7 @@ impl World {
         Ok(())
     }
 
-    fn new_topic_name(&mut self, ring: &Ring, vnode: VnodeId) -> String {
+    pub(super) fn new_topic_name(&mut self, ring: &Ring, vnode: VnodeId) -> String {
         loop {
             let name = format!("t{}", self.next_number());
             if ring.route(KeyHash::Xxh32.of(name.as_bytes())) == Some(vnode) {
@@ -119,7 +119,7 @@ impl World {
     }
 
     /// Repeats `op` until it ends with the `expected` error, or with none, for at most `limit` microseconds.
-    fn expect_reply(
+    pub(super) fn expect_reply(
         &mut self,
         id: NodeId,
         op: &Op,

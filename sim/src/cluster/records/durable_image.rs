@@ -91,7 +91,12 @@ fn recover(
     durable: SimDisk,
     cache: &mut BTreeMap<String, CacheEntry>,
 ) -> Result<BTreeMap<SegmentId, Rc<ReplicaImage>>, Violation> {
-    let config = Config { preallocate_bytes: (0, 0), prealloc_files_max: 0, ..Config::default() };
+    let config = Config {
+        preallocate_bytes: (0, 0),
+        prealloc_files_max: 0,
+        state_log_bytes_min: 0,
+        ..Config::default()
+    };
     let mut inspector = Inspector {
         disk: durable,
         store: Store::new(config),

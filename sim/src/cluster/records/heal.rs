@@ -149,10 +149,7 @@ impl World {
         let records = &self.records;
         records.readers.iter().enumerate().find_map(|(index, reader)| {
             let required: &BTreeSet<_> = records.model.required(reader.topic);
-            let missing = required
-                .difference(&reader.progress.seen)
-                .next()
-                .filter(|_| !self.is_permanently_blocked(reader))?;
+            let missing = required.difference(&reader.progress.seen).next()?;
             let last = &reader.last_reply;
             let topic = &records.topics[reader.topic];
             Some(format!(

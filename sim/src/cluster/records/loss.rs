@@ -14,7 +14,6 @@ use rand::Rng;
 use types::{Offset, RangeId, SegmentId};
 
 use super::clock_jumps::Clocks;
-use super::consume::Reader;
 use super::damage::ReplicaDamage;
 use super::durable_image;
 use super::model::{RecordId, record_label};
@@ -27,13 +26,13 @@ pub(in crate::cluster) struct Loss {
     bytes_max: Option<u64>,
     /// Set in runs where records expire by age instead, and clocks jump.
     pub(in crate::cluster) clocks: Option<Clocks>,
+    /// Set in the `histories` world, where ranges change all the time and records expire at this age.
+    pub(super) history_ms: Option<u64>,
     /// Whether this run damages every replica of some segments.
     pub(in crate::cluster) destroys_segments: bool,
     /// The end offset and records of each sealed segment.
     sealed: BTreeMap<SegmentId, (Offset, BTreeSet<RecordId>)>,
     pub(super) destroyed: BTreeSet<SegmentId>,
-    /// The subset of `destroyed` whose replicas were all deleted.
-    fully_deleted: BTreeSet<SegmentId>,
     /// The range of each dropped record.
     dropped_from: BTreeMap<RecordId, RangeId>,
     /// Ranges for which a node reported that a reader skipped records.
@@ -47,6 +46,17 @@ impl Loss {
         Self { bytes_max, clocks, destroys_segments: bytes_max.is_none(), ..Self::default() }
     }
 
+    pub(super) fn with_long_history(seed: u64) -> Self {
+        let history_ms = Some([0, 1500, 6000][(seed % 3) as usize]);
+        Self { bytes_max: Some(u64::MAX), history_ms, ..Self::default() }
+    }
+
+    /// Whether a reader that has seen only `seen` may be told that records of `topic` have expired.
+    pub(super) fn may_report_expiry(&self, topic: types::TopicId, seen: &BTreeSet<RecordId>) -> bool {
+        self.history_ms.is_none()
+            || self.dropped_from.iter().any(|(record, range)| range.topic == topic && !seen.contains(record))
+    }
+
     pub(in crate::cluster) fn is_enabled(&self) -> bool {
         self.destroys_segments || self.bytes_max.is_some()
     }
@@ -55,6 +65,10 @@ impl Loss {
         if self.bytes_max.is_some() {
             config.retention.bytes_max = self.bytes_max;
             config.retention.interval = Duration::from_secs(2);
+        }
+        if self.history_ms.is_some() {
+            config.retention.age_ms_max = self.history_ms;
+            config.retention.interval = Duration::from_millis(500);
         }
         if self.clocks.is_some() {
             Clocks::configure(config);
@@ -70,8 +84,9 @@ impl Loss {
     /// Removes and returns the sealed segments that this state has seen sealed but no longer lists.
     pub(super) fn take_expired(&mut self, state: &Vnode) -> Vec<(SegmentId, BTreeSet<RecordId>)> {
         let is_expired = |(segment, (end, _)): &(&SegmentId, &(Offset, _))| {
-            state.range(segment.range).is_some_and(|range| range.sealed_end >= *end)
-                && state.segment(**segment).is_none()
+            state.is_range_removed(segment.range)
+                || state.range(segment.range).is_some_and(|range| range.sealed_end >= *end)
+                    && state.segment(**segment).is_none()
         };
         let expired: Vec<SegmentId> =
             self.sealed.iter().filter(is_expired).map(|(segment, _)| *segment).collect();
@@ -130,36 +145,18 @@ impl World {
         self.records.model.dedup_state_lost.extend(record_ids.iter().filter(|_| listed.is_active()));
         self.mark_dropped(*segment, record_ids);
         self.records.loss.destroyed.insert(*segment);
-        let mut any_remains = false;
-        for (index, id) in listed.replicas.iter().enumerate() {
-            // Delete unsealed replicas, because damage to their last flush would look like a torn write. Keep
-            // the first replica of a sealed segment, because readers wait if none exists.
+        for id in &listed.replicas {
+            // Delete unsealed replicas, because damage to their last flush would look like a torn write.
             let image = durable_image::replica(&self.nodes[id], *segment)?;
             let is_sealed = image.is_some_and(|image| image.extent.state == storage::store::State::Sealed);
-            let damage =
-                if (listed.is_active() && !is_sealed) || (index > 0 && self.records.rng.random_bool(0.3)) {
-                    ReplicaDamage::Remove
-                } else {
-                    [ReplicaDamage::CorruptLog, ReplicaDamage::Truncate][self.records.rng.random_range(0..2)]
-                };
-            any_remains |= damage != ReplicaDamage::Remove;
+            let damage = if (listed.is_active() && !is_sealed) || self.records.rng.random_bool(0.3) {
+                ReplicaDamage::Remove
+            } else {
+                [ReplicaDamage::CorruptLog, ReplicaDamage::Truncate][self.records.rng.random_range(0..2)]
+            };
             self.damage(*id, *segment, damage);
         }
-        self.records.loss.fully_deleted.extend((!any_remains).then_some(*segment));
         Ok(())
-    }
-
-    /// Whether a reader is correctly stuck at a sealed segment with no replicas. This happens if the seal was
-    /// in flight when all replicas were deleted.
-    pub(super) fn is_permanently_blocked(&self, reader: &Reader) -> bool {
-        let name = &self.records.topics[reader.topic];
-        reader.last_reply.ends_with("Failed(Storage)")
-            && self.records.loss.fully_deleted.iter().any(|id| {
-                self.latest_state_of(name).is_some_and(|state| {
-                    state.topic(id.range.topic).is_some_and(|row| row.name.as_str() == name)
-                        && state.segment(*id).is_some_and(|listed| listed.end() > Some(listed.start))
-                })
-            })
     }
 
     /// Describes an acknowledged record that a reader missed without any node reporting a skip, if any.
@@ -169,11 +166,10 @@ impl World {
             records.loss.dropped_from.iter().filter(|(_, range)| !records.loss.skip_reported.contains(range));
         unreported.find_map(|(record, range)| {
             let topic = records.model.acknowledged_topic(*record)?;
-            let affected = records.readers.iter().find(|reader| {
-                reader.topic == topic
-                    && !reader.progress.seen.contains(record)
-                    && !self.is_permanently_blocked(reader)
-            })?;
+            let affected = records
+                .readers
+                .iter()
+                .find(|reader| reader.topic == topic && !reader.progress.seen.contains(record))?;
             Some(format!(
                 "{} of {range:?} was lost without being reported: {}",
                 record_label(*record),

@@ -17,6 +17,8 @@ mod damage;
 mod dead_vnode;
 pub(super) mod durable_image;
 pub mod fault_sweep;
+pub mod forced_recovery;
+pub mod gray;
 mod groups;
 mod heal;
 mod idempotent;
@@ -27,6 +29,7 @@ mod model;
 pub mod pipelines;
 mod produce;
 pub mod reads;
+pub(super) mod recreation;
 mod scattered_damage;
 pub mod scenarios;
 mod segment_history;
@@ -313,6 +316,16 @@ pub fn run_loss(seed: u64, options: Options) -> Outcome {
     run_with(seed, options, |records| records.loss = Loss::new(seed))
 }
 
+/// Runs one seed of the `histories` world, in which retired ranges are removed under readers and groups.
+pub fn run_histories(seed: u64, options: Options) -> Outcome {
+    run_with(seed, options, |records| {
+        records.loss = Loss::with_long_history(seed);
+        if seed.is_multiple_of(2) {
+            records.groups = Groups::new(seed, records.topics.len());
+        }
+    })
+}
+
 fn run_with(seed: u64, options: Options, customize: impl FnOnce(&mut Records)) -> Outcome {
     let mut world = World::new(seed, options);
     world.records = Records::new(seed);
@@ -368,6 +381,7 @@ impl World {
         match self.records.rng.random_range(0..100) {
             0..3 if !self.healing => self.change_ranges(),
             3..4 if !self.healing && self.records.rng.random_bool(0.3) => self.inject_data_fault(),
+            4..18 if !self.healing && self.records.loss.history_ms.is_some() => self.split_or_merge(),
             0..55 if !self.records.is_draining => self.random_produce(),
             _ => self.random_fetch(),
         }

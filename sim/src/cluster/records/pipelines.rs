@@ -126,7 +126,7 @@ impl World {
         Ok(())
     }
 
-    fn split_or_merge(&mut self) -> Result<(), Violation> {
+    pub(super) fn split_or_merge(&mut self) -> Result<(), Violation> {
         let Some(via) = self.random_serving_node() else { return Ok(()) };
         let (name, ranges) = (topic_name(0), self.pipeline_ranges());
         let Some(last) = ranges.len().checked_sub(1) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Scripted replication scenarios that the random schedule rarely produces. Each uses three nodes and three
+//! Scripted replication scenarios that the random schedule rarely produces. Most use three nodes and three
 //! replicas, one of which is missing data.
 
 use std::time::Duration;
@@ -12,11 +12,12 @@ use types::{NodeId, SegmentId};
 use super::idempotent::IdempotentProducers;
 use super::model::Model;
 use super::produce::Producer;
+use super::recreation::Step;
 use super::targeted_faults::TargetedFaults;
 use super::{Records, durable_image};
 use crate::cluster::client::Op;
 use crate::cluster::world::{Setup, SimEvent, World};
-use crate::disk::Layer;
+use crate::disk::{Chance, Layer};
 use crate::harness::{Options, Outcome, Simulation};
 use crate::invariants::{Violation, ensure};
 
@@ -222,9 +223,60 @@ pub fn stale_primary_of_empty_segment(seed: u64, options: Options) -> Outcome {
     })
 }
 
+/// Deletes a topic whose primary does not learn of it in time. The seed chooses why.
+pub fn stale_primary_of_deleted_topic(seed: u64, options: Options) -> Outcome {
+    match seed % 4 {
+        0 => recreate_on_five_nodes(seed, false, options),
+        1 => recreate_on_five_nodes(seed, true, options),
+        _ => paused_primary_of_deleted_topic(seed, options),
+    }
+}
+
+/// Deletes and recreates a topic through a Raft follower, and produces through every node at once. Either the
+/// primary and one of its followers are cut off, or the vnode leader's disk is slow.
+fn recreate_on_five_nodes(seed: u64, is_cut_off: bool, options: Options) -> Outcome {
+    let mut world = three_node_world(seed, options);
+    (world.setup.nodes_max, world.setup.vnode_replicas) = (5, if is_cut_off { 5 } else { 3 });
+    world.add_node();
+    world.add_node();
+    world.run_script(|world| {
+        let (_, [first, ..]) = world.setup_segment()?;
+        world.request(first, Op::Recreate(Step::Create))?;
+        for _ in 0..if is_cut_off { 1 } else { 10 } {
+            world
+                .wait_until("a segment", |it| it.clients.is_idle() && !it.recreated_segments().is_empty())?;
+            let (stale, vnode) = (world.recreated_segments()[0].1[..2].to_vec(), types::VnodeId(0));
+            let (leader, _) = world.leader(vnode).ok_or_else(|| Violation::new("SCENARIO", "no leader"))?;
+            let mut others = world.ids();
+            if is_cut_off {
+                others.retain(|id| !stale.contains(id));
+                for (a, b) in stale.iter().flat_map(|a| others.iter().map(move |b| (*a, *b))) {
+                    world.network.links.cut.extend([(a, b), (b, a)]);
+                }
+                world.run_until(world.clock.now + 6_000_000)?;
+            } else {
+                let faults = world.node(leader).disks[1].faults_mut();
+                (faults.slow, faults.slow_max) = (Chance::one_in(1), Duration::from_millis(40));
+            }
+            others.retain(|id| *id != leader && world.process(*id).node.has_group(vnode));
+            world.request(others[0], Op::Recreate(Step::Delete))?;
+            while !world.clients.is_idle() {
+                world.run_until(world.clock.now + 200)?;
+            }
+            if !world.clients.recreation.exists {
+                world.request(others[0], Op::Recreate(Step::Create))?;
+            }
+            world.run_until(world.clock.now + 1_000_000)?;
+        }
+        let is_waiting = world.unfinished_deletion().is_some();
+        ensure(is_waiting == is_cut_off, "SCENARIO", || format!("the deletion is waiting: {is_waiting}"))?;
+        world.heal()
+    })
+}
+
 /// A topic is deleted while its primary is paused. When the primary resumes with a new write, the followers
 /// must not let it recreate their replicas.
-pub fn stale_primary_of_deleted_topic(seed: u64, options: Options) -> Outcome {
+fn paused_primary_of_deleted_topic(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
     world.run_script(|world| {
         let ((kept, nodes), topic) = (world.setup_segment()?, || "t0".to_owned());

@@ -85,8 +85,22 @@ impl World {
         if state.applied() <= *newest {
             return Ok(());
         }
+        // A forced recovery skips indexes, and derives replica sets and seals from what is left.
+        let is_forced = state.applied().0 - newest.0 > u64::from(u32::MAX);
         *newest = state.applied();
+        if is_forced {
+            // The number of a segment that only lost nodes knew is free again.
+            let is_kept = |id: &SegmentId| {
+                state.topic(id.range.topic).is_none()
+                    || state.segment(*id).is_some_and(|it| {
+                        it.replicas.iter().any(|node| self.nodes.contains_key(node)) || !it.is_active()
+                    })
+            };
+            self.records.history.segments.retain(|id, _| is_kept(id));
+            self.records.history.replica_counts.retain(|id, _| is_kept(id));
+        }
         check_segment_chains(state)?;
+        self.summary.ranges_removed = self.model.observe_ranges(state);
         // A migrated topic may be deleted on its new vnode before the old one drops it.
         let owned = |topic| state.topic(topic).is_some_and(|topic| state.owns(&topic.name));
         let segments = state.segments().map(|(segment, _)| segment);
@@ -105,7 +119,9 @@ impl World {
             if self.records.history.segments.get(&segment).is_some_and(is_same) {
                 continue;
             }
-            if sealed.is_none() {
+            if is_forced {
+                self.records.history.replica_counts.remove(&segment);
+            } else if sealed.is_none() {
                 let replica_count = listed.replicas.len();
                 segments::replica_count_matches(
                     segment,
@@ -122,6 +138,13 @@ impl World {
                 continue;
             };
             segments::same_start(segment, before.start, listed.start)?;
+            if is_forced {
+                // No replica counts as complete until a segment whose seal was lost is sealed again.
+                if sealed.is_none() {
+                    self.records.complete.remove(&segment);
+                }
+                continue;
+            }
             if before.sealed.is_some() {
                 ensure(before.sealed == sealed, "INV-18", || format!("the seal of {segment} has changed"))?;
             } else if sealed.is_some() {

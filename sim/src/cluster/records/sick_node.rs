@@ -135,8 +135,18 @@ impl World {
 
     /// Sends one request with a record for each active range of a topic, and returns its number.
     pub(super) fn write_every_range(&mut self, via: NodeId, topic: usize) -> Result<Option<u64>, Violation> {
+        self.write_padded(via, topic, 0)
+    }
+
+    /// Like `write_every_range`, with `padding` more bytes in each record.
+    pub(super) fn write_padded(
+        &mut self,
+        via: NodeId,
+        topic: usize,
+        padding: usize,
+    ) -> Result<Option<u64>, Violation> {
         let request = self.next_number();
-        let Some(records) = self.record_per_range(topic, request) else { return Ok(None) };
+        let Some(records) = self.record_per_range(topic, request, padding) else { return Ok(None) };
         let mut encoded = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut encoded));
         let produce = Produce {
@@ -158,7 +168,7 @@ impl World {
         Ok(Some(request))
     }
 
-    fn record_per_range(&self, topic: usize, request: u64) -> Option<Vec<Record>> {
+    fn record_per_range(&self, topic: usize, request: u64, padding: usize) -> Option<Vec<Record>> {
         let name = &self.records.topics[topic];
         let state = self.latest_state_of(name)?;
         let (id, row) = state.topic_by_name(&TopicName::new(name.as_bytes()).ok()?)?;
@@ -172,7 +182,7 @@ impl World {
         }
         let record = |(key, index)| Record {
             key: Some(key),
-            value: value_of((request, index), 0),
+            value: value_of((request, index), padding),
             timestamp: 0,
             headers: Vec::new(),
         };

@@ -358,6 +358,7 @@ impl World {
             return Ok((Phase::HealNetwork, 1));
         }
         let topics = state.into_iter().flat_map(|state| state.topics());
+        let topics = topics.filter(|(_, topic)| topic.name.as_str() != super::recreation::TOPIC);
         let names: Vec<String> = topics.map(|(_, topic)| topic.name.as_str().to_owned()).collect();
         let rng = &mut self.records.targeted.rng;
         let name = names.get(rng.random_range(0..names.len().max(1))).cloned();

@@ -67,7 +67,7 @@ impl Jobs {
     pub(super) fn start(&mut self, ctx: &mut Context, requester: Requester, mut request: Request) {
         let has_room = self.awaiting_barrier.len() + self.running.len() < JOBS_MAX;
         let is_behind =
-            request.question.checks_permissions() && ctx.meta.cluster().applied() < request.cluster_index;
+            request.question.reads_cluster_state() && ctx.meta.cluster().applied() < request.cluster_index;
         let needs_barrier = is_behind || request.needs_barrier && ctx.meta.may_be_stale();
         let is_cut_off = |vnode| needs_barrier && ctx.meta.is_cut_off_from(vnode);
         request.vnodes.retain(|vnode| has_room && can_answer(ctx, *vnode) && !is_cut_off(*vnode));

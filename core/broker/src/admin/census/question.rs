@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use metadata::cluster::PolicyName;
 use metadata::vnode::{Segment, Vnode};
 use types::{Codec, NodeId, RangeId, SegmentId, TopicId, TopicName, VnodeId, quorum};
 use wire::Str;
 use wire::response::TopicSummary;
 
-use crate::admin::{inspect, page, text};
+use crate::admin::{inspect, page, settings, text};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
+use crate::metadata::retention_rules::Bounds;
 use crate::metadata::summaries::Summary;
 use crate::runtime::scan::{Scan, Visit};
 use crate::write::placement::placement_needs;
@@ -48,6 +50,11 @@ pub(crate) enum Question {
     Export {
         topic: TopicId,
     } = 7,
+    /// The topics with segments whose limits this definition of their policy lowers. Release 0.2 declines it.
+    Lowered {
+        name: PolicyName,
+        json: Bytes,
+    } = 20,
 }
 
 /// The answers of any number of vnodes. A question fills in only its own fields.
@@ -55,7 +62,7 @@ pub(crate) enum Question {
 pub(crate) struct Findings {
     pub(crate) summaries: BTreeMap<VnodeId, Summary>,
     pub(crate) topics: BTreeMap<Bytes, TopicSummary>,
-    /// Policies or consumer groups.
+    /// Policies, topics or consumer groups.
     pub(crate) names: BTreeSet<Bytes>,
     pub(crate) usage: Usage,
     pub(crate) export: Option<Bytes>,
@@ -85,8 +92,8 @@ impl Question {
         }
     }
 
-    pub(super) fn checks_permissions(&self) -> bool {
-        matches!(self, Self::Topics { .. } | Self::Groups { .. })
+    pub(super) fn reads_cluster_state(&self) -> bool {
+        matches!(self, Self::Topics { .. } | Self::Groups { .. } | Self::Lowered { .. })
     }
 
     /// Adds part of the answer of `vnode` to `found`. Returns whether that was the last part.
@@ -128,6 +135,19 @@ impl Question {
                 let rows = |last| topics("", last);
                 return progress.topics.step(budget, rows, |_, (_, topic)| {
                     found.names.extend(topic.policy.as_ref().map(|name| text(name.as_str())));
+                    Visit::Cost(1)
+                });
+            }
+            Self::Lowered { name, json } => {
+                let Ok(policy) = settings::parse_policy(json) else { return true };
+                let rows = |last| topics("", last);
+                return progress.topics.step(budget, rows, |_, (id, topic)| {
+                    if topic.policy.as_ref() == Some(name)
+                        && settings::lowered_by(ctx, topic, &policy) != Bounds::NONE
+                        && inspect::summary(state, id, topic).segments > 0
+                    {
+                        found.names.insert(text(topic.name.as_str()));
+                    }
                     Visit::Cost(1)
                 });
             }

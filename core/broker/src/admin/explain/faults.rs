@@ -40,7 +40,20 @@ pub(super) fn sickness(view: &View<'_>, node: NodeId) -> Option<Cause> {
 
 /// Explains why writes on this node fail or are slow, unless its disk looks healthy.
 pub(super) fn local_disk_cause(view: &View<'_>) -> Option<Cause> {
-    let (problem, since) = view.ctx.replicas.disk_health().problem(view.ctx.rt.now)?;
+    let problem = view.ctx.replicas.disk_health().problem(view.ctx.rt.now);
+    if !matches!(problem, Some((DiskProblem::Failing(_), _)))
+        && let Some(fsyncs) = view.health.describe_slowness(view.ctx)
+    {
+        let next = if view.ctx.rt.liveness.is_slow(view.ctx.rt.config.node) {
+            "check the disk; the node keeps its replicas and votes, but leaves primaries and Raft leaderships \
+             to others until it has been fast for a while"
+        } else {
+            "check the disks; the node keeps its work, because too few nodes are known to be much faster"
+        };
+        let text = format!("the disk of {} is slow: {fsyncs}", view.local_name());
+        return Some(Cause::waiting("slow_disk", text, next));
+    }
+    let (problem, since) = problem?;
     let node = view.local_name();
     let cause = match problem {
         DiskProblem::Failing(FailReason::Enospc) => {

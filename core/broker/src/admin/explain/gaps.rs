@@ -22,6 +22,11 @@ pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
             let records = end.since(entry.start);
             return Some(format!("{records} record(s) in segment {seq}: its nodes were removed"));
         }
+        let is_only_here = entry.replicas == [view.ctx.rt.config.node];
+        if end > entry.start && is_only_here && view.ctx.replicas.local(segment).is_none() {
+            let (records, node) = (end.since(entry.start), view.local_name());
+            return Some(format!("{records} record(s) in segment {seq}: its files are missing on {node}"));
+        }
         let records = match entry.lost() {
             0 => return None,
             limits::RESERVED_OFFSETS_MIN.. => "an unknown number of records, possibly none,".to_owned(),

@@ -9,6 +9,7 @@
 
 mod cause;
 mod clock;
+mod closing;
 mod faults;
 mod gaps;
 mod group;

@@ -239,6 +239,9 @@ fn cause_of_silent_peer(view: &View<'_>, node: NodeId, health: Health, replicas:
     if let Some(cause) = view.foreign_cluster_cause(node).or_else(|| view.cut_off_cause()) {
         return cause;
     }
+    if let Some(cause) = view.bad_path_cause(node) {
+        return cause;
+    }
     let cause = match health {
         Health::Alive => view.link_down_cause(node),
         Health::Suspect => Cause::waiting(

@@ -14,6 +14,7 @@ use types::{NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId, quorum};
 use wire::response::Explanation;
 
 use super::cause::Cause;
+use super::closing::cause_of_closing;
 use super::faults::{FREE_SPACE, local_disk_cause, sickness};
 use super::gaps::cause_of_stopped_reads;
 use super::range_facts::{describe_limit, facts_of_range};
@@ -40,6 +41,9 @@ struct SealQuorum {
 /// Explains a range from local state.
 pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let mut facts = facts_of_range(view, id);
+    if let Some(cause) = cause_of_closing(view, id.topic) {
+        return view.conclude(cause, facts);
+    }
     let cause = cause_of_range(view, id).outranked_by(cause_beyond_range(view, id), &mut facts);
     // A problem with writes is the more urgent one.
     let reads = cause_of_stopped_reads(view, id, types::Offset::ZERO).filter(|_| cause.is_progressing());
@@ -50,9 +54,9 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
 }
 
 fn cause_of_unmet_placement(view: &View<'_>, id: RangeId) -> Option<Cause> {
-    let warnings = view.ctx.meta.placement_warnings(view.ctx.meta.policy_of(id.topic));
-    let text = format!("the topic's policy cannot be met: {}", warnings.join("; "));
-    let next = "add matching nodes, or change the policy; see `malachi policy get`";
+    let warnings = view.ctx.meta.placement_warnings(&view.ctx.meta.policy_of(id.topic));
+    let text = format!("the topic's placement cannot be met: {}", warnings.join("; "));
+    let next = "add matching nodes, or change the topic or its policy; see `malachi policy get`";
     (!warnings.is_empty()).then(|| match lacks_domains(view.ctx, id.topic) {
         true => Cause::stalled("unmet_constraint", text, next),
         false => Cause::waiting("unmet_constraint", text, next),
@@ -379,8 +383,8 @@ fn cause_of_split_limit(view: &View<'_>, id: RangeId) -> Option<Cause> {
         SplitLimit::Topic => "raise MALACHI_AUTO_SPLIT_TOPIC_RANGES_MAX, or split the range manually",
         SplitLimit::Cluster => "raise MALACHI_AUTO_SPLIT_CLUSTER_RANGES_MAX, or split the range manually",
         SplitLimit::History => {
-            "split the range manually; half of a topic's lifetime limit of 65,536 ranges is reserved \
-             for that"
+            "split the range manually; automatic splits resume when retention has emptied the oldest \
+             retired ranges"
         }
     };
     Some(Cause::progressing("split_limit", text, next))
@@ -559,6 +563,9 @@ fn cause_of_stopped(view: &View<'_>, id: RangeId) -> Cause {
 /// The range's primary, or the vnode leader that will fail it over if the primary is unreachable. `None`
 /// means this node.
 pub(super) fn range_responder(view: &View<'_>, id: RangeId) -> Option<NodeId> {
+    if cause_of_closing(view, id.topic).is_some() {
+        return view.topic_leader(id.topic);
+    }
     if view.writer.range(id).is_some_and(|range| range.segment().is_some()) {
         return None;
     }

@@ -11,6 +11,7 @@ use super::cause::Facts;
 use super::clock::timestamp_facts;
 use super::gaps::gap_facts;
 use super::view::View;
+use crate::admin::policies::describe_limits;
 use crate::api::maintenance_config::SplitLimit;
 use crate::maintenance::{SplitStatus, auto_split_status};
 use crate::write::{SealStep, WriterState};
@@ -30,6 +31,7 @@ pub(super) fn facts_of_range(view: &View<'_>, id: RangeId) -> Facts {
     }
     facts.extend(gap_facts(view, id, Offset::ZERO));
     facts.extend(timestamp_facts(view, id));
+    facts.extend(vnode.topic(id.topic).map(|topic| ("limits", describe_limits(view.ctx, topic))));
     if let Some((segment, replicas)) = vnode.prepared_segment(id) {
         let nodes = view.node_names(replicas.iter().copied());
         facts.push(("next_segment", format!("{} on {nodes}, prepared for the next roll", segment.seq.0)));
@@ -73,7 +75,7 @@ pub(super) fn describe_limit(limit: SplitLimit) -> &'static str {
         SplitLimit::SingleSlot => "the range covers a single hash slot",
         SplitLimit::Topic => "the topic has reached its auto split range limit",
         SplitLimit::Cluster => "the cluster has reached its auto split range limit",
-        SplitLimit::History => "the topic has used half of its lifetime range limit",
+        SplitLimit::History => "the topic has half of the 65,536 ranges that it may keep",
     }
 }
 

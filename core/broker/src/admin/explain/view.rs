@@ -24,6 +24,10 @@ use crate::write::Writer;
 
 /// How long an address counts as foreign. The driver dials it again several times within this period.
 const FOREIGN_REPORT_DURATION: Duration = Duration::from_secs(30);
+/// How long a failed path test is reported. The driver repeats it within this period.
+const BAD_PATH_REPORT_DURATION: Duration = Duration::from_secs(30);
+
+const REPAIR_PATH: &str = "check the MTU and the packet loss between the nodes; they reconnect by themselves";
 
 /// Read-only access to everything that an explanation draws on.
 pub(super) struct View<'a> {
@@ -45,6 +49,8 @@ pub(crate) struct Observations {
     foreign_until: BTreeMap<String, Instant>,
     /// Peers whose latest connection runs through a third node.
     relayed: Vec<NodeId>,
+    /// Peers to which the direct network path failed its test, and when each report expires.
+    bad_path_until: BTreeMap<NodeId, Instant>,
 }
 
 impl Observations {
@@ -55,6 +61,19 @@ impl Observations {
     pub(crate) fn on_peer_relayed(&mut self, rt: &Runtime, node: NodeId, is_relayed: bool) {
         self.relayed.retain(|other| *other != node && rt.liveness.is_up(*other));
         self.relayed.extend(is_relayed.then_some(node));
+        self.bad_path_until.retain(|other, _| *other != node || is_relayed);
+    }
+
+    pub(crate) fn on_bad_path(&mut self, ctx: &Context, address: &str) {
+        self.bad_path_until.retain(|_, until| ctx.rt.now < *until);
+        let owners = ctx.meta.cluster().nodes().filter(|(_, entry)| entry.peer.as_str() == address);
+        self.bad_path_until.extend(owners.map(|(node, _)| (node, ctx.rt.now.plus(BAD_PATH_REPORT_DURATION))));
+    }
+
+    /// The peers that have no direct connection because its path failed a test.
+    pub(crate) fn bad_paths(&self, rt: &Runtime) -> impl Iterator<Item = NodeId> {
+        let current = self.bad_path_until.iter().filter(|(_, until)| rt.now < **until).map(|(node, _)| *node);
+        current.filter(|node| !rt.liveness.is_up(*node) || self.relayed.contains(node))
     }
 
     pub(crate) fn on_foreign_cluster(&mut self, rt: &Runtime, address: String) {
@@ -97,6 +116,9 @@ impl View<'_> {
             facts.push(("not_loaded", text));
         }
         facts.extend(self.describe_relayed().map(|text| ("relayed", text)));
+        facts.extend(self.describe_bad_path(local).map(|text| ("bad_path", text)));
+        let slow = self.node_names(self.ctx.rt.liveness.slow_nodes());
+        facts.extend((!slow.is_empty()).then(|| ("slow_disk", format!("the disk of {slow} is slow"))));
         cause.into_explanation(local, facts)
     }
 
@@ -133,6 +155,10 @@ impl View<'_> {
             "ask another node, and if that has a quorum, check the network of {name}; otherwise {}",
             self.restore_majority(&[])
         );
+        // Those nodes run, so forcing the Raft groups would be the wrong advice.
+        if let Some(paths) = self.describe_bad_path(self.ctx.rt.config.node) {
+            return Some(Cause::stalled("cut_off", format!("{name} has no quorum: {paths}"), REPAIR_PATH));
+        }
         Some(Cause::stalled("cut_off", text, next))
     }
 
@@ -213,6 +239,19 @@ impl View<'_> {
         let text = format!("{local} has no connection to {name}, which is still reported alive");
         let next = format!("if this persists, check the network between the two, and ask {name} directly");
         Cause::waiting("link_down", text, next)
+    }
+
+    pub(super) fn bad_path_cause(&self, node: NodeId) -> Option<Cause> {
+        Some(Cause::stalled("bad_path", self.describe_bad_path(node)?, REPAIR_PATH))
+    }
+
+    /// Describes the path to a peer if it fails its test. For this node, covers every such peer.
+    fn describe_bad_path(&self, node: NodeId) -> Option<String> {
+        let peers = self.observations.bad_paths(&self.ctx.rt);
+        let names = self.node_names(peers.filter(|peer| [*peer, self.ctx.rt.config.node].contains(&node)));
+        let local = self.local_name();
+        (!names.is_empty())
+            .then(|| format!("the network between {local} and {names} drops large packets or loses too many"))
     }
 
     pub(super) fn describe_relayed(&self) -> Option<String> {

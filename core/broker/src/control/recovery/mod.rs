@@ -160,6 +160,10 @@ fn apply(ctx: &mut Context, plan: &Plan) -> Result<(), Halt> {
     }
     let mut result = Ok(());
     for (group, (mark, state)) in &plan.groups {
+        // An interrupted merge resumes at once, and can retire a vnode that has just been forced.
+        if ctx.meta.is_removed(*group) {
+            continue;
+        }
         let may_force = *group == CLUSTER || registered.is_none();
         if !(may_force && ctx.meta.force(&mut ctx.rt, *group, *mark, state)) {
             result = Err(Halt::Waiting(format!("this node could not store {}", group_name(*group))));
@@ -170,7 +174,7 @@ fn apply(ctx: &mut Context, plan: &Plan) -> Result<(), Halt> {
 
 fn check_followed(ctx: &Context, plan: &Plan, reports: &Reports) -> Result<(), Halt> {
     for (node, report) in reports.iter().filter(|(node, _)| ctx.meta.cluster().node(**node).is_some()) {
-        for (group, (mark, _)) in &plan.groups {
+        for (group, (mark, _)) in plan.groups.iter().filter(|(group, _)| !ctx.meta.is_removed(**group)) {
             if !report.groups.get(group).is_some_and(|it| it.is_available && it.applied >= mark.index) {
                 let name = plan::name_of(ctx.meta.cluster(), *node);
                 return Err(Halt::Waiting(format!("{name} has not loaded {} yet", group_name(*group))));

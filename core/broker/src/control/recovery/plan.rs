@@ -46,13 +46,27 @@ impl Plan {
             Self { gone: lost.iter().copied().chain(cluster.removed_nodes()).collect(), ..Self::default() };
         check_nodes(&cluster, ctx.rt.config.node, &plan.gone, reports)?;
         let failed = failed_groups(topology, reports)?;
-        if !failed.is_subset(surveyed) {
-            surveyed.extend(failed);
+        let mut needed = failed.clone();
+        needed.extend(failed.iter().filter_map(|group| partner_of(topology, *group)));
+        if !needed.is_subset(surveyed) {
+            surveyed.extend(needed);
             return Err(Halt::Surveying);
         }
         plan.summary.removed_nodes = lost.iter().map(|node| name_of(&cluster, *node)).collect();
         let inventory = inventory(ctx, reports, &plan.gone);
         let mut unknown: BTreeSet<TopicId> = inventory.best.keys().map(|id| id.range.topic).collect();
+        let mut vnodes = BTreeMap::new();
+        for group in needed.into_iter().filter(|group| *group != CLUSTER) {
+            vnodes.insert(
+                group,
+                remains(reports, group).newest_vnode(version).map_err(|it| unusable(group, &it))?,
+            );
+        }
+        follow_ring(topology, reports, &failed, &mut vnodes)?;
+        unknown
+            .retain(|topic| vnodes.values().all(|it| it.topic(*topic).is_none() && !it.has_deleted(*topic)));
+        let replicas = reports.values().flat_map(|report| &report.replicas);
+        let sealed = replicas.filter(|it| it.is_sealed).map(|it| it.segment).collect();
         for group in failed {
             let remains = remains(reports, group);
             let mark = remains.next_mark();
@@ -61,13 +75,11 @@ impl Plan {
                 let state = cluster.forced(&lost, mark.index).encode_snapshot();
                 (state.clone(), Cluster::decode_snapshot(state).err().map(|error| error.to_string()))
             } else {
-                let mut vnode = remains.newest_vnode(version).map_err(|it| unusable(group, &it))?;
-                if let (None, Ok(tokens)) = (&topology.pending, topology.ring.token_range(group)) {
-                    vnode.follow_ring(topology.version, tokens);
-                }
-                check_adopted(&cluster, &inventory, &vnode.adopt_replicas(&inventory))?;
-                unknown.retain(|topic| vnode.topic(*topic).is_none() && !vnode.has_deleted(*topic));
+                let mut vnode = vnodes[&group].clone();
+                let partner = partner_of(topology, group).map(|partner| &vnodes[&partner]);
+                check_adopted(&cluster, &inventory, &vnode.adopt_replicas(&inventory, partner))?;
                 plan.assess_topics(&vnode);
+                plan.reserve_tails(&mut vnode, partner, &inventory, &sealed);
                 let state = vnode.at(mark.index).encode_snapshot();
                 (state.clone(), Vnode::decode_snapshot(state).err().map(|error| error.to_string()))
             };
@@ -111,6 +123,23 @@ impl Plan {
         Ok(())
     }
 
+    fn reserve_tails(
+        &mut self,
+        vnode: &mut Vnode,
+        partner: Option<&Vnode>,
+        inventory: &Inventory,
+        sealed: &BTreeSet<SegmentId>,
+    ) {
+        let own = vnode.topics().filter(|(topic, _)| partner.is_none_or(|it| it.topic(*topic).is_none()));
+        for (topic, name) in Vec::from_iter(own.map(|(topic, row)| (topic, row.name.clone()))) {
+            if let count @ 1.. = vnode.reserve_unknown_tails(topic, inventory, sealed) {
+                let detail =
+                    format!("{name}: any segments that only the lost nodes knew, in {count} range(s)");
+                self.summary.risks.push(("active_tail", detail));
+            }
+        }
+    }
+
     fn assess_topics(&mut self, vnode: &Vnode) {
         for (topic, row) in vnode.topics() {
             let (mut absent, mut open) = (0, 0);
@@ -141,6 +170,33 @@ impl Plan {
 
 fn remains(reports: &Reports, group: VnodeId) -> Remains<'_> {
     Remains(reports.iter().filter_map(|(node, report)| Some((*node, report.groups.get(&group)?))).collect())
+}
+
+/// The other vnode of a pending ring change that involves `group`.
+fn partner_of(topology: &Topology, group: VnodeId) -> Option<VnodeId> {
+    topology.transfer().filter(|pair| pair.contains(&group))?.into_iter().find(|vnode| *vnode != group)
+}
+
+/// Applies the migrations that the `failed` vnodes have missed.
+fn follow_ring(
+    topology: &Topology,
+    reports: &Reports,
+    failed: &BTreeSet<VnodeId>,
+    vnodes: &mut BTreeMap<VnodeId, Vnode>,
+) -> Result<(), Halt> {
+    let snapshots = reports.values().flat_map(|report| report.in_transit.iter().cloned());
+    let in_transit = Result::<Vec<_>, _>::from_iter(snapshots.map(Vnode::decode_snapshot))
+        .map_err(|error| Halt::Refused(format!("cannot decode a migrating topic: {error}")))?;
+    // The source goes first and yields to the target, whose copies can only be newer.
+    let mut order = Vec::from_iter(failed.iter().copied());
+    order.sort_by_key(|group| topology.transfer().is_none_or(|[source, _]| source != *group));
+    for group in order {
+        let Some(mut vnode) = vnodes.remove(&group) else { continue };
+        let partner = partner_of(topology, group).map(|partner| &vnodes[&partner]);
+        vnode.follow_ring(group, topology, partner, &in_transit);
+        vnodes.insert(group, vnode);
+    }
+    Ok(())
 }
 
 /// A node that has not reported could hold a vote, or the only trace of a segment.

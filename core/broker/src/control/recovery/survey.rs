@@ -37,6 +37,8 @@ pub(super) struct Report {
     pub(super) groups: BTreeMap<VnodeId, GroupReport>,
     /// Those of the wanted vnodes, and of topics that the node does not know.
     pub(super) replicas: Vec<SegmentReplica>,
+    /// Snapshots of migrating topics, which may have reached only lost members.
+    pub(super) in_transit: Vec<Bytes>,
 }
 
 #[derive(Clone, Copy, Debug, Codec)]
@@ -116,7 +118,8 @@ impl Reporter {
             return Err(LOADING);
         }
         let groups = ctx.meta.group_reports(wanted).ok_or(LOADING)?;
-        Ok(Report { connected: ctx.meta.connected_peers().clone(), groups, replicas })
+        let in_transit = if has_vnodes { ctx.meta.in_transit_snapshots() } else { Vec::new() };
+        Ok(Report { connected: ctx.meta.connected_peers().clone(), groups, replicas, in_transit })
     }
 }
 

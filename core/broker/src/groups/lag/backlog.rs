@@ -92,7 +92,7 @@ pub(crate) fn backlog(
     let Some(full_span) = vnode.full_span_of(topic) else { return Vec::new() };
     let mut starts: BTreeMap<RangeSeq, Vec<SpanStart>> = BTreeMap::new();
     let mut walk = Walk::default();
-    walk.extend(positions::resolve(committed, &[], &[full_span]));
+    walk.extend(positions::leave_removed(vnode, topic, &positions::resolve(committed, &[], &[full_span])));
     while let Some(position) = walk.pop_oldest() {
         let id = RangeId { topic, seq: position.range };
         starts
@@ -121,7 +121,9 @@ pub(super) fn progress(vnode: &Vnode, topic: TopicId, committed: &[SpanPosition]
         let prorated = u128::from(records.0) * u128::from(keys) / u128::from(total_keys.max(1));
         u64::try_from(prorated).unwrap_or(u64::MAX)
     };
-    let mut consumed: u64 = 0;
+    // A removal must not look like a rewind, nor like progress of a group that it leaves behind.
+    let is_past_removed = committed.iter().any(|at| vnode.range(RangeId { topic, seq: at.range }).is_some());
+    let mut consumed = vnode.topic(topic).filter(|_| is_past_removed).map_or(0, |row| row.removed_offsets());
     let mut walk = Walk::default();
     walk.extend(committed.iter().copied());
     while let Some(position) = walk.pop_newest() {

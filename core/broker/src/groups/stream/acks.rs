@@ -141,7 +141,8 @@ impl Streams {
         id: RequestId,
     ) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        let Some(StreamProgress { key, positions, member: Some(member) }) = &stream.progress else {
+        let Some(StreamProgress { key, positions, member: Some(member), reset_epoch, .. }) = &stream.progress
+        else {
             return;
         };
         let is_due = matches!(stream.ack_state, AckState::Acked(acked) if acked != member.generation);
@@ -155,8 +156,13 @@ impl Streams {
             stream.ack_state = AckState::Acked(member.generation);
             return;
         }
-        let cursor =
-            Cursor { topic: key.topic, member: Some(member.clone()), positions: positions.clone() }.encode();
+        let cursor = Cursor {
+            topic: key.topic,
+            member: Some(member.clone()),
+            positions: positions.clone(),
+            reset_epoch: *reset_epoch,
+        }
+        .encode();
         probe!("groups: a stream commits again in a new generation");
         let origin = Origin::Stream(StreamCommit::Recommit(member.generation));
         commits.submit(deps, members, (id, origin), key.clone(), Some(&cursor));

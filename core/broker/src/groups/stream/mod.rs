@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use peer::message::group::GroupKey;
 use types::cursor::{CursorMember, SpanPosition};
-use types::{Generation, GroupName, Instant, MemberName, TopicId, TopicName, limits};
+use types::{Generation, GroupName, Instant, MemberName, ResetEpoch, TopicId, TopicName, limits};
 use wire::Reason;
 use wire::response::Notices;
 
@@ -91,6 +91,9 @@ struct StreamProgress {
     positions: Vec<SpanPosition>,
     /// The member name and generation to embed in the stream's cursors.
     member: Option<CursorMember>,
+    reset_epoch: ResetEpoch,
+    /// Whether the last periodic check found that the group was reset after that epoch.
+    is_outdated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,12 +267,14 @@ impl Streams {
         }
         stream.set_state(StreamState::Reading, deps.ctx.rt.now);
         stream.reassigned = false;
-        let StreamProgress { key, positions, member } = stream.progress.as_ref().expect("it has started");
+        let StreamProgress { key, positions, member, reset_epoch, .. } =
+            stream.progress.as_ref().expect("it has started");
         let (topic, group) = ((stream.topic.clone(), key.topic), Some(key.group.clone()));
         let limits = ReadLimits { count, frame_bytes: stream.frame_bytes };
         let purpose = ReadPurpose::Stream { member: member.clone() };
         let mut read =
             Read::new(topic, group, positions.clone(), deps.reader.next_rotation(), limits, purpose);
+        read.reset_epoch = *reset_epoch;
         if let Some(notifier) = &stream.notifier {
             read.enable_notices(notifier.ticket);
         }
@@ -307,7 +312,7 @@ impl Streams {
                 return deps.reader.park(deps.ctx, deps.writer, id, read, None);
             }
             None | Some(Reason::Unavailable) => Reason::Overloaded,
-            Some(Reason::DataLoss) => Reason::DataLoss,
+            Some(reason @ (Reason::DataLoss | Reason::PositionBeyondEnd)) => reason,
             Some(_) => Reason::Storage,
         };
         self.end_stream(deps, members, id, reason);
@@ -348,11 +353,14 @@ impl Streams {
     ) {
         for id in self.ids_of(key).collect::<Vec<_>>() {
             let stream = self.streams.get_mut(&id).expect("the index lists open streams");
-            let Some(StreamProgress { positions, member: Some(old), .. }) = &mut stream.progress else {
+            let Some(StreamProgress { positions, member: Some(old), reset_epoch, .. }) = &mut stream.progress
+            else {
                 continue;
             };
             let share = members.member_assignment(deps.ctx, key, &old.member);
-            let is_reset = is_fenced(old.generation, share.standing.reset_after);
+            // A new coordinator does not have its predecessor's fences.
+            let is_outdated = *reset_epoch < deps.ctx.meta.last_reset(key);
+            let is_reset = is_outdated || is_fenced(old.generation, share.standing.reset_after);
             if is_reset {
                 probe!("groups: a stream restarts after a reset");
                 members.local.attach(key, &old.member, id.connection);
@@ -442,6 +450,17 @@ impl Streams {
             stream.member.is_some()
                 && stream.notifier.as_ref().is_some_and(|notifier| notifier.is_overdue(ctx))
         });
+    }
+
+    /// Ends the streams that can no longer commit, because their group was reset and no new assignment has
+    /// restarted them since the previous check.
+    pub(super) fn end_outdated_streams(&mut self, deps: &mut Deps<'_>, members: &mut Members) {
+        self.end_where(deps, members, Reason::NotOwner, |stream, _| {
+            stream.progress.as_ref().is_some_and(|progress| progress.is_outdated)
+        });
+        for progress in self.streams.values_mut().filter_map(|stream| stream.progress.as_mut()) {
+            progress.is_outdated = progress.reset_epoch < deps.ctx.meta.last_reset(&progress.key);
+        }
     }
 
     fn end_where(
@@ -552,8 +571,10 @@ fn assign(
         start = positions::resolve(&start, &earliest_positions(deps.ctx, topic), spans);
     }
     let member = share.map(|share| share.cursor.clone());
-    stream.progress =
-        Some(StreamProgress { key, positions: positions::resolve(kept, &start, spans), member });
+    let continued = stream.progress.as_ref().filter(|_| !is_reset);
+    let reset_epoch = continued.map_or_else(|| deps.ctx.meta.committed_epoch(&key), |old| old.reset_epoch);
+    let positions = positions::resolve(kept, &start, spans);
+    stream.progress = Some(StreamProgress { key, positions, member, reset_epoch, is_outdated: false });
     // Only now, because ending the stream needs its progress.
     if is_unknown {
         return Err(Reason::Unavailable);

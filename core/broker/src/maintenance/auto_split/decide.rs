@@ -36,8 +36,8 @@ const MERGE_BELOW: u64 = 250;
 const HALF_MAX: u64 = 800;
 /// Smaller key samples are ignored.
 const KEYS_MIN: usize = 16;
-/// Auto split uses at most half of a topic's lifetime range limit, leaving the rest for manual changes.
-const LIFETIME_RANGE_BUDGET: u64 = limits::RANGES_PER_TOPIC_MAX as u64 / 2;
+/// Auto split uses at most half of a topic's range limit, leaving the rest for manual changes.
+const RANGE_BUDGET: u64 = limits::RANGES_PER_TOPIC_MAX as u64 / 2;
 
 /// An active range and its last known load.
 #[derive(Clone, Debug)]
@@ -59,8 +59,8 @@ pub(super) struct Leaf {
 pub(super) struct Topic<'a> {
     /// Sorted by span. Together they cover the keyspace.
     pub(super) leaves: &'a [Leaf],
-    /// Number of ranges that the topic has ever had.
-    pub(super) ranges_ever: u64,
+    /// Number of ranges that have a row, including retired ones.
+    pub(super) ranges_kept: u64,
     /// Number of active ranges across all topics.
     pub(super) ranges_in_cluster: usize,
 }
@@ -117,7 +117,7 @@ pub(super) fn plan_split(
     if topic.ranges_in_cluster + added > config.ranges_in_cluster {
         return Err(SplitLimit::Cluster);
     }
-    if topic.ranges_ever + 2 * added as u64 > LIFETIME_RANGE_BUDGET {
+    if topic.ranges_kept + 2 * added as u64 > RANGE_BUDGET {
         return Err(SplitLimit::History);
     }
     Ok(block)

@@ -99,7 +99,8 @@ impl AutoSplitter {
         let is_finished = self.scan.step(&mut budget, ranges, |(_, id), range| {
             // A topic is evaluated as a whole, at its first range.
             if last_topic.replace(id.topic) != Some(id.topic) {
-                topics.push((id, id.seq == RangeSeq(0) && range.is_leaf()));
+                let is_whole = || ctx.meta.state_for(id.topic).full_span_of(id.topic) == Some(range.span);
+                topics.push((id, range.is_leaf() && (id.seq == RangeSeq(0) || is_whole())));
             }
             Visit::Cost(1)
         });
@@ -124,14 +125,14 @@ impl AutoSplitter {
         }
         let has_load = self.loads.range(ranges_of(id)).next().is_some();
         let vnode = ctx.meta.state_for(id);
-        let ranges_ever = vnode.topic(id).expect("an enabled topic exists").next_range_seq.0;
+        let ranges_kept = vnode.topic(id).expect("an enabled topic exists").range_count();
         if !has_load && vnode.active_ranges_of(id).nth(1).is_none() {
             self.histories.remove(&id);
             return;
         }
         let leaves = self.leaf_loads(ctx, id);
         let ranges_in_cluster = self.ranges_in_cluster(ctx);
-        let topic = Topic { leaves: &leaves, ranges_ever, ranges_in_cluster };
+        let topic = Topic { leaves: &leaves, ranges_kept, ranges_in_cluster };
         let history = self.histories.entry(id).or_default();
         let (change, limited) = history.evaluate(&ctx.rt.config.auto_split, ctx.rt.now, &topic);
         if history.is_empty() {

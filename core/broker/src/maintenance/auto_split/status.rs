@@ -40,7 +40,7 @@ pub(crate) fn auto_split_status(ctx: &Context, writer: &Writer, id: RangeId) -> 
         SplitStatus::Below(usage)
     } else {
         let ranges_in_cluster = ctx.meta.cluster_leaf_count();
-        let topic = Topic { leaves: &leaves, ranges_ever: topic.next_range_seq.0, ranges_in_cluster };
+        let topic = Topic { leaves: &leaves, ranges_kept: topic.range_count(), ranges_in_cluster };
         match decide::plan_split(config, &topic, &leaves[index]) {
             Ok(_) => SplitStatus::Above(usage),
             Err(limit) => SplitStatus::Limited(usage, limit),

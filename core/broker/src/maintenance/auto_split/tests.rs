@@ -95,7 +95,7 @@ impl Model {
         self.now = self.now.plus(SCAN_INTERVAL);
         let leaves = self.leaves();
         let ranges_in_cluster = self.ranges.len() + self.other_ranges;
-        let topic = Topic { leaves: &leaves, ranges_ever: self.next, ranges_in_cluster };
+        let topic = Topic { leaves: &leaves, ranges_kept: self.next, ranges_in_cluster };
         let (change, limits) = self.history.evaluate(&self.config, self.now, &topic);
         self.limits = limits.into_iter().map(|(seq, limit)| (seq.0, limit)).collect();
         match change {
@@ -249,7 +249,7 @@ fn small_samples_are_ignored_and_keyless_records_spread_evenly() {
             stored_bytes: 0,
             may_merge: false,
         };
-        let topic = Topic { leaves: std::slice::from_ref(&leaf), ranges_ever: 1, ranges_in_cluster: 1 };
+        let topic = Topic { leaves: std::slice::from_ref(&leaf), ranges_kept: 1, ranges_in_cluster: 1 };
         super::decide::plan_split(&config(), &topic, &leaf)
     };
     assert_eq!(plan(vec![Position(3); 15], 0), Ok(root));

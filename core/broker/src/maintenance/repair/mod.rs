@@ -41,7 +41,7 @@ use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{MaintenanceIo, RepairIo, RepairTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 use crate::write::Writer;
-use crate::write::placement::is_decommissioning;
+use crate::write::placement::{has_fast_quorum, is_decommissioning, should_hand_over};
 
 pub(crate) use failover::SealProgress;
 
@@ -54,6 +54,8 @@ const REPAIR_QUEUE_MAX: usize = 8_192;
 const FAILOVER_DELAY: Duration = Duration::from_millis(150);
 /// The failover delay for a primary that has not connected since this node started.
 const STARTUP_FAILOVER_DELAY: Duration = Duration::from_secs(10);
+/// How long a slow primary has to seal its segments by itself, which needs its disk.
+const HAND_OVER_DELAY: Duration = Duration::from_secs(1);
 const PASS_INTERVAL: Duration = Duration::from_secs(5);
 /// Per-pass limit on rechecks of healthy segments, and on newly quarantined replicas.
 const PASS_BATCH_MAX: usize = 256;
@@ -123,10 +125,13 @@ impl Repair {
                 self.disconnected.entry(node).or_insert(now);
                 ctx.rt.timers.set_earliest(RepairTimer::LostPrimaries, now.plus(FAILOVER_DELAY));
             }
+            InternalEvent::NodeBecameSlow => {
+                ctx.rt.timers.set_earliest(RepairTimer::LostPrimaries, now.plus(HAND_OVER_DELAY));
+            }
             // Primaries may have failed while the vnode had no leader to commit their seals.
             InternalEvent::BecameLeader => {
                 self.failover.expedite_retries(ctx);
-                if !self.disconnected.is_empty() {
+                if !self.disconnected.is_empty() || ctx.rt.liveness.slow_nodes().next().is_some() {
                     ctx.rt.timers.set(RepairTimer::LostPrimaries, now);
                 }
             }
@@ -271,7 +276,7 @@ impl Repair {
         }
     }
 
-    /// Starts failover for every active segment whose primary is lost.
+    /// Starts failover for every active segment whose primary is lost or slow.
     fn fail_over_lost_primaries(&mut self, ctx: &mut Context, writer: &Writer) {
         self.must_rescan = self.active_segments.last().is_some();
         if !self.must_rescan {
@@ -290,7 +295,11 @@ impl Repair {
         let is_finished = scan.step(&mut budget, active, |(vnode, id), segment| {
             // A migrating topic may appear in two vnodes.
             if is_lost(segment) && meta.owner_of(id.range.topic) == Some(vnode) {
-                lost.push(id);
+                lost.push((id, SealCause::PrimaryLost));
+            } else if can_take_from_slow_primary(ctx, id, segment)
+                && meta.owner_of(id.range.topic) == Some(vnode)
+            {
+                lost.push((id, SealCause::Moved));
             }
             Visit::Cost(1)
         });
@@ -298,8 +307,8 @@ impl Repair {
         if !is_finished || std::mem::take(&mut self.must_rescan) {
             ctx.rt.after(STEP_PAUSE, RepairTimer::LostPrimariesStep);
         }
-        for segment in lost {
-            self.failover.start(ctx, writer, segment, SealCause::PrimaryLost);
+        for (segment, cause) in lost {
+            self.failover.start(ctx, writer, segment, cause);
         }
     }
 
@@ -317,6 +326,13 @@ impl Repair {
             None => has_elapsed(self.serving_since, STARTUP_FAILOVER_DELAY),
         }
     }
+}
+
+/// Whether this leader can seal the segment without any slow disk, and should.
+fn can_take_from_slow_primary(ctx: &Context, id: SegmentId, segment: &Segment) -> bool {
+    segment.replicas.first().is_some_and(|primary| should_hand_over(ctx, id.range.topic, *primary))
+        && has_fast_quorum(ctx, &segment.replicas)
+        && !ctx.rt.liveness.is_slow(ctx.rt.config.node)
 }
 
 /// Seals this primary's segments that have a replica on a draining or removed node, so that their

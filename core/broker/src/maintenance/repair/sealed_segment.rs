@@ -406,7 +406,7 @@ impl RepairJob {
         let segment = self.segment;
         let (view, rf) = (ctx.meta.node_view(&ctx.rt), ctx.meta.replication_factor(segment.range.topic));
         let rules = ctx.meta.segment_rules(segment.range.topic);
-        // Only a policy lowers the factor of existing segments. One node's settings may be a mistake.
+        // Only the topic or its policy lowers the factor of existing segments. A default may be a mistake.
         let may_shrink = ctx.meta.policy_of(segment.range.topic).placement.replicas.value().is_some();
         let replace_failing = self.is_overdue(ctx.rt.now);
         let is_broken = |node: &NodeId| {

@@ -2,9 +2,8 @@
 //!
 //! - A read fails only after it has failed on every replica.
 //! - Readers skip records of a sealed segment that every replica reports as corrupt.
-//! - Readers also skip records if some replicas lack them and the rest are missing, once a read barrier
-//!   confirms the replica set. If all replicas are missing, nothing is skipped, because an operator may
-//!   restore them.
+//! - Readers also skip records if each replica lacks them or is missing, once a read barrier confirms the
+//!   replica set. The metadata keeps the segment, so files that an operator restores are served again.
 //! - A replica on a removed node lacks every record: the operator has declared it lost.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -78,7 +77,7 @@ impl FailedReplicas {
                 self.resumes = Some(self.resumes.map_or(*resumes, |lowest| lowest.min(*resumes)));
             }
             // The replica ends before the requested offset.
-            ReadError::Store(E::EndOfData { .. }) => {}
+            ReadError::Store(E::EndOfData { .. } | E::Quarantined(store::FailReason::Other)) => {}
             // The replica was never sealed and ends at the corruption.
             ReadError::Store(E::Damaged(damage)) if is_data_corruption(*damage) => {}
             ReadError::Store(E::NoSuchSegment) => self.absent += 1,
@@ -101,7 +100,7 @@ impl Collector {
         let end = entry.end().filter(|end| from < *end)?;
         let all_replied =
             !tried.any_unreachable && entry.replicas.iter().all(|node| tried.nodes.contains(node));
-        if !all_replied || tried.may_recover || tried.absent == tried.nodes.len() {
+        if !all_replied || tried.may_recover {
             return None;
         }
         let (set, missing) = ((segment, entry.replicas.clone()), &mut self.missing_replicas);
@@ -156,6 +155,8 @@ impl Collector {
         let failure = match response {
             ReplicaResponse::Store(store::Reply::Read(batches)) => {
                 self.attempts.remove(&key);
+                // A replica exists and may move again, so the next miss needs its own confirmation.
+                self.missing_replicas.confirmed.retain(|(confirmed, _)| *confirmed != segment);
                 return Some(Ok(batches));
             }
             ReplicaResponse::Store(store::Reply::Failed(error)) => ReadError::Store(error),

@@ -31,7 +31,7 @@ use super::high_watermark::{WatermarkWaiter, Watermarks};
 use super::partial_batch_cache::PartialBatchCache;
 use super::readahead::{Key, Readahead};
 use super::skipped_records::{SkipTracker, end_of_expired};
-use super::state::{Read, decompressed_bytes};
+use super::state::{BoundsBarrier, Read, decompressed_bytes};
 use super::{positions, requests_of};
 use crate::api::action::LogEvent;
 use crate::api::event::{ConnectionId, RequestId};
@@ -104,6 +104,9 @@ impl Collector {
         id: RequestId,
         mut read: Read,
     ) -> Option<Read> {
+        if read.scan.until == Some(Offset::ZERO) {
+            self.skips.skip_removed_ranges(ctx, &mut read);
+        }
         while let Some((range, position)) = read.current().or_else(|| read.recheck()) {
             // Its retry has a backoff.
             if read.unavailable.remove(&range.seq) && read.is_recheck {
@@ -123,6 +126,26 @@ impl Collector {
                 continue;
             }
             match self.watermarks.locate(ctx, writer, range, position.next) {
+                Location::End if ctx.meta.state_for(range.topic).is_range_removed(range) => {
+                    match read.scan.until {
+                        // The scan was planned before the removal, and reads the later ranges by itself.
+                        Some(until) => _ = self.skips.skip_absent_records(ctx, &mut read, position, until),
+                        None => self.skips.skip_removed_ranges(ctx, &mut read),
+                    }
+                }
+                Location::End if self.watermarks.seems_past_end(ctx, writer, range, position.next) => {
+                    let ticket = *read.bounds_ticket.get_or_insert_with(|| self.watermarks.next_ticket());
+                    if self.watermarks.is_watermark_stale(ctx, range, ticket) {
+                        read = self.await_watermark(ctx, id, range, read)?;
+                    } else if read.bounds_barrier == BoundsBarrier::Passed || !ctx.meta.may_be_stale() {
+                        read.abort(Reason::PositionBeyondEnd);
+                    } else if read.bounds_barrier == BoundsBarrier::Failed {
+                        self.watermarks.skip_unavailable_range(ctx, range, &mut read);
+                    } else {
+                        read.bounds_barrier = BoundsBarrier::Needed;
+                        return Some(read);
+                    }
+                }
                 Location::End
                     if !(read.reports_end()
                         && self.watermarks.is_watermark_stale(ctx, range, read.ticket)) =>
@@ -135,13 +158,7 @@ impl Collector {
                         self.on_range_end(ctx, writer, &mut read);
                     }
                 }
-                Location::End | Location::Unknown => {
-                    if self.watermarks.await_watermark(ctx, range, WatermarkWaiter::Read(id)) {
-                        self.suspend(id, read);
-                        return None;
-                    }
-                    self.watermarks.skip_unavailable_range(ctx, range, &mut read);
-                }
+                Location::End | Location::Unknown => read = self.await_watermark(ctx, id, range, read)?,
                 // A previous process left this segment, so it has not grown since the read reached its end.
                 Location::Segment { known: false, .. } if read.is_recheck => read.next_position(),
                 Location::Segment { segment, from, .. } => {
@@ -179,6 +196,22 @@ impl Collector {
             }
         }
         self.budget.meter(&mut read, ctx.rt.now);
+        Some(read)
+    }
+
+    /// Suspends the read for a watermark query. Returns it, at its next range, if none can be sent.
+    fn await_watermark(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        range: RangeId,
+        mut read: Read,
+    ) -> Option<Read> {
+        if self.watermarks.await_watermark(ctx, range, WatermarkWaiter::Read(id)) {
+            self.suspend(id, read);
+            return None;
+        }
+        self.watermarks.skip_unavailable_range(ctx, range, &mut read);
         Some(read)
     }
 
@@ -357,6 +390,13 @@ impl Collector {
             // The segment was sealed empty and deleted, or its topic was deleted. Locate the offset
             // again.
             Err(ReadError::Store(store::Error::NoSuchSegment)) if !ctx.meta.contains_segment(segment) => {}
+            // The seal is about to record the loss, which the retry then reports.
+            Err(ReadError::Store(store::Error::Damaged(_) | store::Error::NoSuchSegment))
+                if writer.is_recovering(segment) =>
+            {
+                ctx.emit(InternalEvent::ReadFailed(segment));
+                self.watermarks.skip_unavailable_range(ctx, segment.range, read);
+            }
             // This is backpressure, not a storage failure.
             Err(ReadError::Store(store::Error::Overloaded)) => read.fail_range(Reason::Overloaded),
             Err(ReadError::Unavailable) => self.watermarks.skip_unavailable_range(ctx, segment.range, read),

@@ -84,6 +84,18 @@ impl Watermarks {
         }
     }
 
+    /// Whether `next` is beyond the range's end, by the local metadata and the cached watermark.
+    pub(crate) fn seems_past_end(
+        &self,
+        ctx: &Context,
+        writer: &Writer,
+        range: RangeId,
+        next: Offset,
+    ) -> bool {
+        ctx.meta.state_for(range.topic).range(range).is_some_and(|row| next > row.sealed_end)
+            && self.locate(ctx, writer, range, Offset(next.0 - 1)) == Location::End
+    }
+
     /// Whether the range will never have a record at or after `next`. False until the reader has skipped, and
     /// counted, any expired or lost offsets.
     pub(crate) fn is_range_consumed(
@@ -114,7 +126,8 @@ impl Reader {
         ticket: u64,
     ) -> Option<bool> {
         let id = RangeId { topic, seq: position.range };
-        if position.next <= ctx.meta.state_for(topic).range(id)?.sealed_end {
+        let vnode = ctx.meta.state_for(topic);
+        if vnode.is_range_removed(id) || position.next <= vnode.range(id)?.sealed_end {
             return Some(false);
         }
         match self.locate(ctx, writer, id, Offset(position.next.0 - 1)) {

@@ -1,6 +1,7 @@
 //! What `admin` waits for.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, TopicName};
 use wire::request::NodeChange;
@@ -43,6 +44,8 @@ pub(crate) struct BackupRead {
     pub(crate) failures: u8,
     /// Whether one of the failures may be temporary.
     pub(crate) may_recover: bool,
+    /// If the client asks for the end of a gap, the lowest offset at which one of those replicas is readable.
+    pub(crate) gap_end: Option<Offset>,
 }
 
 /// The index of one replica within a page of segments.
@@ -59,9 +62,13 @@ pub(crate) struct AdminProposal(pub(crate) RequestId, pub(crate) TopicChange);
 pub(crate) enum TopicChange {
     /// Creates or restores the topic.
     Create(TopicName),
-    Seal(TopicId),
+    Close(TopicId, Closure),
+    /// A single node removes the topic at once.
     Delete(String),
-    BindPolicy,
+    /// Changes the topic's settings or its binding.
+    Configure,
+    /// One vnode learns of a changed policy. The request's proposals share whether any has failed.
+    AnnouncePolicy(Arc<AtomicBool>),
     Split(RangeId),
     Merge([RangeId; 2]),
 }
@@ -73,6 +80,8 @@ pub(crate) struct AdminClusterProposal(pub(crate) RequestId, pub(crate) ClusterC
 pub(crate) enum ClusterChange {
     /// The reply says only whether the command succeeded.
     Plain,
+    /// Replaces or removes a policy under which retention may have decided on deletions.
+    Policy,
     User,
     /// This user changes their own password.
     OwnPassword(Arc<str>),
@@ -92,4 +101,12 @@ pub(crate) struct PendingNodeChange {
     pub(crate) usage: NodeChanged,
     /// Whether the change was already retried after a concurrent update of the node list.
     pub(crate) retried: bool,
+}
+
+/// Why a request ends all writes to a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Closure {
+    Seal,
+    Delete,
+    ForceDelete,
 }

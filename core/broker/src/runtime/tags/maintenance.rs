@@ -1,12 +1,13 @@
 //! What `maintenance` waits for. A `job` number tells a late reply from one to the segment's current job.
 
 use replication::status::ReplicaStatus;
-use types::{Offset, RangeId, SegmentId};
+use types::{Offset, RangeId, SegmentId, TopicId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MaintenanceTimer {
     RetentionSweep,
     RetentionStep,
+    RangeRemoval,
     ScrubPass,
     /// The scrubber's rate limit allows the next read.
     ScrubRead,
@@ -17,6 +18,7 @@ pub(crate) enum MaintenanceTimer {
     Repair(RepairTimer),
     LoadReport,
     AutoSplitScan,
+    Close(TopicId),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,7 +113,14 @@ pub(crate) enum BackfillStep {
 pub(crate) enum MaintenanceProposal {
     Expire(SegmentId),
     FailoverSeal(SegmentId),
+    DeleteTopic(TopicId),
     SetReplicas(SegmentId),
+    /// Without a topic, deletes an empty segment that keeps a retired range.
+    RemoveRanges(Option<types::TopicId>),
     Split(RangeId),
     Merge([RangeId; 2]),
 }
+
+/// Asks a primary whether it knows that this topic is closed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CloseRpc(pub(crate) TopicId);

@@ -55,6 +55,7 @@ by_owner! {
         Write(write::WriteRpc),
         Read(read::ReadRpc),
         Groups(groups::GroupsRpc),
+        Close(maintenance::CloseRpc),
         Recovery,
         Admin(admin::AdminRpc),
     }

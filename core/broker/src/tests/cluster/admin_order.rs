@@ -25,7 +25,7 @@ fn is_update(message: &Message) -> bool {
     carries_entries(message) || matches!(message, Message::FollowReply(_))
 }
 
-fn lag(cluster: &mut Cluster, node: usize) {
+pub(super) fn lag(cluster: &mut Cluster, node: usize) {
     cluster.hold(move |_, to, message| to == node && is_update(message));
 }
 

@@ -149,7 +149,11 @@ fn outsider_sees_bindings_replicas_and_groups_that_it_does_not_hold() {
     assert_eq!(cluster.call(outsider, delete), failed(Reason::PolicyInUse));
     let (topic, _) = cluster.nodes[leader].node.ctx.meta.vnode_state(FIRST_VNODE).topics().next().unwrap();
     let range = types::RangeId { topic, seq: types::RangeSeq(0) };
-    let place = Step::Place { segment: types::SegmentId { range, seq: types::SegmentSeq(0) }, policy: None };
+    let place = Step::Place {
+        segment: types::SegmentId { range, seq: types::SegmentSeq(0) },
+        policy: None,
+        replicas: None,
+    };
     assert_eq!(cluster.call(outsider, wire::Request::Backup(place)), failed(Reason::AlreadyExists));
 
     TOPICS.iter().for_each(|topic| assert_eq!(cluster.call(leader, produce(topic, &["x"])), produced(1)));

@@ -1,4 +1,4 @@
-//! No request stores a position beyond the committed end, and no stale node refuses a valid one.
+//! No request stores or reads from a position beyond the committed end, and no stale node refuses a valid one.
 
 use peer::Message;
 use types::cursor::Cursor;
@@ -152,7 +152,7 @@ fn held_commit_ends_with_its_connection() {
 fn stored_position_beyond_the_end_is_explained_and_not_copied() {
     let (mut cluster, end, _, other) = start();
     let Cursor { topic, positions, .. } = Cursor::decode(&at(&end, 4)).unwrap();
-    let stored = metadata::vnode::Commit { topic, group: "g".into(), positions, at: cluster.nodes[0].wall };
+    let stored = metadata::vnode::Commit::new(topic, "g".into(), positions, cluster.nodes[0].wall);
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     cluster.nodes[leader].apply_command(&Command::CommitPositions { commits: vec![stored] });
     cluster.advance(Duration::from_secs(1));
@@ -163,6 +163,8 @@ fn stored_position_beyond_the_end_is_explained_and_not_copied() {
         explanation.cause
     };
     assert_eq!(cause(&mut cluster), "position_beyond_end");
+    let _ack = open(&mut cluster, other, name("m"));
+    assert!(matches!(cluster.nodes[other].ended_streams[..], [(_, Reason::PositionBeyondEnd)]));
     let copy = ResetGroup { source_group: name("g"), ..reset("new", None) };
     assert_eq!(cluster.call(other, wire::Request::CreateGroup(copy)), failed(Reason::InvalidCursor));
     assert!(matches!(cluster.call(other, wire::Request::ResetGroup(reset("g", Some(end)))), Reply::Ok(_)));
@@ -198,4 +200,56 @@ fn commit_fails_at_once_if_the_only_replica_is_unreadable() {
     let request = broker.send(commit("t", "g", &end));
     broker.run_to_idle();
     assert_eq!(broker.reply(request), Some(failed(Reason::Unavailable)));
+}
+
+#[test]
+fn fetch_beyond_the_end_fails_at_once_on_every_node() {
+    let (mut cluster, end, primary, _) = start();
+    for state in ["active", "sealed", "retired"] {
+        match state {
+            "sealed" => cluster.restart(primary),
+            "retired" => assert!(matches!(cluster.call(0, split(0)), Reply::Ok(_))),
+            _ => {}
+        }
+        cluster.advance(Duration::from_secs(3));
+        for node in 0..3 {
+            for (next, wait_ms) in [(4, 0), (4, 30_000), (u64::MAX, 0)] {
+                let request = Fetch { cursor: Some(at(&end, next)), wait_ms, ..fetch("t") };
+                let id = cluster.nodes[node].send(Request::Fetch(request));
+                cluster.advance(Duration::from_millis(200));
+                assert_eq!(cluster.nodes[node].reply(id), Some(failed(Reason::PositionBeyondEnd)), "{state}");
+            }
+        }
+    }
+}
+
+#[test]
+fn records_of_another_range_do_not_hide_a_position_beyond_the_end() {
+    let mut cluster = members::cluster_with_four_ranges(InMemory);
+    let cursor = Some(at(&fetch_page(&mut cluster, 0, &fetch("t")).cursor, 1000));
+    members::produce_numbered(&mut cluster, 0, 0..40);
+    // Successive fetches start with different ranges.
+    for node in [0, 0, 1, 1, 2, 2] {
+        let request = Request::Fetch(Fetch { cursor: cursor.clone(), ..fetch("t") });
+        assert_eq!(cluster.call(node, request), failed(Reason::PositionBeyondEnd));
+    }
+}
+
+#[test]
+fn stale_node_serves_a_cursor_that_is_ahead_of_it() {
+    let (mut cluster, end, primary, other) = start();
+    fetch_page(&mut cluster, other, &fetch("t"));
+    assert_eq!(cluster.call(primary, produce("t", &["d", "e"])), produced(2));
+    let request = Fetch { cursor: Some(at(&end, 4)), ..fetch("t") };
+    assert_eq!(fetch_page(&mut cluster, other, &request).values, ["e"]);
+
+    assert_eq!(cluster.call(other, create("u")), Reply::DONE);
+    cluster.isolate(other);
+    cluster.deliver_all();
+    assert_eq!(cluster.call(primary, produce("u", &["a", "b"])), produced(2));
+    let cursor = Some(at(&fetch_page(&mut cluster, primary, &fetch("u")).cursor, 1));
+    let request = Fetch { cursor, ..fetch("u") };
+    assert_eq!(cluster.call(other, Request::Fetch(request.clone())), failed(Reason::Unavailable));
+    cluster.reconnect_without_catching_up(other);
+    assert_eq!(fetch_page(&mut cluster, other, &request).values, ["b"]);
 }

@@ -149,3 +149,15 @@ fn excluded_node_opens_no_segment() {
     let entry = racked.cluster.nodes[0].node.ctx.meta.state_for(range.topic).range(range).unwrap();
     assert_eq!(entry.next_segment_seq, types::SegmentSeq(0));
 }
+
+#[test]
+fn own_replication_factor_applies_to_old_and_new_segments() {
+    let mut racked = RackedCluster::with_records();
+    for (text, count) in [("4", 4), ("1", 1)] {
+        let alter = crate::tests::policies::alter("t", types::topic_settings::REPLICAS, text);
+        assert_eq!(racked.cluster.call(4, alter), Reply::DONE);
+        racked.cluster.advance(Duration::from_secs(40));
+        assert_eq!(racked.cluster.call(0, produce("t", &["x"])), produced(1));
+        assert_eq!(racked.racks_of("t").iter().map(|it| it.len()).collect::<BTreeSet<_>>(), [count].into());
+    }
+}

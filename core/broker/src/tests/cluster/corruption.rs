@@ -110,3 +110,28 @@ fn every_node_reports_that_corrupt_snapshots_left_no_usable_vnode() {
         assert!(matches!(&reply, Reply::Ok(Payload::Explanation(it)) if it.cause == "no_vnode"), "{reply:?}");
     }
 }
+
+#[test]
+fn peers_replace_all_raft_replicas_of_the_founder() {
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    for topic in 0..12 {
+        assert_eq!(cluster.call(0, create(format!("t{topic}").leak())), Reply::DONE);
+    }
+    assert_eq!(cluster.call(0, produce("t0", &["a"])), produced(1));
+    cluster.advance(Duration::from_secs(3));
+    let founder = &mut cluster.nodes[0];
+    let snapshots = Vec::from_iter(founder.raft.read_all().into_keys().filter(|it| it.ends_with(".snap")));
+    assert_eq!(snapshots.len(), 2);
+    snapshots.iter().for_each(|file| founder.raft.content_mut(file).truncate(8));
+    founder.config.accepts_peers = true;
+    cluster.restart_without_recovery(0);
+    cluster.isolate(0);
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!((&cluster.nodes[0].stop, cluster.nodes[0].ready), (&None, false));
+    cluster.reconnect(0);
+    cluster.wait_until("the founder has new Raft replicas", |cluster| {
+        let founder = &cluster.nodes[0];
+        founder.ready && [CLUSTER, FIRST_VNODE].iter().all(|it| founder.node.ctx.meta.group(*it).is_some())
+    });
+    assert_eq!(cluster.read_all(0, "t0"), ["a"]);
+}

@@ -221,3 +221,57 @@ fn consumer_without_a_member_name_blocks_even_a_forced_reset() {
         assert!(matches!(rewind(cluster, other, false), Reply::Ok(Payload::GroupReset { .. })));
     });
 }
+
+#[test]
+fn disconnected_consumer_cannot_undo_a_reset_or_a_deletion() {
+    on_every_node(|cluster, node, other| {
+        let delete = || wire::Request::DeleteGroup { topic: name("t"), group: name("g"), force: false };
+        for (group, deletes) in [(name("g"), false), (None, false), (name("g"), true), (None, true)] {
+            let request = Fetch { group, max: 10, ..fetch("t") };
+            let first = fetch_page(cluster, node, &request).cursor;
+            assert_eq!(cluster.call(node, commit("t", "g", &first)), Reply::DONE);
+            cluster.nodes[node].step(Event::Disconnected(ConnectionId(1)));
+            let reply = if deletes { cluster.call(other, delete()) } else { rewind(cluster, other, false) };
+            assert!(matches!(reply, Reply::Ok(_)), "{reply:?}");
+            let second = fetch_page(cluster, node, &Fetch { cursor: Some(first.clone()), ..request }).cursor;
+            for cursor in [first, second] {
+                assert_eq!(cluster.call(node, commit("t", "g", &cursor)), failed(Reason::GroupReset));
+                assert_eq!(cluster.call(node, commit("t", "other", &cursor)), Reply::DONE);
+            }
+            assert_eq!(fetch_page(cluster, node, &Fetch { group: name("g"), ..fetch("t") }).values.len(), 40);
+        }
+    });
+}
+
+#[test]
+fn members_cannot_undo_a_reset_that_only_a_failed_coordinator_knew() {
+    use peer::Message;
+    let mut cluster = cluster_with_four_ranges(InMemory);
+    produce_numbered(&mut cluster, 0, 0..40);
+    let old = coordinator(&cluster);
+    let mut running = Subscriber::open(&mut cluster, (old + 1) % 3, "a");
+    running.ack(&mut cluster);
+    cluster.hold(move |_, to, message| to == old && matches!(message, Message::MemberHeartbeats(_)));
+    assert!(matches!(rewind(&mut cluster, old, true), Reply::Ok(_)));
+    cluster.isolate(old);
+    cluster.advance(Duration::from_secs(5));
+    running.ack(&mut cluster);
+    running.read(&mut cluster);
+    assert_eq!((running.resets, running.records, describe(&mut cluster, running.node).lag), (1, 80, 40));
+    running.ack(&mut cluster);
+    assert_eq!(describe(&mut cluster, running.node).lag, 0);
+}
+
+/// A reset whose proposal timed out can still be applied, without a new assignment.
+#[test]
+fn stream_that_missed_a_reset_ends() {
+    let mut cluster = cluster_with_four_ranges(InMemory);
+    produce_numbered(&mut cluster, 0, 0..40);
+    let running = Subscriber::open(&mut cluster, 0, "a");
+    let to = types::cursor::Cursor::decode(running.cursor.as_ref().unwrap()).unwrap();
+    let to = metadata::vnode::Commit::new(to.topic, "g".into(), to.positions, cluster.nodes[0].wall);
+    let leader = coordinator(&cluster);
+    cluster.nodes[leader].apply_command(&Command::ResetGroup(to));
+    cluster.advance(Duration::from_secs(7));
+    assert_eq!(cluster.nodes[0].ended_streams, [(running.stream, Reason::NotOwner)]);
+}

@@ -322,7 +322,7 @@ fn drained_member_stays_until_it_is_replaced() {
 
 fn flags(reply: Reply) -> Flags {
     let Reply::Ok(Payload::Flags(flags)) = reply else { panic!("{reply:?}") };
-    flags
+    Flags { flags: flags.flags.into_iter().filter(|flag| !flag.name.starts_with(b"format-")).collect() }
 }
 
 #[test]

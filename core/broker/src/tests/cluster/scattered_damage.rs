@@ -221,7 +221,11 @@ impl Scenario {
         restart_all(cluster);
         let via = cluster.nodes.len() - 1;
         assert!(matches!(cluster.call(via, change_node(node, NodeChange::Drain, false)), Reply::Ok(_)));
-        cluster.wait_until("the segment has moved", |cluster| cluster.extent(node, segment).is_none());
+        cluster.wait_until("the segment has moved", |cluster| {
+            let is_listed =
+                |at| cluster.segments(at, "t").first().is_some_and(|it| it.1.replicas.contains(&id(node)));
+            cluster.extent(node, segment).is_none() && !is_listed(node) && !is_listed(via)
+        });
         let expected =
             Vec::from_iter((0..self.batches).filter(|batch| !lost.contains(batch)).flat_map(values));
         for _ in 0..2 {
@@ -266,6 +270,15 @@ fn truncated_replica_moves_even_if_nothing_is_left() {
         let mut scenario = Scenario::new(1, 3, Found::AfterSeal);
         scenario.log(0).truncate(len);
         scenario.drains(0, 1, lost);
+    }
+}
+
+#[test]
+fn segment_that_was_deleted_on_all_its_nodes_does_not_block_a_drain() {
+    for (nodes, spares) in [(1, 1), (3, 1), (3, 0)] {
+        let mut scenario = Scenario::new(nodes, 3, Found::AfterSeal);
+        scenario.cluster.nodes.iter_mut().for_each(|node| node.log.remove(&scenario.segment.to_string()));
+        scenario.drains(0, spares, &[0, 1, 2]);
     }
 }
 

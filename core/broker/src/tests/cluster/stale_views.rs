@@ -90,7 +90,9 @@ fn late_poll_reply_does_not_lower_a_fresh_watermark() {
     cluster.hold(|_, _, message| matches!(message, Message::WatermarkReply(_)));
     assert_eq!(cluster.call(primary, produce("t", &["a"])), produced(1));
     let (from, late) = cluster.held.pop().unwrap();
-    let cursor = Some(fetch_page(&mut cluster, primary, &at_end).cursor);
+    // A cursor from the primary would be ahead of the cached watermark, and cause an early query.
+    cluster.hold = None;
+    let cursor = Some(fetch_page(&mut cluster, node, &at_end).cursor);
     assert_eq!(cluster.call(primary, produce("t", &["b"])), produced(1));
     // The late reply arrives after the expired fetch's query is answered, and before its final pass.
     cluster.hold(|_, _, message| matches!(message, Message::ReadIndexReply(_)));
@@ -152,7 +154,15 @@ fn former_coordinator_does_not_start_a_stream_at_positions_that_it_fetched_earli
         })
     });
     cluster.advance(SECOND);
-    cluster.reshard(4);
+    // Until a topic has moved to a vnode of which the node is no member.
+    for count in 2..=16 {
+        cluster.reshard(count);
+        cluster.advance(SECOND / 2);
+        let mut vnodes = cluster.nodes[former].node.ctx.meta.vnodes();
+        if vnodes.any(|vnode| vnode.is_partial() && vnode.topics().next().is_some()) {
+            break;
+        }
+    }
     let meta = &mut cluster.nodes[former].node.ctx.meta;
     let is_remote = |topic: &str| {
         meta.topic_by_name(&TopicName::new(topic.as_bytes()).unwrap())

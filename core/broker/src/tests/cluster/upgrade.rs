@@ -6,13 +6,12 @@ use super::*;
 use crate::{Build, MachineVersion, StopReason};
 
 const OLD: MachineVersion = Build::CURRENT.version();
-const FINALIZE: Request = Request::Wire(wire::Request::FinalizeUpgrade);
+pub(super) const FINALIZE: Request = Request::Wire(wire::Request::FinalizeUpgrade);
 
 const NOT_FINALIZED: Option<StopReason> = Some(StopReason::NotFinalized { version: 1, needed: 2 });
 
 fn set_build(config: &mut Config, build: Build, pin: Option<MachineVersion>) {
     (config.build, config.machine_version_pin) = (build, pin);
-    config.identity.flags = build.flags().map(|(flag, _)| flag.into()).collect();
 }
 
 fn restart_as(cluster: &mut Cluster, node: usize, build: Build, pin: Option<MachineVersion>) {
@@ -21,7 +20,7 @@ fn restart_as(cluster: &mut Cluster, node: usize, build: Build, pin: Option<Mach
     cluster.restart(node);
 }
 
-fn install(cluster: &mut Cluster, node: usize, build: Build, pin: Option<MachineVersion>) {
+pub(super) fn install(cluster: &mut Cluster, node: usize, build: Build, pin: Option<MachineVersion>) {
     restart_as(cluster, node, build, pin);
     cluster.advance(Duration::from_secs(10));
 }
@@ -82,7 +81,7 @@ fn unfinalized_cluster_is_refused_unchanged_until_the_previous_release_finalizes
         (0..nodes).for_each(|node| install(&mut cluster, node, Build::PREVIOUS, None));
         assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
         (0..nodes).for_each(|node| install(&mut cluster, node, Build::CURRENT, None));
-        assert!(all_run(&cluster, OLD) && cluster.nodes.iter().all(|node| node.ready));
+        assert!(all_run(&cluster, Build::PREVIOUS.version()) && cluster.nodes.iter().all(|node| node.ready));
         assert_eq!(cluster.read_all(0, "t"), ["a"]);
         assert_eq!(status(&mut cluster, None).flags[0].name, "format-2");
     }
@@ -139,7 +138,12 @@ fn first_start_of_either_release_can_be_interrupted_anywhere() {
             install(&mut cluster, 0, Build::CURRENT, None);
             let node = &cluster.nodes[0];
             assert!(node.ready && node.node.vnode_count() == Some(1), "after {jobs} jobs: {:?}", node.stop);
-            assert!(all_run(&cluster, OLD), "after {jobs} jobs");
+            let state = node.node.ctx.meta.cluster();
+            assert!(
+                state.version() >= first.version() && all_run(&cluster, state.version()),
+                "after {jobs} jobs"
+            );
+            assert_eq!(state.is_enabled("format-3"), state.version() == OLD, "after {jobs} jobs");
             if left > 0 {
                 assert!(jobs > 10, "the first start took only {jobs} disk jobs");
                 break;
@@ -250,14 +254,14 @@ fn flag_raises_the_format_and_the_floor() {
 
 #[test]
 fn joining_node_takes_the_format_of_the_enabled_flags() {
-    let mut cluster = Cluster::with_nodes(1);
-    install(&mut cluster, 0, Build::CANARY, None);
-    for expected in [Build::PREVIOUS, Build::CANARY] {
+    let mut cluster = Cluster::new_with(|config| set_build(config, Build::PREVIOUS, None));
+    install(&mut cluster, 0, Build::CURRENT, None);
+    for expected in [Build::PREVIOUS, Build::CURRENT] {
         let node = cluster.join();
-        install(&mut cluster, node, Build::CANARY, None);
+        cluster.advance(Duration::from_secs(10));
         let status = status(&mut cluster, None);
         assert_eq!((status.nodes[node].format, status.floor), (expected.format(), expected.release.into()));
-        assert!(matches!(cluster.call(0, enable("canary")), Reply::Ok(Payload::FlagEnabled(_))));
+        assert!(matches!(cluster.call(0, enable("format-3")), Reply::Ok(Payload::FlagEnabled(_))));
     }
 }
 
@@ -270,4 +274,40 @@ fn second_stopped_replica_puts_a_segment_at_risk() {
     cluster.isolate(2);
     cluster.deliver_all();
     assert_eq!([1, 2].map(|node| status(&mut cluster, Some(id(node))).segments_at_risk), [1, 0]);
+}
+
+#[test]
+fn new_cluster_has_its_version_and_format_before_it_serves() {
+    for vnodes in [1, 3] {
+        let mut cluster = Cluster::new_with(|config| config.bootstrap = BootstrapMode::Create { vnodes });
+        let node = &mut cluster.nodes[0];
+        (node.raft, node.config.format) = (Disk::default(), Build::PREVIOUS.format());
+        node.restart_and_run_jobs(0);
+        let deadline = node.now.plus(Duration::from_secs(30));
+        while !node.ready {
+            assert!(node.now < deadline);
+            if node.run_jobs(1) > 0 {
+                node.now = node.now.plus(Duration::from_millis(10));
+                node.step(Event::Timer);
+            }
+        }
+        assert_eq!(node.config.format, Build::CURRENT.format());
+        assert!(all_run(&cluster, OLD), "{vnodes} vnode(s)");
+    }
+}
+
+#[test]
+fn new_vnode_has_the_version_before_it_owns_topics() {
+    let mut cluster = Cluster::with_nodes(1);
+    let node = &mut cluster.nodes[0];
+    node.node.control.set_target_vnode_count(&mut node.node.ctx, 2).unwrap();
+    for _ in 0..3000 {
+        if node.run_jobs(1) > 0 {
+            node.now = node.now.plus(Duration::from_millis(10));
+            node.step(Event::Timer);
+        }
+        let mut vnodes = node.node.ctx.meta.vnodes();
+        assert!(vnodes.all(|it| it.ownership() == metadata::vnode::Ownership::All || it.version() == OLD));
+    }
+    assert_eq!(node.node.vnode_count(), Some(2));
 }

@@ -470,6 +470,10 @@ impl Forwarders {
                 if ctx.meta.state_for(id.topic).active_segment(id).is_none() =>
             {
                 let target = self.ranges[&id].target.expect("a sent sub-batch has a target");
+                // It is no candidate anyway, and avoiding it would cost new segments a replica.
+                if placement::should_hand_over(ctx, id.topic, target) {
+                    return;
+                }
                 if hint.is_none() {
                     placement::avoid_not_serving(ctx, target);
                 } else if !ctx.meta.is_topic_in_doubt(id.topic) {
@@ -495,6 +499,7 @@ impl Forwarders {
     pub(super) fn expire(&mut self, ctx: &mut Context, admission: &mut Admission) -> Vec<RangeId> {
         let Context { rt, meta, .. } = ctx;
         let (now, full_wait_max) = (rt.now, rt.space.full_wait_max());
+        let is_cut_off = rt.liveness.is_cut_off(now);
         let is_due = |id: RangeId, deadline: Instant| {
             let Some(vnode) = meta.owner_of(id.topic) else { return deadline <= now };
             let waited = now.plus(QUEUE_TIMEOUT).since(deadline);
@@ -502,6 +507,7 @@ impl Forwarders {
                 meta.probe_quorum(rt, vnode);
             }
             deadline <= now
+                || is_cut_off
                 || full_wait_max.is_some_and(|max| waited >= max)
                 || waited >= ISOLATED_QUEUE_TIMEOUT && meta.is_isolated_from(vnode)
                 || waited >= NO_QUORUM_QUEUE_TIMEOUT && meta.lacks_quorum(vnode)

@@ -215,6 +215,8 @@ impl Ranges {
                 let (ids, is_last) = self.step_pass(ctx, timer, AGE_CHECK_INTERVAL);
                 ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::roll_if_aged));
                 self.expire_producers(ctx, &ids, is_last);
+                self.run_follow_ups(ctx);
+                ids.into_iter().for_each(|id| self.forget_if_removed(ctx, id));
             }
             WriteTimer::CheckFollowers => self.check_followers(ctx),
             WriteTimer::ImprovePlacement => self.improve_placement(ctx),
@@ -387,15 +389,26 @@ impl Ranges {
         self.recover_stale_segment(ctx, id);
     }
 
+    fn forget_if_removed(&mut self, ctx: &Context, id: RangeId) {
+        let is_unused =
+            |range: &RangeWriter| matches!(range.state, WriterState::Idle) && range.waiting.is_empty();
+        if self.get(id).is_some_and(is_unused) && ctx.meta.state_for(id.topic).is_range_removed(id) {
+            self.shared.handed_back.remove(&id);
+            self.writers.remove(&id);
+        }
+    }
+
     /// Brings ranges in line with the metadata after entries that this node never applied.
     fn reconcile(&mut self, ctx: &mut Context, ids: Vec<RangeId>) {
         for id in ids {
             self.update(ctx, id, |range, env| {
                 range.finish_if_sealed(env);
                 match env.ctx.meta.state_for(id.topic).range(id).map(|entry| entry.state) {
-                    None => env.ctx.meta.report_missing_topic(&mut env.ctx.rt, id.topic),
+                    None if !env.ctx.meta.knows_range(id) => {
+                        env.ctx.meta.report_missing_topic(&mut env.ctx.rt, id.topic)
+                    }
                     Some(RangeState::Active) => range.mark_if_stale(env),
-                    Some(_) => env.ctx.emit(InternalEvent::RangesReplaced(vec![id])),
+                    Some(_) | None => env.ctx.emit(InternalEvent::RangesReplaced(vec![id])),
                 }
             });
         }

@@ -165,7 +165,8 @@ impl RangeWriter {
 }
 
 fn next_registration(ctx: &Context, id: RangeId) -> Result<RegisterSegment, Error> {
-    let range = ctx.meta.state_for(id.topic).range(id).ok_or(Error::NoSuchTopic)?;
+    let missing = || if ctx.meta.knows_range(id) { Error::Unavailable } else { Error::NoSuchTopic };
+    let range = ctx.meta.state_for(id.topic).range(id).ok_or_else(missing)?;
     let segment = SegmentId { range: id, seq: range.next_segment_seq };
     let replicas = placement::choose_replicas(ctx, segment).ok_or(Error::InsufficientDomains)?;
     if replicas.len() < ctx.meta.replicas_min(ctx.meta.replication_factor(id.topic)) {

@@ -10,7 +10,8 @@
 //! | Too few replicas to commit, but enough to seal | Delegate the seal to `failover` |
 //! | A follower's replica failed | Drain and seal |
 //! | The set is lagging or undersized, and a better one exists | Drain and seal |
-//! | Too few replicas to seal | Wait for them |
+//! | A slow node delays the segment, and would not delay the next | Drain and seal |
+//! | Too few replicas to seal | Wait for them, unless this node is cut off |
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -264,6 +265,8 @@ impl RangeWriter {
         let (now, full_wait_max) =
             (env.ctx.rt.now, env.ctx.rt.space.full_wait_max().unwrap_or(Duration::MAX));
         let timeout = env.ctx.rt.config.replication_timeout.min(full_wait_max);
+        let is_cut_off = env.ctx.rt.liveness.is_cut_off(now);
+        let timeout = if is_cut_off { Duration::ZERO } else { timeout };
         let (status, waited) = (set.primary.status(now), now.since(set.since));
         let can_commit = status.responsive >= quorum::ack_count(set.replicas.len());
         let can_seal = status.responsive >= quorum::seal_count(set.replicas.len());
@@ -274,9 +277,12 @@ impl RangeWriter {
         }
         if status.local_lag >= env.ctx.rt.config.follower_lag_max {
             // A slow local disk delays readers even though followers keep committing. Let other nodes open
-            // the next segments.
+            // the next segments, unless `health` has compared the disks and decided.
             env.ctx.replicas.mark_disk_slow(&env.ctx.rt);
-            placement::avoid(env.ctx, env.ctx.rt.config.node);
+            let (liveness, local) = (&env.ctx.rt.liveness, env.ctx.rt.config.node);
+            if !liveness.is_slow(local) && !liveness.are_most_disks_slow {
+                placement::avoid(env.ctx, local);
+            }
         }
         let overdue = |appends: &VecDeque<InFlightAppend>| {
             appends.iter().take_while(|append| now.since(append.at) >= timeout).count()
@@ -303,9 +309,19 @@ impl RangeWriter {
             let expired = in_flight.drain(..overdue(in_flight));
             expired.for_each(|append| env.complete_append(self.id, &append, Err(Error::NoQuorum)));
         }
+        if is_cut_off {
+            self.fail_waiting(env, Error::Unavailable);
+        }
         if waited >= full_wait_max && self.open().is_none() {
             self.fail_waiting(env, Error::Storage);
         }
+    }
+
+    fn is_slowed(&self, ctx: &Context) -> bool {
+        let local = std::slice::from_ref(&ctx.rt.config.node);
+        let replicas = self.replica_set.as_ref().map_or(local, |set| set.replicas());
+        self.open().is_some_and(|open| placement::is_slowed(ctx, open.segment, replicas))
+            && !ctx.meta.topic_lacks_quorum(self.id.topic)
     }
 
     /// If the segment could have more replicas or healthier ones, or breaks its policy, returns its lagging
@@ -359,14 +375,20 @@ impl Ranges {
     pub(super) fn improve_placement(&mut self, ctx: &mut Context) {
         ctx.rt.after(PLACEMENT_CHECK_INTERVAL, WriteTimer::ImprovePlacement);
         let cluster = ctx.meta.cluster();
-        let has_followers = ctx.rt.config.segment_replicas > 1 && cluster.nodes().nth(1).is_some();
-        if !has_followers && !cluster.any_policy_constrains() {
+        if cluster.nodes().nth(1).is_none() && !cluster.any_policy_constrains() {
             return;
         }
         let eligible = placement::eligible_nodes(ctx);
         let (ids, is_last) = self.step_pass(ctx, WriteTimer::ImprovePlacement, PLACEMENT_CHECK_INTERVAL);
-        let moves =
-            ids.into_iter().filter_map(|id| Some((id, self.writers[&id].needs_move(ctx, &eligible)?)));
+        // These moves have no limit, because waiting costs each range more than its pause does.
+        for id in &ids {
+            if self.writers[id].is_slowed(ctx) {
+                self.roll(ctx, *id, SealCause::Moved);
+            }
+        }
+        let has_choice = ctx.rt.config.segment_replicas > 1 || ctx.meta.cluster().any_policy_constrains();
+        let ids = ids.into_iter().filter(|id| has_choice || ctx.meta.policy_of(id.topic).has_constraints());
+        let moves = ids.filter_map(|id| Some((id, self.writers[&id].needs_move(ctx, &eligible)?)));
         let moves: Vec<_> = moves.take(MOVES_PER_CHECK - self.moved).collect();
         self.moved = if is_last { 0 } else { self.moved + moves.len() };
         for (id, mut lagging) in moves {

@@ -28,7 +28,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use metadata::vnode::{Command, RangeState, SealSegment, Segment};
+use metadata::vnode::{Command, SealSegment, Segment};
 use storage::store::{self, Extent};
 use types::{Epoch, Instant, Offset, RangeId, SegmentId};
 
@@ -155,8 +155,7 @@ impl RangeWriter {
 
     /// Idempotent. A segment that is still being created is sealed once it opens.
     pub(super) fn seal_if_retired(&mut self, env: &mut Env<'_>) {
-        let entry = env.ctx.meta.state_for(self.id.topic).range(self.id);
-        if entry.is_some_and(|range| range.state != RangeState::Active) {
+        if env.ctx.meta.knows_range(self.id) && !env.ctx.meta.is_range_active(self.id) {
             match self.state {
                 WriterState::Stale { .. } => self.seal_stale_segment(env),
                 // A snapshot may have delivered a segment registration that this node never handled.
@@ -404,16 +403,17 @@ impl RangeWriter {
     pub(super) fn finish_if_sealed(&mut self, env: &mut Env<'_>) -> bool {
         let Some((segment, base)) = self.segment_and_base() else { return false };
         let vnode = env.ctx.meta.state_for(self.id.topic);
-        let (entry, range_end) = (vnode.segment(segment), vnode.range(self.id).map(|entry| entry.sealed_end));
+        let (entry, range_end) = (vnode.segment(segment), vnode.sealed_end_of(self.id));
         // With `Ok(end)`, exactly the records below `end` are stored. With `Err(end)`, their outcome is
         // unknown.
         let stored = match (entry.map(Segment::end), range_end) {
             (Some(Some(end)), _) => Ok(end),
-            (Some(None), _) | (None, None) => return false,
+            (Some(None), _) => return false,
+            (None, None) if !vnode.is_range_removed(self.id) => return false,
             // The segment was sealed empty and deleted, so the range ends at its base offset.
             (None, Some(end)) if end == base => Ok(end),
             // The segment was deleted and the range has moved on, so its contents are unknown.
-            (None, Some(_)) => Err(Offset(u64::MAX)),
+            (None, _) => Err(Offset(u64::MAX)),
         };
         probe!("write: a primary learns of a seal after the segment was deleted", entry.is_none());
         let replica_set = self.replica_set.take();

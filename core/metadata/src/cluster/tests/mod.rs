@@ -7,6 +7,7 @@ mod control_model;
 mod golden;
 mod lockouts;
 mod model;
+mod settings;
 
 use std::num::NonZeroU32;
 
@@ -375,10 +376,10 @@ fn the_effective_version_only_grows() {
     let to = |version| Command::Upgrade { to: crate::machine::Version(version) };
     assert_eq!(run(&mut cluster, &to(0)), Reply::Upgraded(crate::machine::Version(1)));
     let before = cluster.clone();
-    for command in [to(3), create("ann", 1)] {
+    for command in [to(99), create("ann", 1)] {
         assert_eq!(run(&mut cluster, &command), Reply::Refused(Refusal::UnsupportedVersion));
     }
-    assert_eq!(cluster.unsupported_version(), Some(crate::machine::Version(3)));
+    assert_eq!(cluster.unsupported_version(), Some(crate::machine::Version(99)));
     assert_eq!(cluster.encode_snapshot(), before.encode_snapshot(), "the applied index must not advance");
 }
 

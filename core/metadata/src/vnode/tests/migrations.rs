@@ -283,7 +283,7 @@ fn a_group_expires_unless_it_committed_meanwhile() {
     // A clock that steps back does not lower `committed_at`.
     for at in [8, 2] {
         let (group, positions) = (Bytes::from_static(b"g"), vec![span_position(0, 16, 2)]);
-        let commits = vec![Commit { topic: TOPIC, group, positions, at: WallTime(at) }];
+        let commits = vec![Commit::new(TOPIC, group, positions, WallTime(at))];
         run(&mut vnode, &Command::CommitPositions { commits });
     }
     assert_eq!(vnode.committed_at(TOPIC, &group), Some(WallTime(8)));
@@ -325,7 +325,7 @@ fn a_topic_that_does_not_fit_one_entry_is_not_fenced() {
     let group = |n: usize| Bytes::from(format!("{n:0>250}"));
     let mut fits = true;
     for n in 0..limits::GROUPS_PER_TOPIC_MAX - 1 {
-        let commit = Commit { topic: TOPIC, group: group(n), positions: positions.clone(), at: WallTime(1) };
+        let commit = Commit::new(TOPIC, group(n), positions.clone(), WallTime(1));
         let committed = run(&mut vnode, &Command::CommitPositions { commits: vec![commit] });
         assert_eq!(committed, Reply::PositionsCommitted(vec![Ok(())]));
         // Check only occasionally, because an export copies the whole topic.

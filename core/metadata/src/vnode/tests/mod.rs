@@ -10,7 +10,9 @@ mod migrations;
 mod model;
 mod overlay;
 mod prepared;
+mod range_removal;
 mod ranges;
+mod resets;
 mod snapshots;
 mod steps;
 mod view;
@@ -85,7 +87,7 @@ fn span_position(start: u64, end: u64, next: u64) -> SpanPosition {
 
 fn commit(group: &str, positions: Vec<SpanPosition>) -> Command {
     let group = Bytes::copy_from_slice(group.as_bytes());
-    Command::CommitPositions { commits: vec![Commit { topic: TOPIC, group, positions, at: WallTime(3) }] }
+    Command::CommitPositions { commits: vec![Commit::new(TOPIC, group, positions, WallTime(3))] }
 }
 
 fn vnode() -> Vnode {
@@ -280,11 +282,8 @@ fn an_empty_commit_changes_nothing() {
 #[test]
 fn commits_in_one_entry_are_validated_independently() {
     let mut vnode = vnode();
-    let entry = |topic, group: &[u8], positions| Commit {
-        topic,
-        group: Bytes::copy_from_slice(group),
-        positions,
-        at: WallTime(3),
+    let entry = |topic, group: &[u8], positions| {
+        Commit::new(topic, Bytes::copy_from_slice(group), positions, WallTime(3))
     };
     let mut outside = span_position(0, 16, 1);
     outside.span = KeySpan::new(16, 32).unwrap();

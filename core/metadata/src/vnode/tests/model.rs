@@ -70,6 +70,7 @@ impl Model {
                 }
                 Reply::TopicSealed
             }
+            Command::BeginDeletion { .. } => unreachable!("no step begins a deletion"),
             Command::DeleteTopic { topic } => self.delete(*topic)?,
             Command::BindTopicPolicy { topic, policy } => {
                 self.admit(*topic)?;
@@ -101,7 +102,8 @@ impl Model {
                 Reply::ReplicasSet
             }
             Command::DeleteSegment { segment } => self.delete_segment(*segment)?,
-            Command::CommitPositions { commits } => {
+            Command::ResetGroup(_) => unreachable!("no step resets a group"),
+            Command::CommitPositions { commits } | Command::CommitWithEpochs { commits } => {
                 Reply::PositionsCommitted(commits.iter().map(|commit| self.commit(commit)).collect())
             }
             Command::ExpireGroup(expire) => {
@@ -155,7 +157,11 @@ impl Model {
                 (self.ring_version, self.ownership) = (set.ring_version, set.ownership);
                 Reply::OwnershipSet
             }
-            Command::RestoreTopic(_) => return Err(Refusal::UnknownCommand),
+            Command::RemoveRanges { .. } | Command::RestoreTopic(_) => return Err(Refusal::UnknownCommand),
+            Command::CreateTopicWith { .. }
+            | Command::AlterTopic { .. }
+            | Command::ExpireSegment { .. }
+            | Command::PoliciesChanged => return Err(Refusal::UnknownCommand),
             Command::Upgrade { .. } => Reply::Upgraded(Version(1)),
         };
         Ok(ModelReply::Reply(reply))

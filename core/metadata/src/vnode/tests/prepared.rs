@@ -76,3 +76,25 @@ fn prepare_checks_its_preconditions() {
     let ids: Vec<SegmentId> = segments.map(|removed| removed.segment).collect();
     assert_eq!(ids, [segment(0), segment(1)], "the prepared segment is deleted too");
 }
+
+#[test]
+fn deleting_topic_keeps_its_name_and_gets_no_further_segment() {
+    let (mut vnode, begin) = (vnode(), Command::BeginDeletion { topic: TOPIC });
+    run(&mut vnode, &register(0, 0));
+    run(&mut vnode, &prepare(1, &[1, 3]));
+    run(&mut vnode, &Command::Upgrade { to: Version(2) });
+    assert_eq!(expect_refusal(&mut vnode, &begin), Refusal::UnknownCommand);
+    run(&mut vnode, &Command::Upgrade { to: Version::V3 });
+    run(&mut vnode, &begin);
+    run(&mut vnode, &Command::SealTopic { topic: TOPIC });
+    assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap(), vnode);
+    assert!(vnode.export(TOPIC).unwrap().into_vnode().closing_topics().eq([TOPIC]));
+    assert_eq!(vnode.active_segments_of(TOPIC).count(), 1);
+    run(&mut vnode, &seal_and_activate(0, 7));
+    assert_eq!(vnode.active_segments_of(TOPIC).count(), 0);
+    assert_eq!(expect_refusal(&mut vnode, &register(2, 7)), Refusal::Sealed);
+    assert_eq!(expect_refusal(&mut vnode, &Command::SplitRange { range: ROOT }), Refusal::Sealed);
+    assert_eq!(expect_refusal(&mut vnode, &create("orders", TopicId(99), 4)), Refusal::Deleting);
+    run(&mut vnode, &Command::DeleteTopic { topic: TOPIC });
+    assert_eq!(vnode.closing_topics().count(), 0);
+}

@@ -145,12 +145,12 @@ fn split_and_merge_preserve_positions() {
     assert_eq!(positions(&vnode, "g"), [in_merged]);
     // A position's span must be within the range it names.
     let invalid = Command::CommitPositions {
-        commits: vec![Commit {
-            topic: TOPIC,
-            group: Bytes::from_static(b"g"),
-            positions: vec![SpanPosition { range: RangeSeq(1), ..span_position(8, 16, 1) }],
-            at: WallTime(1),
-        }],
+        commits: vec![Commit::new(
+            TOPIC,
+            Bytes::from_static(b"g"),
+            vec![SpanPosition { range: RangeSeq(1), ..span_position(8, 16, 1) }],
+            WallTime(1),
+        )],
     };
     assert_eq!(run(&mut vnode, &invalid), Reply::PositionsCommitted(vec![Err(Refusal::InvalidPosition)]));
 }

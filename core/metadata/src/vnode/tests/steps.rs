@@ -365,6 +365,6 @@ impl CommitSpec {
                 keep
             });
         }
-        Commit { topic, group: vec![b'g', self.group].into(), positions, at: WallTime(self.at) }
+        Commit::new(topic, vec![b'g', self.group].into(), positions, WallTime(self.at))
     }
 }

@@ -148,12 +148,13 @@ impl Batch {
         matches!(self.mode, Mode::Flush(_))
     }
 
-    /// Whether no job has failed, and one of them writes data (not only zeros) and fsyncs it.
+    /// Whether no job has failed, and one of them writes data (not only zeros) and fsyncs it. A write to the
+    /// state log, which alone fsyncs two files, does not count.
     #[must_use]
     pub fn is_successful_append(&self) -> bool {
         let is_append = |job: &RunningJob| {
             job.steps().iter().any(|step| matches!(step, Step::Write { .. }))
-                && flush::syncs(job).next().is_some()
+                && flush::syncs(job).count() == 1
         };
         self.jobs.iter().all(RunningJob::is_ok) && self.jobs.iter().any(is_append)
     }

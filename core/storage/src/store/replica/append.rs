@@ -237,6 +237,7 @@ impl Replica {
             let Some(append) = log.pending_appends.pop_front() else { break };
             shared.reply(append.request, Reply::Appended { end: append.boundary.end });
         }
+        self.record_checkpoint(shared);
     }
 
     fn on_flush_failed(&mut self, shared: &mut SharedState, error: &disk::Error) {

@@ -201,6 +201,7 @@ impl Replica {
         };
         shared.half_created.remove(&segment);
         shared.markers.insert(segment);
+        shared.state_log.forget(shared.now, segment);
         self.meta_tmp_absent = true;
         let boundary = FrameBoundary { end: self.meta.base, position: 0 };
         let path = layout::log(segment, self.meta.base);

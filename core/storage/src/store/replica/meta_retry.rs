@@ -80,6 +80,7 @@ impl Replica {
     /// Installs the decoded `copy.meta`, and resumes an interrupted deletion or writes a correction back.
     pub(in crate::store) fn load_meta(&mut self, shared: &mut SharedState, meta: Meta, is_corrected: bool) {
         self.meta = meta;
+        self.logged = shared.state_log.checkpoints().get(&meta.segment).copied().map(Box::new);
         self.meta_state = MetaState::Loaded;
         if meta.deleting {
             self.delete(shared, None);

@@ -49,6 +49,7 @@ use super::{Damage, Error, FailReason, LogEvent, Reply, Request, RequestId};
 use crate::disk::{self, ErrorKind, FileId, Output, Step};
 use crate::format::batch::Nonce;
 use crate::format::meta::Meta;
+use crate::format::state_log::Checkpoint;
 use crate::segment::layout;
 
 /// One segment replica. Its log, task and queue are allocated on demand, which keeps idle replicas small.
@@ -56,6 +57,8 @@ use crate::segment::layout;
 pub(super) struct Replica {
     meta: Meta,
     meta_state: MetaState,
+    /// The entry that the state log had for the segment at startup.
+    logged: Option<Box<Checkpoint>>,
     /// The first damage found in the log.
     damage: Option<Damage>,
     /// Whether the store's totals include this replica's corruption. A clean verification resets it.
@@ -114,6 +117,7 @@ impl Replica {
         Self {
             meta,
             meta_state: MetaState::Loaded,
+            logged: None,
             damage: None,
             is_damage_counted: false,
             log: None,
@@ -145,6 +149,10 @@ impl Replica {
 
     pub(super) fn is_open(&self) -> bool {
         self.log.is_some()
+    }
+
+    pub(super) fn is_sealed(&self) -> bool {
+        self.meta.sealed_at.is_some()
     }
 
     /// Identifies this incarnation of the replica.
@@ -370,6 +378,22 @@ impl Replica {
     /// is corrupt or because the log was opened without fsyncing its tail.
     fn must_preserve_watermark(&self) -> bool {
         self.meta.end_unknown || self.log.as_ref().is_some_and(|log| log.tail_unsynced)
+    }
+
+    /// How far the log is known to be durable before it has been opened.
+    fn last_checkpoint(&self) -> Checkpoint {
+        Checkpoint::latest(&self.meta, self.logged.as_deref().copied())
+    }
+
+    /// Queues the durable end for the state log.
+    fn record_checkpoint(&self, shared: &mut SharedState) {
+        let Some(log) = self.log.as_ref().filter(|log| log.synced.position > 0) else { return };
+        if !self.meta.deleting && !self.must_preserve_watermark() {
+            let FrameBoundary { end, position } = log.synced;
+            let checkpoint =
+                Checkpoint { nonce: self.meta.nonce, position, end, written: log.written.position };
+            shared.state_log.record(shared.now, self.meta.segment, checkpoint);
+        }
     }
 
     /// Writes an idle replica's durable end to `copy.meta`.

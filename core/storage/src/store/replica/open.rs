@@ -186,7 +186,7 @@ impl Replica {
         // The marker is created after the log, which may have acknowledged records before its first
         // checkpoint. A rebuilding replica can have inherited its marker.
         let existed =
-            self.meta.durable_position > 0 || shared.markers.contains(&segment) && !self.meta.rebuilding;
+            self.last_checkpoint().position > 0 || shared.markers.contains(&segment) && !self.meta.rebuilding;
         if !existed && self.meta.sealed_at.is_none() && self.meta.quarantined.is_none() {
             let create = Step::Create { file: context.file, path };
             self.needs_dir_sync = true;
@@ -213,7 +213,7 @@ impl Replica {
         let file = context.file;
         if self.meta.sealed_at.is_none() {
             let replay = self.replay.as_deref().cloned().unwrap_or_default();
-            let recovery = Recovery::new(self.meta, file, file_len, replay);
+            let recovery = Recovery::new(self.meta, self.last_checkpoint(), file, file_len, replay);
             return self.recover(shared, context, Box::new(recovery));
         }
         if file_len > self.meta.durable_position && self.meta.quarantined.is_none() {
@@ -266,7 +266,7 @@ impl Replica {
                 bytes: result.torn_bytes,
             });
         }
-        // The idle checkpoint will record the end in `copy.meta`. Nothing new depends on it until then.
+        self.record_checkpoint(shared);
         shared.needs_checkpoint.insert(segment, shared.now);
     }
 

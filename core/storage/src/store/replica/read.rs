@@ -150,10 +150,8 @@ impl Replica {
         self.reads -= 1;
         match result {
             Err(error) => {
-                // A missing log was never opened. Consumers must see a failure, not corruption that they
-                // could skip.
-                let is_verify = matches!(op.kind, ReadKind::Verify { .. });
-                let missing = self.damage.filter(|_| is_verify && error.kind == disk::ErrorKind::NotOpen);
+                // A missing log was never opened. It has lost what an empty one would have.
+                let missing = self.damage.filter(|_| error.kind == disk::ErrorKind::NotOpen);
                 shared
                     .reply(op.request, Reply::Failed(missing.map_or(Error::Storage(error), Error::Damaged)));
             }

@@ -52,6 +52,7 @@ impl Replica {
     /// Deletes the replica, for a request or to resume an interrupted deletion.
     pub(in crate::store) fn delete(&mut self, shared: &mut SharedState, request: Option<RequestId>) {
         self.meta.deleting = true;
+        shared.state_log.forget(shared.now, self.meta.segment);
         self.task = Some(Box::new(Task::Delete(DeleteTask { request, stage: DeleteStage::Intent })));
         self.replace_meta(shared, JobOwner::Task(self.meta.segment));
     }
@@ -184,6 +185,8 @@ impl Replica {
     fn remove_meta(&mut self, shared: &mut SharedState, request: Option<RequestId>) {
         let segment = self.meta.segment;
         let dir = Some(layout::dir(segment));
+        // An entry that outlived `copy.meta` would indicate lost records.
+        shared.write_state_of(segment);
         shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::meta_tmp(segment))]);
         // Make the log's removal durable before removing `copy.meta`. A crash then leaves a deletion to
         // resume, never unidentified data.

@@ -19,12 +19,14 @@ impl Replica {
         }
     }
 
-    /// The replica's extent. For an unsealed replica that has not been opened, this is the last checkpoint in
-    /// `copy.meta`.
+    /// The replica's extent. For an unsealed replica that has not been opened, this is the last checkpoint.
     pub(in crate::store) fn extent(&self) -> Extent {
         let (end, bytes) = match &self.log {
             Some(log) if self.meta.sealed_at.is_none() => (log.synced.end, log.synced.position),
-            Some(_) | None => (self.meta.durable_end, self.meta.durable_position),
+            Some(_) | None => {
+                let checkpoint = self.last_checkpoint();
+                (checkpoint.end, checkpoint.position)
+            }
         };
         let last_append =
             self.log.as_ref().map(|log| log.last_time).filter(|time| *time > WallTime::default());

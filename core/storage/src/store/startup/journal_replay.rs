@@ -17,7 +17,7 @@ use crate::store::journal::Journal;
 use crate::store::replay::JournalContents;
 use crate::store::replica::Replica;
 use crate::store::shared_state::JobOwner;
-use crate::store::{Action, Store};
+use crate::store::{Action, LogEvent, Store};
 
 /// Read limit for a journal file. The store never creates a larger one.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -94,7 +94,10 @@ impl Store {
     /// Parses the journal and hands each replica its frames.
     fn replay_journal(&mut self) {
         let files = std::mem::take(&mut self.startup.replay.bytes);
-        let contents = JournalContents::read(files);
+        let contents = JournalContents::read(files, self.shared.state_log.checkpoints());
+        for (&segment, &(position, bytes)) in &contents.torn {
+            self.shared.log_event(LogEvent::TornTail { segment, position, bytes });
+        }
         let progress = &mut self.startup.replay;
         progress.sequence = progress.sequence.max(contents.sequence);
         progress.in_progress = true;

@@ -65,7 +65,10 @@ impl Store {
             }
             (Leftover::Remove, Ok(_)) => {
                 self.startup.leftovers_removed += 1;
-                self.shared.remove_marker(segment);
+                // An entry proves that the directory had records, and that the store did not empty it.
+                if !self.shared.state_log.checkpoints().contains_key(&segment) {
+                    self.shared.remove_marker(segment);
+                }
             }
             // A directory that cannot be inspected or removed now is left for the next startup.
             (Leftover::List | Leftover::Remove, Ok(_) | Err(_)) => self.report_foreign(segment.to_string()),

@@ -12,6 +12,7 @@
 
 mod journal_replay;
 mod leftovers;
+mod state_replay;
 
 use std::collections::VecDeque;
 
@@ -19,6 +20,7 @@ use types::SegmentId;
 
 use self::journal_replay::ReplayProgress;
 use self::leftovers::Leftover;
+use self::state_replay::StateProgress;
 use super::journal::{Journal, State};
 use super::replica::{Replica, read_meta};
 use super::shared_state::JobOwner;
@@ -34,6 +36,8 @@ const FOREIGN_MAX: usize = 100;
 
 #[derive(Debug)]
 pub(super) enum StartupJob {
+    /// A state log file is being opened or read.
+    StateFile(FileId),
     /// The data directory is being listed.
     Root,
     /// The recycled files are being listed.
@@ -63,15 +67,17 @@ pub(super) struct Startup {
     leftovers_removed: usize,
     has_journal: bool,
     replay: ReplayProgress,
+    state: StateProgress,
 }
 
 impl Store {
     pub(super) fn begin_startup(&mut self) {
-        self.shared.submit(JobOwner::Startup(StartupJob::Root), vec![Step::SyncDir(None), Step::List(None)]);
+        self.open_state_file();
     }
 
     pub(super) fn on_startup_job(&mut self, job: StartupJob, result: Result<Output, disk::Error>) {
         match (job, result) {
+            (StartupJob::StateFile(file), result) => return self.on_state_file_step(file, result),
             (StartupJob::Root, Ok(output)) => self.on_root_listed(entries(output)),
             (StartupJob::Root, Err(error)) => return self.shared.actions.push(Action::StartFailed(error)),
             (StartupJob::Recycled, result) => {
@@ -143,6 +149,7 @@ impl Store {
         } else if let ([Some(a), Some(b)], State::Absent) = (files, self.shared.journal.state) {
             self.shared.journal.set_ready([a, b]);
         }
+        self.reconcile_state_log();
         if self.startup.leftovers_removed > 0 {
             self.shared.log_event(LogEvent::LeftoversRemoved { directories: self.startup.leftovers_removed });
         }
@@ -209,9 +216,11 @@ mod tests {
     fn store_that_cannot_list_its_directory_does_not_start() {
         let (mut store, mut actions) = (Store::new(Config::default()), Vec::new());
         store.start(&mut actions);
-        let Some(Action::Disk(job)) = actions.pop() else { panic!("expected a disk job") };
-        let result = Err(disk::Error { kind: ErrorKind::Io, step: 1, detail: String::new() });
-        store.complete(types::Instant(0), disk::Completion { job: job.id, result }, &mut actions);
+        while let Some(Action::Disk(job)) = actions.first().cloned() {
+            actions.remove(0);
+            let result = Err(disk::Error { kind: ErrorKind::Io, step: 1, detail: String::new() });
+            store.complete(types::Instant(0), disk::Completion { job: job.id, result }, &mut actions);
+        }
         assert!(matches!(actions[..], [Action::StartFailed(_)]), "{actions:?}");
     }
 }

@@ -21,7 +21,8 @@ type Topics = anyhow::Result<Vec<(String, TopicPolicy)>>;
 
 pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Examined]) -> Vec<Finding> {
     let topics = topics(client, status).await;
-    let mut findings = [raft_groups(client, status).await, replication(status, &topics)].concat();
+    let mut findings =
+        [raft_groups(client, status).await, upgrade(client).await, replication(status, &topics)].concat();
     // The other nodes already have an unknown result for these checks.
     let reported: Vec<&Examined> = nodes.iter().filter(|node| !node.shared_settings.is_empty()).collect();
     if !reported.is_empty() {
@@ -37,7 +38,7 @@ async fn topics(client: &Client, status: &ClusterStatus) -> Topics {
         let name = lossy(&topic.name);
         match client.topic_policy(&name).await {
             Err(error) if error.reason() == Some(Reason::NoSuchTopic) => {}
-            json => topics.push((name, serde_json::from_slice(&json?)?)),
+            json => topics.push((name, TopicPolicy::parse(&json?)?)),
         }
     }
     Ok(topics)
@@ -81,6 +82,21 @@ async fn raft_groups(client: &Client, status: &ClusterStatus) -> Vec<Finding> {
     check.or_pass("every Raft group has a leader and is in sync")
 }
 
+/// Has no finding unless an upgrade is unfinished.
+async fn upgrade(client: &Client) -> Vec<Finding> {
+    let (status, detail) = match client.upgrade_status(None).await {
+        Err(error) => (Unknown, format!("cannot read the upgrade status: {error}")),
+        Ok(upgrade) if upgrade.machine_version < upgrade.target_version => {
+            (Warn, format!("the upgrade to machine version {} is not finalized", upgrade.target_version))
+        }
+        Ok(upgrade) => match upgrade.flags.last() {
+            Some(flag) => (Warn, format!("the upgrade still needs the flag {}", lossy(&flag.name))),
+            None => return Vec::new(),
+        },
+    };
+    Check::single("cluster", status, detail, "see `malachi upgrade status`")
+}
+
 fn replication(status: &ClusterStatus, topics: &Topics) -> Vec<Finding> {
     let mut check = topic_check("replication", topics);
     let active = status.nodes.iter().filter(|node| node.state == NodeState::Active).count() as u64;
@@ -90,7 +106,7 @@ fn replication(status: &ClusterStatus, topics: &Topics) -> Vec<Finding> {
     }
     let factor = |policy: &TopicPolicy| policy.settings.replication_factor.value.unwrap_or(0);
     if let Some(names) = matching(topics, |policy| factor(policy) < REPLICAS_MIN) {
-        let fix = "bind them to a policy with `--replication-factor 3`, or raise the default";
+        let fix = "run `malachi topic alter TOPIC --replicas 3`, or raise their policy or the default";
         check.add(Fail, format!("topics with fewer than {REPLICAS_MIN} replicas: {names}"), fix);
     }
     let is_unmet =
@@ -116,14 +132,16 @@ fn retention(nodes: &[&Examined], topics: &Topics) -> Vec<Finding> {
         "set MALACHI_RETENTION_MAX_AGE_MS or MALACHI_RETENTION_MAX_NODE_BYTES, or bind a policy with a limit";
     let is_unlimited = |policy: &TopicPolicy| keeps_everything(policy, has_node_limit);
     // A policy that turns the age limit off is a decision, and not an oversight.
-    let is_chosen = |policy: &TopicPolicy| matches!(policy.settings.max_age_ms.from, PolicySource::Policy);
+    let is_chosen = |policy: &TopicPolicy| {
+        matches!(policy.settings.max_age_ms.from, PolicySource::Policy | PolicySource::Topic)
+    };
     if let Some(names) = matching(topics, |policy| is_unlimited(policy) && !is_chosen(policy)) {
         check.add(Fail, format!("topics that grow until the disk is full: {names}"), fix);
     } else if !has_node_limit && !["AGE_MS", "BYTES", "TOPIC_BYTES"].into_iter().any(is_set) {
         check.add(Warn, "a new topic has no limit", fix);
     }
     if let Some(names) = matching(topics, |policy| is_unlimited(policy) && is_chosen(policy)) {
-        let fix = "plan disk space for their growth, or give the policy a limit";
+        let fix = "plan disk space for their growth, or set a limit";
         check.add(Warn, format!("topics whose policy keeps every record: {names}"), fix);
     }
     check.or_pass("existing and new topics have an age or size limit")
@@ -153,5 +171,5 @@ fn settings(nodes: &[&Examined]) -> Vec<Finding> {
             values.iter().map(|(value, nodes)| format!("{value} on {}", nodes.join(", "))).collect();
         check.add(Fail, format!("{name} is {}", values.join("; ")), "use the same value on every node");
     }
-    check.or_pass(format!("the cluster-wide settings are equal on {} node(s)", nodes.len()))
+    check.or_pass(format!("{} node(s) use the same cluster-wide settings", nodes.len()))
 }

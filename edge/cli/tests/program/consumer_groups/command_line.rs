@@ -186,7 +186,7 @@ fn records_removed_by_retention_are_counted_or_fail_the_reader() {
     topic.produce(0..10);
     assert_eq!(Process::start(&fixture, "consume t --group g --limit 3").exits(0).numbers(), [0, 1, 2]);
     Process::start(&fixture, "policy define nothing --max-bytes 0").exits(0);
-    Process::start(&fixture, "policy bind t nothing").exits(0);
+    Process::start(&fixture, "policy bind t nothing --yes").exits(0);
     topic.wait_for_lag(0);
 
     let message = "7 unread records were removed by retention";

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::rig::{Rig, Volumes, assert_available_during};
 use super::{DrillConfig, Random};
+use crate::process::wait_for;
 
 /// A setting, its bad value, the exit status and a part of the refusal. Paths are under the node's directory.
 const REFUSED: [(&str, &str, i32, &str); 6] = [
@@ -21,11 +22,14 @@ pub(crate) fn run(config: DrillConfig) {
     let load = rig.load();
     let has_new_limit = |rig: &Rig, index| rig.cli(index, "policy get drill-0").unwrap().contains("86400000");
     for index in 0..3 {
-        assert!(!has_new_limit(&rig, index));
+        assert!(
+            !(0..3).any(|node| has_new_limit(&rig, node)),
+            "{index} of 3 nodes changed the cluster's value"
+        );
         rig.nodes[index].fixture.env.push(("MALACHI_RETENTION_MAX_AGE_MS".to_owned(), "1d".to_owned()));
         rig.restart(&load, index, "with a new setting");
-        assert!(has_new_limit(&rig, index));
     }
+    wait_for("every node to use the new value", || (0..3).all(|node| has_new_limit(&rig, node)));
     for (name, value, status, text) in REFUSED {
         let (index, began) = (rig.pick_target(&mut random), Instant::now());
         rig.stop(index);

@@ -26,7 +26,7 @@ const ALL: [Fault; 4] = [Fault::PowerCutAll, Fault::PowerCut, Fault::DeadDisk, F
 const DIRECT_IO: &str = "MALACHI_LOG_DIRECT_IO";
 
 /// Log messages caused by failed and blocked I/O. A checksum mismatch or lost records fail the drill.
-const EXPECTED_LOGS: [&str; 9] = [
+const EXPECTED_LOGS: [&str; 10] = [
     TARGET_FAILED,
     "data directory is unusable",
     "withdrawing from the cluster",
@@ -34,6 +34,7 @@ const EXPECTED_LOGS: [&str; 9] = [
     "raft log failed",
     "metadata is read-only",
     "segment failed in storage",
+    "cannot write the state log",
     "failed to open segment",
     "read failed",
 ];

@@ -29,7 +29,7 @@ const FULL_DURATION: Duration = Duration::from_secs(8);
 const EXPECTED_LOGS: [&str; 7] = [
     TARGET_FAILED,
     "segment replica",
-    "replica metadata is",
+    "rebuilt a corrupt or missing copy.meta",
     "only replica of a segment",
     "segment failed in storage",
     "failed to open segment",

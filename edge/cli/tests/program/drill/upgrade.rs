@@ -1,5 +1,5 @@
-//! The upgrade drill: from the previous release to this build, back, forward again and on to the canary. Then
-//! it finalizes, raises the format, and expects a rollback to be refused.
+//! The upgrade drill: from the previous release to this build, back and forward again, and then to the canary.
+//! After each of the two upgrades it finalizes, raises the format, and expects a rollback to be refused.
 //!
 //! `make drill-upgrade` builds the other two binaries. The `canary` feature adds a machine version, a
 //! command, a cluster flag and an on-disk format.
@@ -15,6 +15,8 @@ use crate::process::wait_for;
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_malachi");
 const PIN: &str = "MALACHI_RA_MACHINE_VERSION";
+const CURRENT_FLAG: &str = "flag enable format-3";
+const CANARY_RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "-canary");
 const CANARY_COMMAND: &str = "flag enable canary-command";
 const CANARY_FLAG: &str = "flag enable canary";
 
@@ -22,66 +24,104 @@ pub(crate) fn run(config: DrillConfig) {
     let [old, new] = ["DRILL_OLD_BINARY", "DRILL_NEW_BINARY"].map(|name| std::env::var(name).expect(name));
     let mut order = [0, 1, 2];
     Random::new(config.seed).shuffle(&mut order);
-    let [first, second, last] = order;
     let mut rig = Rig::start_with(&[], Volumes::Plain, |fixture| fixture.binary = Some(old.clone()));
     let load = rig.load();
-    let original_formats = formats(&rig);
-    let version = status(&rig)["machine_version"].as_u64().unwrap();
+    upgrade_to_current(&mut rig, &load, order, &old);
+    upgrade_to_canary(&mut rig, &load, order, &new);
+    rig.finish(load, "Upgrade", config);
+}
 
-    roll(&mut rig, &load, &order, CURRENT);
-    assert_rollback_is_free(&rig, version, &original_formats);
-    roll(&mut rig, &load, &order, &old);
-    roll(&mut rig, &load, &order, CURRENT);
+fn upgrade_to_current(rig: &mut Rig, load: &Load, order: [usize; 3], old: &str) {
+    let [first, second, last] = order;
+    let original_formats = formats(rig);
+    let version = status(rig)["machine_version"].as_u64().unwrap();
+    rig.cli(first, "topic create limited --retention 90d --retention-size 1GiB").unwrap();
 
+    roll(rig, load, &[first, second], CURRENT);
+    assert_blocked_by(rig, second, last, CURRENT_FLAG);
+    roll(rig, load, &[last], CURRENT);
+    assert_rollback_is_free(rig, version, &original_formats);
+    await_limits(rig);
+    roll(rig, load, &order, old);
+    await_limits(rig);
+    roll(rig, load, &order, CURRENT);
+
+    finalize(rig, load, first, CURRENT_FLAG, env!("CARGO_PKG_VERSION"));
+    wait_for("the topic to own its limits", || !rig.cli(first, "policy list").unwrap().contains("auto."));
+    assert_rollback_is_refused(rig, load, last, old, env!("CARGO_PKG_VERSION"));
+    await_limits(rig);
+}
+
+fn upgrade_to_canary(rig: &mut Rig, load: &Load, order: [usize; 3], new: &str) {
+    let [first, second, last] = order;
+    let original_formats = formats(rig);
+    let version = status(rig)["machine_version"].as_u64().unwrap();
     rig.nodes[first].fixture.env.push((PIN.to_owned(), version.to_string()));
-    roll(&mut rig, &load, &[first, second], &new);
-    let old_node = &rig.nodes[last].name;
-    for (command, cause) in [
-        (CANARY_FLAG, format!("that flag: {old_node}.")),
-        ("upgrade finalize --yes", format!("{old_node} runs release")),
-    ] {
-        let refusal = rig.cli(second, command).unwrap_err();
-        assert!(refusal.contains(&cause), "{command}: {refusal}");
-    }
+    roll(rig, load, &[first, second], new);
+    assert_blocked_by(rig, second, last, CANARY_FLAG);
     // The old node now receives a command and a peer message that it does not know.
     assert!(rig.cli(second, CANARY_COMMAND).is_err());
-    roll(&mut rig, &load, &[last], &new);
+    roll(rig, load, &[last], new);
     for index in order {
         for command in ["upgrade finalize --yes", CANARY_COMMAND] {
             let refusal = rig.cli(index, command).unwrap_err();
             assert!(refusal.contains("upgrade_pending"), "{command}: {refusal}");
         }
     }
-    assert_rollback_is_free(&rig, version, &original_formats);
+    assert_rollback_is_free(rig, version, &original_formats);
 
     rig.nodes[first].fixture.env.pop();
     wait_for("a safe moment to stop", || {
         rig.cli(second, &format!("upgrade check {}", rig.nodes[first].name)).is_ok()
     });
-    rig.restart(&load, first, "without its version pin");
-    wait_for("nothing to block the upgrade", || rig.cli(first, "upgrade check").is_ok());
-    rig.cli(first, "upgrade finalize --yes").unwrap();
+    rig.restart(load, first, "without its version pin");
+    finalize(rig, load, first, CANARY_FLAG, CANARY_RELEASE);
     rig.cli(second, CANARY_COMMAND).unwrap();
-    wait_for("the new machine version", || status(&rig)["machine_version"].as_u64() > Some(version));
-    assert_eq!(formats(&rig), original_formats, "finalizing changes no format");
-    rig.cli(last, CANARY_FLAG).unwrap();
-    let is_raised =
-        |marker: &String| marker.lines().any(|it| it.starts_with("requires=") && it.ends_with("canary"));
-    wait_for("every marker to require the new release", || markers(&rig).iter().all(is_raised));
-    rig.await_recovery(&load, "finalized, and raised the format".to_owned(), Duration::ZERO, Duration::ZERO);
+    assert_rollback_is_refused(rig, load, last, CURRENT, CANARY_RELEASE);
+}
 
-    let began = Instant::now();
-    rig.stop(last);
-    for binary in [&old, CURRENT] {
-        rig.nodes[last].fixture.binary = Some(binary.to_owned());
-        rig.assert_refuses_to_start(last, 78, "-canary or newer");
+fn assert_blocked_by(rig: &Rig, via: usize, old_node: usize, enable_flag: &str) {
+    let old_node = &rig.nodes[old_node].name;
+    for (command, cause) in [
+        (enable_flag, format!("that flag: {old_node}.")),
+        ("upgrade finalize --yes", format!("{old_node} runs release")),
+    ] {
+        let refusal = rig.cli(via, command).unwrap_err();
+        assert!(refusal.contains(&cause), "{command}: {refusal}");
     }
-    assert_available_during(&load, Duration::from_secs(1), "a rollback is refused");
-    rig.nodes[last].fixture.binary = Some(new);
-    rig.start_node(last);
-    let description = format!("{} refused a rollback with exit 78", rig.nodes[last].name);
-    rig.await_recovery(&load, description, began.elapsed(), Duration::ZERO);
-    rig.finish(load, "Upgrade", config);
+}
+
+/// Raises the machine version and then the format, to those of `release`.
+fn finalize(rig: &mut Rig, load: &Load, via: usize, enable_flag: &str, release: &str) {
+    let (version, original_formats) = (status(rig)["machine_version"].as_u64(), formats(rig));
+    wait_for("nothing to block the upgrade", || rig.cli(via, "upgrade check").is_ok());
+    assert!(rig.cli(via, "upgrade finalize --yes").unwrap().contains(enable_flag));
+    wait_for("the new machine version", || status(rig)["machine_version"].as_u64() > version);
+    assert_eq!(formats(rig), original_formats, "finalizing changes no format");
+    rig.cli(via, enable_flag).unwrap();
+    let is_raised = |marker: &String| marker.ends_with(&format!("requires={release}\n"));
+    wait_for("every marker to require the new release", || markers(rig).iter().all(is_raised));
+    let description = format!("finalized {release}, and raised the format");
+    rig.await_recovery(load, description, Duration::ZERO, Duration::ZERO);
+}
+
+fn assert_rollback_is_refused(rig: &mut Rig, load: &Load, index: usize, older: &str, release: &str) {
+    let began = Instant::now();
+    rig.stop(index);
+    let installed = rig.nodes[index].fixture.binary.replace(older.to_owned());
+    rig.assert_refuses_to_start(index, 78, &format!("{release} or newer"));
+    assert_available_during(load, Duration::from_secs(1), "a rollback is refused");
+    rig.nodes[index].fixture.binary = installed;
+    rig.start_node(index);
+    let description = format!("{} refused a rollback with exit 78", rig.nodes[index].name);
+    rig.await_recovery(load, description, began.elapsed(), Duration::ZERO);
+}
+
+fn await_limits(rig: &Rig) {
+    let has_limits = |policy: String| policy.contains("7776000000") && policy.contains("1073741824");
+    wait_for("every node to show 90 days and 1 GiB", || {
+        (0..3).all(|index| rig.cli(index, "policy get limited --json").is_ok_and(has_limits))
+    });
 }
 
 fn roll(rig: &mut Rig, load: &Load, nodes: &[usize], binary: &str) {

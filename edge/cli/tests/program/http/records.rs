@@ -265,6 +265,47 @@ fn expired_and_lost_records_are_reported_once_in_every_order() {
 }
 
 #[test]
+fn cursors_groups_and_backups_outlast_their_removed_ranges() {
+    use crate::backup::{json, ok};
+    let Rig { broker, fixture, admin } = Rig::start(Fixture::new());
+    let dir = fixture.dir.path().join("backup").display().to_string();
+    produce(&admin, 0..10).ok();
+    let saved = [("log", 4), ("log", 10), ("oldest", 4), ("oldest", 10), ("newest", 4)]
+        .map(|(order, limit)| (order, limit, get(&admin, &format!("order={order}&limit={limit}")).ok()));
+    let backup = format!("backup create {dir}");
+    for line in ["consume t --group idle", &backup, "range split t 0", "range merge t 1 2", "range split t 3"]
+    {
+        ok(&fixture, line);
+    }
+    assert!(broker.stop().success());
+    let fixture =
+        fixture.with("MALACHI_RETENTION_MAX_BYTES", "0").with("MALACHI_RETENTION_INTERVAL_MS", "100");
+    let (mut broker, admin) = (fixture.start(), admin.login("admin", "admin123"));
+    broker.allow_log("retention");
+    wait_for("the removal", || json(&fixture, "topic describe t")["ranges"] == 2);
+    produce(&admin, 10..30).ok();
+    for (order, limit, page) in saved {
+        let pages = [get(&admin, &format!("order={order}&limit=100&cursor={}", cursor(&page))).ok()];
+        assert_read(&pages, order, if order == "newest" { 0..0 } else { 10..30 });
+        assert_eq!(total(&pages, "expired"), 10 - limit, "{order}");
+    }
+    for order in ORDERS {
+        assert_read(&read(&admin, &format!("order={order}&limit=7")), order, 10..30);
+        assert_read(&read(&admin, &format!("order={order}&key=k11")), order, [11, 28]);
+    }
+    ok(&fixture, &backup);
+    let target = Fixture::new();
+    let _broker = target.start();
+    ok(&target, &format!("restore {dir}"));
+    for options in ["--group idle", "--group new", "--last 25"] {
+        for fixture in [&fixture, &target] {
+            let output = ok(fixture, &format!("consume t --fail-on-loss {options}"));
+            assert_eq!(output.matches("is the number").count(), 20, "{options}");
+        }
+    }
+}
+
+#[test]
 fn acls_and_the_rate_limit_apply_whatever_the_role() {
     let limited = Fixture::new().with("MALACHI_PUBLISH_RATE_LIMIT", "1");
     let rig = Rig::start(limited.with("MALACHI_PUBLISH_RATE_WINDOW_MS", "3600000"));
@@ -397,4 +438,27 @@ fn topic_serves_after_many_splits_and_merges() {
     for order in ORDERS {
         assert_read(&read(&rig.admin, &format!("order={order}&limit=3")), order, 0..10);
     }
+}
+
+#[test]
+fn reader_neither_undoes_a_reset_nor_waits_beyond_the_end() {
+    let rig = Rig::start(Fixture::new());
+    let api = &rig.admin;
+    produce(api, 0..5).ok();
+    let page = || api.get(&format!("{RECORDS}?group=g")).ok();
+    let commit =
+        |cursor: &str| api.post(&format!("{RECORDS}/commit"), json!({ "group": "g", "cursor": cursor }));
+    let old = page();
+    assert_eq!(commit(cursor(&old)).status, 204);
+    wait_for("the reset", || {
+        api.post("/api/v1/topics/t/groups/g/reset", json!({ "to": "start" })).status == 200
+    });
+    assert_eq!(commit(cursor(&old)).error(), "409 errors.group.group_reset");
+    let replay = page();
+    assert_eq!((&replay["records"], commit(cursor(&replay)).status), (&old["records"], 204));
+
+    let mut beyond = types::cursor::Cursor::decode(cursor(&replay).as_bytes()).unwrap();
+    beyond.positions[0].next.0 += 1;
+    let path = format!("{RECORDS}?cursor={}", String::from_utf8_lossy(&beyond.encode()));
+    assert_eq!(api.get(&path).error(), "400 errors.records.position_beyond_end");
 }

@@ -104,6 +104,7 @@ impl Hosts {
             .with("MALACHI_NODE_NAME", self.names[index])
             .with("MALACHI_PEER_ADDRESS", &format!("{host}:4043"))
             .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false")
+            .with("MALACHI_BOOTSTRAP_WAIT_MS", "0")
             .with("MALACHI_CLUSTER_SECRET", SECRET);
         Node { fixture, name: self.names[index], host, peer_port: 4043 }
     }
@@ -123,6 +124,15 @@ impl Hosts {
     pub(crate) fn heal(&self, one: usize, other: usize) {
         self.set_neighbour(one, other, &mac(other)).unwrap();
         self.set_neighbour(other, one, &mac(one)).unwrap();
+    }
+
+    /// Makes host `to` drop the IPv4 packets above 1,400 bytes from the hosts `from`, and no others. Needs
+    /// the capability `nftables`.
+    pub(crate) fn drop_large_packets(&self, from: &[usize], to: usize) {
+        let rule = |from: &usize| format!("; add rule ip t c ip saddr {} meta length > 1400 drop", v4(*from));
+        let rules: String = from.iter().map(rule).collect();
+        let chain = "flush ruleset; add table ip t; add chain ip t c { type filter hook input priority 0; }";
+        ip(&format!("netns exec {} nft {chain}{rules}", self.namespace(self.names[to]))).unwrap();
     }
 
     /// Brings the host's peer interface up or down.

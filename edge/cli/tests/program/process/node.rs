@@ -28,6 +28,7 @@ impl Node {
             .with("MALACHI_PEER_PORT", &peer_port.to_string())
             .with("MALACHI_PEER_ADDRESS", &format!("127.0.0.1:{peer_port}"))
             .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false")
+            .with("MALACHI_BOOTSTRAP_WAIT_MS", "0")
             .with("MALACHI_CLUSTER_SECRET", SECRET);
         Self { fixture, name, host: "127.0.0.1".to_owned(), peer_port }
     }

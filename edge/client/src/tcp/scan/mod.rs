@@ -162,5 +162,5 @@ fn end_of(layout: &Layout, key: Option<&[u8]>) -> Result<Bytes, Error> {
     if !is_disjoint || positions.len() > types::limits::CURSOR_POSITIONS_MAX {
         return Err(Error::Protocol("invalid topic layout".to_owned()));
     }
-    Ok(Cursor { topic: layout.topic, member: None, positions }.encode())
+    Ok(Cursor::new(layout.topic, positions).encode())
 }

@@ -104,7 +104,7 @@ impl Source {
         until: Offset,
         max: u32,
     ) -> Result<(Fetched, Offset), Error> {
-        let cursor = Cursor { topic, member: None, positions: vec![from] }.encode();
+        let cursor = Cursor::new(topic, vec![from]).encode();
         let fetch = FetchSpan { topic: self.topic.clone(), cursor, until: Some(until), max, wait_ms: 0 };
         let mut failing_since = None;
         loop {

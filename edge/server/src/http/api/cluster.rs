@@ -103,7 +103,7 @@ async fn list_flags(mut caller: Caller) -> Result<Json<Flags>, ApiError> {
 
 /// List the effective settings
 ///
-/// These are the settings with which the answering node started. Secrets are masked.
+/// These are the settings that the answering node uses. Secrets are masked.
 #[utoipa::path(
     get, path = "/api/v1/settings", tag = "cluster",
     params(Prefix, Paging),
@@ -114,7 +114,10 @@ async fn list_settings(
     Query(Prefix { prefix }): Query<Prefix>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Setting>>, ApiError> {
-    let (settings, prefix) = (&caller.shared.config.settings, prefix.unwrap_or_default());
+    let overridden = caller.shared.core.inspect(broker::Node::overridden_settings).await;
+    let overridden = overridden.ok_or(wire::Reason::Unavailable)?;
+    let settings = crate::config::report::effective(&caller.shared.config.settings, &overridden);
+    let prefix = prefix.unwrap_or_default();
     let from = paging.start(|after| Some(settings.iter().position(|setting| setting.name == after)? + 1))?;
     let mut listed = settings[from..].iter().filter(|setting| setting.name.starts_with(&prefix));
     let items = listed.by_ref().take(paging.limit()? as usize).cloned().collect();

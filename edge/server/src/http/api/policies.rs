@@ -1,6 +1,6 @@
 //! Storage policies and their bindings to topics.
 
-use serde::de::DeserializeOwned;
+use client::topic_setup::{self, Change};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -16,14 +16,20 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(list_policies))
         .routes(routes!(get_policy, define_policy, delete_policy))
         .routes(routes!(get_topic_policy, bind_policy, unbind_policy))
+        .routes(routes!(preview_define_policy))
+        .routes(routes!(preview_bind_policy))
 }
 
 /// Policies are already JSON in the client protocol.
-async fn read<T: DeserializeOwned>(mut caller: Caller, request: Request) -> Result<T, ApiError> {
+async fn read<T>(
+    mut caller: Caller,
+    request: Request,
+    parse: fn(&[u8]) -> serde_json::Result<T>,
+) -> Result<T, ApiError> {
     let Payload::Policies(json) = caller.request(request).await? else {
         return Err(ApiError::unexpected_reply());
     };
-    serde_json::from_slice(&json).map_err(|_| ApiError::unexpected_reply())
+    parse(&json).map_err(|_| ApiError::unexpected_reply())
 }
 
 #[derive(Serialize, ToSchema)]
@@ -42,7 +48,8 @@ pub(in crate::http) async fn list_policies(
     caller: Caller,
     paging: NamePaging,
 ) -> Result<Json<PolicyList>, ApiError> {
-    let Policies { policies } = read(caller, Request::ListPolicies).await?;
+    let Policies { policies } =
+        read(caller, Request::ListPolicies, |json| serde_json::from_slice(json)).await?;
     let (policies, next) = paging.select(policies, |policy| policy.name.clone());
     Ok(Json(PolicyList { s: Success::Ok, policies, next }))
 }
@@ -54,7 +61,8 @@ pub(in crate::http) async fn get_policy(
     caller: Caller,
     Path(name): Path<String>,
 ) -> Result<Json<Policy>, ApiError> {
-    let Policies { policies } = read(caller, Request::ListPolicies).await?;
+    let Policies { policies } =
+        read(caller, Request::ListPolicies, |json| serde_json::from_slice(json)).await?;
     Ok(Json(policies.into_iter().find(|policy| policy.name == name).ok_or(Reason::NoSuchPolicy)?))
 }
 
@@ -76,10 +84,7 @@ pub(in crate::http) async fn define_policy(
     Path(name): Path<String>,
     Json(settings): Json<serde_json::Value>,
 ) -> Result<Json<PolicyDefined>, ApiError> {
-    let json = settings.to_string();
-    // The client protocol's refusal has no room for details, such as the position of a syntax error.
-    broker::api::policy::parse(json.as_bytes())
-        .map_err(|problem| ApiError::from(Reason::InvalidPolicy).with_message(problem))?;
+    let json = checked(&settings)?;
     caller.request(Request::DefinePolicy { name: Some(name.clone().into()), json: json.into() }).await?;
     // The policy is defined, even if it cannot be read back.
     let warnings = get_policy(caller, Path(name)).await.map(|policy| policy.0.warnings).unwrap_or_default();
@@ -118,7 +123,7 @@ pub(in crate::http) async fn get_topic_policy(
     caller: Caller,
     Path(topic): Path<String>,
 ) -> Result<Json<TopicPolicy>, ApiError> {
-    read(caller, Request::GetPolicy { topic: Some(topic.into()) }).await.map(Json)
+    read(caller, Request::GetPolicy { topic: Some(topic.into()) }, TopicPolicy::parse).await.map(Json)
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -145,7 +150,7 @@ pub(in crate::http) async fn bind_policy(
     Ok(ACKNOWLEDGED)
 }
 
-/// Return a topic to the cluster defaults
+/// Return a topic to its own settings and the cluster defaults
 ///
 /// Needs the operator role.
 #[utoipa::path(delete, path = "/api/v1/topics/{topic}/policy", tag = "policies",
@@ -155,6 +160,78 @@ pub(in crate::http) async fn unbind_policy(
     mut caller: Caller,
     Path(topic): Path<String>,
 ) -> Result<Json<Acknowledged>, ApiError> {
-    caller.request(Request::BindTopicPolicy { topic: Some(topic.into()), name: None }).await?;
-    Ok(ACKNOWLEDGED)
+    match caller.request(Request::BindTopicPolicy { topic: Some(topic.into()), name: None }).await {
+        Err(error) if !error.is(Reason::TopicHasOwnLimits) => Err(error),
+        Ok(_) | Err(_) => Ok(ACKNOWLEDGED),
+    }
+}
+
+/// The client protocol's refusal has no room for details, such as the position of a syntax error.
+fn checked(settings: &serde_json::Value) -> Result<String, ApiError> {
+    let json = settings.to_string();
+    broker::api::policy::parse(json.as_bytes())
+        .map_err(|problem| ApiError::from(Reason::InvalidPolicy).with_message(problem))?;
+    Ok(json)
+}
+
+/// The topics that would lose records to a change.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RetentionPreview {
+    topics: Vec<RetentionLoss>,
+}
+
+/// The records of one topic that are beyond a lowered limit. An active segment counts as a whole.
+#[derive(Serialize, ToSchema)]
+struct RetentionLoss {
+    topic: String,
+    records: u64,
+    bytes: u64,
+    /// A primary did not report its active segment, or the topic becomes subject to the size limit of nodes.
+    may_be_more: bool,
+}
+
+pub(super) async fn preview(
+    mut caller: Caller,
+    change: Change<'_>,
+) -> Result<Json<RetentionPreview>, ApiError> {
+    let losses = topic_setup::preview(&mut caller, change).await?;
+    let view = |topic_setup::Loss { topic, records, bytes, may_be_more }| RetentionLoss {
+        topic,
+        records,
+        bytes,
+        may_be_more,
+    };
+    Ok(Json(RetentionPreview { topics: losses.into_iter().map(view).collect() }))
+}
+
+/// Predict what defining a policy would delete
+#[utoipa::path(post, path = "/api/v1/policies/{name}/preview", tag = "policies",
+    params(("name" = String, Path)), request_body = PolicySettings,
+    responses((status = 200, description = "Nothing has changed", body = RetentionPreview)))]
+async fn preview_define_policy(
+    caller: Caller,
+    Path(name): Path<String>,
+    Json(settings): Json<serde_json::Value>,
+) -> Result<Json<RetentionPreview>, ApiError> {
+    let json = checked(&settings)?;
+    preview(caller, Change::Define(&name, &json)).await
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct PreviewedBinding {
+    /// The name of an existing policy. Absent to unbind the topic.
+    policy: Option<String>,
+}
+
+/// Predict what binding or unbinding a topic would delete
+#[utoipa::path(post, path = "/api/v1/topics/{topic}/policy/preview", tag = "policies",
+    params(("topic" = String, Path)), request_body = PreviewedBinding,
+    responses((status = 200, description = "Nothing has changed", body = RetentionPreview)))]
+async fn preview_bind_policy(
+    caller: Caller,
+    Path(topic): Path<String>,
+    Json(body): Json<PreviewedBinding>,
+) -> Result<Json<RetentionPreview>, ApiError> {
+    preview(caller, Change::Bind(&topic, body.policy.as_deref())).await
 }

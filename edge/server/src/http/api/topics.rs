@@ -2,8 +2,8 @@
 
 use axum::http::StatusCode;
 use broker::Role;
-use client::topic_setup::{self, Limit, Requester, SetupError, TopicSettings};
-use serde::Deserialize;
+use client::topic_setup::{self, Change, Limit, Requester, SetupError, TopicSettings};
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -12,6 +12,7 @@ use views::{Page, quantity, wire_name};
 use wire::{Payload, Reason, Request};
 
 use super::params::{Paging, Prefix, TopicPath};
+use super::policies::{RetentionPreview, preview};
 use super::source::ask;
 use super::{ApiError, Caller, Json, Path, Query, Shared};
 
@@ -24,6 +25,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(create_topic))
         .routes(routes!(describe_topic))
         .routes(routes!(alter_topic))
+        .routes(routes!(preview_alter_topic))
         .routes(routes!(seal_topic))
         .routes(routes!(delete_topic))
 }
@@ -95,6 +97,9 @@ struct AlterTopic {
     /// Replicas of each segment. Needs the admin role.
     #[schema(minimum = 1, maximum = 16)]
     replicas: Option<u8>,
+    /// Return to the cluster's replication factor. Needs the admin role.
+    #[serde(default)]
+    default_replicas: bool,
 }
 
 impl AlterTopic {
@@ -116,6 +121,7 @@ impl AlterTopic {
                 "retention_size must be a size such as 10GB",
             )?,
             replicas: self.replicas,
+            default_replicas: self.default_replicas,
         })
     }
 }
@@ -148,8 +154,8 @@ impl From<SetupError<Self>> for ApiError {
 
 /// Create a topic
 ///
-/// By default, a topic starts with one range, which splits under load. If the request fails or is cut off
-/// after the topic was created, `PATCH` the topic with the same settings to finish.
+/// By default, a topic starts with one range, which splits under load. It is created with all its
+/// settings or not at all.
 #[utoipa::path(
     post, path = "/api/v1/topics", tag = "topics",
     request_body = CreateTopic,
@@ -164,11 +170,8 @@ async fn create_topic(
 ) -> Result<(StatusCode, Json<TopicCreated>), ApiError> {
     let CreateTopic { topic, keyspace_bits, if_not_exists, ranges, retention, retention_size, replicas } =
         body;
-    let settings = AlterTopic { ranges, retention, retention_size, replicas }.parse()?;
-    if ranges > Some(1) {
-        // A viewer with the produce permission could create the topic, but not split it.
-        caller.require(Role::Operator).await?;
-    }
+    let settings =
+        AlterTopic { ranges, retention, retention_size, replicas, default_replicas: false }.parse()?;
     match topic_setup::create(&mut caller, &topic, keyspace_bits, settings, drop).await {
         Ok(()) => Ok((StatusCode::CREATED, Json(TopicCreated { topic, created: true }))),
         Err(SetupError::Failed(error)) if if_not_exists && error.is(Reason::AlreadyExists) => {
@@ -178,21 +181,45 @@ async fn create_topic(
     }
 }
 
+#[derive(Serialize, ToSchema)]
+struct TopicAltered {
+    #[serde(flatten)]
+    topic: Topic,
+    /// One sentence for each of the topic's own limits that its policy overrides. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    overridden: Vec<String>,
+}
+
+/// Predict what changing a topic would delete
+#[utoipa::path(
+    post, path = "/api/v1/topics/{topic}/preview", tag = "topics",
+    params(TopicPath),
+    request_body = AlterTopic,
+    responses((status = 200, description = "Nothing has changed", body = RetentionPreview)),
+)]
+async fn preview_alter_topic(
+    caller: Caller,
+    Path(path): Path<TopicPath>,
+    Json(body): Json<AlterTopic>,
+) -> Result<Json<RetentionPreview>, ApiError> {
+    preview(caller, Change::Alter(&path.topic, body.parse()?)).await
+}
+
 /// Change a topic's range count, retention or replication factor
 #[utoipa::path(
     patch, path = "/api/v1/topics/{topic}", tag = "topics",
     params(TopicPath),
     request_body = AlterTopic,
-    responses((status = 200, description = "The topic after the change", body = Topic)),
+    responses((status = 200, description = "The topic after the change", body = TopicAltered)),
 )]
 async fn alter_topic(
     mut caller: Caller,
     Path(path): Path<TopicPath>,
     Json(body): Json<AlterTopic>,
-) -> Result<Json<Topic>, ApiError> {
+) -> Result<Json<TopicAltered>, ApiError> {
     caller.require(Role::Operator).await?;
-    topic_setup::alter(&mut caller, &path.topic, body.parse()?, drop).await?;
-    describe_topic(caller, Path(path)).await
+    let overridden = topic_setup::alter(&mut caller, &path.topic, body.parse()?, drop).await?;
+    Ok(Json(TopicAltered { topic: describe_topic(caller, Path(path)).await?.0, overridden }))
 }
 
 /// Describe a topic
@@ -224,18 +251,32 @@ async fn seal_topic(
     Ok(Json(TopicSealed { topic, sealed: true }))
 }
 
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DeleteOptions {
+    /// Free the name after 10 s even if nodes do not answer. A node that is cut off but running can then still
+    /// acknowledge records into the deleted topic, and those are lost.
+    #[serde(default)]
+    force: bool,
+}
+
 /// Delete a topic
 ///
-/// Permanently deletes its records and its consumer groups' positions.
+/// Permanently deletes its records and its consumer groups' positions. Fails with `topic_deleting` if, after
+/// 10 s, an unreachable node may still write to the topic.
 #[utoipa::path(
     delete, path = "/api/v1/topics/{topic}", tag = "topics",
-    params(TopicPath),
+    params(TopicPath, DeleteOptions),
     responses((status = 200, description = "The topic is deleted", body = TopicDeleted)),
 )]
 async fn delete_topic(
     mut caller: Caller,
     Path(TopicPath { topic }): Path<TopicPath>,
+    Query(DeleteOptions { force }): Query<DeleteOptions>,
 ) -> Result<Json<TopicDeleted>, ApiError> {
-    caller.request(Request::DeleteTopic { topic: wire_name(&topic) }).await?;
+    let name = wire_name(&topic);
+    let request =
+        if force { Request::ForceDeleteTopic { topic: name } } else { Request::DeleteTopic { topic: name } };
+    caller.request(request).await?;
     Ok(Json(TopicDeleted { topic, deleted: true }))
 }

@@ -398,6 +398,7 @@ impl World {
                     Reason::InternalError
                         | Reason::PermissionDenied
                         | Reason::InvalidCursor
+                        | Reason::PositionBeyondEnd
                         | Reason::InvalidGroup
                         | Reason::TooManyGroups
                 ) || (op == ConsumerOp::Commit && *reason == Reason::NoSuchTopic);

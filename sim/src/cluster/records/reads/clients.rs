@@ -261,7 +261,7 @@ impl World {
         let (topic, _) = state.topic_by_name(&name).expect("the topic exists");
         let start = |span| SpanPosition { range: RangeSeq(0), span, next: Offset::ZERO };
         let positions = state.full_span_of(topic).map(start).into_iter().collect();
-        let cursor = Some(Cursor { topic, member: None, positions }.encode());
+        let cursor = Some(Cursor::new(topic, positions).encode());
         let (index, operator) = (self.records.reads.clients.len(), Client::new(Role::Operator));
         let Membership { topic, group, .. } = operator.membership();
         self.records.reads.clients.push(operator);
@@ -324,7 +324,13 @@ impl World {
                 self.summary.group_resets += 1;
             }
             (call, Reply::Failed(reason))
-                if !matches!(reason, Reason::InternalError | Reason::InvalidCursor | Reason::NoSuchTopic) =>
+                if !matches!(
+                    reason,
+                    Reason::InternalError
+                        | Reason::InvalidCursor
+                        | Reason::PositionBeyondEnd
+                        | Reason::NoSuchTopic
+                ) =>
             {
                 session.is_over = true;
                 self.summary.consumer_errors += 1;

@@ -19,15 +19,17 @@ impl RepairJob {
     ) -> Option<Progress> {
         let members = Vec::from_iter(self.replicas.iter().copied().filter(|node| !ctx.is_node_gone(*node)));
         let any = |condition| members.iter().any(|node| self.is(*node, condition));
+        let view = ctx.meta.node_view(&ctx.rt);
+        // Deleted replicas become a gap only for a drain. Until then, an operator can put their files back.
+        let blocks_drain = any(Condition::Failed) && members.iter().any(|node| !view.members.contains(node));
         // An unreachable replica may have the batch that the others lack.
         if self.skips_gap_copy
             || self.complete_count() > 0
-            || !any(Condition::Damaged)
+            || !(any(Condition::Damaged) || blocks_drain)
             || any(Condition::Unreachable)
         {
             return None;
         }
-        let view = ctx.meta.node_view(&ctx.rt);
         let is_short = |node: &&NodeId| {
             self.is(**node, Condition::Failed) && view.keeps(**node) && !self.tried.contains(node)
         };

@@ -54,6 +54,15 @@ struct Frontier {
     exhausted: bool,
 }
 
+impl Frontier {
+    /// A seal time bounds the append times of frames that cannot be read.
+    fn lower_bound(&mut self, sealed_at: Option<WallTime>) {
+        if let Some(at) = sealed_at {
+            self.bound = self.bound.min(at);
+        }
+    }
+}
+
 /// An in-flight read of `segment` from offset `from` up to its frontier.
 #[derive(Clone, Debug)]
 struct ChunkRead {
@@ -151,9 +160,21 @@ fn skip_lost_offsets(vnode: &Vnode, frontier: &Frontier) -> Offset {
     end
 }
 
+/// Whether the range's ancestors were removed, and may have held the original of a retry.
+fn follows_removed_records(vnode: &Vnode, id: RangeId) -> bool {
+    vnode.topic(id.topic).is_some_and(|topic| match vnode.range(id) {
+        Some(range) => range.parents.is_empty() && topic.partitions_in(range.span).any(|it| it.base > 0),
+        None => topic.removed_offsets() > 0,
+    })
+}
+
 fn next_chunk(vnode: &Vnode, frontier: &Frontier) -> NextChunk {
     if frontier.end == Offset::ZERO {
-        return NextChunk::RangeStart;
+        return if follows_removed_records(vnode, frontier.range) {
+            NextChunk::Expired
+        } else {
+            NextChunk::RangeStart
+        };
     }
     let before = vnode.segments_of(frontier.range).rev().find(|(_, segment)| segment.start < frontier.end);
     let Some((id, segment)) = before.filter(|(_, segment)| segment.end() >= Some(frontier.end)) else {
@@ -225,7 +246,12 @@ impl StateRecovery {
                     }
                 }
                 NextChunk::Read(..) => self.frontiers.push(frontier),
-                _ => self.frontiers.push(Frontier { exhausted: true, ..frontier }),
+                _ => {
+                    // The request that opens a segment is older than that segment, and would be refused.
+                    let removed = vnode.range(frontier.range).map(|row| row.removed_until);
+                    frontier.lower_bound(removed.filter(|at| *at > WallTime(0)));
+                    self.frontiers.push(Frontier { exhausted: true, ..frontier });
+                }
             }
         }
         // Among equal bounds, `latest` takes the last, which should be the newest range.
@@ -323,6 +349,10 @@ impl RangeWriter {
         let recovery = &mut self.producers.recovery;
         if recovery.send_read(env) {
             return;
+        }
+        if let Some(pending) = &recovery.pending {
+            let sealed_at = env.ctx.meta.segment(pending.segment).and_then(|segment| segment.sealed_at());
+            recovery.frontiers[pending.frontier].lower_bound(sealed_at);
         }
         match recovery.pending.take().filter(|pending| {
             pending.permanent_failures > 0 && pending.permanent_failures == pending.tried.len()

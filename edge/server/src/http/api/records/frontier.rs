@@ -164,7 +164,7 @@ impl<'a> Frontier<'a> {
         for time in times {
             suffix.put_varint(time.map_or(0, |time| (time - base).wrapping_add(1)));
         }
-        let cursor = Cursor { topic: self.layout.topic, member: None, positions }.encode();
+        let cursor = Cursor::new(self.layout.topic, positions).encode();
         Ok([&cursor[..], b".", URL_SAFE_NO_PAD.encode(suffix).as_bytes()].concat())
     }
 }

@@ -111,7 +111,7 @@ async fn fetch_window(
         let window = frontier.window(position, count);
         let cursor_at = |next| {
             let positions = vec![SpanPosition { next, ..position }];
-            Cursor { topic: frontier.layout.topic, member: None, positions }.encode()
+            Cursor::new(frontier.layout.topic, positions).encode()
         };
         let scan = Scan { span: Some(position.span), until: Some(window.end) };
         let fetched = topic.fetch(topic.scan(Some(cursor_at(window.start)), count, scan)).await?;

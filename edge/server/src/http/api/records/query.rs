@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use broker::Scan;
 use bytes::Bytes;
 use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use types::cursor::{Cursor, SpanPosition};
-use types::{GroupName, KeySpan, limits};
+use types::{GroupName, KeySpan, Offset, limits};
 use utoipa::{IntoParams, ToSchema};
 use wire::Reason;
 use wire::scan::Layout;
@@ -168,14 +169,31 @@ impl Read {
             None => Some((topic.seek(self.from).await?, Vec::new())),
         };
         let (latest, layout) = topic.snapshot().await?;
-        let (cursor, times) = start.unwrap_or((latest, Vec::new()));
+        let (mut cursor, mut times) = start.unwrap_or((latest, Vec::new()));
         let is_known =
             |at: &SpanPosition| layout.ranges.get(&at.range).is_some_and(|it| it.span.covers(at.span));
-        if cursor.topic != layout.topic || !cursor.positions.iter().all(is_known) {
+        if cursor.topic != layout.topic {
             return Err(invalid_cursor());
         }
+        let mut page = self.page(Duration::ZERO);
+        if !cursor.positions.iter().all(is_known) {
+            // Only the broker can tell a removed range from an invalid one, and what was unread in it.
+            self.select(&layout, &cursor, &times)?;
+            let scan = Scan { span: self.key_slot(&layout), until: Some(Offset::ZERO) };
+            let mut fetched = topic.fetch(topic.scan(Some(cursor.encode()), 1, scan)).await?;
+            if is_newest_first {
+                let removed = cursor.positions.iter().filter(|at| !is_known(at));
+                fetched.notices.expired = removed.fold(0, |sum, at| at.next.0.saturating_add(sum));
+            }
+            page.count(&fetched, &[]);
+            cursor = Cursor::decode(&fetched.cursor).map_err(|_| ApiError::unexpected_reply())?;
+            times.clear();
+            if !cursor.positions.iter().all(is_known) {
+                return Err(Reason::Unavailable.into());
+            }
+        }
         let frontier = Frontier::new(&layout, is_newest_first, self.select(&layout, &cursor, &times)?);
-        in_time_order::read(topic, frontier, self.page(Duration::ZERO)).await
+        in_time_order::read(topic, frontier, page).await
     }
 
     fn key_slot(&self, layout: &Layout) -> Option<KeySpan> {

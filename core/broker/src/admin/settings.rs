@@ -1,0 +1,141 @@
+//! Admin requests that change a topic's own settings, or predict what a change of limits would delete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use metadata::cluster::{Policy, Setting};
+use metadata::machine::Version;
+use metadata::vnode::{Alteration, Command, Export, Settings, Topic};
+use serde_json::json;
+use types::{TopicId, TopicName};
+use wire::request::{PreviewRetention, RetentionChange, SettingChanges};
+use wire::{Payload, Reason, Str};
+
+use super::{Outcome, policies, ready, resolve_topic, topics};
+use crate::api::event::RequestId;
+use crate::api::policy;
+use crate::context::Context;
+use crate::maintenance::preview_loss;
+use crate::metadata::retention_rules::{Bounds, bounds, policy_bounds};
+use crate::runtime::tags::Proposal;
+use crate::runtime::tags::admin::TopicChange;
+
+/// A preview includes the records that would expire before an operator could undo the change.
+const PREVIEW_AHEAD_MIN: Duration = Duration::from_secs(60);
+
+/// The range count and the settings that a request creates its topic with, if it has any.
+pub(super) fn initial(request: &wire::Request) -> Result<Option<(u32, Settings)>, Reason> {
+    let wire::Request::CreateTopicWith { ranges, settings, .. } = request else { return Ok(None) };
+    let mut own = Settings::default();
+    own.merge(parse(settings)?);
+    Ok(Some((*ranges, own)))
+}
+
+pub(super) fn alter(ctx: &mut Context, id: RequestId, topic: &Str, changes: &SettingChanges) -> Outcome {
+    let (topic, row) = row_of(ctx, topic)?;
+    let alteration = alteration(ctx, &row, changes)?;
+    require_version(ctx, &row.name)?;
+    topics::propose(ctx, id, &Command::AlterTopic { topic, alteration }, TopicChange::Configure)
+}
+
+/// A vnode follows the cluster's version after a delay, in which `upgrade_pending` would be untrue.
+pub(super) fn require_version(ctx: &mut Context, topic: &TopicName) -> Result<(), Reason> {
+    ctx.require_version(Version::V3)?;
+    let vnode = ctx.meta.vnode_for_name(topic);
+    if ctx.meta.vnode_state(vnode).version() < Version::V3 {
+        ctx.meta.propose_to(&mut ctx.rt, vnode, &Command::Upgrade { to: Version::V3 }, Proposal::Ignore);
+    }
+    Ok(())
+}
+
+pub(super) fn row_of(ctx: &mut Context, name: &Str) -> Result<(TopicId, Topic), Reason> {
+    let topic = resolve_topic(ctx, name)?;
+    Ok((topic, ctx.meta.state_for(topic).topic(topic).ok_or(Reason::NoSuchTopic)?.clone()))
+}
+
+/// An `auto.*` policy is replaced in the same entry, or it would override the change and later overwrite it.
+fn alteration(ctx: &Context, row: &Topic, changes: &SettingChanges) -> Result<Alteration, Reason> {
+    ctx.require_version(Version::V3)?;
+    Ok(Alteration { changes: parse(changes)?, ..Alteration::adopting(ctx.meta.cluster(), row) })
+}
+
+fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {
+    let mut parsed = BTreeMap::new();
+    for (name, value) in &changes.0 {
+        let (name, value) = (lossy(name), value.as_ref().map(lossy));
+        if !Settings::accepts(&name, value.as_deref()) || parsed.insert(name, value).is_some() {
+            return Err(Reason::InvalidTopicSetting);
+        }
+    }
+    Ok(parsed)
+}
+
+fn lossy(bytes: &Bytes) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+pub(super) fn parse_policy(json: &[u8]) -> Result<Policy, Reason> {
+    policy::parse(json).ok().filter(Policy::is_valid).ok_or(Reason::InvalidPolicy)
+}
+
+/// `export` comes from a member of the vnode if this node lacks the topic's positions.
+pub(super) fn preview(ctx: &mut Context, request: PreviewRetention, export: Option<Bytes>) -> Outcome {
+    let (topic, mut row) = row_of(ctx, &request.topic)?;
+    let limits = |row: &Topic| bounds(&ctx.rt.config.retention, ctx.meta.cluster(), row);
+    let before = limits(&row);
+    let lowered = match request.change {
+        RetentionChange::Alter(changes) => {
+            alteration(ctx, &row, &changes)?.apply_to(&mut row).map_err(|_| Reason::InvalidTopicSetting)?;
+            limits(&row).below(before)
+        }
+        RetentionChange::Bind(name) => {
+            row.policy = name.map(|name| policies::policy_to_bind(ctx, &name)).transpose()?;
+            limits(&row).below(before)
+        }
+        RetentionChange::Define(json) => lowered_by(ctx, &row, &parse_policy(&json)?),
+    };
+    let exported =
+        export.map(Export::decode).transpose().map_err(|_| Reason::Unavailable)?.map(Export::into_vnode);
+    let state = exported.as_ref().unwrap_or(ctx.meta.state_for(topic));
+    let active = request.active.into_iter().map(|(range, end, bytes)| (range, (end, bytes))).collect();
+    let loss = preview_loss(
+        ctx,
+        state,
+        topic,
+        lowered,
+        &active,
+        ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN),
+    );
+    let json = json!({ "records": loss.records, "bytes": loss.bytes, "may_be_more": loss.may_be_more });
+    ready(Payload::Policies(json.to_string().into()))
+}
+
+/// The limits of a topic that a new definition of its policy lowers.
+pub(super) fn lowered_by(ctx: &Context, topic: &Topic, policy: &Policy) -> Bounds {
+    let defaults = &ctx.rt.config.retention;
+    policy_bounds(defaults, &topic.ext.settings.under(policy)).below(bounds(
+        defaults,
+        ctx.meta.cluster(),
+        topic,
+    ))
+}
+
+/// Whether a new definition could lower the limits of any topic, whatever that topic's own settings.
+pub(super) fn may_lower(old: &Policy, new: &Policy) -> bool {
+    let limits = |it: &Policy| {
+        [&it.age_ms_max, &it.bytes_max, &it.topic_bytes_max, &it.read_age_ms_max, &it.unread_age_ms_max]
+            .map(Setting::clone)
+    };
+    let is_raised =
+        |old: &Setting<u64>, new: &Setting<u64>| old.value().is_some() && new.value() > old.value();
+    limits(old).iter().zip(&limits(new)).any(|(old, new)| old != new && !is_raised(old, new))
+}
+
+pub(super) fn list_lowered(ctx: &Context, names: BTreeSet<Bytes>) -> Outcome {
+    let json = json!({ "topics": names.iter().map(lossy).collect::<Vec<_>>() }).to_string();
+    if json.len() + policies::LIST_BYTES > ctx.rt.config.frame_bytes_max {
+        return Err(Reason::Unsupported);
+    }
+    ready(Payload::Policies(json.into()))
+}

@@ -1,0 +1,197 @@
+//! Fences a topic that the metadata shows as sealed or deleting. Only then is the request acknowledged, and a
+//! deleting topic removed.
+//!
+//! Such a topic gets no new segment, and no prepared one becomes active. An active segment is fenced once:
+//!
+//! - Its primary confirms that it has applied the change. It admits no more records, and would not resume the
+//!   segment after a restart. This takes one RPC per node and no disk write, so it works on full volumes.
+//! - Or it is sealed. The vnode leader starts a failover for each primary that does not confirm.
+//!
+//! The vnode leader and the node with the request both do this work. Any later leader resumes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use metadata::vnode::{Command, Reply as Applied, Segment, TopicState};
+use peer::Message;
+use peer::message::primary::{Append, AppendReply, Outcome, Refusal, SubBatch};
+use types::{Compression, Instant, NodeId, SegmentId, TopicId};
+use wire::Reason;
+
+use crate::api::action::{LogEvent, SealCause};
+use crate::api::event::RequestId;
+use crate::api::reply::Reply;
+use crate::context::Context;
+use crate::runtime::tags::admin::Closure;
+use crate::runtime::tags::maintenance::{CloseRpc, MaintenanceProposal, MaintenanceTimer};
+use crate::runtime::{InternalEvent, VnodeResult};
+
+/// How long a request waits for the fences. A forced deletion then goes on without them, for as long again.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a primary has to confirm before its segments fail over.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_MIN: Duration = Duration::from_millis(5);
+const RETRY_MAX: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(crate) struct Closer {
+    jobs: BTreeMap<TopicId, Job>,
+}
+
+#[derive(Debug, Default)]
+struct Job {
+    name: String,
+    since: Instant,
+    /// The nodes that know that the topic is closed.
+    confirmed: BTreeSet<NodeId>,
+    /// The nodes with an RPC in flight.
+    asked: BTreeSet<NodeId>,
+    is_proposing: bool,
+    /// Each has a deadline. It outlives its connection, because below version 3 nothing else records a deletion.
+    requests: Vec<(RequestId, Closure, Instant)>,
+}
+
+impl Closer {
+    /// The segments of a closed topic that may still accept records, as far as this node knows.
+    pub(crate) fn unfenced<'a>(&self, ctx: &'a Context, topic: TopicId) -> Vec<(SegmentId, &'a Segment)> {
+        let job = self.jobs.get(&topic);
+        let knows = |node| node == ctx.rt.config.node || job.is_some_and(|job| job.confirmed.contains(&node));
+        let active = ctx.meta.state_for(topic).active_segments_of(topic);
+        active.filter(|(_, segment)| !knows(segment.replicas[0])).collect()
+    }
+
+    pub(super) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        use InternalEvent as E;
+        match *event {
+            E::TopicClosed(id, topic, closure) => {
+                self.start(ctx, topic).requests.push((id, closure, ctx.rt.now.plus(WAIT_MAX)));
+                self.step(ctx, topic);
+            }
+            E::TopicSealed(topic) | E::TopicDeleting(topic) | E::TopicMigrated(topic)
+                if is_leader_of_closed(ctx, topic) =>
+            {
+                self.start(ctx, topic);
+            }
+            E::Serving | E::BecameLeader | E::OwnershipChanged | E::SnapshotInstalled(_) => {
+                let led = ctx.meta.led_groups().map(|vnode| ctx.meta.vnode_state(vnode));
+                for topic in led.flat_map(|state| state.closing_topics()).collect::<Vec<_>>() {
+                    self.start(ctx, topic);
+                }
+            }
+            E::TopicDeleted { topic, .. } => self.step(ctx, topic),
+            E::Suspended => {
+                let requests = std::mem::take(&mut self.jobs).into_values().flat_map(|job| job.requests);
+                requests.for_each(|(id, ..)| ctx.reply(id, Err(Reason::Timeout)));
+            }
+            _ => {}
+        }
+    }
+
+    fn start(&mut self, ctx: &mut Context, topic: TopicId) -> &mut Job {
+        ctx.rt.timers.set(MaintenanceTimer::Close(topic), ctx.rt.now);
+        let name = ctx.meta.topic_display_name(topic);
+        self.jobs.entry(topic).or_insert(Job { name, since: ctx.rt.now, ..Job::default() })
+    }
+
+    pub(super) fn step(&mut self, ctx: &mut Context, topic: TopicId) {
+        let unfenced = self.unfenced(ctx, topic).into_iter().map(|(id, segment)| (id, segment.replicas[0]));
+        let unfenced: Vec<_> = unfenced.collect();
+        let Some(job) = self.jobs.get_mut(&topic) else { return };
+        let (now, state) = (ctx.rt.now, ctx.meta.topic_state(topic));
+        let is_gone = state.is_none() && (ctx.meta.has_tombstone(topic) || ctx.meta.is_topic_loaded(topic));
+        // During a migration, the local rows can be older than the applied command, and lack segments.
+        let is_closed = state > Some(TopicState::Active) && ctx.serves_topic(topic);
+        let is_fenced = is_closed && unfenced.is_empty();
+        let (mut deletes, mut forces) = (state == Some(TopicState::Deleting), false);
+        job.requests.retain(|&(id, closure, deadline)| {
+            let reply = match closure {
+                _ if is_gone => Reply::DONE,
+                Closure::Seal if is_fenced => Reply::DONE,
+                Closure::Seal if now >= deadline => Reply::Failed(Reason::Timeout),
+                Closure::Delete if now >= deadline => Reply::Failed(Reason::TopicDeleting),
+                Closure::ForceDelete if now >= deadline.plus(WAIT_MAX) => Reply::Failed(Reason::Timeout),
+                _ => {
+                    deletes |= closure != Closure::Seal;
+                    forces |= now >= deadline;
+                    return true;
+                }
+            };
+            ctx.reply(id, reply);
+            false
+        });
+        let has_work = is_leader_of_closed(ctx, topic) && (deletes || !is_fenced);
+        if !has_work && job.requests.is_empty() && !job.is_proposing {
+            self.jobs.remove(&topic);
+            ctx.rt.timers.cancel(MaintenanceTimer::Close(topic));
+            return;
+        }
+        if !is_gone {
+            ctx.meta.want_topic(topic);
+        }
+        ctx.rt.after((now.since(job.since) / 4).clamp(RETRY_MIN, RETRY_MAX), MaintenanceTimer::Close(topic));
+        if deletes && (is_fenced || forces) {
+            if !std::mem::replace(&mut job.is_proposing, true) {
+                ctx.propose(&Command::DeleteTopic { topic }, MaintenanceProposal::DeleteTopic(topic));
+            }
+        } else if is_closed {
+            job.fence(ctx, topic, &unfenced);
+        }
+    }
+
+    pub(crate) fn on_rpc(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        CloseRpc(topic): CloseRpc,
+        response: Option<Message>,
+    ) {
+        let Some(job) = self.jobs.get_mut(&topic) else { return };
+        job.asked.remove(&node);
+        let Some(Message::AppendReply(AppendReply(outcomes))) = response else { return };
+        if outcomes == [Outcome::NotStored(Refusal::Sealed)] {
+            job.confirmed.insert(node);
+            ctx.rt.timers.set(MaintenanceTimer::Close(topic), ctx.rt.now);
+        }
+    }
+
+    /// The next step repeats a proposal that has failed.
+    pub(super) fn on_proposal(&mut self, ctx: &mut Context, topic: TopicId, result: VnodeResult) {
+        let Some(job) = self.jobs.get_mut(&topic) else { return };
+        job.is_proposing = false;
+        if let Ok(Applied::TopicDeleted { segments }) = result {
+            ctx.log(LogEvent::TopicDeleted { topic: job.name.clone(), segments: segments.len() });
+        }
+    }
+}
+
+impl Job {
+    fn fence(&mut self, ctx: &mut Context, topic: TopicId, unfenced: &[(SegmentId, NodeId)]) {
+        let fails_over = is_leader_of_closed(ctx, topic) && ctx.rt.now.since(self.since) >= CONFIRM_TIMEOUT;
+        for &(segment, primary) in unfenced {
+            if ctx.rt.liveness.is_up(primary) && self.asked.insert(primary) {
+                let message = probe(ctx, topic);
+                ctx.rt.call(primary, CloseRpc(topic), message, RPC_TIMEOUT);
+            }
+            if fails_over {
+                ctx.emit(InternalEvent::FailoverNeeded(segment, SealCause::PrimaryLost));
+            }
+        }
+    }
+}
+
+fn is_leader_of_closed(ctx: &Context, topic: TopicId) -> bool {
+    ctx.meta.topic_leadership(topic).is_some() && ctx.meta.topic_state(topic) > Some(TopicState::Active)
+}
+
+/// An append that is never stored, because its checksum is wrong. Its range has no children, so a node refuses it
+/// as `Sealed` exactly if it knows that the topic is closed. Nodes of release 0.2.0 answer it too.
+fn probe(ctx: &Context, topic: TopicId) -> Message {
+    let (range, _) =
+        ctx.meta.state_for(topic).leaf_ranges_of(topic).next().expect("a topic has a leaf range");
+    let records = Bytes::from_static(&[0; 32]);
+    let crc = !crc32fast::hash(&records);
+    let sub_batch = SubBatch { compression: Compression::None, count: 1, crc, records, sequence: None };
+    Message::Append(Append { range, sub_batches: vec![sub_batch] })
+}

@@ -1,0 +1,94 @@
+//! Predicts what retention would delete of one topic, before a restore or a change of its limits.
+//!
+//! Ages ignore a hold of the cluster time, which only postpones a deletion.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use metadata::cluster::Policy;
+use metadata::vnode::{Export, Sealed, Segment, SegmentState, Vnode};
+use types::{Offset, SegmentId, TopicId, WallTime};
+use wire::backup::Expiry;
+
+use super::byte_budgets::Budgets;
+use super::consumed::consumed_by_all;
+use super::retention::count_expired;
+use crate::context::Context;
+use crate::metadata::retention_rules::{Bounds, Limits, bounds, policy_bounds};
+
+/// The end offset and the bytes of active segments, by range number.
+type ActiveSizes = BTreeMap<u64, (u64, u64)>;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Loss {
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+    /// The size of an active segment is unknown, or the node limit applies, which depends on other topics.
+    pub(crate) may_be_more: bool,
+}
+
+/// What the next sweep would delete of a topic that is about to be restored, if `policy` defined its policy.
+pub(crate) fn preview_expiry(ctx: &Context, export: Export, policy: Option<&Policy>) -> Expiry {
+    let (defaults, (topic, row)) = (&ctx.rt.config.retention, export.topic());
+    let limits = match policy {
+        Some(policy) => policy_bounds(defaults, &row.ext.settings.under(policy)),
+        None => bounds(defaults, ctx.meta.cluster(), row),
+    };
+    let vnode = export.into_vnode();
+    let records =
+        |limits| preview_loss(ctx, &vnode, topic, limits, &ActiveSizes::new(), defaults.interval).records;
+    Expiry {
+        by_age: records(Bounds { bytes_max: None, budgets: Limits::default(), ..limits }),
+        by_size: records(Bounds { age_max: None, read_age_max: None, ..limits }),
+        range_bytes_max: limits.bytes_max,
+        node_bytes_max: limits.budgets.node,
+    }
+}
+
+/// What is beyond `limits` after the time `ahead`. A lower limit seals an active segment early, so that counts as
+/// a whole, with the age of its first record.
+pub(crate) fn preview_loss(
+    ctx: &Context,
+    vnode: &Vnode,
+    topic: TopicId,
+    limits: Bounds,
+    active: &ActiveSizes,
+    ahead: Duration,
+) -> Loss {
+    let (mut budgets, topic_budget) = (Budgets::default(), Limits { node: None, ..limits.budgets });
+    let ahead_ms = ahead.as_millis().try_into().unwrap_or(u64::MAX);
+    let age_ms = |_, at: WallTime| ctx.rt.wall.0.saturating_add(ahead_ms).saturating_sub(at.0);
+    let as_sealed = |id: SegmentId, segment: &Segment, at: WallTime| {
+        let mut segment = segment.clone();
+        if let Some(&(end, byte_size)) = active.get(&id.range.seq.0).filter(|_| segment.is_active()) {
+            let length = end.saturating_sub(segment.start.0);
+            segment.state = SegmentState::Sealed(Sealed { length, byte_size, lost: 0, at });
+        }
+        segment
+    };
+    let mut loss = Loss::default();
+    for (id, segment) in vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range)) {
+        let segment = as_sealed(id, segment, ctx.rt.wall);
+        let may_expire = limits.bytes_max.or(limits.budgets.topic).is_some()
+            || limits.read_age_max.is_some_and(|max| age_ms(0, segment.opened_at) > max);
+        loss.may_be_more |= segment.is_active() && may_expire || limits.budgets.node.is_some();
+        budgets.measure(id, &segment, topic_budget);
+    }
+    for (range, row) in vnode.ranges_of(topic) {
+        let read = limits.depends_on_groups().then(|| consumed_by_all(vnode, range, row)).flatten();
+        let (ids, segments): (Vec<SegmentId>, Vec<Segment>) =
+            vnode.segments_of(range).map(|(id, it)| (id, as_sealed(id, it, it.opened_at))).unzip();
+        let evicted_end = budgets.evicted_end(vnode, range, topic_budget, usize::MAX);
+        let count = match vnode.active_segment(range) {
+            Some((id, _)) if budgets.exceeds_topic_limit(id, ctx.rt.wall) => ids.len(),
+            _ => count_expired(segments.iter(), 0, limits, read.unwrap_or(Offset::ZERO), age_ms)
+                .max(ids.partition_point(|id| Some(id.seq) < evicted_end)),
+        };
+        for segment in &segments[..count] {
+            loss.records =
+                loss.records.saturating_add(segment.end().map_or(0, |end| end.since(segment.start)));
+            loss.bytes = loss.bytes.saturating_add(segment.sealed_bytes());
+        }
+    }
+    loss
+}

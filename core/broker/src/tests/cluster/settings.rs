@@ -1,0 +1,76 @@
+//! Settings that must be equal on all nodes.
+
+use super::upgrade::{FINALIZE, install};
+use super::*;
+use crate::Build;
+
+fn restart_with(cluster: &mut Cluster, node: usize, configure: impl FnOnce(&mut Config)) {
+    configure(&mut cluster.nodes[node].config);
+    install(cluster, node, Build::CURRENT, None);
+}
+
+fn age_limits(cluster: &Cluster) -> Vec<Option<u64>> {
+    cluster.nodes.iter().map(|node| node.node.ctx.rt.config.retention.age_ms_max).collect()
+}
+
+#[test]
+fn retention_changes_only_when_every_node_has_the_new_value() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    assert_eq!(cluster.call(0, wire::Request::SealTopic { topic: name("t") }), Reply::DONE);
+    let expire = |config: &mut Config| {
+        (config.retention.age_ms_max, config.retention.bytes_max) = (Some(0), Some(0));
+        config.retention.interval = Duration::from_secs(1);
+    };
+    (0..2).for_each(|node| restart_with(&mut cluster, node, expire));
+    cluster.isolate(2);
+    cluster.advance(Duration::from_secs(20));
+    assert_eq!(cluster.read_all(0, "t"), ["a"]);
+    assert_eq!(age_limits(&cluster), [None; 3]);
+    let has_warned =
+        |node: &TestBroker| node.log_events.iter().any(|it| matches!(it, LogEvent::SettingOverridden(_)));
+    assert!(cluster.nodes.iter().map(has_warned).eq([true, true, false]));
+
+    restart_with(&mut cluster, 2, expire);
+    assert!(cluster.nodes.iter().all(|node| node.node.overridden_settings().is_empty()));
+    cluster.wait_until("the segment expires", |cluster| cluster.segments(0, "t").is_empty());
+}
+
+#[test]
+fn joining_node_enforces_strict_acls_from_its_first_request() {
+    let mut cluster = Cluster::new_with(|config| config.acl_strict = true);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let node = cluster.join();
+    cluster.wait_until("the node is ready", |cluster| cluster.nodes[node].ready);
+    let producer = Permissions { produce: true, ..Permissions::default() };
+    let request = cluster.nodes[node].send_as(producer, produce("t", &["a"]));
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!(cluster.nodes[node].reply(request), Some(failed(Reason::PermissionDenied)));
+}
+
+#[test]
+fn finalizing_takes_the_safest_values() {
+    let mut cluster = Cluster::new_with(|config| config.build = Build::PREVIOUS);
+    assert_eq!([cluster.join(), cluster.join()], [1, 2]);
+    cluster.wait_until("all nodes vote", |cluster| cluster.voters(CLUSTER) == 3);
+    let limits = [Some(1), None, Some(1)];
+    for (node, limit) in limits.into_iter().enumerate() {
+        restart_with(&mut cluster, node, |it| (it.retention.age_ms_max, it.acl_strict) = (limit, node == 2));
+    }
+    assert_eq!(age_limits(&cluster), limits);
+    assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
+    cluster.wait_until("the nodes agree", |cluster| age_limits(cluster) == [None; 3]);
+    assert!(cluster.nodes.iter().all(|node| node.node.ctx.rt.config.acl_strict));
+}
+
+#[test]
+fn single_node_never_uses_its_previous_value() {
+    let mut broker = TestBroker::new();
+    broker.config.acl_strict = true;
+    broker.restart_and_run_jobs(0);
+    while broker.run_jobs(1) == 0 {
+        assert!(broker.node.ctx.rt.config.acl_strict);
+    }
+    assert!(broker.ready);
+}

@@ -1,0 +1,164 @@
+//! A topic's own limits in a cluster: the replacement of `auto.*` policies, and changes that race a sweep.
+
+use metadata::cluster::{Policy, Setting};
+use metadata::machine::Version;
+use metadata::vnode::{Alteration, ExpiryBasis};
+use types::topic_settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
+
+use super::*;
+use crate::api::policy::SettingSource;
+use crate::runtime::tags::Proposal;
+use crate::runtime::tags::maintenance::MaintenanceTimer;
+use crate::tests::policies::{alter, bind, create_with, define, max_age};
+
+fn five_nodes(configure: impl FnOnce(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::new_with(configure);
+    for _ in 1..5 {
+        cluster.join();
+    }
+    cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.segment_bytes = 1);
+    cluster.reshard(3);
+    cluster.advance(Duration::from_secs(5));
+    cluster
+}
+
+#[track_caller]
+fn run<const N: usize>(cluster: &mut Cluster, node: usize, requests: [Request; N]) {
+    assert_eq!(requests.map(|request| cluster.call(node, request)), [Reply::DONE; N]);
+}
+
+fn age_of(cluster: &mut Cluster, topic: &'static str) -> (Option<u64>, SettingSource) {
+    let reply = cluster.call(4, wire::Request::GetPolicy { topic: name(topic) });
+    let Reply::Policy(policy) = reply else { panic!("{reply:?}") };
+    (policy.age_ms_max.value, policy.age_ms_max.source)
+}
+
+#[test]
+fn finalizing_moves_the_current_values_of_auto_policies_to_their_topics() {
+    const AUTO: &str = "auto.age-90ms";
+    let topics = ["a", "b", "c", "d", "e", "f"];
+    let cluster =
+        &mut five_nodes(|config| (config.machine_version_pin, config.format) = (Some(Version(2)), 2));
+    assert_eq!(cluster.call(0, create_with("a", 1, RETENTION_MS, "1")), failed(Reason::UpgradePending));
+    let extended = Policy { bytes_max: Setting::Off, ..max_age(7) };
+    run(cluster, 0, [define(AUTO, max_age(90)), define(AUTO, max_age(365)), define("auto.x", extended)]);
+    run(cluster, 0, [create("x"), bind("x", Some("auto.x"))]);
+    topics.into_iter().for_each(|topic| run(cluster, 0, [create(topic), bind(topic, Some(AUTO))]));
+    assert_eq!(cluster.call(0, alter("a", RETENTION_MS, "1")), failed(Reason::UpgradePending));
+
+    for node in 0..5 {
+        cluster.nodes[node].config.machine_version_pin = None;
+        cluster.restart(node);
+        cluster.advance(Duration::from_secs(3));
+    }
+    run(cluster, 0, [wire::Request::FinalizeUpgrade.into()]);
+    assert_eq!(cluster.call(1, define(AUTO, max_age(90))), failed(Reason::PolicyInUse));
+    run(cluster, 2, [alter("a", RETENTION_MS, "500"), alter("b", RETENTION_TOPIC_BYTES, "9")]);
+    for _ in 0..20 {
+        assert_eq!(topics.map(|topic| age_of(cluster, topic).0), [500, 365, 365, 365, 365, 365].map(Some));
+        cluster.advance(Duration::from_millis(300));
+    }
+    assert_eq!(topics.map(|topic| age_of(cluster, topic).1), [SettingSource::Topic; 6]);
+    assert!(!cluster.nodes[0].node.ctx.meta.cluster().is_policy_bindable(AUTO));
+    assert_eq!(age_of(cluster, "x"), (Some(7), SettingSource::Policy), "no field is dropped");
+
+    // What a client of release 0.2 sends for `topic create late --retention 90ms`.
+    run(cluster, 3, [define(AUTO, max_age(90)), create("late"), bind("late", Some(AUTO))]);
+    assert_eq!(
+        ["late", "c"].map(|it| age_of(cluster, it)),
+        [90, 365].map(|ms| (Some(ms), SettingSource::Topic))
+    );
+}
+
+#[test]
+fn deletion_decided_before_an_acknowledged_change_is_refused() {
+    let cluster = &mut five_nodes(|_| {});
+    run(cluster, 0, [create("t"), define("p", max_age(1 << 30))]);
+    assert_eq!(cluster.call(0, produce("t", &["x"])), produced(1));
+    cluster.advance(Duration::from_secs(1));
+    let segment = cluster.segments(0, "t")[0].0;
+    let topic = segment.range.topic;
+    let leader = cluster.leader(cluster.nodes[0].node.ctx.meta.owner_of(topic).unwrap()).unwrap();
+    let outsider = (0..5).find(|node| {
+        cluster.nodes[*node]
+            .node
+            .ctx
+            .meta
+            .group(cluster.nodes[leader].node.ctx.meta.owner_of(topic).unwrap())
+            .is_none()
+    });
+    for (change, is_kept) in [
+        (alter("t", RETENTION_MS, "-1"), true),
+        (bind("t", Some("p")), true),
+        (define("p", max_age(1 << 40)), true),
+        (wire::Request::DeletePolicy { name: name("p"), force: true }.into(), true),
+        (create_with("other", 1, RETENTION_MS, "1"), false),
+    ] {
+        let state = cluster.nodes[leader].node.ctx.meta.state_for(topic);
+        let basis = ExpiryBasis {
+            limits: state.topic(topic).unwrap().limits_digest(),
+            policy_epoch: state.policy_epoch(),
+        };
+        run(cluster, outsider.unwrap(), [change.clone()]);
+        cluster.nodes[leader]
+            .node
+            .ctx
+            .propose_as_leader(&Command::ExpireSegment { segment, basis }, Proposal::Ignore);
+        cluster.advance(Duration::from_secs(1));
+        assert_eq!(cluster.nodes[leader].node.ctx.meta.contains_segment(segment), is_kept, "{change:?}");
+    }
+}
+
+#[test]
+fn sweep_deletes_nothing_behind_a_lengthening_that_it_has_not_applied() {
+    let cluster = &mut five_nodes(|_| {});
+    run(cluster, 0, [create_with("t", 1, RETENTION_TOPIC_BYTES, "1")]);
+    (0..2).for_each(|_| assert_eq!(cluster.call(0, produce("t", &["x"])), produced(1)));
+    cluster.advance(Duration::from_secs(1));
+    let segment = cluster.segments(0, "t")[0].0;
+    let topic = segment.range.topic;
+    let leader = cluster.leader(cluster.nodes[0].node.ctx.meta.owner_of(topic).unwrap()).unwrap();
+    let broker = &mut cluster.nodes[leader];
+    // The sweep measures one segment per step, so it outlasts its read barrier.
+    broker.node.ctx.rt.config.scan_batch_max = 1;
+    broker.node.ctx.rt.timers.set(MaintenanceTimer::RetentionSweep, broker.now);
+    broker.step(Event::Timer);
+    cluster.deliver_all();
+    let broker = &mut cluster.nodes[leader];
+    let alteration = Alteration { adopt: None, changes: [(RETENTION_TOPIC_BYTES.to_owned(), None)].into() };
+    broker.node.ctx.propose(&Command::AlterTopic { topic, alteration }, Proposal::Ignore);
+    broker.advance(Duration::from_millis(20));
+    assert!(broker.node.maintenance.retention().expiring().any(|id| id == segment));
+    cluster.advance(Duration::from_secs(1));
+    assert!(cluster.nodes[leader].node.ctx.meta.contains_segment(segment));
+}
+
+#[test]
+fn every_node_previews_a_policy_with_the_committed_positions() {
+    use wire::request::{PreviewRetention, RetentionChange};
+    let cluster = &mut five_nodes(|_| {});
+    run(cluster, 0, [create("t"), create("empty"), define("p", max_age(1 << 30))]);
+    run(cluster, 0, [bind("t", Some("p")), bind("empty", Some("p"))]);
+    (0..3).for_each(|_| assert_eq!(cluster.call(0, produce("t", &["x"])), produced(1)));
+    cluster.advance(Duration::from_secs(1));
+    let Reply::Fetched(page) = cluster.call(0, Request::Fetch(Fetch { max: 1, ..fetch("t") })) else {
+        panic!()
+    };
+    run(cluster, 0, [commit("t", "g", &page.cursor)]);
+    let json = Bytes::from(r#"{"retention.read_max_age_ms":0,"retention.unread_max_age_ms":9000000}"#);
+    for node in 0..5 {
+        let mut ask = |request: wire::Request| match cluster.call(node, request) {
+            Reply::Ok(Payload::Policies(json)) => serde_json::from_slice::<serde_json::Value>(&json).unwrap(),
+            reply => panic!("{reply:?}"),
+        };
+        let lowered = ask(wire::Request::PreviewPolicy { name: name("p"), json: json.clone() });
+        assert_eq!(lowered["topics"], serde_json::json!(["t"]));
+        let preview = PreviewRetention {
+            topic: name("t"),
+            change: RetentionChange::Define(json.clone()),
+            active: Vec::new(),
+        };
+        assert_eq!(ask(wire::Request::PreviewRetention(preview))["records"], 1);
+    }
+}

@@ -1,0 +1,99 @@
+//! The settings that must be equal on all nodes. Names and values are opaque here.
+//!
+//! Each node declares what it was started with. A stored value changes once all registered nodes, alive or
+//! not, have declared the same new one. If they disagree about a setting that has no value yet, the safest
+//! declaration wins, and among equally safe ones the most common.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use types::codec::Codec;
+use types::{Incarnation, NodeId, limits};
+
+use super::{Cluster, Refusal, Reply};
+
+/// Limit on one encoded declaration.
+const BYTES_MAX: usize = 128 * 1024;
+
+/// The settings that a node was started with, by name.
+pub type Declaration = BTreeMap<Arc<str>, DeclaredValue>;
+
+/// One node's value of a setting.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
+pub struct DeclaredValue {
+    pub text: Arc<str>,
+    /// Higher for a value that keeps more records or permits less.
+    pub safety: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub(super) struct Settings {
+    stored: BTreeMap<Arc<str>, Arc<str>>,
+    #[codec(len = ..=limits::NODES_MAX)]
+    declared: BTreeMap<NodeId, Declaration>,
+}
+
+impl Cluster {
+    /// What `node` last declared.
+    #[must_use]
+    pub fn declared_settings(&self, node: NodeId) -> Option<&Declaration> {
+        self.settings.declared.get(&node)
+    }
+
+    /// The value to use on `node`, which was started with `own`.
+    ///
+    /// The node that completes a change does not wait for its declaration to commit. Otherwise a restarted
+    /// single node would briefly serve, and expire records, by the value that its operator has just replaced.
+    #[must_use]
+    pub fn effective_setting<'a>(&'a self, node: NodeId, name: &str, own: &'a Arc<str>) -> &'a Arc<str> {
+        let Some(stored) = self.settings.stored.get(name).filter(|stored| *stored != own) else { return own };
+        let agrees = |value: Option<&DeclaredValue>| value.is_some_and(|value| value.text == *own);
+        if self.declarations_of(name).all(|(id, value)| id == node || agrees(value)) { own } else { stored }
+    }
+
+    pub(super) fn declare_settings(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        settings: Declaration,
+    ) -> Result<Reply, Refusal> {
+        self.nodes.check_exists(node)?;
+        if incarnation < self.nodes.by_id[&node].incarnation {
+            return Err(Refusal::StaleIncarnation);
+        }
+        if settings.encoded_len() > BYTES_MAX {
+            return Err(Refusal::InvalidCommand);
+        }
+        self.settings.declared.insert(node, settings);
+        self.settle_settings();
+        Ok(Reply::NodesChanged(self.nodes.revision))
+    }
+
+    /// Updates the stored values after a declaration or the removal of a node.
+    pub(super) fn settle_settings(&mut self) {
+        let Settings { stored, declared } = &mut self.settings;
+        declared.retain(|node, _| self.nodes.by_id.contains_key(node));
+        stored.retain(|name, _| declared.values().any(|settings| settings.contains_key(name)));
+        let names = self.settings.declared.values().take(1).flat_map(BTreeMap::keys);
+        let decided: Vec<_> = names.filter_map(|name| Some((name.clone(), self.decide(name)?))).collect();
+        self.settings.stored.extend(decided);
+    }
+
+    fn decide(&self, name: &str) -> Option<Arc<str>> {
+        let mut counts = BTreeMap::<&Arc<str>, (u64, usize)>::new();
+        for (_, value) in self.declarations_of(name) {
+            let value = value?;
+            counts.entry(&value.text).or_insert((value.safety, 0)).1 += 1;
+        }
+        if counts.len() > 1 && self.settings.stored.contains_key(name) {
+            return None;
+        }
+        counts.into_iter().max_by_key(|(_, rank)| *rank).map(|(text, _)| text.clone())
+    }
+
+    /// A node that has never registered has no say, because it may never start.
+    fn declarations_of(&self, name: &str) -> impl Iterator<Item = (NodeId, Option<&DeclaredValue>)> {
+        let registered = self.nodes.by_id.iter().filter(|(_, node)| node.incarnation > Incarnation::ZERO);
+        registered.map(move |(id, _)| (*id, self.declared_settings(*id).and_then(|all| all.get(name))))
+    }
+}

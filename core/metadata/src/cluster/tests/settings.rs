@@ -1,0 +1,65 @@
+//! Agreement on cluster-wide settings.
+
+use types::{Incarnation, NodeId};
+
+use super::*;
+
+fn add(cluster: &mut Cluster, id: u128) {
+    let (node, name, expected) = (NodeId(id), bytes(&format!("n{id}")), cluster.nodes_revision());
+    run(cluster, &Command::AddNode(AddNode { node, name, peer: bytes("h:1"), expected }));
+}
+
+fn three_nodes(version: Version) -> Cluster {
+    let mut cluster = Cluster::new(version);
+    for id in 1..=3 {
+        add(&mut cluster, id);
+        let (node, incarnation, peer) = (NodeId(id), Incarnation(2), bytes("h:1"));
+        let set = SetNode { node, incarnation, peer, client: None, attributes: vec![], flags: vec![] };
+        run(&mut cluster, &Command::SetNode(set));
+    }
+    cluster
+}
+
+fn declare(id: u128, incarnation: u64, text: &str, safety: u64) -> Command {
+    let settings = [("S".into(), DeclaredValue { text: text.into(), safety })].into();
+    Command::DeclareSettings { node: NodeId(id), incarnation: Incarnation(incarnation), settings }
+}
+
+/// The value that a new node would use.
+fn stored(cluster: &Cluster) -> String {
+    assert_eq!(Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
+    cluster.effective_setting(NodeId(9), "S", &"own".into()).to_string()
+}
+
+#[test]
+fn first_value_is_the_safest_and_then_the_most_common() {
+    for (safety, expected) in [(1, "odd"), (0, "common")] {
+        let mut cluster = three_nodes(Version::V3);
+        for command in [declare(1, 2, "common", 0), declare(2, 2, "odd", safety), declare(3, 2, "common", 0)]
+        {
+            assert_eq!(stored(&cluster), "own");
+            run(&mut cluster, &command);
+        }
+        assert_eq!(stored(&cluster), expected);
+    }
+}
+
+#[test]
+fn change_waits_for_every_registered_node_until_it_is_removed() {
+    let mut cluster = three_nodes(Version::V3);
+    add(&mut cluster, 4);
+    for (id, text) in [(1, "old"), (2, "old"), (3, "old"), (1, "new"), (2, "new")] {
+        run(&mut cluster, &declare(id, 2, text, 0));
+    }
+    assert_refused(&mut cluster, &declare(3, 1, "new", 0), Refusal::StaleIncarnation);
+    assert_eq!(stored(&cluster), "old");
+    let change = ChangeNode { node: NodeId(3), expected: cluster.nodes_revision() };
+    run(&mut cluster, &Command::RemoveNode { change, force: true });
+    assert_eq!(stored(&cluster), "new");
+    assert_refused(&mut cluster, &declare(3, 2, "old", 0), Refusal::NodeRemoved);
+}
+
+#[test]
+fn declarations_need_version_3() {
+    assert_refused(&mut three_nodes(Version(2)), &declare(1, 2, "a", 0), Refusal::UnknownCommand);
+}

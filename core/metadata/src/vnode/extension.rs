@@ -1,0 +1,51 @@
+//! The fields that machine version 3 added to the topic row.
+//!
+//! To add one, declare it here. Its default must mean what version 2 did, and only a vnode at version 3 may
+//! give it another value. Tables in which all of them have their defaults keep the encoding of version 2.
+
+use types::codec::Codec;
+
+use super::partitions::History;
+use super::tables::Tables;
+use super::{Export, Topic, TopicState};
+use crate::machine::Version;
+
+/// The version that introduced extensions.
+pub(super) const VERSION: Version = Version(3);
+
+/// More fields of a [`Topic`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct TopicExtension {
+    pub settings: super::Settings,
+    /// Keeps earlier reads from undoing a consumer group's reset or deletion.
+    pub resets: super::Resets,
+    /// Follows from the rows until one is removed, so version 2 has it too.
+    pub(super) history: History,
+}
+
+impl Tables {
+    /// Whether the rows hold anything that version 2 cannot represent.
+    pub(super) fn is_extended(&self) -> bool {
+        let is_plain = |topic: &Topic| {
+            let mut plain = TopicExtension::default();
+            plain.history.clone_from(&topic.ext.history);
+            topic.ext == plain
+                && topic.removed_ranges() == 0
+                && [TopicState::Active, TopicState::Sealed].contains(&topic.state)
+        };
+        self.topics.iter().any(|(_, topic)| !is_plain(topic))
+    }
+
+    /// The lowest machine version that can hold the rows.
+    pub(super) fn version(&self) -> Version {
+        if self.is_extended() { VERSION } else { Version::FIRST }
+    }
+}
+
+impl Export {
+    /// The lowest machine version of a vnode that accepts this export.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        self.tables.version()
+    }
+}

@@ -1,0 +1,207 @@
+//! A topic's partitions, and what else outlasts the rows of its removed ranges.
+//!
+//! A partition is a key span of the finest division that the topic's ranges have ever made, so every range
+//! covers whole partitions. The ranges that have covered one form a chain. A record's offset in its partition
+//! is its offset in its range, plus the `sealed_end` of all earlier ranges in that chain.
+//!
+//! Until a row is removed, all of this follows from the rows and is not encoded. That is how snapshots and
+//! exports of machine version 2 get their partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use types::codec::{self, Codec, Reader, Writer};
+use types::{KeySpan, Offset, RangeSeq, limits};
+
+use super::{Range, SpanPosition, Topic};
+
+/// A key span with one order and one offset counter, as in Kafka.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct Partition {
+    /// In a split, the lower half keeps the number and the upper half takes the next free one.
+    pub number: u32,
+    pub span: KeySpan,
+    /// The sum of `sealed_end` over the removed ranges of the chain.
+    pub base: u64,
+    /// The oldest range of the chain that has a row. Its offset 0 is the partition's offset `base`.
+    pub root: RangeSeq,
+    /// The newest removed range of the chain that had records.
+    last_written: Option<RangeSeq>,
+}
+
+/// Empty until the topic's first split.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct History(Option<Arc<Table>>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+struct Table {
+    /// Sorted by span.
+    partitions: Vec<Partition>,
+    removed_ranges: u64,
+    /// The sum of their `sealed_end`.
+    removed_offsets: u64,
+    /// The span and `sealed_end` of removed ranges that had records. Each partition's last one tells whether a
+    /// reader has missed records. Up to [`limits::REMOVED_RANGE_ENDS_MAX`] more tell how many.
+    ends: BTreeMap<RangeSeq, (KeySpan, Offset)>,
+    /// The highest range that was dropped from `ends`.
+    forgotten: Option<RangeSeq>,
+}
+
+impl Table {
+    fn overlapping(&self, span: KeySpan) -> std::ops::Range<usize> {
+        let first = self.partitions.partition_point(|it| it.span.end() <= span.start());
+        first..self.partitions.partition_point(|it| it.span.start() < span.end())
+    }
+
+    fn is_valid(&self) -> bool {
+        let numbers: BTreeSet<usize> = self.partitions.iter().map(|it| it.number as usize).collect();
+        self.removed_ranges > 0
+            && numbers.into_iter().eq(0..self.partitions.len())
+            && self.partitions.first().is_some_and(|first| first.span.start() == 0)
+            && self.partitions.is_sorted_by(|low, high| low.span.end() == high.span.start())
+            && self.partitions.iter().filter_map(|it| it.last_written).all(|seq| self.ends.contains_key(&seq))
+    }
+}
+
+impl Codec for History {
+    const BYTES_MIN: usize = bool::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        let stored = self.0.as_deref().filter(|table| table.removed_ranges > 0);
+        out.put_bool(stored.is_some());
+        stored.into_iter().for_each(|table| table.encode_to(out));
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let stored: Option<Table> = reader.read()?;
+        codec::ensure(stored.as_ref().is_none_or(Table::is_valid), "a topic's partitions")?;
+        Ok(Self(stored.map(Arc::new)))
+    }
+}
+
+impl Topic {
+    /// The partitions that overlap `span`, sorted by span.
+    pub fn partitions_in(&self, span: KeySpan) -> impl Iterator<Item = Partition> {
+        let stored = self.table().map(|table| &table.partitions[table.overlapping(span)]);
+        let sole = self.sole_partition();
+        let sole = (stored.is_none() && span.start() < sole.span.end()).then_some(sole);
+        stored.into_iter().flatten().copied().chain(sole)
+    }
+
+    /// The number of partitions, which never falls.
+    #[must_use]
+    pub fn partition_count(&self) -> usize {
+        self.table().map_or(1, |table| table.partitions.len())
+    }
+
+    /// The number of ranges that have a row.
+    #[must_use]
+    pub fn range_count(&self) -> u64 {
+        self.next_range_seq.0.saturating_sub(self.removed_ranges())
+    }
+
+    /// The number of retired ranges whose rows were removed.
+    #[must_use]
+    pub fn removed_ranges(&self) -> u64 {
+        self.table().map_or(0, |table| table.removed_ranges)
+    }
+
+    /// The number of offsets that the removed ranges had.
+    #[must_use]
+    pub fn removed_offsets(&self) -> u64 {
+        self.table().map_or(0, |table| table.removed_offsets)
+    }
+
+    /// The removed ranges with offsets that a reader at `positions` has not passed: for each, the first such
+    /// offset with keys that are still before it, and the end. Old ranges may be missing, but never all of them.
+    pub fn unread_removed(&self, positions: &[SpanPosition]) -> impl Iterator<Item = (SpanPosition, Offset)> {
+        self.table().into_iter().flat_map(|table| &table.ends).filter_map(move |(&range, &(span, end))| {
+            let first = positions.partition_point(|at| at.span.end() <= span.start());
+            let overlapping = positions[first..].iter().take_while(|at| at.span.start() < span.end());
+            // Along a key's chain, range numbers only grow.
+            let slowest = overlapping.clone().map(|at| (at.range, at.next)).min()?;
+            let (_, next) = slowest.max((range, Offset::ZERO));
+            let behind = overlapping.filter(|at| (at.range, at.next) <= (range, next)).map(|at| at.span);
+            let is_whole = behind.clone().map(KeySpan::size).sum::<u64>() >= span.size();
+            let span = if is_whole { span } else { behind.min()? };
+            (slowest < (range, end)).then_some((SpanPosition { range, span, next }, end))
+        })
+    }
+
+    /// The span of a range that [`unread_removed`](Self::unread_removed) has returned.
+    #[must_use]
+    pub fn removed_span(&self, range: RangeSeq) -> Option<KeySpan> {
+        self.table()?.ends.get(&range).map(|(span, _)| *span)
+    }
+
+    /// The `sealed_end` of a removed range, unless it is too old to be remembered.
+    pub(super) fn removed_end(&self, range: RangeSeq) -> Option<Offset> {
+        let table = self.table()?;
+        let end = table.ends.get(&range).map(|(_, end)| *end);
+        end.or((Some(range) > table.forgotten).then_some(Offset::ZERO))
+    }
+
+    /// Whether a range has, or had, exactly this span.
+    pub(super) fn has_span(&self, span: KeySpan) -> bool {
+        self.keyspace.full_span().covers(span)
+            && self.partitions_in(span).next().is_some_and(|first| span.covers(first.span))
+    }
+
+    /// Accounts for a new range. The first half of a split divides a partition that has its parent's span.
+    pub(super) fn on_range_added(&mut self, span: KeySpan) {
+        if self.has_span(span) {
+            return;
+        }
+        let table = self.table_mut();
+        let (at, number) = (table.overlapping(span).start, table.partitions.len() as u32);
+        let whole = table.partitions[at];
+        let (low, high) = whole.span.split().expect("the partition is wider than the range");
+        table.partitions[at].span = low;
+        table.partitions.insert(at + 1, Partition { number, span: high, ..whole });
+    }
+
+    pub(super) fn on_range_removed(&mut self, seq: RangeSeq, range: &Range) {
+        let table = self.table_mut();
+        table.removed_ranges += 1;
+        if range.sealed_end == Offset::ZERO {
+            return;
+        }
+        table.removed_offsets = table.removed_offsets.saturating_add(range.sealed_end.0);
+        table.ends.insert(seq, (range.span, range.sealed_end));
+        let covered = table.overlapping(range.span);
+        for partition in &mut table.partitions[covered] {
+            partition.base = partition.base.saturating_add(range.sealed_end.0);
+            partition.last_written = Some(seq);
+        }
+    }
+
+    pub(super) fn set_root(&mut self, root: RangeSeq, span: KeySpan) {
+        let table = self.table_mut();
+        let covered = table.overlapping(span);
+        table.partitions[covered].iter_mut().for_each(|partition| partition.root = root);
+    }
+
+    pub(super) fn forget_old_ends(&mut self) {
+        let table = self.table_mut();
+        let needed: BTreeSet<RangeSeq> = table.partitions.iter().filter_map(|it| it.last_written).collect();
+        let mut spare = table.ends.keys().rev().filter(|seq| !needed.contains(seq));
+        let Some(&newest) = spare.nth(limits::REMOVED_RANGE_ENDS_MAX) else { return };
+        table.ends.retain(|seq, _| *seq > newest || needed.contains(seq));
+        table.forgotten = table.forgotten.max(Some(newest));
+    }
+
+    fn sole_partition(&self) -> Partition {
+        let span = self.keyspace.full_span();
+        Partition { number: 0, span, base: 0, root: RangeSeq(0), last_written: None }
+    }
+
+    fn table(&self) -> Option<&Table> {
+        self.ext.history.0.as_deref()
+    }
+
+    fn table_mut(&mut self) -> &mut Table {
+        let sole = self.sole_partition();
+        let unsplit = || Arc::new(Table { partitions: vec![sole], ..Table::default() });
+        Arc::make_mut(self.ext.history.0.get_or_insert_with(unsplit))
+    }
+}

@@ -1,0 +1,102 @@
+//! Resets and deletions of consumer groups that no earlier read can undo. Needs machine version 3.
+//!
+//! Each raises the topic's *reset epoch*. A commit carries the epoch in which its consumer started to read,
+//! and is refused if its group was reset later. The epochs are in the topic's row, so partial states have
+//! them and they outlast a deleted group.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use types::codec::{self, Codec, Format, Reader, Writer};
+use types::{GroupName, ResetEpoch, TopicId, WallTime};
+
+use super::{Commit, ExpireGroup, Refusal, Reply, Vnode};
+
+/// Deleted consumer groups that one topic remembers.
+pub(super) const DELETED_GROUPS_MAX: usize = 1024;
+
+/// The last reset of each of a topic's consumer groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Resets(Option<Arc<Table>>);
+
+types::encode_as!(Resets => Option<Table>, |resets| resets.0.as_deref().cloned(), |it| Some(Self(it.map(Arc::new))));
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+struct Table {
+    epoch: ResetEpoch,
+    /// Only groups that exist, which bounds its size.
+    reset: BTreeMap<GroupName, ResetEpoch>,
+    deleted: BTreeMap<GroupName, ResetEpoch>,
+}
+
+impl Resets {
+    fn record(&mut self, group: GroupName, is_deletion: bool) {
+        let Table { epoch, reset, deleted } = Arc::make_mut(self.0.get_or_insert_default());
+        epoch.0 = epoch.0.saturating_add(1);
+        reset.remove(&group);
+        deleted.remove(&group);
+        if is_deletion && deleted.len() >= DELETED_GROUPS_MAX {
+            let oldest = deleted.values().min().copied();
+            deleted.retain(|_, at| Some(*at) != oldest);
+        }
+        let table = if is_deletion { deleted } else { reset };
+        table.insert(group, *epoch);
+    }
+}
+
+impl Vnode {
+    /// The epoch of a read that starts from this state.
+    #[must_use]
+    pub fn reset_epoch(&self, topic: TopicId) -> ResetEpoch {
+        self.resets(topic).map(|table| table.epoch).unwrap_or_default()
+    }
+
+    /// The epoch that the group's last reset or deletion began, or zero. Earlier reads cannot commit.
+    #[must_use]
+    pub fn last_reset(&self, topic: TopicId, group: &GroupName) -> ResetEpoch {
+        let last = self.resets(topic).and_then(|table| table.reset.get(group).or(table.deleted.get(group)));
+        last.copied().unwrap_or_default()
+    }
+
+    fn resets(&self, topic: TopicId) -> Option<&Table> {
+        self.topic(topic)?.ext.resets.0.as_deref()
+    }
+
+    pub(super) fn commit_unless_reset(&mut self, commit: Commit) -> Result<(), Refusal> {
+        let is_reset = |group| commit.reset_epoch < self.last_reset(commit.topic, &group);
+        if self.resets(commit.topic).is_some() && GroupName::new(&commit.group).is_ok_and(is_reset) {
+            return Err(Refusal::GroupReset);
+        }
+        self.writable_tables(commit.topic)?.commit(commit)
+    }
+
+    pub(super) fn reset_group(&mut self, to: Commit) -> Result<Reply, Refusal> {
+        let (topic, is_deletion, is_partial) = (to.topic, to.positions.is_empty(), self.is_partial);
+        let tables = self.writable_tables(topic)?;
+        let group = GroupName::new(&to.group).map_err(|_| Refusal::InvalidGroup)?;
+        if !is_partial && is_deletion {
+            tables.expire_group(ExpireGroup { topic, group: to.group, idle_since: WallTime(u64::MAX) })?;
+        } else if !is_partial {
+            tables.commit(to)?;
+        }
+        tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.ext.resets.record(group, is_deletion);
+        Ok(Reply::GroupReset)
+    }
+}
+
+/// A commit, and then its epoch.
+pub(super) struct WithEpoch;
+
+impl Format<Commit> for WithEpoch {
+    const BYTES_MIN: usize = <(Commit, ResetEpoch)>::BYTES_MIN;
+
+    fn encode_to(commit: &Commit, out: &mut impl Writer) {
+        commit.encode_to(out);
+        commit.reset_epoch.encode_to(out);
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Commit> {
+        let (commit, reset_epoch) = reader.read()?;
+        Ok(Commit { reset_epoch, ..commit })
+    }
+}

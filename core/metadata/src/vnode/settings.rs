@@ -1,0 +1,215 @@
+//! A topic's own settings, and the commands that change them or depend on them.
+//!
+//! A value in effect comes from the bound policy if that sets it, else from the topic, else from the cluster.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use types::codec::Codec;
+use types::topic_settings::{
+    BYTES_MAX, COUNT_MAX, OFF, REPLICAS, REPLICAS_MAX, RETENTION_MS, RETENTION_TOPIC_BYTES,
+};
+use types::{Keyspace, RangeId, RangeSeq, SegmentId, TopicId, limits};
+
+use super::{Command, CreateTopic, Refusal, Reply, Topic, Vnode};
+use crate::cluster::{Cluster, Policy, PolicyName, Setting};
+use crate::machine;
+
+/// Values as text, by the names in [`types::topic_settings`]. The state machine only bounds them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+#[codec(valid = Self::is_bounded)]
+pub struct Settings(BTreeMap<String, String>);
+
+/// Arguments of [`Command::AlterTopic`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Alteration {
+    /// If the topic is still bound to this policy, it is unbound and takes these settings, before `changes`.
+    pub adopt: Option<(PolicyName, Settings)>,
+    /// `None` removes a setting. The settings that are not named stay.
+    pub changes: BTreeMap<String, Option<String>>,
+}
+
+/// What a retention sweep knew when it decided to delete a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct ExpiryBasis {
+    /// [`Topic::limits_digest`].
+    pub limits: u64,
+    /// [`Vnode::policy_epoch`] before the sweep confirmed its policies.
+    pub policy_epoch: u64,
+}
+
+impl Settings {
+    /// Sets or removes the named settings.
+    pub fn merge(&mut self, changes: impl IntoIterator<Item = (String, Option<String>)>) {
+        for (name, value) in changes {
+            match value {
+                Some(value) => self.0.insert(name, value),
+                None => self.0.remove(&name),
+            };
+        }
+    }
+
+    /// The changes that set all of these values.
+    pub fn to_changes(&self) -> impl Iterator<Item = (String, Option<String>)> {
+        self.0.iter().map(|(name, value)| (name.clone(), Some(value.clone())))
+    }
+
+    fn is_bounded(&self) -> bool {
+        self.0.len() <= COUNT_MAX
+            && self.0.iter().all(|(name, value)| name.len().max(value.len()) <= BYTES_MAX)
+    }
+
+    /// Whether this build knows the setting, and it can have that value.
+    #[must_use]
+    pub fn accepts(name: &str, value: Option<&str>) -> bool {
+        let number = value.filter(|text| text.len() <= BYTES_MAX).and_then(|text| text.parse::<u64>().ok());
+        match name {
+            RETENTION_MS | RETENTION_TOPIC_BYTES => number.is_some() || value.is_none_or(|text| text == OFF),
+            REPLICAS => value.is_none() || number.is_some_and(|it| (1..=REPLICAS_MAX as u64).contains(&it)),
+            _ => false,
+        }
+    }
+
+    /// A limit. Whatever is not a number turns it off, which deletes nothing.
+    #[must_use]
+    pub fn limit(&self, name: &str) -> Setting<u64> {
+        self.0.get(name).map_or(Setting::Inherit, |text| text.parse().map_or(Setting::Off, Setting::Value))
+    }
+
+    /// The replication factor, if one is set.
+    #[must_use]
+    pub fn replicas(&self) -> Option<u8> {
+        self.0.get(REPLICAS).filter(|text| Self::accepts(REPLICAS, Some(text.as_str())))?.parse().ok()
+    }
+
+    /// `policy`, with these settings where it sets nothing.
+    #[must_use]
+    pub fn under<'a>(&self, policy: &'a Policy) -> Cow<'a, Policy> {
+        fn fill<T>(setting: &mut Setting<T>, own: Setting<T>) {
+            if let Setting::Inherit = setting {
+                *setting = own;
+            }
+        }
+        if self.0.is_empty() {
+            return Cow::Borrowed(policy);
+        }
+        let mut policy = policy.clone();
+        fill(&mut policy.age_ms_max, self.limit(RETENTION_MS));
+        fill(&mut policy.topic_bytes_max, self.limit(RETENTION_TOPIC_BYTES));
+        fill(&mut policy.placement.replicas, self.replicas().map_or(Setting::Inherit, Setting::Value));
+        Cow::Owned(policy)
+    }
+
+    /// The settings that replace a policy in which release 0.2 kept the limits of topics. `None` for any other
+    /// policy, and for one that an operator has given a field that no topic setting can hold.
+    #[must_use]
+    pub fn of_auto_policy(name: &str, policy: &Policy) -> Option<Self> {
+        name.strip_prefix("auto.")?;
+        let replicas = policy.placement.replicas.map(|count| u64::from(*count));
+        let all = [
+            (RETENTION_MS, &policy.age_ms_max),
+            (RETENTION_TOPIC_BYTES, &policy.topic_bytes_max),
+            (REPLICAS, &replicas),
+        ];
+        let set = all.into_iter().filter(|(_, setting)| **setting != Setting::Inherit);
+        let text = |setting: &Setting<u64>| setting.value().map_or(OFF.to_owned(), u64::to_string);
+        let settings = Self(set.map(|(name, setting)| (name.to_owned(), text(setting))).collect());
+        (*settings.under(Policy::inherit()) == *policy).then_some(settings)
+    }
+}
+
+impl Cluster {
+    /// See [`Settings::of_auto_policy`]. Before machine version 3, every policy is an ordinary one.
+    #[must_use]
+    pub fn auto_policy(&self, name: &str) -> Option<Settings> {
+        Settings::of_auto_policy(name, self.policy(name).filter(|_| self.version() >= machine::Version::V3)?)
+    }
+
+    /// The policies that are still to be replaced by topic settings.
+    pub fn auto_policies(&self) -> impl Iterator<Item = &PolicyName> {
+        let names = self.policies().map(|(name, _)| name);
+        names.filter(|name| {
+            self.auto_policy(name.as_str()).is_some() && self.is_policy_bindable(name.as_str())
+        })
+    }
+}
+
+impl Alteration {
+    /// Replaces the topic's `auto.*` policy by its values, if it has one. No value in effect changes.
+    #[must_use]
+    pub fn adopting(cluster: &Cluster, topic: &Topic) -> Self {
+        let adopt = |name: &PolicyName| cluster.auto_policy(name.as_str()).map(|own| (name.clone(), own));
+        Self { adopt: topic.policy.as_ref().and_then(adopt), changes: BTreeMap::new() }
+    }
+
+    /// Changes the row, unless its settings would exceed their bounds.
+    pub fn apply_to(self, topic: &mut Topic) -> Result<(), Refusal> {
+        let (mut policy, mut settings) = (topic.policy.clone(), topic.ext.settings.clone());
+        if let Some((_, adopted)) = self.adopt.filter(|(name, _)| topic.policy.as_ref() == Some(name)) {
+            policy = None;
+            settings.0.extend(adopted.0);
+        }
+        settings.merge(self.changes);
+        if !settings.is_bounded() {
+            return Err(Refusal::InvalidSettings);
+        }
+        (topic.policy, topic.ext.settings) = (policy, settings);
+        Ok(())
+    }
+}
+
+impl Topic {
+    /// Changes with the topic's settings and with its binding.
+    #[must_use]
+    pub fn limits_digest(&self) -> u64 {
+        machine::digest(&(self.policy.clone(), self.ext.settings.clone()).to_bytes())
+    }
+}
+
+impl Vnode {
+    /// The number of [`Command::PoliciesChanged`] that were applied. Zero in a partial state.
+    #[must_use]
+    pub fn policy_epoch(&self) -> u64 {
+        self.policy_epoch
+    }
+
+    pub(super) fn create_topic_with(
+        &mut self,
+        create: CreateTopic,
+        ranges: u32,
+        settings: Settings,
+    ) -> Result<Reply, Refusal> {
+        let keyspace = Keyspace::from_bits(create.keyspace_bits).ok_or(Refusal::InvalidKeyspaceBits)?;
+        let (topic, ranges) = (create.id, u64::from(ranges));
+        if !(1..=keyspace.size().min(limits::ACTIVE_RANGES_PER_TOPIC_MAX as u64)).contains(&ranges) {
+            return Err(Refusal::InvalidSettings);
+        }
+        let reply = self.execute(Command::CreateTopic(create))?;
+        self.tables.topics.get_mut(topic).expect("created above").ext.settings = settings;
+        // The oldest active range is always one of the widest.
+        for range in (0..ranges - 1).map(|seq| RangeId { topic, seq: RangeSeq(seq) }) {
+            self.execute(Command::SplitRange { range }).expect("the count was checked above");
+        }
+        Ok(reply)
+    }
+
+    pub(super) fn alter_topic(&mut self, topic: TopicId, alteration: Alteration) -> Result<Reply, Refusal> {
+        let topic = self.writable_tables(topic)?.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?;
+        alteration.apply_to(topic).map(|()| Reply::TopicAltered)
+    }
+
+    pub(super) fn expire_segment(
+        &mut self,
+        segment: SegmentId,
+        basis: ExpiryBasis,
+    ) -> Result<Reply, Refusal> {
+        let is_stale = |topic: &Topic| {
+            let has_new_policy = topic.policy.is_some() && basis.policy_epoch < self.policy_epoch;
+            has_new_policy || topic.limits_digest() != basis.limits
+        };
+        if self.topic(segment.range.topic).is_some_and(is_stale) {
+            return Err(Refusal::LimitsChanged);
+        }
+        self.execute(Command::DeleteSegment { segment })
+    }
+}

@@ -1,0 +1,76 @@
+//! Tests that readers learn of damage to the last write of a replica, however many replicas there are.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::process::Output;
+
+use crate::process::{Fixture, wait_for};
+use crate::shell::{assert_ok, text};
+
+fn run(fixture: &Fixture, command: &str) -> Output {
+    let mut command = fixture.command(&command.split(' ').collect::<Vec<_>>());
+    command.current_dir(&fixture.dir).env("MALACHI_PORT", fixture.port.to_string()).output().unwrap()
+}
+
+fn fill(fixture: &Fixture, ranges: usize) {
+    assert_ok(&run(fixture, &format!("topic create t --ranges {ranges}")));
+    let lines: Vec<_> = (0..ranges * 10).map(|n| format!("k{n}\trecord-{n}")).collect();
+    fs::write(fixture.dir.path().join("input"), lines.join("\n")).unwrap();
+    assert_ok(&run(fixture, "produce t --file input --format kv --compression none"));
+}
+
+/// The id and the replica directory of the last range.
+fn last_replica(fixture: &Fixture) -> (u64, String) {
+    let dirs = fs::read_dir(fixture.log_dir()).unwrap().flatten();
+    let replicas = dirs.filter(|dir| dir.path().join("copy.meta").exists());
+    let names = replicas.map(|dir| dir.file_name().into_string().unwrap());
+    names.map(|name| (name.split('-').nth(1).unwrap()[1..].parse().unwrap(), name)).max().unwrap()
+}
+
+fn assert_loss_is_reported(fixture: &Fixture, range: u64, explanation: &str) {
+    let verified = run(fixture, "data verify");
+    assert_eq!(verified.status.code(), Some(1), "{verified:?}");
+    let mut broker = fixture.start();
+    broker.allow_log("malachi_server::log_events");
+    let consumed = run(fixture, "consume t --fail-on-loss");
+    let error = text(&consumed.stderr);
+    assert!(!consumed.status.success() && error.contains("records_lost"), "{error}");
+    wait_for("the loss to be explained", || {
+        text(&run(fixture, &format!("explain range t {range}")).stdout).contains(explanation)
+    });
+}
+
+#[test]
+fn flipped_bit_after_a_clean_stop_of_1024_ranges_is_reported() {
+    let fixture = Fixture::new();
+    let broker = fixture.start();
+    fill(&fixture, 1024);
+    assert!(broker.stop().success());
+    let (range, name) = last_replica(&fixture);
+    let path = fixture.log_dir().join(name).join(format!("{:020}.log", 0));
+    // A replica's first write is never journaled, so nothing can repair it.
+    let at = memchr::memmem::find(&fs::read(&path).unwrap(), b"record-").unwrap();
+    fs::File::options().write(true).open(path).unwrap().write_all_at(b"s", at as u64).unwrap();
+    assert_loss_is_reported(&fixture, range, "no intact replica");
+}
+
+#[test]
+fn replica_removed_with_its_marker_is_reported() {
+    let fixture = Fixture::new();
+    let mut broker = fixture.start();
+    broker.allow_log("cannot write the state log");
+    fill(&fixture, 1);
+    // The broker recreates a state log that is removed under it.
+    let files = ["a", "b"].map(|file| fixture.log_dir().join(format!("malachi.state-{file}")));
+    files.iter().for_each(|path| fs::remove_file(path).unwrap());
+    wait_for("the state log to be rewritten", || {
+        assert_ok(&run(&fixture, "produce t --file input"));
+        files.iter().all(|path| fs::metadata(path).is_ok_and(|file| file.len() > 0))
+    });
+    broker.kill();
+    let (range, name) = last_replica(&fixture);
+    for name in [format!("made-{name}"), name] {
+        fs::remove_dir_all(fixture.log_dir().join(name)).unwrap();
+    }
+    assert_loss_is_reported(&fixture, range, "lost");
+}

@@ -1,0 +1,255 @@
+//! The state log: damage to acknowledged frames never passes for a torn write, and old entries do no harm.
+
+use std::time::Duration;
+
+use malachi_sim::disk::{Faults, Injection, Layer, SimDisk, StepClass};
+use malachi_sim::store::harness::{StoreHarness, batch};
+use storage::disk::ErrorKind;
+use storage::format::state_log::FILES;
+use storage::segment::layout;
+use storage::store::{Config, Error, LogEvent, Reply, Request, State};
+use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
+
+const TICK: Duration = Duration::from_millis(250);
+/// The size of every frame.
+const FRAME: u64 = 100;
+
+fn segment(range: u64) -> SegmentId {
+    SegmentId { range: RangeId { topic: TopicId(0xa11ce), seq: RangeSeq(range) }, seq: SegmentSeq(0) }
+}
+
+fn log(range: u64) -> String {
+    layout::log(segment(range), Offset::ZERO).to_string()
+}
+
+fn append(range: u64, offset: u64) -> Request {
+    let batches = vec![batch(segment(range), Offset(offset), 1, &[7; 28])];
+    Request::Append { segment: segment(range), epoch: Epoch(1), batches }
+}
+
+/// A replica's first append goes to its log file. Later ones are journaled if four replicas append at once.
+fn config() -> Config {
+    let (preallocate_bytes, journal_bytes) = ((400, 400), 20_000);
+    Config { preallocate_bytes, journal_bytes, block_bytes: 1, state_log_bytes_min: 0, ..Config::default() }
+}
+
+fn start(disk: SimDisk) -> StoreHarness {
+    StoreHarness::start(disk, &config())
+}
+
+fn with_one_frame_each(replicas: u64) -> StoreHarness {
+    let mut store = start(SimDisk::new(1, Faults::none()));
+    (0..replicas).for_each(|range| assert_eq!(store.create(segment(range)), Reply::Created));
+    store.call_batch((0..replicas).map(|range| append(range, 0)));
+    store
+}
+
+fn crash_after_tick(mut store: StoreHarness) -> SimDisk {
+    store.tick(TICK);
+    store.disk.crash();
+    store.disk
+}
+
+/// The replica's end, and whether it is quarantined.
+fn recovered(store: &mut StoreHarness, range: u64) -> (u64, bool) {
+    let extent = store.inspect(segment(range)).unwrap();
+    (extent.end.0, matches!(extent.state, State::Quarantined(_)))
+}
+
+#[test]
+fn two_fsyncs_protect_the_last_write_of_every_replica() {
+    for (replicas, is_clean) in [(10_000, true), (1000, false)] {
+        let store = with_one_frame_each(replicas);
+        let before = store.disk.counts().syncs;
+        let mut disk = if is_clean { store.stop([]) } else { crash_after_tick(store) };
+        assert_eq!(disk.counts().syncs - before, 2);
+        let damaged = (0..replicas).step_by(37);
+        for range in damaged.clone() {
+            assert!(match range % 3 {
+                0 => disk.corrupt(&log(range), range % FRAME, &[1]),
+                1 => disk.truncate_file(&log(range), (range % FRAME) as usize),
+                _ => disk.put_file(&log(range), vec![0; 500]),
+            });
+        }
+        let mut store = start(disk);
+        damaged.for_each(|range| assert_eq!(recovered(&mut store, range), (1, true), "{range}"));
+        let before = store.disk.counts().syncs;
+        assert_eq!((recovered(&mut store, 1), store.disk.counts().syncs), ((1, false), before));
+    }
+}
+
+#[test]
+fn append_acknowledged_during_the_shutdown_is_checkpointed() {
+    let mut disk = with_one_frame_each(1).stop([append(0, 1)]);
+    assert!(disk.corrupt(&log(0), FRAME + 80, &[1]));
+    assert_eq!(recovered(&mut start(disk), 0), (2, true));
+}
+
+#[test]
+fn store_that_is_never_idle_checkpoints_with_its_next_flush() {
+    let mut store = with_one_frame_each(2);
+    store.send(append(1, 1));
+    assert_eq!(store.send_tick(TICK), 0, "an fsync of its own would delay the next append");
+    store.call(append(1, 2));
+    assert!(store.disk.corrupt(&log(0), 80, &[1]));
+    assert_eq!(recovered(&mut store.after_power_loss(), 0), (1, true));
+}
+
+#[test]
+fn damage_to_the_last_journal_write_is_reported_and_spares_other_replicas() {
+    let mut store = with_one_frame_each(4);
+    // The first round creates the journal.
+    (1..3).for_each(|offset| drop(store.call_batch((0..4).map(|range| append(range, offset)))));
+    assert_eq!(store.gauges().journal_replicas, 4);
+    let stopped = store.stop([]);
+    // The second record's header, and its payload.
+    for at in [10, 170] {
+        let mut disk = stopped.clone();
+        assert!(disk.corrupt("journal/a.log", 1024 + 80 + FRAME + at, &[1]));
+        let mut store = start(disk);
+        (0..4).for_each(|range| assert_eq!(recovered(&mut store, range), (3, range == 1), "{range}"));
+    }
+    let mut disk = stopped;
+    disk.remove_all("journal");
+    assert_eq!(recovered(&mut start(disk), 0), (3, true));
+}
+
+#[test]
+fn dropping_a_write_without_a_checkpoint_is_logged() {
+    for at in 0..FRAME {
+        let mut store = with_one_frame_each(1);
+        assert!(store.disk.corrupt(&log(0), at, &[1]));
+        let mut store = store.after_power_loss();
+        assert_eq!(recovered(&mut store, 0), (0, false));
+        assert!(matches!(store.log_events[..], [LogEvent::TornTail { position: 0, .. }]), "byte {at}");
+    }
+}
+
+#[test]
+fn missing_files_are_reported_once_and_one_is_enough() {
+    let stopped = with_one_frame_each(2).stop([]);
+    for removed in [&FILES[..1], &FILES[1..], &FILES[..]] {
+        let (mut disk, has_one) = (stopped.clone(), removed.len() == 1);
+        removed.iter().for_each(|path| disk.remove_all(path));
+        assert!(disk.corrupt(&log(0), 80, &[1]));
+        let store = start(disk);
+        assert_eq!(
+            store.log_events,
+            [if has_one { LogEvent::StateLogDegraded } else { LogEvent::StateLogLost }]
+        );
+        let mut store = store.after_power_loss();
+        assert_eq!(store.log_events, []);
+        assert_eq!((recovered(&mut store, 0).1, recovered(&mut store, 1)), (has_one, (1, false)));
+    }
+}
+
+#[test]
+fn failing_repair_never_touches_the_intact_file() {
+    for [removed, intact] in [FILES, [FILES[1], FILES[0]]] {
+        let mut disk = with_one_frame_each(2).stop([]);
+        disk.remove_all(removed);
+        let before = disk.bytes(intact, Layer::Cached).unwrap().to_vec();
+        disk.inject(Injection {
+            skip: 1,
+            times: u32::MAX,
+            ..Injection::next(StepClass::Write, ErrorKind::Io)
+        });
+        let mut store = start(disk);
+        store.idle();
+        assert!(store.gauges().state_log_failing);
+        assert_eq!(store.disk.bytes(intact, Layer::Cached).unwrap(), before);
+    }
+}
+
+#[test]
+fn replica_removed_with_its_marker_or_emptied_is_missing_until_it_is_deleted() {
+    let mut disk = crash_after_tick(with_one_frame_each(2));
+    disk.remove_all(layout::dir(segment(0)).as_str());
+    disk.remove_all(layout::marker(segment(0)).as_str());
+    disk.remove_all(&layout::meta(segment(1)).to_string());
+    disk.remove_all(&log(1));
+    let mut store = start(crash_after_tick(start(disk)));
+    for segment in [0, 1].map(segment) {
+        let reply = store.call(Request::Fence { segment, epoch: Epoch(2) });
+        assert!(matches!(reply, Reply::Failed(Error::Damaged(_))), "{reply:?}");
+        assert_eq!(store.call(Request::Delete { segment }), Reply::Deleted);
+    }
+    assert_eq!(start(crash_after_tick(store)).store.missing_replicas().count(), 0);
+}
+
+/// Release 0.2.0 changes replicas and leaves the state log as it was.
+#[test]
+fn old_entries_do_not_apply_to_truncated_rebuilt_or_deleted_replicas() {
+    let old = with_one_frame_each(3).stop([]);
+    let mut store = start(old.clone());
+    store.call(Request::Seal { segment: segment(0), end: Offset::ZERO, at: WallTime(1) });
+    store.call_batch([1, 2].map(|range| Request::Delete { segment: segment(range) }));
+    store.create(segment(1));
+    let mut disk = store.stop([]);
+    FILES
+        .iter()
+        .for_each(|path| assert!(disk.put_file(path, old.bytes(path, Layer::Durable).unwrap().into())));
+    let upgraded = StoreHarness::start(disk, &Config { allows_rollback: true, ..config() });
+    let mut store = start(crash_after_tick(upgraded));
+    assert_eq!([0, 1].map(|range| recovered(&mut store, range)), [(0, false); 2]);
+    assert_eq!(store.store.missing_replicas().count(), 0);
+}
+
+#[test]
+fn stop_before_format_3_checkpoints_every_copy_meta() {
+    let disk = with_one_frame_each(300).stop([]);
+    let mut store = StoreHarness::start(disk, &Config { allows_rollback: true, ..config() });
+    store.call_batch((0..300).map(|range| Request::Inspect { segment: segment(range) }));
+    let mut disk = store.stop([]);
+    FILES.iter().for_each(|path| disk.remove_all(path));
+    assert!(disk.corrupt(&log(299), 80, &[1]));
+    assert_eq!(recovered(&mut start(disk), 299), (1, true));
+}
+
+#[test]
+fn full_volume_takes_checkpoints_in_the_space_that_the_files_have() {
+    let mut store = with_one_frame_each(10);
+    store.disk.faults_mut().capacity_bytes = Some(0);
+    for offset in 1..4 {
+        (0..10)
+            .for_each(|range| assert!(matches!(store.call(append(range, offset)), Reply::Appended { .. })));
+        store.tick(TICK);
+        assert!(!store.gauges().state_log_failing);
+    }
+    assert!(store.disk.corrupt(&log(9), 3 * FRAME + 80, &[1]));
+    assert_eq!(recovered(&mut store.after_power_loss(), 9), (4, true));
+}
+
+#[test]
+fn failed_write_is_logged_once_and_retried() {
+    let mut store = with_one_frame_each(1);
+    for is_read_only in [true, true, false] {
+        store.disk.set_read_only(is_read_only);
+        store.idle();
+        assert_eq!(store.gauges().state_log_failing, is_read_only);
+    }
+    assert!(matches!(store.log_events[..], [LogEvent::StateLogFailed { .. }]));
+    assert!(store.disk.corrupt(&log(0), 80, &[1]));
+    assert_eq!(recovered(&mut store.after_power_loss(), 0), (1, true));
+}
+
+#[test]
+fn files_shrink_when_replicas_are_deleted_or_released() {
+    let len = |store: &StoreHarness| store.disk.bytes(FILES[0], Layer::Durable).unwrap().len();
+    let mut store = with_one_frame_each(20);
+    store.tick(TICK);
+    let peak = len(&store);
+    store.call_batch((1..10).map(|range| Request::Delete { segment: segment(range) }));
+    store.call_batch((10..20).map(segment).map(|segment| Request::Seal {
+        segment,
+        end: Offset(1),
+        at: WallTime(1),
+    }));
+    store.store.release_markers(&|_| true, &mut Vec::new());
+    for offset in 1..200 {
+        store.call(append(0, offset));
+        store.tick(TICK);
+        assert!(len(&store) <= peak);
+    }
+    assert!(len(&store) < peak / 5);
+}
