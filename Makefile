@@ -35,6 +35,7 @@ make bench          Run a benchmark, built with the dist profile:
                       NAME=failover  producer pause when a primary is killed: ROUNDS=n
                       NAME=restart   recovery time after a kill: SEGMENTS=n
                       NAME=scale     many ranges, topics and connections: SCALE=divisor
+                      NAME=ranges    many ranges against few: ROUNDS=n ONLY=name BASELINE=binary
                       NAME=costs     the cost of idle topics, groups and connections: SCALE=divisor ONLY=name
 endef
 

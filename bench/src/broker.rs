@@ -85,14 +85,19 @@ impl Broker {
 
     /// Total busy time of the broker's core thread.
     pub(crate) fn core_seconds(&self) -> f64 {
+        self.metric("malachi_core_busy_seconds_total")
+    }
+
+    /// The sum of a metric over all its labels. Panics if the broker does not export it.
+    pub(crate) fn metric(&self, name: &str) -> f64 {
         let request = "GET /metrics HTTP/1.0\r\nAccept: text/plain\r\n\
                        Authorization: Basic YWRtaW46YWRtaW4xMjM=\r\n\r\n";
         let mut socket = TcpStream::connect(("127.0.0.1", self.ports[1])).expect("failed to connect");
         socket.write_all(request.as_bytes()).expect("failed to send the request");
         let text = std::io::read_to_string(socket).expect("failed to read the response");
-        let seconds =
-            text.lines().find_map(|line| line.strip_prefix("malachi_core_busy_seconds_total ")?.parse().ok());
-        seconds.expect("the core busy time metric is missing")
+        let series = text.lines().filter(|line| line.split([' ', '{']).next() == Some(name));
+        let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        values.reduce(|sum, value| sum + value).unwrap_or_else(|| panic!("the metric {name} is missing"))
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

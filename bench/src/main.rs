@@ -10,6 +10,7 @@ mod failover;
 mod interference;
 mod loadtest;
 mod probe;
+mod ranges;
 mod restart;
 mod scale;
 mod speed;
@@ -37,6 +38,7 @@ enum Benchmark {
     Speed,
     Costs,
     Scale,
+    Ranges,
     Restart,
     Failover,
 }
@@ -65,6 +67,7 @@ async fn main() -> Result<(), client::Error> {
         Benchmark::Speed => speed::run(&program).await,
         Benchmark::Costs => costs::run(&program).await,
         Benchmark::Scale => scale::run(&program).await,
+        Benchmark::Ranges => ranges::run(&program).await,
         Benchmark::Restart => restart::run(&program).await,
         Benchmark::Failover => failover::run(&program).await,
     }

@@ -110,7 +110,7 @@ static DISKS: LazyLock<[Disk; 8]> = LazyLock::new(|| {
         }
         if index & 4 != 0 {
             let mut actions = Vec::new();
-            driver.store.checkpoint_for_shutdown(false, &mut actions);
+            driver.store.checkpoint_for_shutdown(&mut actions);
             driver.run_to_idle(actions);
         }
         if index & 2 != 0 {

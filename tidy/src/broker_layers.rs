@@ -2,28 +2,40 @@
 
 use crate::tree::{files, strip_comments_and_strings};
 
-const ROOT: &str = "core/broker/src/";
+pub(crate) const ROOT: &str = "core/broker/src/";
 /// Lowest first. Modules of one layer do not import each other. ARCHITECTURE.md draws the same order.
 const LAYERS: &[&[&str]] = &[
-    &["budget", "cluster_clock", "probe"],
+    &["budget", "cluster_clock", "payload", "probe"],
     &["api"],
     &["runtime"],
     &["metadata"],
     &["replica"],
     &["context"],
+    &["deferred"],
     &["auth"],
     &["write"],
     &["read"],
+    &["native"],
     &["health"],
     &["groups", "maintenance", "control"],
     &["admin"],
     &["node"],
 ];
-/// Types that every owner can reach or that reach every owner, each with the one file that holds its methods.
-const CLOSED_TYPES: [(&str, &str); 3] =
-    [("Node", "node.rs"), ("Context", "context.rs"), ("Runtime", "runtime/mod.rs")];
+/// Types that every owner can reach or that reach every owner, each with the one place that holds its methods.
+const CLOSED_TYPES: &[(&str, &str)] = &[
+    ("Node", "node.rs"),
+    ("Context", "context.rs"),
+    ("Runtime", "runtime/mod.rs"),
+    ("Catalog", "metadata/catalog/"),
+    ("RaftGroups", "metadata/raft_groups.rs"),
+    ("Proposals", "metadata/proposals.rs"),
+    ("Barriers", "metadata/barriers.rs"),
+    ("Follower", "metadata/follower.rs"),
+    ("Applier<'_>", "metadata/apply.rs"),
+    ("Dispatcher<'_>", "metadata/dispatcher.rs"),
+];
 
-fn layer(module: &str) -> Option<usize> {
+pub(crate) fn layer(module: &str) -> Option<usize> {
     LAYERS.iter().position(|modules| modules.contains(&module))
 }
 
@@ -31,13 +43,16 @@ fn layer(module: &str) -> Option<usize> {
 fn violations(path: &str, text: &str) -> Vec<String> {
     let (code, mut found) = (strip_comments_and_strings(text), Vec::new());
     for (name, home) in CLOSED_TYPES {
-        if path != home && code.contains(&format!("impl {name} {{")) {
+        if !path.starts_with(home) && code.contains(&format!("impl {name} {{")) {
             found.push(format!("{path}: `impl {name}` belongs in {home}"));
         }
     }
     let module = path.split(['/', '.']).next().unwrap();
     if ["lib", "tests"].contains(&module) {
         return found;
+    }
+    if module != "payload" && ["RecordScanner", "compression::"].iter().any(|name| code.contains(name)) {
+        found.push(format!("{path}: only `payload` may know how records are encoded"));
     }
     let Some(own) = layer(module) else { return vec![format!("{path}: `{module}` is in no layer")] };
     // Enough `super`s reach the crate root too, except from an inline test module.
@@ -66,11 +81,14 @@ fn rule_detects_violations() {
     for (path, bad) in [
         ("write/mod.rs", "use crate::read::Reader;"),
         ("write/mod.rs", "use super::read::Reader;"),
-        ("write/produce.rs", "use super::super::read::Reader;"),
+        ("write/append.rs", "use super::super::read::Reader;"),
         ("groups/mod.rs", "fn f(_: crate::control::Control) {}"),
         ("write/mod.rs", "use crate::Node;"),
         ("write/mod.rs", "use crate::{read, node};"),
         ("node/peers.rs", "impl Node {}"),
+        ("metadata/placement_rules.rs", "impl Catalog {}"),
+        ("metadata/ticks.rs", "impl Dispatcher<'_> {}"),
+        ("read/mod.rs", "use types::record::RecordScanner;"),
         ("compaction/mod.rs", ""),
     ] {
         assert_eq!(violations(path, bad).len(), 1, "{bad}");

@@ -39,7 +39,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "derive" | "load" | "tidy" | "xtask" => vec![],
         "types" => vec!["derive"],
         "broker" => core().filter(|name| !["broker", "connection"].contains(name)).collect(),
-        "connection" => vec!["types", "compression", "wire", "broker"],
+        "connection" => vec!["types", "wire", "broker"],
         "views" => vec!["types", "wire"],
         "server" => core().chain(["views", "client"]).collect(),
         // Connects Raft groups to their log storage.

@@ -11,6 +11,7 @@
 mod broker_layers;
 #[path = "../../xtask/src/capabilities.rs"]
 mod capabilities;
+mod catalog;
 mod code;
 mod commands;
 mod dependencies;
@@ -18,6 +19,7 @@ mod docs;
 mod features;
 mod file_layout;
 mod invariants;
+mod log_interface;
 mod manifests;
 mod markdown;
 mod mutants;

@@ -54,6 +54,7 @@ fn build(dir: &Path, patches: &[PathBuf]) -> Result<Programs> {
     output(apply.args(patches).current_dir(&staging).env("GIT_CEILING_DIRECTORIES", dir))?;
     // Patching in place would touch every patched crate, and cargo would rebuild all of them on each run.
     copy_changed(&files, &staging, &tree)?;
+    remove_deleted(Path::new("."), &tree)?;
     let in_tree = |arguments: &str| {
         let mut cargo = cargo(arguments);
         cargo.arg("--target-dir").arg(dir).current_dir(&tree);
@@ -71,6 +72,20 @@ fn copy_changed(files: &[&Path], from: &Path, to: &Path) -> Result {
         if !fs::read(&copy).is_ok_and(|existing| existing == bytes) {
             fs::create_dir_all(copy.parent().unwrap_or(to))?;
             fs::write(copy, bytes)?;
+        }
+    }
+    Ok(())
+}
+
+/// A module that has moved would otherwise exist twice in the copy.
+fn remove_deleted(original: &Path, copy: &Path) -> Result {
+    for entry in fs::read_dir(copy)? {
+        let entry = entry?;
+        let original = original.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            remove_deleted(&original, &entry.path())?;
+        } else if !original.exists() {
+            fs::remove_file(entry.path())?;
         }
     }
     Ok(())

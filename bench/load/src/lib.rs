@@ -18,7 +18,7 @@ mod table;
 mod verify;
 
 pub use latency::{Latencies, Recorder, Summary, ms};
-pub use machine::{Machine, free_ports};
+pub use machine::{Machine, device_written_bytes, free_ports};
 pub use payload::{Tag, random_bytes};
 pub use process::Process;
 pub use rounds::{Ratios, Stat, shuffled};

@@ -54,6 +54,19 @@ impl fmt::Display for Machine {
     }
 }
 
+/// Flushes the file system of `dir`, and returns the bytes that all processes have written to its device.
+pub fn device_written_bytes(dir: &Path) -> io::Result<u64> {
+    let dir = fs::File::open(dir)?;
+    rustix::fs::syncfs(&dir)?;
+    let device = rustix::fs::fstat(&dir)?.st_dev;
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let stat = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"))?;
+    // The kernel counts in sectors of 512 bytes, whatever the device's own are.
+    let sectors: u64 =
+        stat.split_whitespace().nth(6).unwrap_or_default().parse().map_err(io::Error::other)?;
+    Ok(sectors * 512)
+}
+
 /// Finds distinct loopback ports that are free at this moment.
 pub fn free_ports<const N: usize>() -> io::Result<[u16; N]> {
     // Keep the listeners open until all ports are chosen, so that they differ.

@@ -25,6 +25,13 @@ impl Process {
         cpu_seconds(&self.file("stat"))
     }
 
+    /// Like [`cpu_seconds`](Self::cpu_seconds), for one thread. `None` if no thread has that name.
+    pub fn thread_cpu_seconds(self, name: &str) -> Option<f64> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.0)).ok()?.flatten();
+        let mut stats = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("stat")));
+        stats.find(|stat| stat.contains(&format!(" ({name}) "))).map(|stat| cpu_seconds(&stat))
+    }
+
     fn status_bytes(self, name: &str) -> u64 {
         let status = self.file("status");
         let kib = status.split_whitespace().skip_while(|word| *word != name).nth(1);

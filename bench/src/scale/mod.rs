@@ -12,7 +12,7 @@ mod churn;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Error, Fetch, Record};
+use client::{Client, Error, Fetch, Page, Record};
 
 use crate::broker::{Broker, next_page};
 use crate::probe::{Probe, print_line};
@@ -42,7 +42,11 @@ pub(crate) async fn produce_keys(client: &Client, keys: u64, value: u64) -> Resu
 }
 
 /// Reads an entire topic and returns the numbers of records and pages.
-async fn read_all(client: &Client, topic: &str) -> Result<(u64, u64), Error> {
+pub(crate) async fn read_all(
+    client: &Client,
+    topic: &str,
+    mut visit: impl FnMut(&Page),
+) -> Result<(u64, u64), Error> {
     let topic = Some(Bytes::copy_from_slice(topic.as_bytes()));
     let (mut cursor, mut count, mut pages) = (None, 0, 0);
     loop {
@@ -52,6 +56,7 @@ async fn read_all(client: &Client, topic: &str) -> Result<(u64, u64), Error> {
         if page.count == 0 {
             return Ok((count, pages));
         }
+        visit(&page);
         count += u64::from(page.count);
         cursor = Some(page.next_cursor);
     }
@@ -123,7 +128,7 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     probe.report(&format!("{keys} records across all ranges"));
     produce_keys(&client, keys, 2).await?;
     probe.report("a second write to all ranges");
-    let (count, pages) = read_all(&client, "wide").await?;
+    let (count, pages) = read_all(&client, "wide", |_| {}).await?;
     assert_eq!(count, 2 * keys);
     probe.report(&format!("{count} records read in {pages} pages"));
 
@@ -144,7 +149,7 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     let mut probe = Probe::new(broker.process());
     let client = crate::retry("a login", async || broker.client().await).await;
     probe.report("killed and restarted");
-    let (count, pages) = read_all(&client, "wide").await?;
+    let (count, pages) = read_all(&client, "wide", |_| {}).await?;
     assert_eq!(count, 2 * keys);
     probe.report(&format!("{count} records read in {pages} pages"));
     produce_keys(&client, keys, 3).await?;

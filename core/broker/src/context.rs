@@ -2,22 +2,40 @@
 
 use metadata::machine::Version;
 use metadata::{cluster, vnode};
+use peer::Message;
 use storage::store::{self, SegmentStore};
-use types::{NodeId, Offset, SegmentId, TopicId};
+use types::{NodeId, Offset, SegmentId, TopicId, VnodeId};
 use wire::Reason;
 
 use crate::api::action::LogEvent;
 use crate::api::config::Config;
 use crate::api::event::RequestId;
 use crate::api::reply::Reply;
-use crate::metadata::Metadata;
+use crate::metadata::follower::Follower;
+use crate::metadata::leader_calls::{LeaderCalls, Retry, Target};
+use crate::metadata::positions::Positions;
+use crate::metadata::summaries::Summaries;
+use crate::metadata::{
+    Barriers, Bootstrap, Catalog, Dispatcher, Env, PeerService, Proposals, RaftGroups, StartupBarrier,
+};
 use crate::replica::Replicas;
-use crate::runtime::{InternalEvent, Runtime, tags};
+use crate::runtime::{Completion, InternalEvent, Runtime, tags};
 
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) rt: Runtime,
-    pub(crate) meta: Metadata,
+    /// Code that needs nothing else takes only this.
+    pub(crate) meta: Catalog,
+    pub(crate) raft: RaftGroups,
+    pub(crate) proposals: Proposals,
+    pub(crate) barriers: Barriers,
+    pub(crate) follower: Follower,
+    pub(crate) positions: Positions,
+    pub(crate) summaries: Summaries,
+    pub(crate) bootstrap: Bootstrap,
+    calls: LeaderCalls,
+    service: PeerService,
+    startup: StartupBarrier,
     pub(crate) replicas: Replicas,
 }
 
@@ -25,7 +43,41 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(mut config: Config, store: Box<dyn SegmentStore>) -> Self {
         config.identity.flags.extend(config.build.flags().map(|(flag, _)| flag.into()));
-        Self { meta: Metadata::new(&config), replicas: Replicas::new(store), rt: Runtime::new(config) }
+        Self {
+            meta: Catalog::new(&config),
+            raft: RaftGroups::new(&config),
+            proposals: Proposals::new(&config),
+            barriers: Barriers::default(),
+            follower: Follower::default(),
+            positions: Positions::default(),
+            summaries: Summaries::default(),
+            bootstrap: Bootstrap::default(),
+            calls: LeaderCalls::default(),
+            service: PeerService::default(),
+            startup: StartupBarrier::default(),
+            replicas: Replicas::new(store),
+            rt: Runtime::new(config),
+        }
+    }
+
+    /// For `node` and `control`. The catalog can change during any call to it.
+    pub(crate) fn dispatcher(&mut self) -> Dispatcher<'_> {
+        let Self {
+            rt, meta, raft, calls, proposals, barriers, follower, service, bootstrap, startup, ..
+        } = self;
+        Dispatcher { rt, meta, raft, calls, proposals, barriers, follower, service, bootstrap, startup }
+    }
+
+    /// First runs the metadata work that the previous handler has queued.
+    pub(crate) fn next_completion(&mut self) -> Option<Completion> {
+        while self.rt.has_metadata_work() {
+            self.dispatcher().drain();
+        }
+        self.rt.next_completion()
+    }
+
+    fn proposing(&mut self) -> (Env<'_>, &mut Proposals) {
+        (Env { rt: &mut self.rt, meta: &self.meta, raft: &mut self.raft }, &mut self.proposals)
     }
 
     pub(crate) fn reply(&mut self, id: RequestId, reply: impl Into<Reply>) {
@@ -40,12 +92,42 @@ impl Context {
         self.rt.emit(event);
     }
 
+    /// Sends `request` to the target's leader, which may be this node. `tag` comes back once, with the outcome.
+    pub(crate) fn call_leader(
+        &mut self,
+        target: Target,
+        request: Message,
+        retry: Retry,
+        tag: impl Into<tags::Call>,
+    ) {
+        let mut env = Env { rt: &mut self.rt, meta: &self.meta, raft: &mut self.raft };
+        self.calls.start(&mut env, target, request, retry, tag.into());
+    }
+
     pub(crate) fn propose(&mut self, command: &vnode::Command, tag: impl Into<tags::Proposal>) {
-        self.meta.propose(&mut self.rt, command, tag);
+        let (mut env, proposals) = self.proposing();
+        proposals.propose(&mut env, command, tag);
+    }
+
+    pub(crate) fn propose_to(
+        &mut self,
+        vnode: VnodeId,
+        command: &vnode::Command,
+        tag: impl Into<tags::Proposal>,
+    ) {
+        let (mut env, proposals) = self.proposing();
+        proposals.propose_to(&mut env, vnode, command, tag);
+    }
+
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub(crate) fn propose_bytes(&mut self, group: VnodeId, term: Option<types::Term>, command: &[u8]) {
+        let (mut env, proposals) = self.proposing();
+        proposals.propose_bytes(&mut env, group, term, command);
     }
 
     pub(crate) fn propose_as_leader(&mut self, command: &vnode::Command, tag: impl Into<tags::Proposal>) {
-        self.meta.propose_as_leader(&mut self.rt, command, tag);
+        let (mut env, proposals) = self.proposing();
+        proposals.propose_as_leader(&mut env, command, tag);
     }
 
     pub(crate) fn propose_cluster(
@@ -53,7 +135,8 @@ impl Context {
         command: &cluster::Command,
         tag: impl Into<tags::ClusterProposal>,
     ) {
-        self.meta.propose_cluster(&mut self.rt, command, tag);
+        let (mut env, proposals) = self.proposing();
+        proposals.propose_cluster(&mut env, command, tag);
     }
 
     pub(crate) fn request_replica(

@@ -15,16 +15,19 @@
 //! | `maintenance` | Failover, repair, retention, scrubbing and automatic split/merge. |
 //! | `groups` | Consumer groups: membership, assignment, push streams, commits and lag. |
 //! | `health` | Detects sick nodes and volumes. |
+//! | `native` | The native protocol: names, permissions, cursors and replies of produce and fetch. |
 //! | `read` | Fetch, long polls, high watermarks and seek. |
-//! | `write` | Produce: partitioning, offset assignment, replication and sealing. |
+//! | `write` | Append: admission, forwarding, offset assignment, replication and sealing. |
 //! | `auth` | Logins and permission checks. |
+//! | `deferred` | Holds requests until a read barrier has passed. |
 //! | `context` | Bundles the next three into one argument. |
 //! | `replica` | The segment store, and one interface to local and remote replicas. |
-//! | [`metadata`](mod@crate::metadata) | Proposals, read barriers and the local view of the metadata. |
+//! | [`metadata`](mod@crate::metadata) | The read-only catalog, Raft groups, proposals and read barriers. |
 //! | `runtime` | Timers, RPCs, scans, the event queue and peer liveness. |
 //! | [`api`] | Events, actions, configuration and statistics. Start here. |
 //! | [`budget`] | Fair shares of memory, and byte-rate quotas. |
 //! | [`cluster_clock`] | The time that a majority of nodes supports, which the server passes to the node. |
+//! | [`payload`] | Record encodings: partitioning, slicing and filtering. |
 //! | [`probe`] | Counts how often the simulator reaches a rare branch. |
 
 mod admin;
@@ -34,11 +37,14 @@ pub mod budget;
 pub mod cluster_clock;
 mod context;
 pub mod control;
+mod deferred;
 mod groups;
 mod health;
 mod maintenance;
 pub mod metadata;
+mod native;
 mod node;
+pub mod payload;
 pub mod probe;
 mod read;
 mod replica;

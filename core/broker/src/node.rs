@@ -24,7 +24,7 @@ use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::api::session::{LockedUser, Permissions, Session, UserInfo};
 use crate::api::stats::{Gauges, QuorumStats, TopicStats};
-use crate::api::trace::TraceEvent;
+use crate::api::trace::{Requester, TraceEvent};
 use crate::auth::{self, Auth};
 use crate::context::Context;
 use crate::control::recovery::{self, Recovery};
@@ -34,9 +34,11 @@ use crate::groups::{self, Groups};
 use crate::health::Health;
 use crate::maintenance::{self, Maintenance};
 use crate::metadata::{CLUSTER, group_name};
+use crate::native::consume::{self, Consumers};
+use crate::native::produce;
 use crate::read::Reader;
-use crate::replica;
-use crate::runtime::tags::{Barrier, ClusterProposal, Io, Proposal, Rpc, Timer};
+use crate::runtime::tags::read::ReadTag;
+use crate::runtime::tags::{Barrier, Call, ClusterProposal, Io, Proposal, Rpc, Timer};
 use crate::runtime::{Completion, InternalEvent, Lifecycle, Phase};
 use crate::write::Writer;
 use gate::Inbound;
@@ -45,6 +47,7 @@ use intake::Intake;
 mod gate;
 mod intake;
 mod recheck;
+mod stats;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod test_hooks;
 
@@ -58,6 +61,7 @@ pub struct Node {
     pub(crate) auth: Auth,
     pub(crate) writer: Writer,
     pub(crate) reader: Reader,
+    consumers: Consumers,
     pub(crate) health: Health,
     pub(crate) groups: Groups,
     pub(crate) maintenance: Maintenance,
@@ -75,6 +79,7 @@ macro_rules! deps {
             ctx: &mut $node.ctx,
             writer: &$node.writer,
             reader: &mut $node.reader,
+            consumers: &mut $node.consumers,
             health: &$node.health,
             groups: &mut $node.groups,
             control: &mut $node.control,
@@ -99,6 +104,7 @@ impl Node {
             auth: Auth::new(),
             writer: Writer::new(&config),
             reader: Reader::new(&config),
+            consumers: Consumers::new(),
             health: Health::new(&config),
             groups: Groups::new(&config),
             maintenance: Maintenance::default(),
@@ -115,7 +121,6 @@ impl Node {
     /// [`flush`](Self::flush).
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Actions) {
         self.ctx.rt.now = now;
-        self.ctx.meta.set_now(now);
         self.run(actions, |node| node.on_event(event));
     }
 
@@ -143,7 +148,7 @@ impl Node {
     /// Handles the queue until it is empty. Returns whether it held anything.
     fn drain(&mut self) -> bool {
         let mut any = false;
-        while let Some(completion) = self.ctx.rt.next_completion().or_else(|| self.try_start_serving()) {
+        while let Some(completion) = self.ctx.next_completion().or_else(|| self.try_start_serving()) {
             self.on_completion(completion);
             any = true;
         }
@@ -186,7 +191,7 @@ impl Node {
             Event::Start => {
                 ctx.emit(InternalEvent::Started);
                 ctx.replicas.start(&mut ctx.rt);
-                ctx.meta.start(&mut ctx.rt);
+                ctx.dispatcher().start();
             }
             Event::WallClock(wall) => ctx.rt.wall = wall,
             Event::Clock(status) => {
@@ -201,10 +206,10 @@ impl Node {
                 self.health.on_disk_completed(ctx, volume, &completion);
                 match volume {
                     Volume::Log => ctx.replicas.on_disk_completion(&mut ctx.rt, completion),
-                    Volume::Raft => ctx.meta.on_disk_completion(&mut ctx.rt, completion),
+                    Volume::Raft => ctx.dispatcher().on_disk_completion(completion),
                 }
             }
-            Event::Computed(output) => ctx.meta.on_computed(&mut ctx.rt, *output.0),
+            Event::Computed(output) => ctx.dispatcher().on_computed(*output.0),
             Event::VolumeMeasured(volume, space) => observations.on_volume_measured(volume, space),
             Event::VolumeTested(volume, problem) => self.health.volumes_mut().on_tested(volume, problem),
             Event::FsyncsTimed(times) => self.health.on_fsyncs_timed(times),
@@ -225,9 +230,12 @@ impl Node {
         }
     }
 
+    /// A request whose barrier passes at once does not wait for the end of the batch.
     fn admit(&mut self, request: Inbound) {
         if let Some(request) = self.intake.admit(&mut self.ctx, request) {
             self.on_request(request);
+        } else if self.drain() && self.ctx.rt.timers.claim(&Timer::Gate, self.ctx.rt.now) {
+            self.on_timer(Timer::Gate);
         }
     }
 
@@ -246,11 +254,15 @@ impl Node {
             return ctx.reply(id, Reply::Failed(Reason::Unavailable));
         }
         match request {
-            Request::Produce(produce) => self.writer.produce(ctx, id, session, produce),
-            Request::CheckProduce { topic } => Writer::check_produce(ctx, id, session, topic),
-            Request::Wire(Wire::NewProducer { topic }) => self.writer.new_producer(ctx, id, session, topic),
+            Request::Produce(request) => produce::produce(ctx, &mut self.writer, id, session, request),
+            Request::CheckProduce { topic } => {
+                produce::check_produce(ctx, &mut self.writer, id, session, topic)
+            }
+            Request::Wire(Wire::NewProducer { topic }) => {
+                produce::new_producer(ctx, &self.writer, id, session, topic)
+            }
             Request::Fetch(fetch) if fetch.group.is_none() => {
-                self.reader.fetch(ctx, &self.writer, id, session, fetch)
+                self.consumers.fetch(deps!(self, consume), id, session, fetch)
             }
             Request::Fetch(_)
             | Request::Subscribe(_)
@@ -265,26 +277,31 @@ impl Node {
     }
 
     fn on_peer_event(&mut self, node: NodeId, event: PeerEvent) {
-        let Context { rt, meta, .. } = &mut self.ctx;
-        rt.liveness.on_event(node, &event, rt.now);
+        let ctx = &mut self.ctx;
+        ctx.rt.liveness.on_event(node, &event, ctx.rt.now);
         match event {
             // A new connection also means that the previous one is gone.
             PeerEvent::Up | PeerEvent::Down => {
                 let is_up = matches!(event, PeerEvent::Up);
-                let lost = rt.rpcs.sent_to(node);
-                meta.on_peer_connection(rt, node, is_up);
-                lost.into_iter().for_each(|rpc| self.on_rpc(node, rpc, None));
+                let lost = ctx.rt.rpcs.sent_to(node);
+                ctx.dispatcher().on_peer_connection(node, is_up);
+                for rpc in lost {
+                    self.on_rpc(node, rpc, None);
+                    self.drain();
+                }
                 self.ctx.emit(InternalEvent::PeerConnection { node, is_up });
             }
             PeerEvent::Request { call, message } => self.admit(Inbound::Peer(node, call, message)),
             PeerEvent::Response { rpc, message } => self.on_rpc(node, rpc, Some(message)),
             PeerEvent::RpcFailed { rpc } => self.on_rpc(node, rpc, None),
-            PeerEvent::Message(Message::Raft(messages)) => meta.on_raft_messages(rt, node, messages),
-            PeerEvent::Message(Message::RaftBulk(message)) => meta.on_raft_messages(rt, node, [message]),
+            PeerEvent::Message(Message::Raft(messages)) => ctx.dispatcher().on_raft_messages(node, messages),
+            PeerEvent::Message(Message::RaftBulk(message)) => {
+                ctx.dispatcher().on_raft_messages(node, [message])
+            }
             PeerEvent::Message(Message::AssignmentChanged(changed)) => {
                 self.groups.on_assignment_notification(deps!(self, groups), node, &changed)
             }
-            PeerEvent::Message(Message::FollowDropped) => meta.on_polls_dropped(node),
+            PeerEvent::Message(Message::FollowDropped) => ctx.follower.on_polls_dropped(node),
             PeerEvent::Message(Message::Loads(loads)) => self.maintenance.on_load_report(&self.ctx, loads),
             PeerEvent::Message(_) | PeerEvent::StatusChanged { .. } => {}
         }
@@ -308,7 +325,7 @@ impl Node {
             }
             Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),
             Message::Forward(forward) => self.admin.on_forward(deps!(self, admin), node, call, forward),
-            _ => ctx.meta.on_request(&mut ctx.rt, node, call, message),
+            _ => ctx.dispatcher().on_request(node, call, message),
         }
     }
 
@@ -316,33 +333,30 @@ impl Node {
     fn on_rpc(&mut self, node: NodeId, rpc: RpcId, response: Option<Message>) {
         let ctx = &mut self.ctx;
         match ctx.rt.rpcs.take(node, rpc) {
-            Some(Rpc::Metadata(tag)) => ctx.meta.on_rpc(&mut ctx.rt, node, rpc, tag, response),
-            Some(Rpc::Replica(tag)) => replica::on_rpc(&mut ctx.rt, node, tag, response),
+            Some(Rpc::Metadata(tag)) => ctx.dispatcher().on_rpc(node, rpc, tag, response),
+            Some(Rpc::Replica(tag)) => ctx.replicas.on_rpc(&mut ctx.rt, node, tag, response),
             Some(Rpc::Write(tag)) => self.writer.on_rpc(ctx, rpc, tag, response),
             Some(Rpc::Read(tag)) => self.reader.on_rpc(ctx, &self.writer, rpc, tag, response),
-            Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), node, tag, response),
+            Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), tag, response),
             Some(Rpc::Close(tag)) => self.maintenance.closer_mut().on_rpc(ctx, node, tag, response),
             Some(Rpc::Recovery) => self.recovery.on_rpc(ctx, node, rpc, response),
             Some(Rpc::Admin(tag)) => self.admin.on_rpc(deps!(self, admin), node, tag, response),
             None => {}
         }
-        self.drain();
     }
 
     fn on_timer(&mut self, timer: Timer) {
         let ctx = &mut self.ctx;
         match timer {
-            Timer::Metadata(tag) => ctx.meta.on_timer(&mut ctx.rt, tag),
+            Timer::Metadata(tag) => ctx.dispatcher().on_timer(tag),
             Timer::Replica(tag) => ctx.replicas.on_timer(&mut ctx.rt, &ctx.meta, tag),
             Timer::Auth => self.auth.on_timer(ctx),
             Timer::SeedUsers => self.auth.seeder.propose_missing(ctx),
             Timer::Write(tag) => self.writer.on_timer(ctx, tag),
             Timer::Read(tag) => self.reader.on_timer(ctx, &self.writer, tag),
-            Timer::Health => self
-                .health
-                .on_timer(ctx)
-                .into_iter()
-                .for_each(|(node, event)| self.on_peer_event(node, event)),
+            Timer::Health => {
+                self.health.on_timer(ctx).into_iter().for_each(|(node, it)| self.on_peer_event(node, it))
+            }
             Timer::Groups(tag) => self.groups.on_timer(deps!(self, groups), tag),
             // Nothing may be sealed or deleted because of metadata that no longer advances.
             Timer::Maintenance(_) if ctx.rt.is_suspended() => {}
@@ -375,6 +389,10 @@ impl Node {
                 Io::Recovery => self.recovery.on_replica_opened(),
                 Io::Admin(tag) => self.admin.on_replica(ctx, node, tag, response),
             },
+            Completion::Append(Requester::Client(id), result) => produce::on_appended(ctx, id, result),
+            Completion::Append(Requester::Peer { node, call, index }, result) => {
+                self.writer.on_forwarded_result(ctx, (node, call), index, result)
+            }
             Completion::Proposal(tag, result) => match tag {
                 Proposal::Ignore => {}
                 Proposal::Write(tag) => self.writer.on_proposal(ctx, tag, result),
@@ -391,6 +409,17 @@ impl Node {
                 ClusterProposal::Control(tag) => self.control.on_cluster_proposal(ctx, tag, result),
                 ClusterProposal::Admin(tag) => admin::on_cluster_proposal(ctx, tag, result),
             },
+            Completion::LocalRequest(call, it) => self.on_peer_request(self.ctx.rt.config.node, call, *it),
+            Completion::LocalResponse(rpc, it) => self.on_rpc(self.ctx.rt.config.node, rpc, Some(*it)),
+            Completion::Call(call) => match *call {
+                (Call::Metadata(tag), result) => ctx.dispatcher().on_call(tag, result),
+                (Call::Groups(tag), result) => self.groups.on_call(deps!(self, groups), tag, result),
+                (Call::Admin(tag), result) => admin::on_call(deps!(self, admin), tag, result),
+            },
+            Completion::Read(tag, outcome) => match tag {
+                ReadTag::Native(tag) => self.consumers.on_read(deps!(self, consume), tag, outcome),
+                ReadTag::Groups(tag) => self.groups.on_read(deps!(self, groups), tag, outcome),
+            },
             Completion::Commit(id, result) => self.groups.on_commit(deps!(self, groups), id, result),
             Completion::Barrier { tag, confirmed } => match tag {
                 Barrier::Quorum(_) => {}
@@ -398,7 +427,13 @@ impl Node {
                 Barrier::Name(scope) => self.intake.names.on_barrier(ctx, scope, confirmed),
                 Barrier::Login(scope) => self.auth.logins.on_barrier(ctx, scope, confirmed),
                 Barrier::Report(scope) => self.admin.on_report_barrier(deps!(self, admin), scope),
-                Barrier::DeferredRead(_) | Barrier::ReplicaLookup | Barrier::TopicEnd(_) => {
+                Barrier::DeferredFetch(scope) => {
+                    self.consumers.on_barrier(deps!(self, consume), scope, confirmed)
+                }
+                Barrier::DeferredGroupFetch(scope) => {
+                    self.groups.on_fetch_barrier(deps!(self, groups), scope, confirmed)
+                }
+                Barrier::ReplicaLookup | Barrier::TopicEnd(_) => {
                     self.reader.on_barrier(ctx, &self.writer, tag, confirmed)
                 }
                 Barrier::DeferredGroups(scope) => {
@@ -415,6 +450,7 @@ impl Node {
         self.auth.on_event(&mut self.ctx, event);
         self.writer.on_event(&mut self.ctx, event);
         self.reader.on_event(&mut self.ctx, &self.writer, event);
+        self.consumers.on_event(deps!(self, consume), event);
         self.health.on_event(&mut self.ctx, event);
         self.groups.on_event(deps!(self, groups), event);
         self.maintenance.on_event(deps!(self, maintenance), event);
@@ -450,10 +486,10 @@ impl Node {
         // Replicas on disk show that earlier metadata was lost. This check must precede the first Raft vote,
         // because a persisted vote would make the new directory look established.
         if let Phase::Recovering { replicas: Some(replicas), .. } = ctx.rt.phase
-            && ctx.meta.awaits_bootstrap()
+            && ctx.bootstrap.awaits_approval()
         {
             match replicas {
-                0 => ctx.meta.bootstrap(&mut ctx.rt),
+                0 => ctx.bootstrap.approve(&mut ctx.rt, &mut ctx.meta, &mut ctx.raft),
                 _ => ctx.rt.stop(StopReason::Orphans { replicas }),
             }
         }
@@ -494,22 +530,22 @@ impl Node {
     /// Whether the local replica of the cluster Raft group leads or hears from a leader. That implies a
     /// recent quorum, because a leader without one steps down. Always `false` on a node without a replica.
     pub fn has_cluster_leader(&self) -> bool {
-        self.ctx.meta.has_cluster_leader()
+        self.ctx.raft.has_cluster_leader()
     }
 
     /// The connected peers, with the likeliest leader of the cluster Raft group first.
     pub fn cluster_leader_candidates(&self) -> Vec<NodeId> {
-        self.ctx.meta.candidates(CLUSTER)
+        self.ctx.raft.candidates(&self.ctx.meta, CLUSTER)
     }
 
     /// Whether every vnode is unloaded or lacks a quorum, as this node sees it.
     pub fn has_no_usable_vnode(&self) -> bool {
-        self.ctx.meta.has_no_usable_vnode()
+        self.ctx.raft.has_no_usable_vnode(&self.ctx.meta)
     }
 
     /// Whether the Raft log has stopped accepting writes after a disk error.
     pub fn has_raft_log_failed(&self) -> bool {
-        self.ctx.meta.has_log_failed()
+        self.ctx.raft.has_log_failed()
     }
 
     /// Runs a round of `check` and adds its requests to `queries`. Returns what the node is waiting for.
@@ -544,7 +580,7 @@ impl Node {
 
     /// The settings for which this node uses the cluster's value instead of its own.
     pub fn overridden_settings(&self) -> Vec<crate::api::cluster_settings::OverriddenSetting> {
-        self.ctx.meta.overridden_settings().to_vec()
+        self.ctx.meta.settings().overridden().to_vec()
     }
 
     /// The number of vnodes on the ring, or `None` before the cluster has one.
@@ -573,7 +609,7 @@ impl Node {
 
     /// The session's current permissions and role, or `None` if it was revoked.
     pub fn user_info(&self, session: &Session) -> Option<UserInfo> {
-        auth::user_info(&self.ctx, session)
+        auth::user_info(&self.ctx.meta, session)
     }
 
     /// The lockouts in force, sorted by user and address.
@@ -589,26 +625,13 @@ impl Node {
     /// Describes at most `max` topics in id order, starting at `first`, and returns where the next page
     /// starts. Covers only the topics in the local metadata.
     pub fn topic_stats(&self, first: TopicId, max: usize) -> (Vec<TopicStats>, Option<TopicId>) {
-        let ids = self.ctx.meta.topic_ids_from(first, max + 1);
-        let stats = ids.iter().take(max).filter_map(|id| {
-            let state = self.ctx.meta.state_for(*id);
-            let (overview, is_partial) = (state.topic_overview(*id)?, state.is_partial());
-            let domain_violations = self.admin.violations().of_topic(&self.ctx, *id);
-            Some(TopicStats { overview, is_partial, domain_violations })
-        });
-        (stats.collect(), ids.get(max).copied())
+        stats::topic_stats(self, first, max)
     }
 
     /// The name, applied index and state hash of each Raft group that it holds in full. Equal indexes must
     /// have equal hashes on all nodes. The iterator does the hashing, so consume it off the core thread.
     pub fn state_hashes(&self) -> impl Iterator<Item = (String, types::RaftIndex, u64)> + use<> {
-        let (meta, cluster) = (&self.ctx.meta, self.ctx.meta.cluster());
-        let vnodes = cluster.topology().into_iter().flat_map(|ring| ring.placements.keys());
-        let vnodes = vnodes.map(|id| (id, meta.vnode_state(*id))).filter(|(_, state)| !state.is_partial());
-        Vec::from_iter(vnodes.map(|(id, state)| (*id, state.clone())))
-            .into_iter()
-            .map(|(id, state)| (format!("vnode {id}"), state.applied(), state.state_hash()))
-            .chain([("cluster".to_owned(), cluster.applied(), cluster.state_hash())])
+        stats::state_hashes(&self.ctx.meta)
     }
 
     /// What the segment store has flushed and found corrupt since startup. Takes constant time.
@@ -629,7 +652,6 @@ impl Node {
     }
 
     /// Up to `max` of the consumer groups that this node knows of, as (topic, group).
-    #[must_use]
     pub fn group_names(&self, max: usize) -> Vec<(String, String)> {
         self.groups.group_names(&self.ctx, max)
     }
@@ -637,26 +659,7 @@ impl Node {
     /// Collects statistics in time linear in the number of ranges and replicas. Call it at most a few times a
     /// minute.
     pub fn gauges(&self) -> Gauges {
-        let (Context { meta, replicas, .. }, repair) = (&self.ctx, self.maintenance.repair());
-        Gauges {
-            topics: meta.cluster_topic_count(),
-            unavailable_segments: repair.unavailable(),
-            repairing_segments: repair.repairing(),
-            under_replicated_segments: repair.under_replicated(),
-            pending_fetches: self.reader.pending_fetches(),
-            streams: self.groups.stream_count(),
-            groups: self.groups.coordinator().count(),
-            orphan_replicas: self.maintenance.orphans().count(),
-            reads: self.reader.gauges(),
-            bad_paths: self.admin.observations().bad_paths(&self.ctx.rt).count(),
-            is_slow: self.ctx.rt.liveness.is_slow(self.ctx.rt.config.node),
-            store: replicas.store().gauges(),
-            raft_log: meta.log_gauges(),
-            cluster: meta.cluster_gauges(),
-            domain_violations: self.admin.violations().totals(&self.ctx),
-            failures: replicas.disk_health().failures,
-            ..self.writer.gauges()
-        }
+        stats::gauges(self)
     }
 
     /// The topic's name in the local metadata. `None` if the topic was deleted or is not known here yet.
@@ -676,7 +679,7 @@ impl Node {
 
     /// The Raft groups that this node leads.
     pub fn led_raft_groups(&self) -> impl Iterator<Item = VnodeId> {
-        self.ctx.meta.led_groups()
+        self.ctx.raft.led_groups()
     }
 
     /// Names the first few of `groups` and counts the rest.

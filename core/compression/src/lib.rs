@@ -56,26 +56,47 @@ pub enum Error {
 /// [`limits::BATCH_UNCOMPRESSED_BYTES_MAX`], or if the codec is `None`.
 #[must_use]
 pub fn compress(compression: Compression, uncompressed: &[u8]) -> Option<Bytes> {
-    if uncompressed.len() > limits::BATCH_UNCOMPRESSED_BYTES_MAX {
-        return None;
-    }
-    let bound = match compression {
-        Compression::None => return None,
-        Compression::Lz4 => lz4_flex::block::get_maximum_output_size(uncompressed.len()),
-        Compression::Zstd => zstd_safe::compress_bound(uncompressed.len()),
-    };
-    let mut compressed = BytesMut::with_capacity(HEADER_BYTES + bound);
-    compressed.put_u32(u32::try_from(uncompressed.len()).expect("the limit is below 4 GiB"));
-    compressed.resize(HEADER_BYTES + bound, 0);
-    let data = &mut compressed[HEADER_BYTES..];
-    let bytes = match compression {
-        Compression::None => return None,
-        Compression::Lz4 => lz4_flex::block::compress_into(uncompressed, data).ok()?,
-        Compression::Zstd => zstd_safe::compress(data, uncompressed, ZSTD_LEVEL).ok()?,
-    };
-    compressed.truncate(HEADER_BYTES + bytes);
     // Copy the result so that the batch does not pin the worst-case allocation.
-    (compressed.len() < uncompressed.len()).then(|| Bytes::copy_from_slice(&compressed))
+    Compressor::new(compression).compress(uncompressed).map(Bytes::copy_from_slice)
+}
+
+/// Compresses one batch after another with the same context and buffer, which it allocates on first use.
+pub struct Compressor {
+    compression: Compression,
+    zstd: Option<zstd_safe::CCtx<'static>>,
+    buffer: Vec<u8>,
+}
+
+impl Compressor {
+    #[must_use]
+    pub fn new(compression: Compression) -> Self {
+        Self { compression, zstd: None, buffer: Vec::new() }
+    }
+
+    /// Like [`compress`], but lends the result.
+    pub fn compress(&mut self, uncompressed: &[u8]) -> Option<&[u8]> {
+        if uncompressed.len() > limits::BATCH_UNCOMPRESSED_BYTES_MAX {
+            return None;
+        }
+        let bound = match self.compression {
+            Compression::None => return None,
+            Compression::Lz4 => lz4_flex::block::get_maximum_output_size(uncompressed.len()),
+            Compression::Zstd => zstd_safe::compress_bound(uncompressed.len()),
+        };
+        if self.buffer.len() < HEADER_BYTES + bound {
+            self.buffer = vec![0; HEADER_BYTES + bound];
+        }
+        let (mut header, data) = self.buffer.split_at_mut(HEADER_BYTES);
+        header.put_u32(u32::try_from(uncompressed.len()).expect("the limit is below 4 GiB"));
+        let bytes = match self.compression {
+            Compression::None => return None,
+            Compression::Lz4 => lz4_flex::block::compress_into(uncompressed, data).ok()?,
+            Compression::Zstd => {
+                self.zstd.get_or_insert_default().compress(data, uncompressed, ZSTD_LEVEL).ok()?
+            }
+        };
+        Some(&self.buffer[..HEADER_BYTES + bytes]).filter(|compressed| compressed.len() < uncompressed.len())
+    }
 }
 
 /// Returns the declared uncompressed length, after checking it against `max` and the codec's maximum ratio.
@@ -123,8 +144,13 @@ pub fn decompress(compression: Compression, records: &Bytes, max: usize) -> Resu
 }
 
 /// Verifies that the data decompresses to exactly `count` complete records and at most `max` bytes. Returns
-/// the total length of their values.
-pub fn check(compression: Compression, records: &Bytes, count: u32, max: usize) -> Result<usize, Error> {
+/// the records and the total length of their values.
+pub fn check(
+    compression: Compression,
+    records: &Bytes,
+    count: u32,
+    max: usize,
+) -> Result<(Bytes, usize), Error> {
     let bytes = uncompressed_len(compression, records, max)?;
     // All limits count uncompressed bytes, so the stored size must not be much larger than that.
     if records.len() > bytes + bytes / EXPANSION_DIVISOR + EXPANSION_BYTES_MAX {
@@ -140,7 +166,7 @@ pub fn check(compression: Compression, records: &Bytes, count: u32, max: usize) 
         value_bytes += span.map_err(|_| Error::RecordMismatch)?.value_bytes;
         found += 1;
     }
-    if found == count { Ok(value_bytes) } else { Err(Error::RecordMismatch) }
+    if found == count { Ok((uncompressed, value_bytes)) } else { Err(Error::RecordMismatch) }
 }
 
 #[cfg(test)]

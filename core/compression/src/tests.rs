@@ -53,7 +53,7 @@ fn record_count_must_match() {
         let compressed = compress(codec, &records(50, b"value")).unwrap();
         let plain = decompress(codec, &compressed, MAX).unwrap();
         let value_bytes = RecordScanner::new(&plain).map(|span| span.unwrap().value_bytes).sum();
-        assert_eq!(check(codec, &compressed, 50, MAX), Ok(value_bytes));
+        assert_eq!(check(codec, &compressed, 50, MAX), Ok((plain.clone(), value_bytes)));
         for other in [0, 1, 49, 51, u32::MAX] {
             assert_eq!(check(codec, &compressed, other, MAX), Err(Error::RecordMismatch), "{other}");
         }

@@ -170,6 +170,7 @@ mod tests {
             count: 0,
             crc: 0,
             sequence: None,
+            partitioned: None,
         })
     }
 

@@ -1,10 +1,10 @@
-//! The part of decoding whose time grows with the request: scanning records, checksums and decompression.
+//! The part of decoding whose time grows with the request: checksums, decompression and partitioning.
 
 use broker::budget::Charge;
-use broker::{Dispatch, Produce, Request};
+use broker::payload::Routes;
+use broker::{Dispatch, Produce};
 use bytes::Bytes;
 use types::codec::Reader;
-use types::record::RecordScanner;
 use types::{ProducerSequence, limits};
 use wire::request::Envelope;
 use wire::{ApiKey, Reason, Str};
@@ -22,20 +22,12 @@ pub(crate) struct Frame {
     pub(crate) memory: Charge,
 }
 
-/// A request, and its totals if it is an uncompressed produce.
-pub(crate) type Parsed = (Result<Dispatch, Reason>, Option<Produced>);
+pub(crate) type Parsed = Result<Dispatch, Reason>;
 
 impl Frame {
     /// Consumes the payload.
     pub(crate) fn parse(&mut self) -> Parsed {
-        let dispatch = Dispatch::decode(self.envelope.api_key, std::mem::take(&mut self.payload));
-        let produced = match &dispatch {
-            Ok(Dispatch::Core(Request::Produce(produce))) if produce.compression.is_none() => {
-                Some(Produced::uncompressed(produce))
-            }
-            _ => None,
-        };
-        (dispatch, produced)
+        Dispatch::decode(self.envelope.api_key, std::mem::take(&mut self.payload))
     }
 
     /// If this is a large or compressed produce, returns its topic without reading its records.
@@ -61,22 +53,24 @@ pub struct Produced {
 }
 
 impl Produced {
-    fn new(produce: &Produce, value_bytes: usize) -> Self {
-        Self { topic: produce.topic.clone().unwrap_or_default(), value_bytes: value_bytes as u64 }
-    }
-
-    #[must_use]
-    pub fn uncompressed(produce: &Produce) -> Self {
-        Self::new(produce, RecordScanner::new(&produce.records).flatten().map(|span| span.value_bytes).sum())
+    /// Runs [`Produce::prepare`].
+    pub fn prepare(produce: &mut Produce, routes: &Routes) -> Result<Self, Reason> {
+        let value_bytes = produce.prepare(routes)? as u64;
+        let mut topic = produce.topic.clone().unwrap_or_default();
+        if produce.partitioned.is_some() {
+            // A slice would keep the frame in memory beside its sub-batches, until the reply.
+            topic = Bytes::copy_from_slice(&topic);
+        }
+        Ok(Self { topic, value_bytes })
     }
 }
 
-/// Validation that may take long, so the driver decides when it runs, and on which thread.
+/// Work that may take long, so the driver decides when it runs, and on which thread.
 pub struct Job(pub(crate) Work);
 
 pub(crate) enum Work {
     Parse(Frame),
-    Decompress { produce: Produce, bytes: usize, frame_bytes_max: usize },
+    Prepare { produce: Produce, bytes: usize, routes: Routes },
 }
 
 /// For [`Connection::on_job_done`](crate::Connection::on_job_done).
@@ -84,19 +78,14 @@ pub struct JobResult(pub(crate) Outcome);
 
 pub(crate) enum Outcome {
     Parsed(Frame, Parsed),
-    Decompressed(Result<(Produced, Produce), Reason>),
+    Prepared(Result<Produced, Reason>, Produce),
 }
 
 impl Job {
     /// Whether the request exceeds [`ORDINARY_REQUEST_BYTES_MAX`], if need be after decompression.
     #[must_use]
     pub fn is_large(&self) -> bool {
-        !matches!(self.0, Work::Decompress { bytes: ..=ORDINARY_REQUEST_BYTES_MAX, .. })
-    }
-
-    #[must_use]
-    pub fn decompresses(&self) -> bool {
-        matches!(self.0, Work::Decompress { .. })
+        !matches!(self.0, Work::Prepare { bytes: ..=ORDINARY_REQUEST_BYTES_MAX, .. })
     }
 
     #[must_use]
@@ -106,9 +95,8 @@ impl Job {
                 let parsed = frame.parse();
                 Outcome::Parsed(frame, parsed)
             }
-            Work::Decompress { produce, frame_bytes_max, .. } => {
-                let value_bytes = produce.validate_compressed(frame_bytes_max);
-                Outcome::Decompressed(value_bytes.map(|bytes| (Produced::new(&produce, bytes), produce)))
+            Work::Prepare { mut produce, routes, .. } => {
+                Outcome::Prepared(Produced::prepare(&mut produce, &routes), produce)
             }
         })
     }

@@ -1,5 +1,7 @@
 //! Frames in, and requests and responses out, with the test in the place of the node.
 
+use broker::budget::Charge;
+use broker::payload::{KeyLayout, RouteTable};
 use broker::{ConnectionId, Event, Reply, RequestId, Session};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use types::{ControlPlaneId, Instant, ProducerEpoch, ProducerId, ProducerSequence, WallTime, limits};
@@ -15,15 +17,17 @@ struct Client {
     jobs: usize,
 }
 
+fn accept<H: crate::Host>(host: H) -> Connection<H> {
+    let settings =
+        Settings { frame_bytes_max: 1 << 24, cluster_id: ControlPlaneId(1), is_development: false };
+    let session = Session { user: "u".into(), revision: 1, uses_role: false };
+    let first = RequestId { connection: ConnectionId(1), number: 0 };
+    Handshake::new(settings).accept("token".into(), session, first, host, Instant(0))
+}
+
 impl Client {
     fn new() -> Self {
-        let settings =
-            Settings { frame_bytes_max: 1 << 24, cluster_id: ControlPlaneId(1), is_development: false };
-        let session = Session { user: "u".into(), revision: 1, uses_role: false };
-        let first = RequestId { connection: ConnectionId(1), number: 0 };
-        let connection =
-            Handshake::new(settings).accept("token".into(), session, first, Unlimited, Instant(0));
-        let mut client = Self { connection, jobs: 0 };
+        let mut client = Self { connection: accept(Unlimited), jobs: 0 };
         client.response(ApiKey::Auth);
         client
     }
@@ -68,6 +72,12 @@ fn empty_records(count: u32) -> Produce {
     Produce { topic: Some("t".into()), records, count }
 }
 
+fn route_table() -> RouteTable {
+    let keyspace = types::Keyspace::from_bits(1).unwrap();
+    let layout = KeyLayout { keyspace, hash: types::keyspace::KeyHash::Xxh32 };
+    RouteTable::new(types::TopicId(1), layout, vec![(keyspace.full_span(), types::RangeSeq(0))]).unwrap()
+}
+
 fn is_permission_check(request: &broker::Request) -> bool {
     matches!(request, broker::Request::CheckProduce { topic: Some(topic) } if topic == "t")
 }
@@ -81,7 +91,7 @@ fn costly_produce_is_denied_without_validating_its_records() {
             ProducerSequence { after, producer, epoch, first: 1, resolved_below: 0, first_sent_at };
         Request::ProduceIdempotent(ProduceIdempotent { sequence, batch: batch.clone() })
     };
-    let (mut client, mut is_first) = (Client::new(), true);
+    let (mut client, mut is_first, table) = (Client::new(), true, route_table());
     for request in [
         Request::Produce(empty_records(100_000)),
         // Validation would find the wrong count.
@@ -94,7 +104,7 @@ fn costly_produce_is_denied_without_validating_its_records() {
         // Permission for another topic must not count.
         client.send(&Request::Produce(Produce { topic: Some("own".into()), ..empty_records(1000) }));
         if std::mem::take(&mut is_first) {
-            client.reply(Reply::DONE);
+            client.reply(Reply::Routes(table.share()));
         }
         assert!(matches!(client.reply(Payload::Stored(1000).into()), broker::Request::Produce(_)));
         client.response(ApiKey::Produce);
@@ -109,7 +119,8 @@ fn costly_produce_is_denied_without_validating_its_records() {
 fn permission_is_checked_once_and_again_after_a_denial() {
     let (mut client, large) = (Client::new(), Request::Produce(empty_records(100_000)));
     client.send(&large);
-    assert!(is_permission_check(&client.reply(Reply::DONE)));
+    let table = route_table();
+    assert!(is_permission_check(&client.reply(Reply::Routes(table.share()))));
     for reply in [Payload::Stored(100_000).into(), Reply::Failed(Reason::PermissionDenied)] {
         assert!(matches!(client.reply(reply), broker::Request::Produce(_)));
         client.send(&large);
@@ -118,7 +129,40 @@ fn permission_is_checked_once_and_again_after_a_denial() {
     client.send(&Request::Produce(empty_records(1)));
     assert!(is_permission_check(&client.reply(Reply::Failed(Reason::PermissionDenied))));
     assert_eq!(client.response(ApiKey::Produce), (ID, Response::Ok(Payload::Stored(100_000))));
-    assert_eq!(client.jobs, 2);
+    assert_eq!(client.jobs, 4, "two requests were parsed and partitioned");
+}
+
+#[test]
+fn connection_partitions_and_asks_for_routes_whenever_it_has_none() {
+    let mut client = Client::new();
+    for table in [None, Some(route_table()), Some(route_table())] {
+        client.send(&Request::Produce(empty_records(1000)));
+        let routes = table.as_ref().map_or(Reply::DONE, |table| Reply::Routes(table.share()));
+        assert!(is_permission_check(&client.reply(routes)));
+        let broker::Request::Produce(produce) = client.reply(Payload::Stored(1000).into()) else { panic!() };
+        assert_eq!(produce.partitioned.is_some(), table.is_some());
+    }
+}
+
+#[test]
+fn records_are_not_decompressed_before_their_memory_is_paid_for() {
+    struct Pool(usize);
+    impl crate::Host for Pool {
+        type Change = ();
+
+        fn may_start(&mut self, _: &broker::Request, bytes: usize, _: &mut Charge, _: bool) -> bool {
+            bytes <= self.0
+        }
+    }
+    let mut connection = accept(Pool(999));
+    let records = Bytes::from([&1000_u32.to_be_bytes()[..], &[0; 10]].concat());
+    let batch = ProduceBatch::from_produce(Produce { records, ..empty_records(1) });
+    Request::ProduceBatch(ProduceBatch { flags: 1, ..batch }).encode(ID, connection.incoming().0);
+    connection.step();
+    connection.on_event(ClientEvent::Reply { number: 0, reply: Reply::DONE }, Instant(0));
+    assert!(matches!(connection.step(), Step::Blocked));
+    connection.host().0 = 1000;
+    assert!(matches!(connection.step(), Step::Run(_)));
 }
 
 #[test]

@@ -16,8 +16,8 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Outcome, Refusal, SubBatch, TraceParent, UnknownOutcome, WatermarkReply,
-        WatermarkRequest,
+        Append, AppendReply, Outcome, Refusal, StoredBatch, SubBatch, TraceParent, UnknownOutcome,
+        WatermarkReply, WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
@@ -55,7 +55,7 @@ fn replica_request(variant: u8, number: u64, other: u64, (long, short): (Bytes, 
             replica::Request::Create { base: offset, epoch, expect_full: other == 0, rebuilding: number == 0 }
         }
         1 => {
-            let frame = Frame { header: short, payload: long };
+            let frame = Frame { header: short, payload: long.into() };
             replica::Request::Append { epoch, frames: vec![frame; 1 + other as usize % 3] }
         }
         2 => replica::Request::Read { from: offset, bytes_max: other as u32 },
@@ -96,7 +96,7 @@ fn replica_reply(variant: u8, number: u64, other: u64, (long, short): (Bytes, By
         0 => replica::Reply::Created,
         1 => replica::Reply::Appended { end: offset },
         2 => {
-            let frame = Frame { header: short, payload: long };
+            let frame = Frame { header: short, payload: long.into() };
             replica::Reply::Read(vec![frame; (other % 3) as usize])
         }
         3 => replica::Reply::OffsetForTime(offset),
@@ -150,7 +150,9 @@ fn damage_class(number: u64) -> DamageClass {
 }
 
 fn outcome(variant: u8, hint: Option<NodeId>) -> Outcome {
-    match variant % 13 {
+    let batch = StoredBatch { range: RangeSeq(1), base: Offset(variant.into()), count: 3, time: WallTime(9) };
+    match variant % 14 {
+        12 => Outcome::StoredAt { count: 2, batch },
         9 => Outcome::NotStored(Refusal::ProducerForgotten),
         11 => Outcome::NotStored(Refusal::ClockAhead { now_ms: variant.into() }),
         10 => Outcome::NotStored(Refusal::Fenced),
@@ -242,7 +244,7 @@ fn message() -> impl Strategy<Value = Message> {
                     compression: types::Compression::None,
                     count,
                     crc: b as u32,
-                    records: long,
+                    records: long.into(),
                     sequence,
                 };
                 Message::Append(Append {

@@ -18,8 +18,8 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Outcome, Refusal, SubBatch, TraceParent, UnknownOutcome, WatermarkReply,
-        WatermarkRequest,
+        Append, AppendReply, Outcome, Refusal, StoredBatch, SubBatch, TraceParent, UnknownOutcome,
+        WatermarkReply, WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
@@ -127,7 +127,7 @@ fn replica_vectors() -> Vec<(Message, String)> {
     let segment = SegmentId { range: RANGE, seq: SegmentSeq(3) };
     let header = |bulk: &str| format!("{RANGE_HEX}{}{bulk}", n(3));
     let message = |bulk, request| Message::Replica(ReplicaRequest { segment, bulk, request });
-    let frame = || Frame { header: b("hd"), payload: b("rec") };
+    let frame = || Frame { header: b("hd"), payload: b("rec").into() };
     let frame_hex = "00000002686400000003726563";
     let extent = |state| Extent {
         base: Offset(1),
@@ -238,7 +238,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         compression: types::Compression::None,
         count: 2,
         crc: 3,
-        records: b("rec"),
+        records: b("rec").into(),
         sequence,
     };
     vec![
@@ -256,6 +256,13 @@ fn primary_vectors() -> Vec<(Message, String)> {
         (
             Message::AppendReply(AppendReply(vec![Outcome::Stored { count: 2 }; 2])),
             "0000000200000000020000000002".to_owned(),
+        ),
+        (
+            reply(Outcome::StoredAt {
+                count: 2,
+                batch: StoredBatch { range: RangeSeq(1), base: Offset(7), count: 3, time: WallTime(9) },
+            }),
+            format!("000000010300000002{}{}00000003{}", n(1), n(7), n(9)),
         ),
         (not_stored(Refusal::NotPrimary { hint }), format!("000000010100{NODE}")),
         (not_stored(Refusal::Sealed), "000000010101".to_owned()),

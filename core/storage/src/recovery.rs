@@ -45,6 +45,8 @@ use crate::store::{Damage, DamageClass};
 
 /// Bytes examined on each side of the checkpoint when the frame before it is corrupt.
 const PROBE_BYTES: usize = 16;
+/// The read size after a patch. A full journal has thousands, and usually only zeros follow each.
+const PATCH_WINDOW_BYTES: usize = 16 * 1024;
 
 /// The outcome of a completed recovery.
 #[derive(Debug)]
@@ -163,6 +165,7 @@ impl Recovery {
                 self.patched = true;
                 let (position, end) = (self.result.position, self.result.end);
                 self.scan = Scan::new(self.meta.identity(), position, end, self.file_len);
+                self.scan.set_window(PATCH_WINDOW_BYTES);
                 self.stage = Stage::Scan;
                 RecoveryStep::Run(vec![write])
             }

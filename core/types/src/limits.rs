@@ -52,6 +52,8 @@ pub const HEARTBEATS_IN_FLIGHT_MAX: usize = 4;
 /// Position commits and consumer group queries in flight from or to other nodes. Further requests are
 /// rejected.
 pub const GROUP_RPCS_MAX: usize = 65_536;
+/// Calls of one kind that a node has in progress to Raft leaders. Further calls are rejected.
+pub const LEADER_CALLS_MAX: usize = 65_536;
 /// Ranges in one inter-node load report.
 pub const LOADS_PER_MESSAGE_MAX: usize = 256;
 /// Load reports sent to one node at a time. Any remaining ranges go unreported.
@@ -235,7 +237,7 @@ pub const PRODUCERS_PER_RANGE_MAX: usize = 4096;
 pub const PRODUCER_REQUESTS_MAX: usize = 256;
 /// Requests tracked across all producers of one range.
 pub const PRODUCER_REQUESTS_PER_RANGE_MAX: usize = 65_536;
-/// Requests tracked across all ranges of one node, at about 48 bytes each.
+/// Requests tracked across all ranges of one node, at about 72 bytes each.
 pub const PRODUCER_REQUESTS_PER_NODE_MAX: usize = 2_000_000;
 /// A producer's state expires after this much inactivity.
 pub const PRODUCER_IDLE_MS: u64 = 15 * 60 * 1000;
@@ -380,8 +382,10 @@ pub const PREALLOC_FILES_MAX: usize = 2;
 pub const PREALLOC_CHUNK_BYTES: u64 = 256 * 1024;
 /// Backoff after a failed preallocation write.
 pub const PREALLOC_RETRY_MS: u64 = 30_000;
-/// Bytes of each of the two files of a store's journal.
+/// Initial bytes of each of the two files of a store's journal.
 pub const JOURNAL_BYTES: u64 = 16 * 1024 * 1024;
+/// The journal grows to at most this multiple of its initial size. Startup reads all of it.
+pub const JOURNAL_GROWTH_MAX: u64 = 4;
 /// The journal is used only when at least this many replicas are waiting for a flush.
 pub const JOURNAL_REPLICAS_MIN: usize = 4;
 /// A replica with more than this to write bypasses the journal and gets its own write and fsync.

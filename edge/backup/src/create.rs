@@ -70,7 +70,8 @@ pub async fn create(
         }
     }
     if options.dry_run {
-        let summary = Summary { gaps: Vec::new(), ..manifest.summary() };
+        let mut summary = Summary { gaps: Vec::new(), ..manifest.summary() };
+        summary.records += new_records;
         return Ok(Created { summary, new_records, replaced });
     }
     // Retention deletes the oldest segments first.

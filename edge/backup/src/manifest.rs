@@ -146,7 +146,7 @@ impl Manifest {
         let (mut records, mut bytes, mut gaps) = (0, 0, Vec::new());
         for (name, topic) in &self.topics {
             for (id, _, content) in topic.segments() {
-                records += content.end - content.start;
+                records += content.chunks.iter().map(|chunk| chunk.end - chunk.start).sum::<u64>();
                 bytes += content.chunks.iter().map(|chunk| chunk.bytes).sum::<u64>();
                 gaps.extend(content.gaps().filter_map(|gap| describe_gap(name, id, gap)));
             }

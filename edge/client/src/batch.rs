@@ -46,6 +46,12 @@ impl Batch {
         self.count += 1;
     }
 
+    /// Adds the records of `other`.
+    pub(crate) fn append(&mut self, other: Self) {
+        self.bytes.unsplit(other.bytes);
+        self.count += other.count;
+    }
+
     /// Returns the number of records.
     #[must_use]
     pub fn count(&self) -> u32 {

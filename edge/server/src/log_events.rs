@@ -82,6 +82,7 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             tracing::info!(topic, %range, "topic created");
         }
         LogEvent::TopicSealed { topic } => tracing::info!(topic, "topic sealed"),
+        LogEvent::TopicDeleting { topic } => tracing::info!(topic, "topic deletion started"),
         LogEvent::TopicDeleted { topic, segments } => tracing::info!(topic, segments, "topic deleted"),
         LogEvent::RangeReplaced { range } => {
             tracing::info!(topic = names.topic(*range), %range, "range split or merged");
@@ -259,7 +260,7 @@ fn log_store(event: &store::LogEvent, names: &mut Names<'_>) {
             tracing::warn!("one state log file is corrupt or missing; rewriting it from the other");
         }
         store::LogEvent::StateLogLost => {
-            tracing::error!("the state log is corrupt or missing; damage to recent writes may go unnoticed");
+            tracing::error!("the state log is corrupt or missing; active segments will be sealed");
         }
         store::LogEvent::StateLogFailed { detail } => {
             tracing::warn!(detail, "cannot write the state log; retrying");
@@ -377,6 +378,7 @@ fn kind(event: &LogEvent) -> &'static str {
     match event {
         LogEvent::TopicCreated { .. } => "topic_created",
         LogEvent::TopicSealed { .. } => "topic_sealed",
+        LogEvent::TopicDeleting { .. } => "topic_deleting",
         LogEvent::TopicDeleted { .. } => "topic_deleted",
         LogEvent::RangeReplaced { .. } => "range_replaced",
         LogEvent::SegmentOpened { .. } => "segment_opened",

@@ -328,7 +328,6 @@ async fn serve_clients(
         metrics,
         budgets,
         decompress_permits,
-        large_decompress_permit: tokio::sync::Semaphore::new(1),
         tls,
         readiness: ready.clone(),
     };

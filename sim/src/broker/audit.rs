@@ -129,7 +129,8 @@ impl World {
         let id = if found.is_some() { self.fetch_topic_id(name)? } else { None };
         let known = self.model.names[name].current;
         let known_id = known.map(|topic| self.model.topics[topic].id);
-        let deleted = known.is_none_or(|topic| self.model.topics[topic].maybe_deleted);
+        let deleted =
+            known.map(|topic| &self.model.topics[topic]).is_none_or(|it| it.maybe_deleted || it.deleting);
         let requested_bits = std::mem::take(&mut self.model.names[name].unknown_creates);
         let allowed = id == known_id || (deleted && (id.is_none() || !requested_bits.is_empty()));
         ensure(allowed, "INV-12", || format!("topic {} has id {id:?}, expected {known_id:?}", TOPICS[name]))?;
@@ -153,11 +154,12 @@ impl World {
         }
         if let (Some(topic), Some((summary, ranges))) = (self.model.names[name].current, &found) {
             let known = &mut self.model.topics[topic];
-            known.maybe_deleted = false;
+            known.deleting |=
+                std::mem::take(&mut known.maybe_deleted) && summary.state == TopicState::Deleting;
             let reported: Vec<Range> = ranges.iter().map(describe::range).collect();
             known.ranges.reconcile(&reported);
-            if std::mem::take(&mut known.maybe_sealed) && summary.state == TopicState::Sealed && !known.sealed
-            {
+            let is_sealed = std::mem::take(&mut known.maybe_sealed) && summary.state == TopicState::Sealed;
+            if (is_sealed || known.deleting) && !known.sealed {
                 known.sealed = true;
                 known.ranges.seal();
             }

@@ -130,6 +130,12 @@ impl World {
         self.calls[id].topic.is_none_or(|topic| self.model.topics[topic].deleted)
     }
 
+    /// Whether the call's topic existed when it started and has since been deleted. Such a call fails with
+    /// `Unavailable`, because only a retry can show that no new topic has the name.
+    pub(super) fn raced_with_deletion(&self, id: CallId) -> bool {
+        self.calls[id].topic.is_some() && self.is_topic_missing(id)
+    }
+
     /// Whether an injected fault or the configuration explains a server-side error.
     pub(super) fn is_expected_failure(&self, reason: Reason) -> bool {
         // Some configurations have a tiny store queue, which can overflow and block a seal.
@@ -166,7 +172,9 @@ pub(super) fn summarize(reply: &Reply) -> String {
 /// Hashes the records and cursor of a page.
 pub(super) fn page_digest(page: &Fetched) -> u64 {
     let mut crc = crc32fast::Hasher::new();
-    page.slices.iter().for_each(|slice| crc.update(&slice.records));
+    page.slices
+        .iter()
+        .for_each(|slice| crc.update(&slice.batch.decompressed().expect("stored records decode")));
     crc.update(&page.cursor);
     u64::from(crc.finalize())
 }

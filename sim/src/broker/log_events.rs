@@ -43,6 +43,10 @@ impl World {
                 self.started_ops.topics.insert(range.topic);
                 self.schedule_audit();
             }
+            LogEvent::TopicDeleting { topic } => {
+                seal_delete::on_deleting(self, topic)?;
+                self.schedule_audit();
+            }
             LogEvent::TopicSealed { topic } => {
                 seal_delete::on_log_event(self, topic, TopicOp::Seal)?;
                 self.schedule_audit();

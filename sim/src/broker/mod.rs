@@ -9,7 +9,7 @@
 //!   unchanged.
 //! - [`audit`] describes every topic after each boot and after each topic or range change.
 //! - In a boot without faults, a request may fail only through the client's own error. In some boots the only
-//!   fault is one segment that cannot be sealed, and only requests that need its range may fail.
+//!   fault is one replica that cannot be sealed, which must fail no produce.
 //! - Not covered: passwords and connection limits (tested in the server), and corruption (the `store` world).
 
 mod audit;
@@ -42,7 +42,7 @@ summary! {
     commits,
     /// Splits and merges.
     range_changes,
-    /// Produce requests stored while another range of the topic could not seal its segment.
+    /// Produce requests stored while a replica of the topic could not be sealed.
     unblocked_produces,
     /// Orphan replicas found at startup.
     orphans,

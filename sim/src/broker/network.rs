@@ -57,7 +57,7 @@ impl World {
         let id = ConnId(self.conn_next);
         self.conn_next += 1;
         let Some(session) = self.log_in(client, id)? else { return Ok(()) };
-        let features = features::LOSS_REPORTING | features::STORAGE_FULL;
+        let features = features::LOSS_REPORTING | features::STORAGE_FULL | features::TOPIC_DELETING;
         let conn = Conn {
             client,
             link: Link::new(types::limits::FRAME_BYTES_DEFAULT),

@@ -360,7 +360,12 @@ fn causes_first(mut actions: Actions) -> Actions {
     };
     for at in 0..actions.len() {
         if let Action::Log(LogEvent::TopicCreated { .. } | LogEvent::TopicDeleted { .. }) = actions[at] {
-            let effects = actions[..at].iter().rev().take_while(is_effect).count();
+            // A removal is acknowledged before it is logged.
+            let is_removal = matches!(actions[at], Action::Log(LogEvent::TopicDeleted { .. }));
+            let is_ack = |action: &Action| {
+                is_removal && matches!(action, Action::Reply { reply, .. } if *reply == Reply::DONE)
+            };
+            let effects = actions[..at].iter().rev().take_while(|it| is_effect(it) || is_ack(it)).count();
             // The model learns a new topic's keyspace from the reply that follows.
             let len = match actions[at..] {
                 [Action::Log(LogEvent::TopicCreated { .. }), Action::Reply { .. }, ..] => 2,

@@ -554,5 +554,6 @@ pub(super) fn one_record(topic: &str, value: &str) -> Produce {
         count: 1,
         crc,
         sequence: None,
+        partitioned: None,
     }
 }

@@ -194,6 +194,7 @@ impl World {
             batching: false,
         };
         self.node(id).process = Some(process);
+        self.process(id).node.enable_trace_events();
         self.summary.boots += 1;
         self.clock.log(|| format!("node {id} starts"));
         self.step(id, Event::Start)?;
@@ -309,7 +310,15 @@ impl World {
     }
 
     fn perform_all(&mut self, id: NodeId, actions: Actions) -> Result<(), Violation> {
+        let traces = self.process(id).node.take_trace_events();
         for action in actions {
+            let returned = traces.iter().filter_map(|event| match (event, &action) {
+                (broker::TraceEvent::Stored { id, batch }, Action::Reply { id: to, .. }) if id == to => {
+                    Some(*batch)
+                }
+                _ => None,
+            });
+            self.records.returned = returned.collect();
             self.perform(id, action)?;
         }
         self.check_feature_flag(id)?;

@@ -53,6 +53,26 @@ impl SimDisk {
         self.corrupt(&flip.path, at, &[mask.rotate_left(flip.bit.into())]).then_some(flip)
     }
 
+    /// Does the same damage to each file, within its first `span` bytes: flips a bit, zeroes the rest,
+    /// truncates the file or removes it. Returns a description.
+    pub fn damage_alike(&mut self, paths: &[&str], span: usize, rng: &mut impl Rng) -> String {
+        let (kind, at, bit) = (rng.random_range(0..6), rng.random_range(0..span), rng.random_range(0..8));
+        for path in paths {
+            let Some(mut bytes) = self.bytes(path, Layer::Cached).map(<[u8]>::to_vec) else { continue };
+            let at = at % bytes.len().max(1);
+            match kind {
+                0 => self.remove_all(path),
+                1 => _ = self.truncate_file(path, at),
+                2 | 3 => {
+                    bytes[at..].fill(0);
+                    self.put_file(path, bytes);
+                }
+                _ => _ = self.corrupt(path, at as u64, &[1 << bit]),
+            }
+        }
+        format!("damaged {paths:?} at {at}, kind {kind}")
+    }
+
     /// XORs `mask` into the file at offset `at`. Returns false if there is no durable byte there.
     pub fn corrupt(&mut self, path: &str, at: u64, mask: &[u8]) -> bool {
         let inode = self.volume.namespace.find(path, Layer::Durable);

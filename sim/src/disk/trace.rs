@@ -66,6 +66,7 @@ impl Trace {
             Ok(Output::Done) => self.add(0),
             Ok(Output::Length(len)) => self.add(*len ^ 1 << 60),
             Ok(Output::Data(data)) => self.add_bytes(data),
+            Ok(Output::Frames(data)) => self.add_bytes(data),
             Ok(Output::Entries(entries)) => {
                 for entry in entries {
                     self.add_bytes(entry.name.as_bytes());
@@ -95,12 +96,17 @@ impl Trace {
             Step::Close(file) => self.add(6 ^ file.0 << 8),
             Step::Write { .. } | Step::Zero { .. } => unreachable!("writes are traced per call"),
             Step::Sync(file) => self.add(9 ^ file.0 << 8),
+            Step::Allocate { file, len } => {
+                self.add(8 ^ file.0 << 8);
+                self.add(*len);
+            }
             Step::Truncate { file, len } => {
                 self.add(10 ^ file.0 << 8);
                 self.add(*len);
             }
             Step::Rename { from, to } => self.add_path(11, &[from, to]),
             Step::Remove(path) => self.add_path(12, &[path]),
+            Step::ReadFrames { .. } => unreachable!("the scheduler makes it a plain read"),
             Step::Read { file, at, len } => {
                 self.add(13 ^ file.0 << 8);
                 self.add(*at);
@@ -128,6 +134,7 @@ impl Trace {
 fn describe_result(result: &Result<Output, Failure>) -> String {
     match result {
         Ok(Output::Data(data)) => format!("{} bytes", data.len()),
+        Ok(Output::Frames(data)) => format!("{} bytes", data.len()),
         Ok(output) => format!("{output:?}"),
         Err(failure) => format!("{}: {}", failure.kind, failure.detail),
     }

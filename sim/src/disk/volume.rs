@@ -240,6 +240,23 @@ impl Volume {
         file.zero(call.zeros_at(), end.saturating_sub(call.zeros_at()));
     }
 
+    /// Like ext4, keeps what it allocated before a failure. The new length is not durable until an fsync.
+    fn allocate(&mut self, file: FileId, len: u64) -> Result<Output, Failure> {
+        self.admit(file, len, 0, None)?;
+        let fault = self.draw_file_fault(StepClass::Write, file)?;
+        let (read_only, free) = (self.read_only, self.free_bytes());
+        let (bytes, path, rng) = self.borrow_file(file)?;
+        let at = bytes.cached().len() as u64;
+        let missing = len.saturating_sub(at);
+        let (added, error) = match fault {
+            _ if read_only => (0, Some(ErrorKind::ReadOnly)),
+            Some(kind) => (rng.random_range(0..=missing.min(free)), Some(kind)),
+            None => (missing.min(free), (missing > free).then_some(ErrorKind::Full)),
+        };
+        bytes.zero(at, added);
+        error.map_or(Ok(Output::Done), |kind| Err(Failure::new(kind, format!("{path} to {len}: {kind}"))))
+    }
+
     fn truncate(&mut self, file: FileId, len: u64) -> Result<Output, Failure> {
         // Extending a file allocates no blocks, so there is no capacity check.
         let fault = self.draw_file_fault(StepClass::Write, file)?;
@@ -405,8 +422,10 @@ impl Volume {
                 }
                 self.namespace.list(dir).map(Output::Entries).map_err(|kind| Failure::new(kind, display_path))
             }
+            Step::Allocate { file, len } => self.allocate(*file, *len),
             Step::Truncate { file, len } => self.truncate(*file, *len),
             Step::Sync(file) => self.sync(*file),
+            Step::ReadFrames { .. } => unreachable!("the scheduler makes it a plain read"),
             Step::Read { file, at, len } => self.read(*file, *at, *len),
             Step::Open { file, path } => self.open(*file, path),
             Step::Create { file, path } => self.create(*file, path),

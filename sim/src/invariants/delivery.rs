@@ -15,6 +15,8 @@
 //! In a cluster, nothing that a connection sent later precedes an acknowledged record, whatever its own
 //! outcome. A request's records of one key are stored together, in order, or not at all.
 //!
+//! OFFSET: each batch that an append returns is stored at those offsets and that time, and holds its records.
+//!
 //! PREFIX: a primary admits a prefix of the sub-batches in a forwarded `Append`.
 //! The sender relies on this to retry the refused ones in order.
 //!

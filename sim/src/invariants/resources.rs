@@ -3,8 +3,8 @@
 //! INV-51: memory use is bounded by configuration, regardless of client load.
 //!
 //! INV-52: a slow or failed dependency never blocks unrelated work.
-//! On a single node, ranges that wait for a parent's seal block only their own keys. In some boots that seal
-//! is the only fault, and no request to other ranges may fail.
+//! On a single node, ranges that wait for a parent's seal block only their own keys. In some boots the only
+//! fault is that a parent's replica cannot be sealed, and no produce may fail.
 //!
 //! An idle node does not spin. This invariant is an addition to the specification.
 //! An expired deadline that is never cleared wakes the node a thousand times a second. That wastes only CPU

@@ -81,8 +81,10 @@ impl Checker {
                 | Step::Write { .. }
                 | Step::Zero { .. }
                 | Step::Sync(_)
+                | Step::Allocate { .. }
                 | Step::Truncate { .. }
                 | Step::Read { .. }
+                | Step::ReadFrames { .. }
                 | Step::List(_) => {}
             }
         }

@@ -103,6 +103,7 @@ impl World {
             count,
             crc,
             sequence: None,
+            partitioned: None,
         }))?;
         self.readers.in_flight.insert(id);
         let pending: Vec<RequestId> = self.readers.in_flight.iter().copied().collect();
@@ -225,7 +226,11 @@ impl World {
             from.and_then(|from| Cursor::decode(&from).ok()).filter(|from| from.topic == after.topic);
         let next = |cursor: &Cursor| cursor.positions.first().map_or(Offset::ZERO, |position| position.next);
         let (start, end) = (before.as_ref().map_or(Offset::ZERO, next), next(&after));
-        let joined: Vec<u8> = page.slices.iter().flat_map(|slice| slice.records.to_vec()).collect();
+        let joined: Vec<u8> = page
+            .slices
+            .iter()
+            .flat_map(|slice| slice.batch.decompressed().expect("stored records decode").to_vec())
+            .collect();
         let mut reader = types::codec::Reader::new(joined.clone().into());
         for _ in RecordScanner::new(&joined) {
             let record = Record::decode(&mut reader).map_err(|_| Violation::new("INV-24", "not a record"))?;

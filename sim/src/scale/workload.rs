@@ -81,7 +81,15 @@ impl Workload {
         let requests = self.topics.iter().map(|topic| {
             let records = topic.records(self.produced..self.produced + 1);
             let (name, crc, compression) = (topic.name.clone(), crc32fast::hash(&records), Compression::None);
-            let produce = Produce { topic: name, records, compression, count: 1, crc, sequence: None };
+            let produce = Produce {
+                topic: name,
+                records,
+                compression,
+                count: 1,
+                crc,
+                sequence: None,
+                partitioned: None,
+            };
             (topic.producer, Request::Produce(produce))
         });
         expect_all(&cluster.call_all(PHASE_MS, requests), &Payload::Stored(1).into());
@@ -130,7 +138,11 @@ impl Topic {
     /// Checks that the reply has this topic's records from number `first` on.
     fn check(&self, reply: Reply, first: u32) -> Fetched {
         let Reply::Fetched(fetched) = reply else { panic!("fetching {:?}: {reply:?}", self.name) };
-        let slices: Vec<&[u8]> = fetched.slices.iter().map(|slice| &slice.records[..]).collect();
+        let slices: Vec<_> = fetched
+            .slices
+            .iter()
+            .map(|slice| slice.batch.decompressed().expect("stored records decode"))
+            .collect();
         let is_expected = self.records(first..first + fetched.count) == slices.concat();
         assert!(is_expected, "{:?} does not continue with record {first}", self.name);
         fetched

@@ -3,9 +3,10 @@
 use storage::disk::Path;
 use storage::format::batch::{Batch, HEADER_BYTES, Header};
 use storage::format::meta::Meta;
+use storage::format::state_log::FILES;
 use storage::segment::layout;
 use storage::store::{DamageClass, Error, Extent, Reply, Request, State};
-use types::{Offset, SegmentId};
+use types::{Epoch, Offset, SegmentId};
 
 use super::model::{Corruption, Exists, Frame, Replica};
 use super::world::{PendingRequest, Stop, World};
@@ -17,6 +18,9 @@ impl World {
     pub(super) fn check_reply(&mut self, pending: &PendingRequest, reply: &Reply) -> Result<(), Violation> {
         let segment = pending.segment;
         let log_exists = self.disk.bytes(&self.log_path(segment).to_string(), Layer::Cached).is_some();
+        if self.config.allows_rollback {
+            self.check_meta_file(segment, reply)?;
+        }
         let both_headers_corrupt = self.journal_headers_flipped == [true; 2];
         let Some(replica) = self.model.get_mut(&segment) else { return Ok(()) };
         if matches!(reply, Reply::Deleted) && !replica.half_created {
@@ -139,6 +143,18 @@ impl World {
             Request::Inspect { .. } | Request::Patch { .. } => {}
         }
         Ok(())
+    }
+
+    /// Release 0.2.0 reads only `copy.meta` and the markers.
+    fn check_meta_file(&self, segment: SegmentId, reply: &Reply) -> Result<(), Violation> {
+        let file = || self.meta_file(segment, Layer::Durable);
+        let is_recorded = match reply {
+            Reply::Created => file().is_some() && self.disk.has_dir(layout::marker(segment).as_str()),
+            Reply::Fenced(extent) => file().is_some_and(|meta| meta.epoch == extent.epoch),
+            Reply::Sealed(_) => file().is_some_and(|meta| meta.sealed_at.is_some()),
+            _ => true,
+        };
+        ensure(is_recorded, "STATE-LOG", || format!("{segment}: a rollback would undo {reply:?}"))
     }
 
     fn check_append_reply(
@@ -296,7 +312,16 @@ impl World {
                 ensure(replica.exists != Exists::No || replica.half_created, "INV-12", || {
                     format!("{segment}: a deleted replica reappeared")
                 })?;
-                if replica.delete_pending {
+                // An entry that outlived its replica reports it as lost, also once a creation has made the
+                // directory again.
+                let is_stale_entry = self.state_log.may_be_stale
+                    && replica.exists != Exists::Yes
+                    && extent.state != State::Active
+                    && self
+                        .disk
+                        .bytes(&layout::log(segment, extent.base).to_string(), Layer::Cached)
+                        .is_none();
+                if replica.delete_pending || is_stale_entry {
                     // The interrupted deletion may have stopped at any stage, so just finish it.
                     self.call(Request::Delete { segment })?;
                     return Ok(());
@@ -356,6 +381,11 @@ impl World {
         ensure(extent.epoch >= replica.fenced, "INV-14", || {
             format!("{segment}: fenced at {}, now {}", replica.fenced, extent.epoch)
         })?;
+        ensure(
+            !replica.has_lost_seal || extent.state != State::Active || extent.epoch > Epoch(1),
+            "INV-14",
+            || format!("{segment}: was sealed, and now accepts its primary's appends"),
+        )?;
         // INV-15: a replica that lost its rebuilding flag would vouch for records it never had.
         let is_correct = replica.rebuilding.is_none_or(|rebuilding| extent.rebuilding == rebuilding);
         ensure(is_correct && !(extent.rebuilding && extent.state == State::Sealed), "REBUILDING", || {
@@ -372,7 +402,10 @@ impl World {
         ensure(!is_quarantined || allowed, "INV-22", || {
             format!("{segment}: quarantined without damage: {extent:?}")
         })?;
-        replica.fenced = replica.fenced.max(extent.epoch);
+        // A sealed replica refuses every epoch, so it needs to keep only the fences that it acknowledged.
+        if replica.sealed.is_none() && extent.state != State::Sealed {
+            replica.fenced = replica.fenced.max(extent.epoch);
+        }
         replica.epoch_max = replica.epoch_max.max(extent.epoch);
         replica.quarantined |= is_quarantined
             && (replica.quarantine_pending || (replica.journal_corrupt && replica.corruption.is_none()));
@@ -528,9 +561,15 @@ impl World {
         })
     }
 
-    /// The replica's `copy.meta`, unless it is missing or corrupt.
+    /// The replica's state on disk, unless it is missing or corrupt.
     pub(super) fn meta(&self, segment: SegmentId) -> Option<Meta> {
-        let bytes = self.disk.bytes(&layout::meta(segment).to_string(), Layer::Cached)?;
+        let file = self.meta_file(segment, Layer::Cached);
+        let Some(entry) = self.logged(FILES, segment) else { return file };
+        file.map(|meta| entry.apply_to(meta)).or(entry.unwritten_meta())
+    }
+
+    pub(super) fn meta_file(&self, segment: SegmentId, layer: Layer) -> Option<Meta> {
+        let bytes = self.disk.bytes(&layout::meta(segment).to_string(), layer)?;
         Meta::decode_correcting(&bytes.to_vec().into()).ok().map(|(meta, _)| meta)
     }
 

@@ -69,7 +69,7 @@ impl World {
     pub(super) fn damage_index(&mut self, rng: &mut SmallRng, segment: SegmentId) {
         let path = layout::index(segment, self.model[&segment].base).to_string();
         self.clock.log(|| format!("!! damaged the index {path}"));
-        let dir_exists = self.disk.bytes(&layout::meta(segment).to_string(), Layer::Cached).is_some();
+        let dir_exists = self.meta(segment).is_some();
         match rng.random_range(0..3) {
             0 => self.disk.remove_all(&path),
             1 => {

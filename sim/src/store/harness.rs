@@ -84,7 +84,7 @@ impl StoreHarness {
     #[must_use]
     pub fn stop(mut self, late: impl IntoIterator<Item = Request>) -> SimDisk {
         let mut actions = Vec::new();
-        self.store.checkpoint_for_shutdown(self.config.allows_rollback, &mut actions);
+        self.store.checkpoint_for_shutdown(&mut actions);
         self.submit(actions);
         self.call_batch(late);
         self.disk.crash();
@@ -207,6 +207,11 @@ impl StoreHarness {
                 other => panic!("unexpected reply to a read: {other:?}"),
             }
         }
+    }
+
+    /// Advances time until the background has written `copy.meta` for every replica.
+    pub fn write_meta_files(&mut self) {
+        (0..self.gauges().replicas / 32 + 4).for_each(|_| self.idle());
     }
 
     /// Advances time far enough for idle replicas to checkpoint their end.

@@ -34,6 +34,10 @@ summary! {
     batches_checked,
     /// Bits flipped.
     flips,
+    /// Fences that were only in the state log when both of its files were damaged.
+    fences_at_risk,
+    /// Seals that such damage erased.
+    seals_lost,
 }
 
 pub(crate) fn run(seed: u64, options: Options) -> Outcome {

@@ -51,6 +51,10 @@ pub(super) struct Replica {
     pub(super) sealed: Option<Offset>,
     /// End offsets of seal requests that failed or got no reply.
     pub(super) seals_pending: Vec<Offset>,
+    /// Damage to the state log erased its seal, so it must be fenced instead.
+    pub(super) has_lost_seal: bool,
+    /// It had no `copy.meta` when the state log was lost.
+    pub(super) was_undescribed: bool,
     pub(super) quarantined: bool,
     pub(super) quarantine_pending: bool,
     pub(super) delete_pending: bool,
@@ -92,6 +96,8 @@ impl Replica {
             epoch_max: Epoch(1),
             sealed: None,
             seals_pending: Vec::new(),
+            has_lost_seal: false,
+            was_undescribed: false,
             quarantined: false,
             quarantine_pending: false,
             delete_pending: false,

@@ -98,12 +98,14 @@ impl World {
             recycled_files_max: rng.random_range(0..3),
             recycled_bytes_min: 100,
             state_log_bytes_min: 0,
+            allows_rollback: seed % 5 == 2,
             // No journal, one that rotates every few records, or a larger one.
             journal_bytes: match rng.random_range(0..10) {
                 0..=3 => 0,
                 4..=6 => rng.random_range(1400..3000),
                 _ => rng.random_range(3000..20_000),
             },
+            journal_growth_max: 1 + seed / 7 % 2,
             journal_replicas_min: rng.random_range(1..4),
             journal_write_bytes_max: rng.random_range(200..6000),
             flush_bytes: if seed % 4 == 3 { seed % 700 } else { u64::MAX },
@@ -167,11 +169,7 @@ impl World {
     /// Ends the process with a power loss or a kill.
     pub(super) fn crash(&mut self, power_loss: bool) {
         self.clock.log(|| format!("== {}", if power_loss { "POWER LOSS" } else { "KILL" }));
-        if power_loss {
-            self.disk.crash();
-        } else {
-            self.disk.kill();
-        }
+        self.crash_disk(power_loss);
         let in_flight = std::mem::take(&mut self.pending);
         for pending in in_flight.into_values() {
             self.record_unknown_outcome(&pending);
@@ -276,6 +274,7 @@ impl World {
         self.now = self.now.plus(Duration::from_millis(millis));
         let mut out = Vec::new();
         self.store.tick(self.now, &mut out);
+        self.store.release_markers(&|segment| segment.seq.0 % 2 == 0, &mut out);
         self.perform_actions(out)
     }
 
@@ -285,6 +284,7 @@ impl World {
                 Action::Disk(job) => self.disk.submit(job),
                 Action::Started { foreign, .. } => {
                     self.started = true;
+                    self.on_started();
                     self.foreign_seen = foreign;
                 }
                 Action::StartFailed(error) => {

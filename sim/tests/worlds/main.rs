@@ -16,6 +16,7 @@ mod store_preallocation;
 mod store_removal;
 mod store_scenarios;
 mod store_state_log;
+mod store_write_back;
 
 /// Simulated disks allocate heavily, so use the same allocator as the simulator binary.
 #[global_allocator]

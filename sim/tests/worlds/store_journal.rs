@@ -37,6 +37,11 @@ fn fresh(seed: u64, config: &Config) -> StoreHarness {
     store
 }
 
+/// Like `fresh`, but each creation writes `copy.meta` and the marker itself.
+fn fresh_before_format_3(seed: u64) -> StoreHarness {
+    fresh(seed, &Config { allows_rollback: true, ..config() })
+}
+
 fn log_of(segment: SegmentId) -> Path {
     layout::log(segment, Offset::ZERO)
 }
@@ -157,7 +162,7 @@ fn journaled_frame_proves_earlier_frames_durable() {
 /// created after the damage.
 #[test]
 fn retained_corrupt_journal_does_not_affect_newer_replicas() {
-    let mut store = fresh(3, &config());
+    let mut store = fresh_before_format_3(3);
     for seq in 0..3 {
         create(&mut store, seq);
         store.append(segment(seq), b"to the journal").expect("a healthy disk");
@@ -217,7 +222,7 @@ fn journal_sequence_never_restarts() {
 /// Regression: a failed read of `copy.meta` at startup disabled the replica until the next restart.
 #[test]
 fn unreadable_meta_is_retried_on_the_next_request() {
-    let mut store = fresh(5, &config());
+    let mut store = fresh_before_format_3(5);
     create(&mut store, 0);
     store.append(segment(0), b"to the journal").expect("a healthy disk");
     store.disk.kill();
@@ -236,7 +241,7 @@ fn unreadable_meta_is_retried_on_the_next_request() {
 
 #[test]
 fn unreadable_meta_is_retried_in_the_background() {
-    let mut store = fresh(6, &config());
+    let mut store = fresh_before_format_3(6);
     for seq in 0..9 {
         create(&mut store, seq);
     }
@@ -262,7 +267,7 @@ fn unreadable_meta_is_retried_in_the_background() {
 /// A replica that was unreadable while a damaged journal was scanned is quarantined once it loads.
 #[test]
 fn replica_loaded_late_is_quarantined_for_journal_damage() {
-    let mut store = fresh(7, &config());
+    let mut store = fresh_before_format_3(7);
     for seq in 0..2 {
         create(&mut store, seq);
         store.append(segment(seq), b"to the journal").expect("a healthy disk");
@@ -289,8 +294,8 @@ fn partial_create_is_removed_and_logged_once() {
         rebuilding: false,
     };
     let (mut cleared, mut completed) = (0, 0);
-    for seed in 0..300 {
-        let mut store = fresh(seed, &config());
+    for seed in 0..600 {
+        let mut store = if seed < 300 { fresh_before_format_3(seed) } else { fresh(seed, &config()) };
         store.send(create_request());
         let mut store = if seed % 2 == 0 { store.after_kill() } else { store.after_power_loss() };
         assert!(store.foreign.is_empty(), "seed {seed}: {:?}", store.foreign);

@@ -124,12 +124,16 @@ fn small_appends_that_share_a_large_sync_are_not_written_twice() {
     assert!((40_000..52_000).contains(&written), "{written}");
 }
 
+/// Jobs per checkpoint: one removes any temporary file, and one replaces `copy.meta`.
+const JOBS: usize = 2;
+
 /// A store with `replicas` replicas, each just appended to.
 fn store_with_appends(replicas: u64) -> StoreHarness {
     let config = Config { journal_bytes: 0, preallocate_bytes: (0, 0), ..Config::default() };
     let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
+    (0..replicas).for_each(|range| drop(store.create(segment(range))));
+    store.write_meta_files();
     for range in 0..replicas {
-        store.create(segment(range));
         store.append(segment(range), b"one").expect("a healthy disk");
     }
     // This writes the state log.
@@ -141,9 +145,9 @@ fn store_with_appends(replicas: u64) -> StoreHarness {
 fn slow_device_batches_the_remaining_idle_checkpoints() {
     for (first_took, next) in [(Duration::ZERO, 4), (Duration::from_millis(250), 28)] {
         let mut store = store_with_appends(40);
-        assert_eq!([store.send_tick(Duration::from_secs(2)), store.send_tick(first_took)], [4, 0]);
-        assert!((0..4).all(|_| store.step()));
-        assert_eq!(std::iter::from_fn(|| store.disk.wait()).count(), next);
+        assert_eq!([store.send_tick(Duration::from_secs(2)), store.send_tick(first_took)], [4 * JOBS, 0]);
+        assert!((0..4 * JOBS).all(|_| store.step()));
+        assert_eq!(std::iter::from_fn(|| store.disk.wait()).count(), next * JOBS);
     }
 }
 
@@ -151,7 +155,11 @@ fn slow_device_batches_the_remaining_idle_checkpoints() {
 fn idle_checkpoints_are_rate_limited() {
     let mut store = store_with_appends(40);
     let before = store.disk.counts().write_bytes;
-    assert_eq!(store.send_tick(Duration::from_secs(2)), 4, "an append waits for at most four checkpoints");
+    assert_eq!(
+        store.send_tick(Duration::from_secs(2)),
+        4 * JOBS,
+        "an append waits for at most four checkpoints"
+    );
     store.call_batch([]);
     let recorded = |store: &StoreHarness| (store.disk.counts().write_bytes - before) / 104;
     assert_eq!(recorded(&store), 32, "the rest of the tick's quota follows");
@@ -164,6 +172,7 @@ fn idle_checkpoints_are_fair_on_a_slow_device() {
     let config = Config { journal_bytes: 0, preallocate_bytes: (0, 0), ..Config::default() };
     let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
     (0..60).for_each(|range| drop(store.create(segment(range))));
+    store.write_meta_files();
     let meta = |store: &StoreHarness, range| {
         store.disk.bytes(&layout::meta(segment(range)).to_string(), Layer::Cached).map(<[u8]>::to_vec)
     };
@@ -171,7 +180,7 @@ fn idle_checkpoints_are_fair_on_a_slow_device() {
     // More replicas become idle per tick than one tick can checkpoint.
     for base in 0..2 {
         store.call_batch((0..60).map(|range| append(range, base, b"one")));
-        assert_eq!(store.send_tick(Duration::from_secs(2)), 5, "the state log and four replicas");
+        assert_eq!(store.send_tick(Duration::from_secs(2)), 1 + 4 * JOBS, "the state log and four replicas");
         // The next tick arrives before these checkpoints finish.
         assert_eq!(store.send_tick(Duration::from_millis(250)), 0);
         store.call_batch([]);
@@ -189,5 +198,5 @@ fn roll_takes_six_fsyncs() {
     let reply = store.call(Request::Seal { segment: segment(0), end, at: WallTime(1) });
     assert!(matches!((reply, store.create(segment(1))), (Reply::Sealed(_), Reply::Created)));
     let after = store.disk.counts();
-    assert_eq!((after.syncs - before.syncs, after.dir_syncs - before.dir_syncs), (2, 4));
+    assert_eq!((after.syncs - before.syncs, after.dir_syncs - before.dir_syncs), (4, 2));
 }

@@ -117,7 +117,8 @@ fn deletion_is_atomic_under_power_loss() {
 #[test]
 fn create_on_a_full_volume_leaves_no_stray_marker() {
     for (seed, skip) in (0..100).zip((0..3).cycle()) {
-        let mut store = StoreHarness::start(SimDisk::new(seed, Faults::none()), &Config::default());
+        let config = Config { allows_rollback: skip == 2 || seed % 2 == 0, ..Config::default() };
+        let mut store = StoreHarness::start(SimDisk::new(seed, Faults::none()), &config);
         store.disk.inject(Injection { skip, ..Injection::next(StepClass::SyncDir, ErrorKind::Full) });
         assert!(matches!(store.create(LIVE), Reply::Failed(_)));
         store.call_batch([]);

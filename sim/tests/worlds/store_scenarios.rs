@@ -21,6 +21,11 @@ fn fresh(seed: u64) -> StoreHarness {
     StoreHarness::start(SimDisk::new(seed, Faults::none()), &config())
 }
 
+/// A store whose creations write `copy.meta` and the marker themselves.
+fn fresh_before_format_3(seed: u64) -> StoreHarness {
+    StoreHarness::start(SimDisk::new(seed, Faults::none()), &Config { allows_rollback: true, ..config() })
+}
+
 fn log_of(segment: SegmentId) -> String {
     layout::log(segment, Offset::ZERO).to_string()
 }
@@ -36,11 +41,13 @@ fn disk_with_replica(payloads: &[&[u8]], sealed: bool) -> SimDisk {
         let end = Offset(payloads.len() as u64);
         let reply = store.call(Request::Seal { segment: segment(0), end, at: WallTime(9) });
         assert!(matches!(reply, Reply::Sealed(_)), "{reply:?}");
-    } else {
-        store.idle();
     }
+    store.write_meta_files();
+    let bytes = store.inspect(segment(0)).expect("a healthy disk").bytes;
     let mut disk = store.disk;
     disk.crash();
+    // The seal's truncation is not fsynced.
+    assert!(!sealed || disk.truncate_file(&log_of(segment(0)), bytes as usize));
     disk
 }
 
@@ -235,7 +242,8 @@ fn startup_syncs_dir_entries_left_by_a_killed_process() {
             base: Offset::ZERO,
             epoch: Epoch(1),
             expect_full: false,
-            rebuilding: false,
+            // This makes the creation write `copy.meta`.
+            rebuilding: true,
         });
         let mut store = store.after_kill();
         if store.inspect(segment(0)).is_err() {
@@ -252,7 +260,7 @@ fn startup_syncs_dir_entries_left_by_a_killed_process() {
 #[test]
 fn recreated_log_is_unusable_until_its_dir_entry_is_durable() {
     for seed in 0..50 {
-        let mut store = fresh(seed);
+        let mut store = fresh_before_format_3(seed);
         store.create(segment(0));
         store.disk.crash();
         let mut disk = store.disk;
@@ -464,7 +472,7 @@ fn verify_rewrites_corrupt_or_missing_meta() {
 #[test]
 fn retried_creation_keeps_the_log_while_its_marker_may_survive() {
     for seed in 0..100 {
-        let mut store = fresh(seed);
+        let mut store = fresh_before_format_3(seed);
         let failure = Injection::next(StepClass::SyncDir, ErrorKind::Io);
         store.disk.inject(Injection { skip: 2, times: u32::MAX, ..failure });
         assert!(matches!(store.create(segment(0)), Reply::Failed(_)));

@@ -1,11 +1,13 @@
-//! The state log: damage to acknowledged frames never passes for a torn write, and old entries do no harm.
+//! The state log: its own damage undoes no fence, damage to acknowledged frames never passes for a torn write,
+//! and old entries do no harm.
 
 use std::time::Duration;
 
 use malachi_sim::disk::{Faults, Injection, Layer, SimDisk, StepClass};
 use malachi_sim::store::harness::{StoreHarness, batch};
-use storage::disk::ErrorKind;
-use storage::format::state_log::FILES;
+use storage::disk::{ErrorKind, Name, Path};
+use storage::format::meta::Meta;
+use storage::format::state_log::{FILES, RECORD_BYTES};
 use storage::segment::layout;
 use storage::store::{Config, Error, LogEvent, Reply, Request, State};
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
@@ -20,6 +22,23 @@ fn segment(range: u64) -> SegmentId {
 
 fn log(range: u64) -> String {
     layout::log(segment(range), Offset::ZERO).to_string()
+}
+
+fn create(range: u64) -> Request {
+    let (segment, base) = (segment(range), Offset::ZERO);
+    Request::Create { segment, base, epoch: Epoch(1), expect_full: false, rebuilding: false }
+}
+
+fn fence(range: u64) -> Request {
+    Request::Fence { segment: segment(range), epoch: Epoch(2) }
+}
+
+fn seal(range: u64, end: u64) -> Request {
+    Request::Seal { segment: segment(range), end: Offset(end), at: WallTime(1) }
+}
+
+fn meta_file(disk: &SimDisk, range: u64) -> Option<Meta> {
+    Meta::decode(&disk.bytes(&layout::meta(segment(range)).to_string(), Layer::Durable)?.to_vec().into()).ok()
 }
 
 fn append(range: u64, offset: u64) -> Request {
@@ -39,7 +58,8 @@ fn start(disk: SimDisk) -> StoreHarness {
 
 fn with_one_frame_each(replicas: u64) -> StoreHarness {
     let mut store = start(SimDisk::new(1, Faults::none()));
-    (0..replicas).for_each(|range| assert_eq!(store.create(segment(range)), Reply::Created));
+    assert!(store.call_batch((0..replicas).map(create)).iter().all(|reply| *reply == Reply::Created));
+    store.write_meta_files();
     store.call_batch((0..replicas).map(|range| append(range, 0)));
     store
 }
@@ -162,10 +182,9 @@ fn failing_repair_never_touches_the_intact_file() {
 }
 
 #[test]
-fn replica_removed_with_its_marker_or_emptied_is_missing_until_it_is_deleted() {
+fn replica_removed_or_emptied_is_missing_until_it_is_deleted() {
     let mut disk = crash_after_tick(with_one_frame_each(2));
     disk.remove_all(layout::dir(segment(0)).as_str());
-    disk.remove_all(layout::marker(segment(0)).as_str());
     disk.remove_all(&layout::meta(segment(1)).to_string());
     disk.remove_all(&log(1));
     let mut store = start(crash_after_tick(start(disk)));
@@ -181,7 +200,7 @@ fn replica_removed_with_its_marker_or_emptied_is_missing_until_it_is_deleted() {
 #[test]
 fn old_entries_do_not_apply_to_truncated_rebuilt_or_deleted_replicas() {
     let old = with_one_frame_each(3).stop([]);
-    let mut store = start(old.clone());
+    let mut store = StoreHarness::start(old.clone(), &Config { allows_rollback: true, seed: 1, ..config() });
     store.call(Request::Seal { segment: segment(0), end: Offset::ZERO, at: WallTime(1) });
     store.call_batch([1, 2].map(|range| Request::Delete { segment: segment(range) }));
     store.create(segment(1));
@@ -245,6 +264,7 @@ fn files_shrink_when_replicas_are_deleted_or_released() {
         end: Offset(1),
         at: WallTime(1),
     }));
+    store.write_meta_files();
     store.store.release_markers(&|_| true, &mut Vec::new());
     for offset in 1..200 {
         store.call(append(0, offset));
@@ -252,4 +272,86 @@ fn files_shrink_when_replicas_are_deleted_or_released() {
         assert!(len(&store) <= peak);
     }
     assert!(len(&store) < peak / 5);
+}
+
+#[test]
+fn restart_fences_and_seals_share_their_fsyncs_and_copy_meta_waits_for_the_burst() {
+    let disk = crash_after_tick(with_one_frame_each(200));
+    let syncs = |disk: &SimDisk| disk.counts().syncs + disk.counts().dir_syncs;
+    let before = syncs(&disk);
+    let mut store = start(disk);
+    assert!(syncs(&store.disk) - before < 20, "the log vouches for every copy.meta");
+    store.call_batch((0..200).map(fence));
+    store.call_batch((0..200).map(|range| seal(range, 1)));
+    // `copy.meta` would take 800. Groups are small here, because an fsync is as quick as any other call.
+    assert!(syncs(&store.disk) - before < 300, "{}", syncs(&store.disk) - before);
+    let before = syncs(&store.disk);
+    store.call_batch((200..400).map(create));
+    assert!(syncs(&store.disk) - before < 300, "one for each directory: {}", syncs(&store.disk) - before);
+    let sealed = |disk: &SimDisk| (0..200).filter_map(|range| meta_file(disk, range)?.sealed_at).count();
+    store.tick(TICK);
+    assert_eq!(sealed(&store.disk), 4);
+    // No entry may go before `copy.meta` has its seal.
+    store.store.release_markers(&|_| true, &mut Vec::new());
+    let mut store = start(crash_after_tick(store));
+    store.write_meta_files();
+    assert_eq!(sealed(&store.disk), 200);
+    assert!((200..400).all(|range| meta_file(&store.disk, range).is_some()));
+}
+
+#[test]
+fn no_damage_to_both_files_lets_a_primary_append_after_a_fence_or_seal() {
+    let mut store = with_one_frame_each(3);
+    [fence(0), seal(1, 1), seal(2, 0), create(3), fence(3)].into_iter().for_each(|it| drop(store.call(it)));
+    assert_eq!([0, 3].map(|range| meta_file(&store.disk, range).map(|meta| meta.epoch.0)), [Some(1), None]);
+    store.disk.crash();
+    let intact = store.disk.bytes(FILES[0], Layer::Durable).unwrap();
+    for at in (0..intact.len()).step_by(RECORD_BYTES / 2) {
+        let (mut flipped, mut zeroed) = (intact.to_vec(), intact.to_vec());
+        flipped[at] ^= 1;
+        zeroed[at..].fill(0);
+        for damaged in [flipped, zeroed, intact[..at].to_vec()] {
+            let mut disk = store.disk.clone();
+            FILES.iter().for_each(|path| assert!(disk.put_file(path, damaged.clone())));
+            let store = start(disk);
+            assert_eq!(store.log_events, [LogEvent::StateLogLost], "byte {at}");
+            // The second startup finds a repaired log.
+            let mut store = store.after_power_loss();
+            for (range, end) in [(0, 1), (1, 1), (2, 0), (3, 0)] {
+                let reply = store.call(append(range, end));
+                assert!(
+                    matches!(reply, Reply::Failed(Error::Fenced { .. } | Error::Sealed { .. })),
+                    "{reply:?}"
+                );
+                assert_eq!(recovered(&mut store, range), (end, false));
+                assert!(matches!(store.call(seal(range, end)), Reply::Sealed(_)));
+            }
+        }
+    }
+}
+
+#[test]
+fn replica_that_only_a_lost_log_described_never_passes_for_an_empty_one() {
+    let mut store = with_one_frame_each(0);
+    store.call_batch([create(0), append(0, 0)]);
+    FILES.iter().for_each(|path| store.disk.remove_all(path));
+    let mut store = store.after_power_loss().after_power_loss();
+    assert!(matches!(store.call(fence(0)), Reply::Failed(Error::Damaged(_))));
+    assert!(store.disk.bytes(&log(0), Layer::Durable).is_some());
+}
+
+#[test]
+fn changes_fall_back_on_copy_meta_when_the_log_fails() {
+    for (request, range) in [(fence(0), 0), (seal(0, 1), 0), (create(1), 1)] {
+        let mut store = with_one_frame_each(1);
+        let (before, path) =
+            (meta_file(&store.disk, range), Name::new(FILES[1]).map(|name| Path { dir: None, name }));
+        store.disk.inject(Injection {
+            path,
+            times: u32::MAX,
+            ..Injection::next(StepClass::Sync, ErrorKind::Io)
+        });
+        assert!(!matches!(store.call(request), Reply::Failed(_)));
+        assert_ne!(meta_file(&store.disk, range), before);
+    }
 }

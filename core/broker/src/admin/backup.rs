@@ -20,6 +20,7 @@ use crate::api::event::RequestId;
 use crate::api::policy;
 use crate::context::Context;
 use crate::maintenance::preview_expiry;
+use crate::metadata::{Catalog, placement_rules};
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::admin::{AdminIo, BackupRead, TopicChange};
@@ -37,7 +38,7 @@ pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outco
             let others = ctx.meta.cluster().grantees_without_account().map(|name| (text(name), Bytes::new()));
             reply(Response::PasswordHashes(hashes.chain(others).collect()))
         }
-        Request::Export { topic } => reply(export(ctx, &topic).ok_or(Reason::NoSuchTopic)?),
+        Request::Export { topic } => reply(export(&ctx.meta, &topic).ok_or(Reason::NoSuchTopic)?),
         Request::Read { segment, from } => {
             start_read(ctx, id, BackupRead { segment, from, failures: 0, may_recover: false, gap_end: None })
         }
@@ -48,7 +49,8 @@ pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outco
         }
         Request::Place { segment, policy, replicas } => {
             check_restorable(ctx, segment.range.topic)?;
-            reply(Response::Replicas(ctx.meta.place_restored(
+            reply(Response::Replicas(placement_rules::place_restored(
+                &ctx.meta,
                 &ctx.rt.liveness,
                 segment,
                 policy.as_deref(),
@@ -70,9 +72,9 @@ fn reply(response: Response) -> Outcome {
     ready(Payload::Backup(response))
 }
 
-fn export(ctx: &Context, name: &[u8]) -> Option<Response> {
-    let (topic, _) = ctx.meta.topic_by_name(&TopicName::new(name).ok()?)?;
-    Some(Response::Export(ctx.meta.state_for(topic).export(topic)?.encode()))
+fn export(meta: &Catalog, name: &[u8]) -> Option<Response> {
+    let (topic, _) = meta.topic_by_name(&TopicName::new(name).ok()?)?;
+    Some(Response::Export(meta.state_for(topic).export(topic)?.encode()))
 }
 
 fn start_read(ctx: &mut Context, id: RequestId, read: BackupRead) -> Outcome {
@@ -119,7 +121,7 @@ pub(super) fn on_read(
 
 /// Keeps a restore away from the replicas of other topics, and from a cluster that could not complete it.
 fn check_restorable(ctx: &mut Context, topic: TopicId) -> Result<(), Reason> {
-    ctx.meta.want_topic(topic);
+    ctx.follower.want_topic(&ctx.meta, topic);
     let meta = &ctx.meta;
     let is_used = meta.owner_of(topic).is_some()
         || meta.state_for(topic).topic(topic).is_some()
@@ -185,7 +187,7 @@ fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outc
         return Err(Reason::MalformedRequest);
     }
     check_restorable(ctx, topic)?;
-    if ctx.meta.cluster_topic_count() >= ctx.rt.config.budget.topics {
+    if ctx.summaries.cluster_topic_count(&ctx.meta) >= ctx.rt.config.budget.topics {
         return Err(Reason::TooManyTopics);
     }
     // A new vnode starts at version 1, and follows the cluster's version after a short delay.

@@ -17,7 +17,7 @@ use super::census::Tally;
 use super::{Outcome, count, page, propose_cluster, ready, refusal, text};
 use crate::api::event::RequestId;
 use crate::context::Context;
-use crate::metadata::{CLUSTER, cluster_error_reason};
+use crate::metadata::{CLUSTER, Catalog, cluster_error_reason, cluster_gauges};
 use crate::runtime::ProposalError;
 use crate::runtime::liveness::Health;
 use crate::runtime::tags::admin::{ClusterChange, PendingNodeChange};
@@ -30,7 +30,7 @@ const STATUS_OVERHEAD_BYTES: usize = 128 + 16 * UNLISTED_MAX + RaftGroupStatus::
 /// Builds a status page. The cluster Raft group's member status is filled in later.
 pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Result<ClusterStatus, Reason> {
     let (meta, local) = (&ctx.meta, ctx.rt.config.node);
-    let (state, group) = (meta.cluster(), meta.group(CLUSTER));
+    let (state, group) = (meta.cluster(), ctx.raft.group(CLUSTER));
     let memberships = vnode_memberships(ctx);
     let node = |(id, node): (NodeId, &cluster::Node)| ClusterNode {
         node: id,
@@ -59,13 +59,13 @@ pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Res
     Ok(ClusterStatus {
         responder: local,
         term: group.map_or(0, |group| group.term().0),
-        leader: meta.leader(CLUSTER),
+        leader: ctx.raft.leader(CLUSTER),
         group: RaftGroupStatus::default(),
         ring_version: state.topology().map_or(0, |topology| topology.version),
         vnodes: count(state.topology().map_or(0, |topology| topology.ring.len())),
         pending: state.topology().and_then(pending_step),
         lease: state.lease().holder,
-        leaderless: count(meta.cluster_gauges().leaderless),
+        leaderless: count(cluster_gauges(&ctx.rt, meta, &ctx.raft).leaderless),
         unlisted: ctx.rt.liveness.unregistered().take(UNLISTED_MAX).collect(),
         node_count: count(state.nodes().count()),
         nodes,
@@ -88,7 +88,7 @@ pub(super) fn change_node(ctx: &mut Context, id: RequestId, request: NodeChangeR
     let NodeChangeRequest { node, change, dry_run, usage, failure } = request;
     // A Raft group that did not answer may still depend on the node.
     let failure = failure.filter(|_| change == NodeChange::Remove);
-    let command = checked_command(ctx, node, change, &usage).and_then(|it| failure.map_or(Ok(it), Err));
+    let command = checked_command(&ctx.meta, node, change, &usage).and_then(|it| failure.map_or(Ok(it), Err));
     if dry_run {
         return ready(Payload::NodeChanged(NodeChanged { refusal: refusal(command.err(), true)?, ..usage }));
     }
@@ -101,26 +101,26 @@ pub(super) fn retry_node_change(
     id: RequestId,
     mut pending: Box<PendingNodeChange>,
 ) -> Outcome {
-    let command = checked_command(ctx, pending.node, pending.change, &pending.usage)?;
+    let command = checked_command(&ctx.meta, pending.node, pending.change, &pending.usage)?;
     pending.retried = true;
     propose_cluster(ctx, id, &command, ClusterChange::Node(pending))
 }
 
 /// Rejects changes that the state machine would refuse, and the unforced removal of a node that hosts data.
 fn checked_command(
-    ctx: &Context,
+    meta: &Catalog,
     node: NodeId,
     change: NodeChange,
     usage: &NodeChanged,
 ) -> Result<Command, Reason> {
-    let change_node = ChangeNode { node, expected: ctx.meta.cluster().nodes_revision() };
+    let change_node = ChangeNode { node, expected: meta.cluster().nodes_revision() };
     let command = match change {
         NodeChange::Drain => Command::DrainNode(change_node),
         NodeChange::Undrain => Command::UndrainNode(change_node),
         NodeChange::Remove => Command::RemoveNode { change: change_node, force: false },
         NodeChange::ForceRemove => Command::RemoveNode { change: change_node, force: true },
     };
-    let checked = ctx.meta.cluster().check_node_change(command.clone());
+    let checked = meta.cluster().check_node_change(command.clone());
     checked.map_err(|refusal| cluster_error_reason(ProposalError::Refused(refusal)))?;
     let is_empty = usage.vnode_count == 0 && !usage.in_cluster_group && usage.segments == 0;
     match change {
@@ -134,14 +134,17 @@ pub(super) fn node_usage(ctx: &Context, node: NodeId, tally: &Tally) -> NodeChan
     let meta = &ctx.meta;
     let vnodes = vnode_memberships(ctx).remove(&node).unwrap_or_default();
     let is_member = |group: &raft::Group| group.members().iter().any(|(member, _)| member.node == node);
-    let (unconfirmed, _) =
-        meta.node_totals(|vnode| tally.missing.contains(&vnode)).remove(&node).unwrap_or_default();
+    let (unconfirmed, _) = ctx
+        .summaries
+        .node_totals(meta, |vnode| tally.missing.contains(&vnode))
+        .remove(&node)
+        .unwrap_or_default();
     let found = tally.found.usage;
     NodeChanged {
         refusal: None,
         vnode_count: count(vnodes.len()),
         vnodes: vnodes.into_iter().take(page::items_max(ctx, 8)).collect(),
-        in_cluster_group: meta.group(CLUSTER).is_some_and(is_member),
+        in_cluster_group: ctx.raft.group(CLUSTER).is_some_and(is_member),
         segments: found.replicas.saturating_add(found.prepared).saturating_add(unconfirmed),
     }
 }
@@ -158,7 +161,7 @@ pub(super) fn vnode_memberships(ctx: &Context) -> BTreeMap<NodeId, BTreeSet<Vnod
     for (vnode, nodes) in &topology.placements {
         nodes.iter().for_each(|node| add(*vnode, *node));
         // Skip a leaderless replica: it may have been removed without knowing it.
-        if let Some(group) = meta.group(*vnode).filter(|group| group.leader().is_some()) {
+        if let Some(group) = ctx.raft.group(*vnode).filter(|group| group.leader().is_some()) {
             group.members().iter().for_each(|(member, _)| add(*vnode, member.node));
         }
     }

@@ -76,7 +76,7 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
             Some(backup_page(session, step, None))
         }
         R::DeletePolicy { name, force: false } => {
-            policies::bindable_policy(ctx, name.as_deref().unwrap_or_default())?;
+            policies::bindable_policy(&ctx.meta, name.as_deref().unwrap_or_default())?;
             of_ring(Question::Policies, Barriers::Peers)
         }
         R::PreviewPolicy { name, json } => {
@@ -102,7 +102,7 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
             of_ring(Question::Stop { node: *node }, Barriers::Peers)
         }
         R::DescribeRing { .. } => {
-            let vnodes = ctx.meta.summarized_vnodes().map(|(vnode, _)| vnode).collect();
+            let vnodes = ctx.summaries.summarized_vnodes(&ctx.meta).map(|(vnode, _)| vnode).collect();
             Some((Question::Summary, Barriers::None, Some(vnodes)))
         }
         R::DescribeTopic { topic, .. } => {
@@ -131,8 +131,8 @@ fn shorten(text: &Str) -> Str {
 }
 
 fn backup_page(session: &Session, step: &Step, after: Str) -> Inquiry {
-    let may_be_stale = matches!(step, Step::ReachableTopics { needs_quorum: false });
-    let barriers = if may_be_stale { Barriers::None } else { Barriers::All };
+    let accepts_stale = matches!(step, Step::ReachableTopics { needs_quorum: false });
+    let barriers = if accepts_stale { Barriers::None } else { Barriers::All };
     let (session, max) = (session.clone(), limits::LIST_ITEMS_MAX);
     (Question::Topics { session, prefix: None, after, max }, barriers, None)
 }
@@ -152,7 +152,7 @@ impl Admin {
 
     /// Hands every finished census to its waiter.
     pub(super) fn drain_census(&mut self, deps: &mut Deps<'_>) {
-        while let Some((waiter, tally)) = self.census.next_finished(deps.ctx) {
+        while let Some((waiter, tally)) = self.census.next_finished() {
             match waiter {
                 Waiter::Client(id, call) => {
                     let outcome = self.resume(deps, id, *call, tally);
@@ -185,7 +185,7 @@ impl Admin {
             }
             R::PreviewPolicy { name, .. } => {
                 // Only a forced deletion leaves topics on an undefined name. An outage must not block new policies.
-                let is_new = policies::bindable_policy(ctx, &name.unwrap_or_default()).is_err();
+                let is_new = policies::bindable_policy(&ctx.meta, &name.unwrap_or_default()).is_err();
                 settings::list_lowered(ctx, if is_new { tally.found.names } else { tally.complete()?.names })
             }
             R::PreviewRetention(preview) => settings::preview(ctx, preview, tally.complete()?.export),
@@ -193,7 +193,7 @@ impl Admin {
                 let (usage, failure) = (cluster::node_usage(ctx, node, &tally), tally.failure);
                 let request = cluster::NodeChangeRequest { node, change, dry_run, usage, failure };
                 // Only the members of the cluster Raft group know who else is one.
-                if ctx.meta.group(CLUSTER).is_some() {
+                if ctx.raft.group(CLUSTER).is_some() {
                     return cluster::change_node(ctx, id, request);
                 }
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::NodeChange(request))
@@ -249,12 +249,10 @@ impl Admin {
 
     /// Asks a member of the vnode that has waited longest about all that member's vnodes.
     pub(super) fn refresh_oldest_summaries(&mut self, ctx: &mut Context) {
-        if ctx.meta.may_be_stale() {
-            ctx.rt.after(SUMMARY_INTERVAL, AdminTimer::Summaries);
-        }
+        ctx.rt.after(SUMMARY_INTERVAL, AdminTimer::Summaries);
         self.summaries_asked.retain(|vnode, _| !ctx.meta.is_removed(*vnode));
         let source = |(vnode, _)| Some((vnode, sources(ctx, vnode).pop()?));
-        let vnodes: BTreeMap<_, _> = ctx.meta.summarized_vnodes().filter_map(source).collect();
+        let vnodes: BTreeMap<_, _> = ctx.summaries.summarized_vnodes(&ctx.meta).filter_map(source).collect();
         // Nodes start at different vnodes, so that they do not all ask the same peer.
         let salt = ctx.rt.config.node.0 as u64;
         let oldest = vnodes.iter().min_by_key(|(vnode, _)| (self.summaries_asked.get(vnode), vnode.0 ^ salt));
@@ -266,7 +264,7 @@ impl Admin {
         let now = ctx.rt.now;
         let is_due =
             |vnode| self.summaries_asked.get(&vnode).is_none_or(|at| now.since(*at) >= SUMMARY_AGE_MIN);
-        let vnodes = ctx.meta.summarized_vnodes().map(|(vnode, _)| vnode);
+        let vnodes = ctx.summaries.summarized_vnodes(&ctx.meta).map(|(vnode, _)| vnode);
         let vnodes: Vec<VnodeId> = vnodes.filter(|vnode| include(*vnode) && is_due(*vnode)).collect();
         self.summaries_asked.extend(vnodes.iter().map(|vnode| (*vnode, now)));
         self.census.start(ctx, Waiter::Summaries, Question::Summary, Barriers::None, Some(vnodes));

@@ -78,7 +78,7 @@ pub(super) fn enable(ctx: &mut Context, id: RequestId, flag: Bytes, dry_run: boo
 /// Imitates a future release for the upgrade drill: sends every peer a request that it cannot understand, and
 /// proposes a command of the next machine version. The client gets the command's result.
 fn send_canary(ctx: &mut Context, id: RequestId) -> Outcome {
-    for (to, _) in ctx.meta.cluster().nodes().filter(|(node, _)| ctx.meta.is_connected(*node)) {
+    for (to, _) in ctx.meta.cluster().nodes().filter(|(node, _)| ctx.raft.is_connected(*node)) {
         ctx.rt.call(to, AdminRpc::Canary, forward(Bytes::from_static(b"\xffcanary")), Duration::from_secs(1));
     }
     propose_cluster(ctx, id, &Command::Noop { version: Build::CANARY.version() }, ClusterChange::Flag)

@@ -36,7 +36,7 @@ pub(crate) fn topic_outline(
     name: &str,
 ) -> Result<Option<Vec<RangeOutline>>, Reason> {
     let Ok(name) = TopicName::new(name.as_bytes()) else { return Ok(None) };
-    ctx.meta.want_name(&name);
+    ctx.follower.want_name(&ctx.meta, &name);
     if !ctx.rt.is_serving() || !ctx.meta.is_name_loaded(&name) {
         return Err(Reason::Unavailable);
     }
@@ -81,7 +81,7 @@ fn range_info(
     range: &vnode::Range,
 ) -> RangeInfo {
     let vnode = ctx.meta.state_for(id.topic);
-    let first = vnode.segments_of(id).next().map(|(_, segment)| segment.start);
+    let bounds = reader.bounds(ctx, writer, id);
     let (segments, bytes) = vnode.range_totals(id);
     RangeInfo {
         range: id.seq.0,
@@ -94,7 +94,7 @@ fn range_info(
         key_end: range.span.end(),
         parents: range.parents.iter().map(|seq| seq.0).collect(),
         segments: count(segments),
-        records: first.map_or(0, |first| reader.readable_end(ctx, writer, id).max(first).since(first)),
+        records: bounds.committed.since(bounds.start),
         bytes,
     }
 }
@@ -148,7 +148,7 @@ pub(super) fn accessible_topic(ctx: &mut Context, session: &Session, topic: &Str
     if !auth::can_access_topic(ctx, session, topic.as_deref().unwrap_or_default()) {
         return Err(Reason::PermissionDenied);
     }
-    resolve_topic(ctx, topic)
+    resolve_topic(&ctx.meta, topic)
 }
 
 pub(super) fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {

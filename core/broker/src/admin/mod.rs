@@ -42,12 +42,14 @@ use crate::api::session::Session;
 use crate::budget::Reserve;
 use crate::context::Context;
 use crate::control::{Control, JoinCheck};
+use crate::deferred::Deferred;
 use crate::groups::{self, GroupKey, Groups};
 use crate::health::Health;
 use crate::maintenance::Maintenance;
-use crate::metadata::cluster_error_reason;
-use crate::metadata::deferred::Deferred;
-use crate::read::{self, Reader};
+use crate::metadata::{Catalog, cluster_error_reason};
+use crate::native::consume::{self, Consumers};
+use crate::native::scan;
+use crate::read::Reader;
 use crate::runtime::tags::admin::{
     AdminClusterProposal, AdminIo, AdminRpc, AdminTimer, Closure, ClusterChange,
 };
@@ -60,6 +62,7 @@ use raft_status::PartialReply;
 pub(crate) use explain::raft_group_names;
 pub use inspect::RangeOutline;
 pub(crate) use inspect::topic_outline;
+pub(crate) use leader::on_call;
 pub(crate) use requirements::{
     lacks_access, lacks_topic_or_range, may_load, needs_unavailable_vnode, topic_of, topic_of_forward,
 };
@@ -79,7 +82,6 @@ pub(crate) struct Admin {
     topic_reserve: Reserve<TopicName>,
     explainer: explain::Explainer,
     inspections: segments::Inspections,
-    leader_calls: leader::LeaderCalls,
     raft_queries: raft_status::Queries,
     census: census::Census<Waiter>,
     summaries_asked: cluster_wide::SummariesAsked,
@@ -92,6 +94,7 @@ pub(crate) struct Deps<'a> {
     pub(crate) ctx: &'a mut Context,
     pub(crate) writer: &'a Writer,
     pub(crate) reader: &'a mut Reader,
+    pub(crate) consumers: &'a mut Consumers,
     pub(crate) health: &'a Health,
     pub(crate) groups: &'a mut Groups,
     pub(crate) control: &'a mut Control,
@@ -118,7 +121,6 @@ impl Admin {
             topic_reserve: Reserve::default(),
             explainer: explain::Explainer::default(),
             inspections: segments::Inspections::default(),
-            leader_calls: leader::LeaderCalls::default(),
             raft_queries: raft_status::Queries::default(),
             census: census::Census::new(),
             summaries_asked: cluster_wide::SummariesAsked::new(),
@@ -147,16 +149,16 @@ impl Admin {
         session: &Session,
         request: Request,
     ) {
-        let outcome = requirements::authorize(deps.ctx, session, &request).and_then(|()| {
+        let outcome = requirements::authorize(&deps.ctx.meta, session, &request).and_then(|()| {
             let (queue, needs) = if let Some(needs) = requirements::freshness(deps.ctx, &request) {
                 (&mut self.deferred, needs)
-            } else if let Some(needs) = requirements::reported_metadata(deps.ctx, &request) {
+            } else if let Some(needs) = requirements::reported_metadata(&deps.ctx.meta, &request) {
                 (&mut self.reports, needs)
             } else {
                 return self.dispatch(deps, id, session, request);
             };
             let (ctx, entry) = (&mut *deps.ctx, (session.clone(), request.clone()));
-            let has_room = queue.defer(&mut ctx.rt, &mut ctx.meta, id, needs, entry);
+            let has_room = queue.defer(ctx, id, needs, entry);
             if has_room { PENDING } else { Err(Reason::Overloaded) }
         });
         finish(deps.ctx, id, outcome);
@@ -164,7 +166,7 @@ impl Admin {
     }
 
     pub(crate) fn on_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
-        let waiting = self.deferred.on_barrier(&mut deps.ctx.rt, &mut deps.ctx.meta, scope, confirmed);
+        let waiting = self.deferred.on_barrier(deps.ctx, scope, confirmed);
         for (id, (session, request), is_fresh) in waiting {
             let checked = if is_fresh {
                 requirements::check_after_wait(deps.ctx, &session, &request)
@@ -178,7 +180,7 @@ impl Admin {
     }
 
     pub(crate) fn on_report_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope) {
-        let waiting = self.reports.on_barrier(&mut deps.ctx.rt, &mut deps.ctx.meta, scope, false);
+        let waiting = self.reports.on_barrier(deps.ctx, scope, false);
         for (id, (session, request), _) in waiting {
             let checked = requirements::check_after_wait(deps.ctx, &session, &request);
             let outcome = checked.and_then(|()| self.dispatch(deps, id, &session, request));
@@ -189,7 +191,6 @@ impl Admin {
 
     pub(crate) fn on_census_barrier(&mut self, deps: &mut Deps<'_>, job: u64, confirmed: bool) {
         self.census.on_barrier(deps.ctx, job, confirmed);
-        self.drain_census(deps);
     }
 
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: AdminTimer) {
@@ -245,11 +246,12 @@ impl Admin {
             }
             R::Routes { topic } => routes::describe(ctx, deps.writer, session, &topic),
             R::DescribeLayout { topic } => {
-                read::describe_layout(ctx, id, session, topic.as_ref());
+                scan::describe_layout(ctx, id, session, topic.as_ref());
                 PENDING
             }
             R::SeekTime { topic, at_ms } => {
-                deps.reader.seek_time(ctx, deps.writer, id, session, topic.as_ref(), at_ms);
+                let lower = &mut consume::Deps { ctx, writer: deps.writer, reader: deps.reader };
+                deps.consumers.seek(lower, id, session, &topic.unwrap_or_default(), at_ms);
                 PENDING
             }
 
@@ -295,7 +297,7 @@ impl Admin {
                 let status = Box::new(cluster::status_page(ctx, after, max)?);
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::Status(status))
             }
-            R::Reshard { .. } | R::Rebalance { .. } => self.leader_calls.start(deps, id, session, &request),
+            R::Reshard { .. } | R::Rebalance { .. } => leader::start(deps, id, session, request),
             R::ListFlags => flags::list(ctx),
             R::EnableFlag { flag, dry_run } => flags::enable(ctx, id, flag.unwrap_or_default(), dry_run),
             R::UpgradeStatus { stop: None } => upgrade::report(ctx, 0),
@@ -320,7 +322,6 @@ impl Admin {
                 self.reports.forget(*connection);
                 self.explainer.forget(*connection);
                 self.inspections.forget(*connection);
-                self.leader_calls.forget(*connection);
                 self.raft_queries.forget(*connection);
                 self.census
                     .forget(|waiter| matches!(waiter, Waiter::Client(id, _) if id.connection == *connection));
@@ -333,7 +334,7 @@ impl Admin {
                 self.refresh_summaries(deps.ctx, |_| true);
                 self.drain_census(deps);
             }
-            InternalEvent::ClusterChanged if deps.ctx.meta.may_be_stale() => {
+            InternalEvent::ClusterChanged => {
                 let at = deps.ctx.rt.now.plus(cluster_wide::SUMMARY_INTERVAL);
                 deps.ctx.rt.timers.set_earliest(AdminTimer::Summaries, at);
             }
@@ -348,10 +349,9 @@ impl Admin {
     /// Answers a request forwarded by a peer, which has already authorized the client.
     pub(crate) fn on_forward(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, forward: Forward) {
         let body = if forward.body.first() == Some(&leader::TAG) {
-            leader::answer_peer(deps, &forward.body)
+            return leader::answer(deps, node, call, &forward.body);
         } else if forward.body.first() == Some(&census::TAG) {
-            self.census.answer_peer(deps.ctx, node, call, forward.body);
-            return self.drain_census(deps);
+            return self.census.answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&JoinCheck::TAG) {
             let body = JoinCheck::answer_peer(deps.ctx, node, forward.body);
             return respond(deps.ctx, node, call, body);
@@ -370,19 +370,12 @@ impl Admin {
         tag: AdminRpc,
         response: Option<Message>,
     ) {
-        let body = match response {
-            Some(Message::ForwardReply(ForwardReply::Response(body))) => Ok(body),
-            Some(Message::ForwardReply(ForwardReply::Overloaded)) => Err(Reason::Overloaded),
-            _ => Err(Reason::Timeout),
-        };
+        let body = response.and_then(|response| response_body(response).ok());
         match tag {
-            AdminRpc::Explain(id) => {
-                self.explainer.on_reply(deps, &mut self.inspections, id, node, body.ok())
-            }
-            AdminRpc::RaftStatus(id) => self.raft_queries.on_reply(deps.ctx, id, node, body.ok()),
-            AdminRpc::Leader(id) => self.leader_calls.on_reply(deps.ctx, id, body),
+            AdminRpc::Explain(id) => self.explainer.on_reply(deps, &mut self.inspections, id, node, body),
+            AdminRpc::RaftStatus(id) => self.raft_queries.on_reply(deps.ctx, id, node, body),
             AdminRpc::Census(id) => {
-                self.census.on_reply(deps.ctx, id, node, body.ok());
+                self.census.on_reply(deps.ctx, id, node, body);
                 self.drain_census(deps);
             }
             AdminRpc::Canary => {}
@@ -448,13 +441,21 @@ fn forward(body: Bytes) -> Message {
     Message::Forward(Forward { session: 0, user: Bytes::new(), revision: 0, body })
 }
 
+fn response_body(response: Message) -> Result<Bytes, Reason> {
+    match response {
+        Message::ForwardReply(ForwardReply::Response(body)) => Ok(body),
+        Message::ForwardReply(ForwardReply::Overloaded) => Err(Reason::Overloaded),
+        _ => Err(Reason::Timeout),
+    }
+}
+
 fn respond(ctx: &mut Context, node: NodeId, call: CallId, body: Option<Bytes>) {
     let reply = body.map_or(ForwardReply::NotServed { hint: None }, ForwardReply::Response);
     ctx.rt.respond(node, call, Message::ForwardReply(reply));
 }
 
-fn resolve_topic(ctx: &mut Context, name: &Str) -> Result<TopicId, Reason> {
-    name.as_ref().and_then(|name| ctx.meta.topic(name)).ok_or(Reason::NoSuchTopic)
+fn resolve_topic(meta: &Catalog, name: &Str) -> Result<TopicId, Reason> {
+    name.as_ref().and_then(|name| meta.topic(name)).ok_or(Reason::NoSuchTopic)
 }
 
 fn group_key(topic: TopicId, group: &Str) -> Result<GroupKey, Reason> {

@@ -22,6 +22,7 @@ use crate::api::event::RequestId;
 use crate::api::policy::{EffectiveSetting, ListedPolicy, SettingSource, TopicPolicy};
 use crate::api::reply::Reply;
 use crate::context::Context;
+use crate::metadata::{Catalog, placement_rules};
 use crate::runtime::tags::admin::{AdminProposal, ClusterChange, TopicChange};
 use crate::runtime::{ProposalError, VnodeResult};
 
@@ -61,14 +62,14 @@ pub(super) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Poli
 /// without a quorum is left out, so that its outage stays confined to its own topics.
 pub(super) fn announce(ctx: &mut Context, id: RequestId) -> Outcome {
     let mut vnodes = ctx.meta.all_vnodes();
-    vnodes.retain(|vnode| !ctx.meta.lacks_quorum(*vnode));
+    vnodes.retain(|vnode| !ctx.raft.lacks_quorum(*vnode));
     if vnodes.is_empty() || ctx.require_version(Version::V3).is_err() {
         return ready(Payload::Empty);
     }
     let has_failed = Arc::new(AtomicBool::new(false));
     for vnode in vnodes {
         let tag = AdminProposal(id, TopicChange::AnnouncePolicy(Arc::clone(&has_failed)));
-        ctx.meta.propose_to(&mut ctx.rt, vnode, &vnode::Command::PoliciesChanged, tag);
+        ctx.propose_to(vnode, &vnode::Command::PoliciesChanged, tag);
     }
     PENDING
 }
@@ -87,7 +88,7 @@ pub(super) fn on_announced(
 
 /// The caller has checked that no topic uses the policy.
 pub(super) fn delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Outcome {
-    bindable_policy(ctx, &name)?;
+    bindable_policy(&ctx.meta, &name)?;
     propose_cluster(ctx, id, &Command::RetirePolicy { name }, ClusterChange::Plain)
 }
 
@@ -100,8 +101,8 @@ pub(super) fn force_delete(ctx: &mut Context, id: RequestId, name: Bytes) -> Out
 
 /// Clients of release 0.2 set a topic's limits by binding an `auto.*` policy, and remove them by unbinding.
 pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -> Outcome {
-    let (topic, row) = settings::row_of(ctx, topic)?;
-    let name = policy.as_ref().map(|name| policy_to_bind(ctx, name)).transpose()?;
+    let (topic, row) = settings::row_of(&ctx.meta, topic)?;
+    let name = policy.as_ref().map(|name| policy_to_bind(&ctx.meta, name)).transpose()?;
     // A repeated unbind must not remove limits, and such a client must not believe that it has.
     if name.is_none() && row.policy.is_none() && row.ext.settings != Settings::default() {
         return Err(Reason::TopicHasOwnLimits);
@@ -121,14 +122,13 @@ pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -
 }
 
 /// An `auto.*` policy may be retired at any time after a client has defined it.
-pub(super) fn policy_to_bind(ctx: &Context, name: &[u8]) -> Result<PolicyName, Reason> {
-    let auto =
-        PolicyName::new(name).ok().filter(|name| ctx.meta.cluster().auto_policy(name.as_str()).is_some());
-    auto.map_or_else(|| bindable_policy(ctx, name), Ok)
+pub(super) fn policy_to_bind(meta: &Catalog, name: &[u8]) -> Result<PolicyName, Reason> {
+    let auto = PolicyName::new(name).ok().filter(|name| meta.cluster().auto_policy(name.as_str()).is_some());
+    auto.map_or_else(|| bindable_policy(meta, name), Ok)
 }
 
 pub(super) fn get(ctx: &mut Context, topic: &Str) -> Outcome {
-    let topic = resolve_topic(ctx, topic)?;
+    let topic = resolve_topic(&ctx.meta, topic)?;
     let topic = ctx.meta.state_for(topic).topic(topic).ok_or(Reason::NoSuchTopic)?;
     ready(Reply::Policy(Box::new(effective_policy(ctx, topic))))
 }
@@ -137,7 +137,7 @@ pub(super) fn list(ctx: &Context) -> Outcome {
     let cluster = ctx.meta.cluster();
     let (mut bytes, mut rows) = (LIST_BYTES, Vec::new());
     for (name, policy) in cluster.policies().filter(|(name, _)| cluster.is_policy_bindable(name.as_str())) {
-        let warnings = ctx.meta.placement_warnings(policy);
+        let warnings = placement_rules::placement_warnings(&ctx.meta, policy);
         bytes += POLICY_BYTES + usize::from(policy.is_extended()) * CONSTRAINT_BYTES;
         bytes += warnings.iter().map(|warning| 2 * warning.len()).sum::<usize>();
         if bytes > ctx.rt.config.frame_bytes_max {
@@ -148,9 +148,9 @@ pub(super) fn list(ctx: &Context) -> Outcome {
     ready(Reply::Policies(rows))
 }
 
-pub(super) fn bindable_policy(ctx: &Context, name: &[u8]) -> Result<PolicyName, Reason> {
+pub(super) fn bindable_policy(meta: &Catalog, name: &[u8]) -> Result<PolicyName, Reason> {
     let name = PolicyName::new(name).ok();
-    name.filter(|name| ctx.meta.cluster().is_policy_bindable(name.as_str())).ok_or(Reason::NoSuchPolicy)
+    name.filter(|name| meta.cluster().is_policy_bindable(name.as_str())).ok_or(Reason::NoSuchPolicy)
 }
 
 fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
@@ -158,7 +158,7 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
     let name = topic.policy.as_ref().map(ToString::to_string);
     let definition = name.as_ref().and_then(|name| cluster.policy(name));
     let policy = definition.unwrap_or(Policy::inherit());
-    let mut warnings = ctx.meta.placement_warnings(&topic.ext.settings.under(policy));
+    let mut warnings = placement_rules::placement_warnings(&ctx.meta, &topic.ext.settings.under(policy));
     if definition.is_some() && name.as_ref().is_some_and(|name| !cluster.is_policy_bindable(name)) {
         let text = "the policy was deleted, but applies until you unbind the topic or force the deletion";
         warnings.push(text.to_owned());

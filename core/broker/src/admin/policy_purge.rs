@@ -49,7 +49,7 @@ impl PolicyPurge {
         let retired = ctx.meta.cluster().retired_policies();
         let retired: Vec<_> = retired.map(|(name, index)| (text(name.as_str()), index)).collect();
         let has_work = !retired.is_empty() || ctx.meta.cluster().auto_policies().next().is_some();
-        if ctx.meta.leads(CLUSTER) && has_work && self.pending.is_none() {
+        if ctx.raft.leads(CLUSTER) && has_work && self.pending.is_none() {
             self.pending = Some((ctx.rt.now, retired));
             census.start(ctx, Waiter::PolicyPurge, Question::Policies, Barriers::All, None);
         }

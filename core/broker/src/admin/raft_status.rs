@@ -24,7 +24,7 @@ use super::{Outcome, PENDING, finish, forward, ready};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::context::Context;
 use crate::health::Health;
-use crate::metadata::{CLUSTER, is_lagging};
+use crate::metadata::{CLUSTER, is_lagging, nodes};
 use crate::runtime::tags::admin::AdminRpc;
 
 const QUERIES_MAX: usize = 16;
@@ -64,7 +64,8 @@ impl Queries {
             PartialReply::Status(_) | PartialReply::NodeChange(_) => vec![CLUSTER],
             PartialReply::Ring(page) => page.vnodes.iter().map(|vnode| vnode.vnode).collect(),
         };
-        let (local, others) = (ctx.rt.config.node, ctx.meta.raft_status_sources(&ctx.rt, &groups));
+        let (local, others) =
+            (ctx.rt.config.node, nodes::raft_status_sources(&ctx.rt, &ctx.meta, &ctx.raft, &groups));
         let reports = local_reports(ctx, health, &groups).into_iter().map(|report| (local, report)).collect();
         let query = Query { partial, waiting: others.len(), reports };
         if others.is_empty() || self.0.len() >= QUERIES_MAX {
@@ -133,10 +134,10 @@ pub(super) fn local_reports(ctx: &Context, health: &Health, groups: &[VnodeId]) 
 
 fn local_report(ctx: &Context, health: &Health, vnode: VnodeId) -> Option<RaftGroupReport> {
     let report = |term, reported| Some(RaftGroupReport { vnode, term, reported });
-    if ctx.meta.has_lost_replica(vnode) {
+    if ctx.raft.has_lost_replica(vnode) {
         return report(0, ReportedStatus::Lost);
     }
-    let group = ctx.meta.group(vnode)?;
+    let group = ctx.raft.group(vnode)?;
     let term = group.term().0;
     match group.role() {
         Role::Stopped => report(term, ReportedStatus::Stopped),
@@ -178,7 +179,7 @@ fn reported_leader(
     vnode: VnodeId,
     reports: &[(NodeId, RaftGroupReport)],
 ) -> Option<(u64, NodeId)> {
-    let local_term = ctx.meta.group(vnode).map_or(0, |group| group.term().0);
+    let local_term = ctx.raft.group(vnode).map_or(0, |group| group.term().0);
     let leaders = reports
         .iter()
         .filter(|(_, report)| report.vnode == vnode && matches!(report.reported, ReportedStatus::Leader(_)));
@@ -191,7 +192,7 @@ fn merged_group_state(
     reports: &[(NodeId, RaftGroupReport)],
 ) -> RaftGroupStatus {
     let local_view = || {
-        let Some(group) = ctx.meta.group(vnode) else { return RaftGroupStatus::default() };
+        let Some(group) = ctx.raft.group(vnode) else { return RaftGroupStatus::default() };
         let member = |(member, kind): (raft::Member, MemberRole)| RaftMemberInfo {
             node: member.node,
             voter: kind == MemberRole::Voter,

@@ -18,18 +18,19 @@ use crate::api::request::{NewPassword, Request};
 use crate::api::session::{Operation, Role, Session};
 use crate::auth;
 use crate::context::Context;
+use crate::deferred::Freshness;
 use crate::groups;
-use crate::metadata::deferred::Freshness;
+use crate::metadata::Catalog;
 
-pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> Result<(), Reason> {
+pub(super) fn authorize(meta: &Catalog, session: &Session, request: &Request) -> Result<(), Reason> {
     let is_allowed = match request {
         Request::Wire(request) => {
-            required_role(request).is_none_or(|role| auth::has_role(ctx, session, role))
+            required_role(request).is_none_or(|role| auth::has_role(meta, session, role))
         }
         Request::SetPassword { change: NewPassword::Own { .. }, .. } => {
-            auth::user_info(ctx, session).is_some()
+            auth::user_info(meta, session).is_some()
         }
-        _ => auth::has_role(ctx, session, Role::Admin),
+        _ => auth::has_role(meta, session, Role::Admin),
     };
     if is_allowed { Ok(()) } else { Err(Reason::PermissionDenied) }
 }
@@ -37,7 +38,7 @@ pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> 
 /// Repeats the checks of a request that has waited. Meanwhile its topic may have been evicted, or have moved to
 /// a vnode that is not loaded, and would then seem not to exist.
 pub(super) fn check_after_wait(ctx: &Context, session: &Session, request: &Request) -> Result<(), Reason> {
-    authorize(ctx, session, request)?;
+    authorize(&ctx.meta, session, request)?;
     if needs_unavailable_vnode(ctx, session, request) { Err(Reason::Unavailable) } else { Ok(()) }
 }
 
@@ -84,7 +85,7 @@ pub(crate) fn lacks_access<'a>(
     request: &'a Request,
 ) -> Option<Freshness<'a>> {
     // No change makes a revoked session valid again.
-    (!is_permitted(ctx, session, request) && auth::user_info(ctx, session).is_some())
+    (!is_permitted(ctx, session, request) && auth::user_info(&ctx.meta, session).is_some())
         .then_some(Freshness::Cluster)
 }
 
@@ -97,7 +98,7 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
     let manages = |topic: &Str, group: &Str| auth::can_manage_group(ctx, session, bytes(topic), bytes(group));
     let sees_topic = |topic: &Str| auth::can_access_topic(ctx, session, bytes(topic));
     let sees_group = |group: &Str| group.is_none() || auth::can_describe_group(ctx, session, bytes(group));
-    let operates = || auth::has_role(ctx, session, Role::Operator);
+    let operates = || auth::has_role(&ctx.meta, session, Role::Operator);
     match request {
         Request::Produce(produce) => produces(&produce.topic),
         Request::CheckProduce { topic } => produces(topic),
@@ -122,9 +123,9 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
             R::CreateGroup(ResetGroup { topic, group, source_group, .. }) => {
                 (consumes(topic, group) || manages(topic, group)) && sees_group(source_group)
             }
-            _ => authorize(ctx, session, request).is_ok(),
+            _ => authorize(&ctx.meta, session, request).is_ok(),
         },
-        _ => authorize(ctx, session, request).is_ok(),
+        _ => authorize(&ctx.meta, session, request).is_ok(),
     }
 }
 
@@ -153,14 +154,14 @@ pub(crate) fn lacks_topic_or_range<'a>(
         | (_, Need::State(topic) | Need::Leader(topic)) => (topic, None),
         _ => return None,
     };
-    let is_missing = match resolve_topic(ctx, name) {
+    let is_missing = match resolve_topic(&ctx.meta, name) {
         Ok(topic) if matches!(request, Request::Produce(_) | Request::Wire(R::NewProducer { .. })) => {
             ctx.meta.topic_state(topic) != Some(TopicState::Active)
         }
         Ok(topic) => range.is_some_and(|seq| !ctx.meta.knows_range(RangeId { topic, seq })),
         // A request for an unavailable vnode is refused as such, or gets an explanation of the outage.
         Err(_) => TopicName::new(name.as_deref()?).is_ok_and(|name| {
-            ctx.meta.is_name_loaded(&name) && !ctx.meta.lacks_quorum(ctx.meta.vnode_for_name(&name))
+            ctx.meta.is_name_loaded(&name) && !ctx.raft.lacks_quorum(ctx.meta.vnode_for_name(&name))
         }),
     };
     (is_missing && is_permitted(ctx, session, request)).then_some(Freshness::Topic(name.as_deref()))
@@ -169,10 +170,9 @@ pub(crate) fn lacks_topic_or_range<'a>(
 /// The metadata that a list or description shows. Operators need these during an outage too, so the local
 /// state answers if it cannot be brought up to date. A seal or deletion is then refused if it resolves the name
 /// to a former topic.
-pub(super) fn reported_metadata<'a>(ctx: &mut Context, request: &'a Request) -> Option<Freshness<'a>> {
+pub(super) fn reported_metadata<'a>(meta: &Catalog, request: &'a Request) -> Option<Freshness<'a>> {
     let Request::Wire(request) = request else { return None };
     match request {
-        _ if !ctx.meta.may_be_stale() => None,
         R::DescribeTopic { topic, .. }
         | R::DescribeLayout { topic }
         | R::ListSegments { topic, .. }
@@ -183,7 +183,7 @@ pub(super) fn reported_metadata<'a>(ctx: &mut Context, request: &'a Request) -> 
         | R::DescribeGroup { topic, .. }
         | R::GroupLag { topic, .. }
         | R::ListGroups { topic, .. } => {
-            resolve_topic(ctx, topic).ok().map(|_| Freshness::Topic(topic.as_deref()))
+            resolve_topic(meta, topic).ok().map(|_| Freshness::Topic(topic.as_deref()))
         }
         R::ListTopics { .. } => Some(Freshness::CompleteVnodes),
         R::ListUsers
@@ -199,16 +199,15 @@ pub(super) fn reported_metadata<'a>(ctx: &mut Context, request: &'a Request) -> 
 /// The metadata in which the request must see the changes that were acknowledged by other nodes.
 pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<Freshness<'a>> {
     if let Request::DefinePolicy { .. } = request {
-        return ctx.meta.may_be_stale().then_some(Freshness::Cluster);
+        return Some(Freshness::Cluster);
     }
     let Request::Wire(request) = request else { return None };
     match request {
-        _ if !ctx.meta.may_be_stale() => None,
         R::DescribeGroup { topic, group }
         | R::DeleteGroup { topic, group, .. }
         | R::ResetGroup(ResetGroup { topic, group, .. })
         | R::CreateGroup(ResetGroup { topic, group, .. }) => {
-            let key = group_key(resolve_topic(ctx, topic).ok()?, group).ok()?;
+            let key = group_key(resolve_topic(&ctx.meta, topic).ok()?, group).ok()?;
             let reads_known_group =
                 matches!(request, R::DescribeGroup { .. }) && groups::has_positions(ctx, &key);
             (!reads_known_group).then_some(Freshness::Topic(topic.as_deref()))
@@ -253,7 +252,7 @@ pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request:
             _ => {}
         }
     }
-    if meta.are_all_vnodes_available() {
+    if ctx.raft.are_all_vnodes_available(meta) {
         return false;
     }
     let (topic, needs_leader) = match need_of(request) {
@@ -266,7 +265,7 @@ pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request:
     let Ok(name) = TopicName::new(topic) else { return false };
     // This node may have missed the vnode's last entries, so it cannot say that a topic does not exist.
     let is_unavailable = !meta.is_name_loaded(&name)
-        || meta.lacks_quorum(meta.vnode_for_name(&name))
+        || ctx.raft.lacks_quorum(meta.vnode_for_name(&name))
             && (needs_leader || meta.topic_by_name(&name).is_none());
     is_unavailable && auth::can_access_topic(ctx, session, topic)
 }
@@ -298,7 +297,7 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
 pub(crate) fn may_load(ctx: &Context, session: &Session, topic: &TopicKey) -> bool {
     match topic {
         TopicKey::Name(name) => auth::can_access_topic(ctx, session, name.as_str().as_bytes()),
-        TopicKey::Id(_) => auth::has_role(ctx, session, Role::Admin),
+        TopicKey::Id(_) => auth::has_role(&ctx.meta, session, Role::Admin),
     }
 }
 

@@ -24,8 +24,8 @@ pub(super) fn ring_page(ctx: &Context, from_token: u32, max: u32) -> Result<Ring
         token: token_range.upto,
         hash_slots: token_range.slot_count(),
         members: topology.placements.get(&vnode).cloned().unwrap_or_default(),
-        leader: meta.leader_hint(vnode),
-        topics: count(meta.vnode_topic_count(vnode)),
+        leader: ctx.raft.leader_hint(meta, vnode),
+        topics: count(ctx.summaries.vnode_topic_count(meta, vnode)),
         group: RaftGroupStatus::default(),
     });
     let budget = ctx.rt.config.frame_bytes_max.saturating_sub(RING_OVERHEAD_BYTES);
@@ -73,7 +73,7 @@ pub(super) fn rebalance(ctx: &mut Context, control: &mut Control, dry_run: bool)
 
 /// Only the cluster Raft leader acquires the lease, so only it can change the ring.
 fn check_leader(ctx: &Context, dry_run: bool) -> Result<Str, Reason> {
-    refusal((!ctx.meta.leads(CLUSTER)).then_some(Reason::NotLeaseHolder), dry_run)
+    refusal((!ctx.raft.leads(CLUSTER)).then_some(Reason::NotLeaseHolder), dry_run)
 }
 
 fn to_wire_step(step: reshard::Step) -> RingStep {

@@ -26,11 +26,11 @@ pub(crate) fn other_brokers(ctx: &Context) -> Vec<Bytes> {
 pub(super) fn describe(ctx: &mut Context, writer: &Writer, session: &Session, topic: &Str) -> Outcome {
     // An operator needs the topic's key hash to split a range by key.
     if !auth::is_authorized(ctx, session, Operation::Produce, topic.as_deref().unwrap_or_default())
-        && !auth::has_role(ctx, session, Role::Operator)
+        && !auth::has_role(&ctx.meta, session, Role::Operator)
     {
         return Err(Reason::PermissionDenied);
     }
-    let topic = resolve_topic(ctx, topic)?;
+    let topic = resolve_topic(&ctx.meta, topic)?;
     let vnode = ctx.meta.state_for(topic);
     let entry = vnode.topic(topic).ok_or(Reason::NoSuchTopic)?;
     let mut routes =

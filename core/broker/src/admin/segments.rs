@@ -64,7 +64,7 @@ impl Inspections {
         max: u32,
         depth: Depth,
     ) -> Outcome {
-        let topic = resolve_topic(deps.ctx, topic)?;
+        let topic = resolve_topic(&deps.ctx.meta, topic)?;
         let vnode = deps.ctx.meta.state_for(topic);
         let is_in_page = |segment: &SegmentId| (segment.range.seq.0, segment.seq.0) >= from;
         let ranges = vnode.ranges_of(topic).map(|(range, _)| range).filter(|range| range.seq.0 >= from.0);

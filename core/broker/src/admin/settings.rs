@@ -17,6 +17,7 @@ use crate::api::event::RequestId;
 use crate::api::policy;
 use crate::context::Context;
 use crate::maintenance::preview_loss;
+use crate::metadata::Catalog;
 use crate::metadata::retention_rules::{Bounds, bounds, policy_bounds};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::admin::TopicChange;
@@ -33,7 +34,7 @@ pub(super) fn initial(request: &wire::Request) -> Result<Option<(u32, Settings)>
 }
 
 pub(super) fn alter(ctx: &mut Context, id: RequestId, topic: &Str, changes: &SettingChanges) -> Outcome {
-    let (topic, row) = row_of(ctx, topic)?;
+    let (topic, row) = row_of(&ctx.meta, topic)?;
     let alteration = alteration(ctx, &row, changes)?;
     require_version(ctx, &row.name)?;
     topics::propose(ctx, id, &Command::AlterTopic { topic, alteration }, TopicChange::Configure)
@@ -44,14 +45,14 @@ pub(super) fn require_version(ctx: &mut Context, topic: &TopicName) -> Result<()
     ctx.require_version(Version::V3)?;
     let vnode = ctx.meta.vnode_for_name(topic);
     if ctx.meta.vnode_state(vnode).version() < Version::V3 {
-        ctx.meta.propose_to(&mut ctx.rt, vnode, &Command::Upgrade { to: Version::V3 }, Proposal::Ignore);
+        ctx.propose_to(vnode, &Command::Upgrade { to: Version::V3 }, Proposal::Ignore);
     }
     Ok(())
 }
 
-pub(super) fn row_of(ctx: &mut Context, name: &Str) -> Result<(TopicId, Topic), Reason> {
-    let topic = resolve_topic(ctx, name)?;
-    Ok((topic, ctx.meta.state_for(topic).topic(topic).ok_or(Reason::NoSuchTopic)?.clone()))
+pub(super) fn row_of(meta: &Catalog, name: &Str) -> Result<(TopicId, Topic), Reason> {
+    let topic = resolve_topic(meta, name)?;
+    Ok((topic, meta.state_for(topic).topic(topic).ok_or(Reason::NoSuchTopic)?.clone()))
 }
 
 /// An `auto.*` policy is replaced in the same entry, or it would override the change and later overwrite it.
@@ -81,7 +82,7 @@ pub(super) fn parse_policy(json: &[u8]) -> Result<Policy, Reason> {
 
 /// `export` comes from a member of the vnode if this node lacks the topic's positions.
 pub(super) fn preview(ctx: &mut Context, request: PreviewRetention, export: Option<Bytes>) -> Outcome {
-    let (topic, mut row) = row_of(ctx, &request.topic)?;
+    let (topic, mut row) = row_of(&ctx.meta, &request.topic)?;
     let limits = |row: &Topic| bounds(&ctx.rt.config.retention, ctx.meta.cluster(), row);
     let before = limits(&row);
     let lowered = match request.change {
@@ -90,7 +91,7 @@ pub(super) fn preview(ctx: &mut Context, request: PreviewRetention, export: Opti
             limits(&row).below(before)
         }
         RetentionChange::Bind(name) => {
-            row.policy = name.map(|name| policies::policy_to_bind(ctx, &name)).transpose()?;
+            row.policy = name.map(|name| policies::policy_to_bind(&ctx.meta, &name)).transpose()?;
             limits(&row).below(before)
         }
         RetentionChange::Define(json) => lowered_by(ctx, &row, &parse_policy(&json)?),

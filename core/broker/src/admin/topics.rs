@@ -13,7 +13,7 @@ use crate::api::session::{Operation, Role, Session};
 use crate::auth;
 use crate::budget::Reserve;
 use crate::context::Context;
-use crate::metadata::MetadataError;
+use crate::metadata::{MetadataError, retriable_if_stale};
 use crate::runtime::tags::admin::{AdminProposal, Closure, TopicChange};
 use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
 
@@ -27,15 +27,15 @@ pub(super) fn create(
     setup: Option<(u32, Settings)>,
 ) -> Outcome {
     let name = topic.as_deref().unwrap_or_default();
-    let is_operator = auth::has_role(ctx, session, Role::Operator);
+    let is_operator = auth::has_role(&ctx.meta, session, Role::Operator);
     if !is_operator && !auth::is_authorized(ctx, session, Operation::Produce, name) {
         return Err(Reason::PermissionDenied);
     }
     let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
     // The last quarter of the limit is rationed, except to operators.
-    let (count, max) = (ctx.meta.cluster_topic_count(), ctx.rt.config.budget.topics);
+    let (count, max) = (ctx.summaries.cluster_topic_count(&ctx.meta), ctx.rt.config.budget.topics);
     let is_admitted = count < max / 4 * 3
-        || resolve_topic(ctx, topic).is_ok()
+        || resolve_topic(&ctx.meta, topic).is_ok()
         || count < max && (is_operator || reserve.take(&session.user, &name, ctx.rt.now));
     if !is_admitted {
         return Err(Reason::TooManyTopics);
@@ -56,28 +56,24 @@ pub(super) fn create(
 }
 
 pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
-    let topic = resolve_topic(ctx, topic)?;
+    let topic = resolve_topic(&ctx.meta, topic)?;
     propose(ctx, id, &Command::SealTopic { topic }, TopicChange::Close(topic, Closure::Seal))
 }
 
 pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str, closure: Closure) -> Outcome {
-    let topic = resolve_topic(ctx, topic)?;
-    if ctx.meta.may_be_stale() {
-        let can_mark = ctx.meta.cluster().version() >= Version::V3;
-        let command = if can_mark { Command::BeginDeletion { topic } } else { Command::SealTopic { topic } };
-        return propose(ctx, id, &command, TopicChange::Close(topic, closure));
-    }
-    let name = ctx.meta.state_for(topic).topic(topic).ok_or(Reason::NoSuchTopic)?.name.as_str().to_owned();
-    propose(ctx, id, &Command::DeleteTopic { topic }, TopicChange::Delete(name))
+    let topic = resolve_topic(&ctx.meta, topic)?;
+    let can_mark = ctx.meta.cluster().version() >= Version::V3;
+    let command = if can_mark { Command::BeginDeletion { topic } } else { Command::SealTopic { topic } };
+    propose(ctx, id, &command, TopicChange::Close(topic, closure))
 }
 
 pub(super) fn split_range(ctx: &mut Context, id: RequestId, topic: &Str, range: u64) -> Outcome {
-    let range = RangeId { topic: resolve_topic(ctx, topic)?, seq: RangeSeq(range) };
+    let range = RangeId { topic: resolve_topic(&ctx.meta, topic)?, seq: RangeSeq(range) };
     propose(ctx, id, &Command::SplitRange { range }, TopicChange::Split(range))
 }
 
 pub(super) fn merge_ranges(ctx: &mut Context, id: RequestId, topic: &Str, ranges: [u64; 2]) -> Outcome {
-    let topic = resolve_topic(ctx, topic)?;
+    let topic = resolve_topic(&ctx.meta, topic)?;
     let [a, b] = ranges.map(|seq| RangeId { topic, seq: RangeSeq(seq) });
     propose(ctx, id, &Command::MergeRanges { a, b }, TopicChange::Merge([a, b]))
 }
@@ -105,23 +101,20 @@ pub(crate) fn on_proposal(ctx: &mut Context, AdminProposal(id, change): AdminPro
         }
         // The range is unknown because its topic is.
         (TopicChange::Split(range) | TopicChange::Merge([range, _]), Err(ProposalError::Refused(_)))
-            if ctx.meta.may_be_stale() && ctx.meta.topic_state(range.topic).is_none() =>
+            if ctx.meta.topic_state(range.topic).is_none() =>
         {
             return ctx.reply(id, Err(Reason::Unavailable));
         }
         _ => {}
     }
-    let result =
-        result.map_err(|error| ctx.meta.retriable_if_stale(reason(&change, error.into()))).map(|applied| {
-            log_change(ctx, change, &applied);
-            match applied {
-                Applied::RangeSplit { left, right } => {
-                    Payload::Split { left: left.seq.0, right: right.seq.0 }
-                }
-                Applied::RangesMerged { child } => Payload::Merged(child.seq.0),
-                _ => Payload::Empty,
-            }
-        });
+    let result = result.map_err(|error| retriable_if_stale(reason(&change, error.into()))).map(|applied| {
+        log_change(ctx, change, &applied);
+        match applied {
+            Applied::RangeSplit { left, right } => Payload::Split { left: left.seq.0, right: right.seq.0 },
+            Applied::RangesMerged { child } => Payload::Merged(child.seq.0),
+            _ => Payload::Empty,
+        }
+    });
     ctx.reply(id, result);
 }
 
@@ -130,13 +123,14 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
         (TopicChange::Create(name), Applied::TopicCreated { root }) => {
             ctx.log(LogEvent::TopicCreated { topic: name.as_str().to_owned(), range: *root });
         }
-        (TopicChange::Close(topic, Closure::Seal), _) => {
+        (TopicChange::Close(topic, closure), _) => {
             if let Some(topic) = ctx.meta.state_for(topic).topic(topic) {
-                ctx.rt.log(LogEvent::TopicSealed { topic: topic.name.as_str().to_owned() });
+                let topic = topic.name.as_str().to_owned();
+                ctx.log(match closure {
+                    Closure::Seal => LogEvent::TopicSealed { topic },
+                    Closure::Delete | Closure::ForceDelete => LogEvent::TopicDeleting { topic },
+                });
             }
-        }
-        (TopicChange::Delete(topic), Applied::TopicDeleted { segments }) => {
-            ctx.log(LogEvent::TopicDeleted { topic, segments: segments.len() });
         }
         (TopicChange::Split(range), _) => ctx.log(LogEvent::RangeReplaced { range }),
         (TopicChange::Merge(ranges), _) => {

@@ -62,7 +62,7 @@ fn status(ctx: &Context) -> UpgradeStatus {
     UpgradeStatus {
         machine_version: version,
         target_version: target,
-        vnodes_behind: u32::try_from(vnodes_behind(ctx).count()).unwrap_or(u32::MAX),
+        vnodes_behind: u32::try_from(vnodes_behind(&ctx.meta).count()).unwrap_or(u32::MAX),
         floor: floor(version, format),
         finalized_floor: floor(target, format),
         segments_at_risk: 0,

@@ -7,6 +7,7 @@ use types::{SegmentId, TopicId, VnodeId};
 
 use crate::api::stats::DomainViolations;
 use crate::context::Context;
+use crate::metadata::{Catalog, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::admin::AdminTimer;
 
@@ -30,25 +31,32 @@ struct Counts {
 
 impl Violations {
     /// Rules that cannot be met count as at least one.
-    pub(crate) fn of_topic(&self, ctx: &Context, topic: TopicId) -> usize {
-        let is_unmet = || !ctx.meta.placement_warnings(&ctx.meta.policy_of(topic)).is_empty();
+    pub(crate) fn of_topic(&self, meta: &Catalog, topic: TopicId) -> usize {
+        let is_unmet = || {
+            !placement_rules::placement_warnings(meta, &placement_rules::policy_of(meta, topic)).is_empty()
+        };
         self.counted.by_topic.get(&topic).copied().unwrap_or_else(|| is_unmet().into())
     }
 
     pub(crate) fn totals(&self, ctx: &Context) -> DomainViolations {
-        DomainViolations { segments: self.counted.in_led_vnodes, vnodes: ctx.meta.vnode_violations() }
+        DomainViolations {
+            segments: self.counted.in_led_vnodes,
+            vnodes: placement_rules::vnode_violations(&ctx.meta, &ctx.raft),
+        }
     }
 
     /// Starts counting if a rule has appeared.
     pub(super) fn wake(ctx: &mut Context) {
-        if ctx.meta.has_segment_rules() && ctx.rt.timers.deadline(AdminTimer::Violations).is_none() {
+        if placement_rules::has_segment_rules(&ctx.meta)
+            && ctx.rt.timers.deadline(AdminTimer::Violations).is_none()
+        {
             ctx.rt.after(STEP_PAUSE, AdminTimer::Violations);
         }
     }
 
     pub(super) fn step(&mut self, ctx: &mut Context) {
         let (meta, mut budget) = (&ctx.meta, ctx.rt.config.scan_batch_max);
-        if !meta.has_segment_rules() {
+        if !placement_rules::has_segment_rules(meta) {
             *self = Self::default();
             return;
         }
@@ -57,11 +65,11 @@ impl Violations {
         let is_finished = self.scan.step(&mut budget, segments, |(vnode, id), segment| {
             let topic = id.range.topic;
             let policy = meta.state_for(topic).topic(topic).and_then(|row| row.policy.as_ref());
-            let rules = rules.entry(policy).or_insert_with(|| meta.segment_rules(topic));
+            let rules = rules.entry(policy).or_insert_with(|| placement_rules::segment_rules(meta, topic));
             let is_violation = rules.can_be_violated() && rules.cost(&segment.replicas).is_violation();
             if is_violation && meta.owner_of(topic) == Some(vnode) {
                 *self.counting.by_topic.entry(topic).or_default() += 1;
-                self.counting.in_led_vnodes += usize::from(meta.is_ready_leader(vnode));
+                self.counting.in_led_vnodes += usize::from(ctx.raft.is_ready_leader(vnode));
             }
             Visit::Cost(1)
         });

@@ -162,6 +162,8 @@ pub enum LogEvent {
     },
     /// A topic no longer accepts writes.
     TopicSealed { topic: String },
+    /// A topic no longer accepts writes, and will be removed once its segments are fenced.
+    TopicDeleting { topic: String },
     TopicDeleted {
         topic: String,
         /// Number of segments whose replicas will be deleted.

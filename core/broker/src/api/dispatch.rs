@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use types::cursor::Cursor;
-use types::{Compression, ProducerSequence, limits};
+use types::{Compression, ProducerSequence};
 use wire::request::{ProduceBatch, checksum};
 use wire::scan::FetchSpan;
 use wire::{ApiKey, Reason, Str};
@@ -16,6 +16,7 @@ use wire::{ApiKey, Reason, Str};
 use crate::api::policy;
 use crate::api::request::{Fetch, FetchFormat, Membership, NewPassword, Produce, Request, Scan, Subscribe};
 use crate::api::session::parse_permissions;
+use crate::payload::{self, Decoded, Records, Routes};
 
 /// Overhead of an uncompressed produce request, excluding the topic name and records.
 const PLAIN_REQUEST_BYTES: usize = wire::request::ENVELOPE_BYTES + 5 + 4;
@@ -63,7 +64,15 @@ impl Dispatch {
         Ok(Self::Core(match request {
             Wire::Produce(wire::request::Produce { topic, records, count }) => {
                 let (compression, crc) = (Compression::None, checksum(&records));
-                Request::Produce(Produce { topic, records, compression, count, crc, sequence: None })
+                Request::Produce(Produce {
+                    topic,
+                    records,
+                    compression,
+                    count,
+                    crc,
+                    sequence: None,
+                    partitioned: None,
+                })
             }
             Wire::ProduceBatch(batch) => verify_batch(batch, None)?,
             Wire::ProduceIdempotent(produce) => verify_batch(produce.batch, Some(produce.sequence))?,
@@ -115,13 +124,23 @@ impl Dispatch {
 }
 
 impl Produce {
-    /// Checks that a compressed batch would also be a valid uncompressed request, because clients without
-    /// compression support receive it decompressed. Returns the total length of the values.
-    pub fn validate_compressed(&self, frame_bytes_max: usize) -> Result<usize, Reason> {
+    /// The declared size of the records once they are decompressed. A compressed batch must also fit an
+    /// uncompressed request, because clients without compression support receive it decompressed.
+    pub fn uncompressed_len(&self, frame_bytes_max: usize) -> Result<usize, Reason> {
         let overhead = PLAIN_REQUEST_BYTES + self.topic.as_ref().map_or(0, Bytes::len);
-        let bytes_max = frame_bytes_max.saturating_sub(overhead).min(limits::BATCH_UNCOMPRESSED_BYTES_MAX);
-        compression::check(self.compression, &self.records, self.count, bytes_max)
+        payload::declared_len(self.compression, &self.records, frame_bytes_max.saturating_sub(overhead))
             .map_err(|_| Reason::MalformedRequest)
+    }
+
+    /// Validates compressed records, and partitions the request unless `routes` is withdrawn. Returns the
+    /// total length of the values. The time that this takes grows with the request.
+    pub fn prepare(&mut self, routes: &Routes) -> Result<usize, Reason> {
+        let Self { compression, count, crc, sequence, .. } = *self;
+        let records =
+            Records { records: self.records.clone(), compression, count, crc, sequence, sample: None };
+        let (decoded, value_bytes) = Decoded::of_request(&records).map_err(|_| Reason::MalformedRequest)?;
+        self.partitioned = routes.partition(&records, &decoded).map(Box::new);
+        Ok(value_bytes)
     }
 }
 
@@ -132,7 +151,7 @@ fn verify_batch(batch: ProduceBatch, sequence: Option<ProducerSequence>) -> Resu
     if checksum(&records) != crc {
         return Err(Reason::MalformedRequest);
     }
-    Ok(Request::Produce(Produce { topic, records, compression, count, crc, sequence }))
+    Ok(Request::Produce(Produce { topic, records, compression, count, crc, sequence, partitioned: None }))
 }
 
 fn fetch(fetch: wire::request::Fetch, format: FetchFormat) -> Request {

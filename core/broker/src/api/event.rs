@@ -127,3 +127,8 @@ pub struct VolumeSpace {
     /// Excludes the blocks that are reserved for root.
     pub free_bytes: u64,
 }
+
+/// All request ids of a connection.
+pub(crate) fn requests_of(connection: ConnectionId) -> std::ops::RangeInclusive<RequestId> {
+    RequestId { connection, number: 0 }..=RequestId { connection, number: u64::MAX }
+}

@@ -20,7 +20,8 @@ pub struct RetentionConfig {
     pub node_bytes_max: Option<u64>,
     /// Fallback age limit for topics whose policy is undefined. With `None`, their data never expires.
     pub unresolved_age_ms_max: Option<u64>,
-    /// Number of reader skips remembered to avoid double counting. At least 1.
+    /// Number of reader skips remembered to avoid double counting, for groups and for other readers each. At
+    /// least 1.
     pub skips_max: usize,
     /// Minimum time between log messages about one reader's skips.
     pub skip_log_interval: Duration,

@@ -1,6 +1,7 @@
 //! The interface between a node and its driver: events in, actions out, configuration and statistics.
 
 pub mod action;
+pub mod append;
 pub mod build;
 pub mod cluster_settings;
 pub mod config;

@@ -4,14 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use types::{Compression, WallTime, limits};
-use wire::request::checksum;
-use wire::response::Batch;
 use wire::{BatchPage, Page, Payload, Reason, Response};
 
 use crate::api::policy::{self, ListedPolicy, TopicPolicy};
 use crate::api::request::FetchFormat;
 use crate::api::session::Session;
+use crate::payload::{BatchSlice, MalformedBatch, Routes};
 
 /// The reply to a [`Request`](crate::Request) or a [`Login`](crate::Login).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +24,8 @@ pub enum Reply {
     Subscribed,
     /// The positions were committed and the credit returned. Not sent to the client.
     Acked,
+    /// The session may produce to the topic, and its requests can be partitioned with these routes.
+    Routes(Routes),
     Credentials(Credentials),
     Authenticated(Session),
     Policy(Box<TopicPolicy>),
@@ -56,7 +56,7 @@ impl Reply {
             Self::Ok(payload) => Response::Ok(payload),
             Self::Failed(reason) => Response::Error(reason),
             Self::Fetched(fetched) => fetched.into_response(format),
-            Self::Subscribed | Self::Acked => return None,
+            Self::Subscribed | Self::Acked | Self::Routes(_) => return None,
             // The handshake consumes all login replies.
             Self::Credentials(_) | Self::Authenticated(_) => Response::Error(Reason::InternalError),
             Self::Policy(effective) => Response::Ok(policy::encode_effective(*effective)),
@@ -87,54 +87,31 @@ impl Fetched {
     /// Builds the response for a fetch or push.
     #[must_use]
     pub fn into_response(self, format: FetchFormat) -> Response {
-        let Self { count, mut slices, cursor: next_cursor, lost, notices, .. } = self;
-        if format != FetchFormat::Compressed {
-            for slice in slices.iter_mut().filter(|slice| !slice.compression.is_none()) {
-                let Some(plain) = slice.decompressed() else { return Response::Error(Reason::Storage) };
-                (slice.records, slice.compression, slice.crc) = (plain, Compression::None, None);
-            }
-        }
+        self.into_payload(format).map_or(Response::Error(Reason::Storage), Response::Ok)
+    }
+
+    fn into_payload(self, format: FetchFormat) -> Result<Payload, MalformedBatch> {
+        let Self { count, slices, cursor: next_cursor, lost, notices, .. } = self;
+        let slices = slices.into_iter().map(|slice| slice.batch);
         let payload = match format {
             FetchFormat::Records => {
-                let records = slices.into_iter().map(|slice| slice.records).collect();
-                return Response::Ok(Payload::Page(Page { count, records, next_cursor, lost }));
+                let records = slices.map(|slice| slice.decompressed()).collect::<Result<_, _>>()?;
+                return Ok(Payload::Page(Page { count, records, next_cursor, lost }));
             }
             FetchFormat::Batches => Payload::Batches,
             FetchFormat::Compressed => Payload::CompressedBatches,
         };
-        let batches = slices.into_iter().map(RecordSlice::into_batch).collect();
-        Response::Ok(payload(BatchPage { batches, next_cursor, lost, notices }))
+        let batches = slices.map(|slice| slice.into_wire(format == FetchFormat::Compressed));
+        Ok(payload(BatchPage { batches: batches.collect::<Result<_, _>>()?, next_cursor, lost, notices }))
     }
 }
 
 /// Consecutive records from one stored batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordSlice {
-    /// Wire-encoded records, compressed according to `compression`.
-    pub records: Bytes,
-    /// Only a slice that covers an entire batch can be compressed.
-    pub compression: Compression,
-    /// CRC-32 of `records`, computed when they were produced. Absent for partial or small batches.
-    pub crc: Option<u32>,
-    pub count: u32,
-    pub append_time: WallTime,
+    pub batch: BatchSlice,
     /// The range that stores the records.
     pub range: types::RangeSeq,
-}
-
-impl RecordSlice {
-    /// The uncompressed records, for clients that cannot decompress. `None` if decompression fails despite a
-    /// valid checksum.
-    #[must_use]
-    pub fn decompressed(&self) -> Option<Bytes> {
-        compression::decompress(self.compression, &self.records, limits::BATCH_UNCOMPRESSED_BYTES_MAX).ok()
-    }
-
-    fn into_batch(self) -> Batch {
-        let Self { records, compression, crc, count, append_time, .. } = self;
-        let crc = crc.unwrap_or_else(|| checksum(&records));
-        Batch { append_time: append_time.0, count, crc, records, compression }
-    }
 }
 
 /// The stored credentials that the server verifies a password against.

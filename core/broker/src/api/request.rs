@@ -9,6 +9,7 @@ use metadata::cluster::Policy;
 use types::{Compression, KeySpan, Offset, ProducerSequence};
 
 use crate::api::session::Permissions;
+use crate::payload::Partitioned;
 
 /// A client request. An operation has a variant of its own only if the driver prepares it, to keep checksums,
 /// hashing and parsing off the node's thread. See [`Dispatch`](super::dispatch::Dispatch).
@@ -40,7 +41,8 @@ pub enum Request {
     /// an admin request as invalid.
     CheckAdmin,
     /// Succeeds if the session may produce to the topic, which need not exist or be loaded. The driver asks
-    /// before it spends time on a request's records.
+    /// before it spends time on a request's records. A writable topic yields
+    /// [`Reply::Routes`](crate::Reply::Routes).
     CheckProduce {
         topic: Option<Bytes>,
     },
@@ -92,6 +94,8 @@ pub struct Produce {
     pub crc: u32,
     /// Set by idempotent producers. Already checked to be valid for `count` records.
     pub sequence: Option<ProducerSequence>,
+    /// Set by [`prepare`](Self::prepare). Without it, the node partitions the records.
+    pub partitioned: Option<Box<Partitioned>>,
 }
 
 /// A request to read records.

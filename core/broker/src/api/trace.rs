@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use replication::repair::Failure;
 use types::{NodeId, RangeId, SegmentId};
-use wire::Reason;
 
+use crate::api::append::{Cause, StoredBatch};
 use crate::api::event::{CallId, RequestId, RpcId};
 
 /// A step that the node's events and actions do not show.
@@ -19,15 +19,17 @@ pub enum TraceEvent {
     /// The sub-batch got its offsets and went to the replicas.
     Appended { requester: Requester, range: RangeId, records: u32, bytes: usize },
     /// A quorum fsynced the sub-batch, unless there is an `error`.
-    Committed { requester: Requester, range: RangeId, error: Option<Reason> },
+    Committed { requester: Requester, range: RangeId, error: Option<Cause> },
+    /// A produce request is about to be acknowledged, and its append has returned `batch`.
+    Stored { id: RequestId, batch: StoredBatch },
     /// An attempt to repair one replica of a sealed segment ended. The sizes are those of the whole segment.
     Repaired { segment: SegmentId, records: u64, bytes: u64, elapsed: Duration, failure: Option<Failure> },
 }
 
-/// The party waiting for records to become durable.
+/// The tag of an append: who waits for its result. No two appends in flight have the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Requester {
-    /// A client of this node.
+    /// A native client of this node.
     Client(RequestId),
     /// A peer that forwarded a sub-batch on behalf of its client.
     Peer {

@@ -10,10 +10,11 @@ use types::{TopicName, limits};
 
 use crate::api::session::{Operation, Role, Session, UserInfo};
 use crate::context::Context;
+use crate::metadata::Catalog;
 
 /// Whether a permission or grant allows `operation` on the named topic or consumer group.
 pub(crate) fn is_authorized(ctx: &Context, session: &Session, operation: Operation, name: &[u8]) -> bool {
-    let Some(user) = session_user(ctx, session) else { return false };
+    let Some(user) = session_user(&ctx.meta, session) else { return false };
     let is_granted = |name: &str| ctx.meta.cluster().is_granted(&session.user, operation, name);
     let on_all_topics = match operation {
         Operation::Produce => user.permissions.produce,
@@ -26,8 +27,8 @@ pub(crate) fn is_authorized(ctx: &Context, session: &Session, operation: Operati
 }
 
 /// Whether the session may do what `role` allows. The admin permission includes every role.
-pub(crate) fn has_role(ctx: &Context, session: &Session, role: Role) -> bool {
-    let user = session_user(ctx, session);
+pub(crate) fn has_role(meta: &Catalog, session: &Session, role: Role) -> bool {
+    let user = session_user(meta, session);
     user.is_some_and(|user| user.permissions.admin || (session.uses_role && user.role >= Some(role)))
 }
 
@@ -35,7 +36,7 @@ pub(crate) fn has_role(ctx: &Context, session: &Session, role: Role) -> bool {
 pub(crate) fn can_access_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
     is_authorized(ctx, session, Operation::Consume, name)
         || is_authorized(ctx, session, Operation::Produce, name)
-        || has_role(ctx, session, Role::Viewer)
+        || has_role(&ctx.meta, session, Role::Viewer)
 }
 
 /// Whether the session may read `topic`, and fetch, commit, join or leave as `group` if there is one.
@@ -46,12 +47,12 @@ pub(crate) fn can_consume(ctx: &Context, session: &Session, topic: &[u8], group:
 
 /// Whether the session may see the group's name, members and position. The caller checks the topic.
 pub(crate) fn can_describe_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
-    can_use_group(ctx, session, group) || has_role(ctx, session, Role::Viewer)
+    can_use_group(ctx, session, group) || has_role(&ctx.meta, session, Role::Viewer)
 }
 
 /// Whether the session may reset or delete the group.
 pub(crate) fn can_manage_group(ctx: &Context, session: &Session, topic: &[u8], group: &[u8]) -> bool {
-    has_role(ctx, session, Role::Operator)
+    has_role(&ctx.meta, session, Role::Operator)
         || (is_authorized(ctx, session, Operation::Consume, topic)
             && is_authorized(ctx, session, Operation::Group, group))
 }
@@ -63,14 +64,14 @@ fn can_use_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
 }
 
 /// The session's current permissions and role, or `None` if it was revoked.
-pub(crate) fn user_info(ctx: &Context, session: &Session) -> Option<UserInfo> {
-    let user = session_user(ctx, session)?;
+pub(crate) fn user_info(meta: &Catalog, session: &Session) -> Option<UserInfo> {
+    let user = session_user(meta, session)?;
     Some(UserInfo { name: session.user.clone(), permissions: user.permissions, role: user.role })
 }
 
 /// The current user record, or `None` if the session was revoked.
-fn session_user<'a>(ctx: &'a Context, session: &Session) -> Option<&'a User> {
-    let user = ctx.meta.cluster().user(&session.user)?;
+fn session_user<'a>(meta: &'a Catalog, session: &Session) -> Option<&'a User> {
+    let user = meta.cluster().user(&session.user)?;
     (user.revision.0 == session.revision).then_some(user)
 }
 

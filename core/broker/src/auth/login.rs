@@ -23,8 +23,8 @@ use crate::api::reply::{Credentials, Reply};
 use crate::api::request::Login;
 use crate::api::session::{LockedUser, Session};
 use crate::context::Context;
-use crate::metadata::cluster_error_reason;
-use crate::metadata::deferred::{Deferred, Freshness};
+use crate::deferred::{Deferred, Freshness};
+use crate::metadata::{Catalog, cluster_error_reason};
 use crate::runtime::ClusterResult;
 use crate::runtime::tags::auth::AuthProposal;
 use crate::runtime::tags::{Barrier, Scope};
@@ -41,21 +41,22 @@ impl Logins {
     /// Handles one step of a login.
     pub(crate) fn on_step(&mut self, ctx: &mut Context, id: RequestId, login: Login) {
         let is_first_step = !matches!(login, Login::Failed { .. } | Login::Succeeded { .. });
-        if !is_first_step || !ctx.rt.is_serving() || !ctx.meta.may_be_stale() {
+        if !is_first_step || !ctx.rt.is_serving() {
             return run_step(ctx, id, login, true);
         }
         let entry = (login, ctx.rt.now);
-        if !self.0.defer(&mut ctx.rt, &mut ctx.meta, id, Freshness::Cluster, entry) {
+        if !self.0.defer(ctx, id, Freshness::Cluster, entry) {
             ctx.reply(id, Reply::Failed(Reason::Overloaded));
         }
     }
 
     pub(crate) fn on_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
-        for (id, (login, arrived_at), _) in self.0.on_barrier(&mut ctx.rt, &mut ctx.meta, scope, confirmed) {
+        for (id, (login, arrived_at), _) in self.0.on_barrier(ctx, scope, confirmed) {
             if confirmed {
-                ctx.meta.confirm_cluster_metadata(arrived_at);
+                ctx.barriers.confirm_cluster_metadata(arrived_at);
             }
-            if confirmed || ctx.meta.cluster_metadata_age(ctx.rt.now) < ctx.rt.config.permissions_age_max {
+            if confirmed || ctx.barriers.cluster_metadata_age(ctx.rt.now) < ctx.rt.config.permissions_age_max
+            {
                 run_step(ctx, id, login, confirmed);
             } else {
                 ctx.reply(id, Reply::Failed(Reason::StalePermissions));
@@ -84,10 +85,11 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
         }
         Login::Proven { username } => {
             let refuse = |reason| Reply::Failed(if is_fresh { reason } else { Reason::StalePermissions });
-            ctx.reply(id, session_of(ctx, &username).map_or_else(refuse, Reply::Authenticated));
+            ctx.reply(id, session_of(&ctx.meta, &username).map_or_else(refuse, Reply::Authenticated));
         }
         Login::Resumed { username, revision } => {
-            let session = session_of(ctx, &username).ok().filter(|session| session.revision == revision);
+            let session =
+                session_of(&ctx.meta, &username).ok().filter(|session| session.revision == revision);
             ctx.reply(id, session.map_or(Reply::Failed(Reason::InvalidCredentials), Reply::Authenticated));
         }
         Login::Failed { username, address } => record_failure(ctx, id, username, address),
@@ -140,7 +142,7 @@ fn record_success(
     address: &str,
     revision: u64,
 ) -> Result<(), Reason> {
-    let session = session_of(ctx, &username)?;
+    let session = session_of(&ctx.meta, &username)?;
     if is_locked(ctx, &session.user, address) {
         return Err(Reason::AccountLocked);
     }
@@ -160,9 +162,9 @@ fn record_success(
 }
 
 /// A session at the user's current revision.
-fn session_of(ctx: &Context, username: &[u8]) -> Result<Session, Reason> {
+fn session_of(meta: &Catalog, username: &[u8]) -> Result<Session, Reason> {
     let user = user_name(username).ok_or(Reason::InvalidCredentials)?;
-    let revision = ctx.meta.cluster().user(&user).ok_or(Reason::InvalidCredentials)?.revision.0;
+    let revision = meta.cluster().user(&user).ok_or(Reason::InvalidCredentials)?.revision.0;
     Ok(Session { user, revision, uses_role: false })
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use metadata::cluster::{Command, CreateUser, PasswordHash, Refusal};
+use metadata::cluster::{Command, CreateUser, PasswordHash, Refusal, Role};
 use types::Instant;
 
 use crate::api::action::{Action, LogEvent};
@@ -48,6 +48,14 @@ impl Seeder {
             return;
         }
         self.missing.retain(|seed| {
+            let cluster = ctx.meta.cluster();
+            // Without an administrator, nobody else could create a user.
+            let is_needed = seed.permissions.admin
+                && !cluster.users().any(|(_, user)| user.permissions.admin || user.role == Some(Role::Admin));
+            if cluster.is_user_deleted(&seed.name) && !is_needed {
+                log_failure(ctx, &seed.name, "it was deleted; only `malachi user create` brings it back");
+                return false;
+            }
             let Ok(hash) = PasswordHash::new(seed.hash.as_bytes()) else {
                 log_failure(ctx, &seed.name, "its password hash is not a PHC string");
                 return false;

@@ -16,7 +16,7 @@ use wire::response::{RaftGroupReport, ReportedStatus};
 
 use super::members::cluster_group_size;
 use crate::context::Context;
-use crate::metadata::{CLUSTER, group_name};
+use crate::metadata::{CLUSTER, Catalog, group_name, nodes, placement_rules};
 
 /// A vnode with no leader for this many rounds is unavailable, and not just holding an election. Counting
 /// rounds instead of time keeps a paused process from giving up.
@@ -97,7 +97,7 @@ impl JoinCheck {
     fn observe(&mut self, ctx: &Context, groups: &[VnodeId], queries: &mut Vec<(NodeId, Message)>) {
         let mut remote = Vec::new();
         for id in groups {
-            match ctx.meta.group(*id).filter(|group| group.has_recent_leader()) {
+            match ctx.raft.group(*id).filter(|group| group.has_recent_leader()) {
                 Some(group) => {
                     let voters = group.members().voters().map(|member| member.node).collect();
                     self.voters.insert(*id, (self.round, voters));
@@ -109,7 +109,9 @@ impl JoinCheck {
         for chunk in remote.chunks(types::limits::LIST_ITEMS_MAX as usize) {
             let query = forward(RaftGroupReport::encode_query(chunk));
             queries.extend(
-                ctx.meta.raft_status_sources(&ctx.rt, chunk).into_iter().map(|to| (to, query.clone())),
+                nodes::raft_status_sources(&ctx.rt, &ctx.meta, &ctx.raft, chunk)
+                    .into_iter()
+                    .map(|to| (to, query.clone())),
             );
         }
         self.round += 1;
@@ -130,12 +132,12 @@ impl JoinCheck {
             return Some(format!("still has the removed node {removed} as a voter"));
         }
         let size = if id == CLUSTER {
-            cluster_group_size(ctx.meta.node_view(&ctx.rt).members.len())
+            cluster_group_size(nodes::node_view(&ctx.rt, &ctx.meta).members.len())
         } else {
             config.vnode_replicas
         };
         let is_needed =
-            voters.len() < size || meta.group(id).is_some() || meta.placement(id).contains(&config.node);
+            voters.len() < size || ctx.raft.group(id).is_some() || meta.placement(id).contains(&config.node);
         (is_needed && !voters.contains(&config.node)).then(|| "is still adding a voter".to_owned())
     }
 
@@ -149,11 +151,13 @@ impl JoinCheck {
             if meta.is_partial(vnode) {
                 let query = SegmentQuery { vnode, checked, cluster_index: meta.cluster().applied() };
                 let query = forward((Self::TAG, query).to_bytes());
-                let voters = self.voters[&vnode].1.iter().filter(|node| meta.is_connected(**node));
+                let voters = self.voters[&vnode].1.iter().filter(|node| ctx.raft.is_connected(**node));
                 queries.extend(voters.map(|to| (*to, query.clone())));
             } else {
-                self.segments
-                    .insert(vnode, check_segments(ctx, ctx.rt.config.node, vnode, checked, &mut budget));
+                self.segments.insert(
+                    vnode,
+                    check_segments(&ctx.meta, ctx.rt.config.node, vnode, checked, &mut budget),
+                );
             }
         }
         open.iter()
@@ -164,20 +168,20 @@ impl JoinCheck {
     pub(crate) fn answer_peer(ctx: &Context, node: NodeId, body: Bytes) -> Option<Bytes> {
         let (_, SegmentQuery { vnode, checked, cluster_index }) = <(u8, _)>::from_bytes(body).ok()?;
         let mut budget = ctx.rt.config.scan_batch_max;
-        (ctx.meta.is_ready_leader(vnode) && ctx.meta.cluster().applied() >= cluster_index)
-            .then(|| (Self::TAG, vnode, check_segments(ctx, node, vnode, checked, &mut budget)).to_bytes())
+        (ctx.raft.is_ready_leader(vnode) && ctx.meta.cluster().applied() >= cluster_index).then(|| {
+            (Self::TAG, vnode, check_segments(&ctx.meta, node, vnode, checked, &mut budget)).to_bytes()
+        })
     }
 }
 
 /// A node enters a sealed segment's replica set only with a complete replica, so the metadata suffices.
 fn check_segments(
-    ctx: &Context,
+    meta: &Catalog,
     node: NodeId,
     vnode: VnodeId,
     mut checked: Option<SegmentId>,
     budget: &mut usize,
 ) -> Progress {
-    let meta = &ctx.meta;
     for (id, segment) in meta.vnode_state(vnode).segments_after(checked) {
         if *budget == 0 {
             return Progress { checked, problem: Some(CHECKING.into()) };
@@ -185,11 +189,12 @@ fn check_segments(
         *budget -= 1;
         let (topic, replicas) = (id.range.topic, &segment.replicas);
         let left = replicas.iter().filter(|holder| !meta.cluster().is_node_removed(**holder)).count();
-        let factor = meta.replication_factor(topic);
+        let factor = placement_rules::replication_factor(meta, topic);
         // A cluster that has only grown has lost nothing, so it is enough that no record depends on one disk.
         let may_have_lost = !segment.is_active() && meta.cluster().has_removed_nodes();
-        let needed = if may_have_lost { factor } else { meta.replicas_min(factor) };
-        let is_allowed = !meta.policy_of(topic).has_constraints() || meta.segment_rules(topic).allows(node);
+        let needed = if may_have_lost { factor } else { placement_rules::replicas_min(meta, factor) };
+        let is_allowed = !placement_rules::policy_of(meta, topic).has_constraints()
+            || placement_rules::segment_rules(meta, topic).allows(node);
         let is_short = left < needed && !replicas.contains(&node);
         let is_empty = segment.end() == Some(segment.start);
         if is_allowed && left > 0 && !is_empty && (left < replicas.len() || is_short) {

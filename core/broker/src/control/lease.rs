@@ -53,7 +53,7 @@ impl Lease {
         let now = ctx.rt.now;
         let mut actions = Vec::new();
         self.observe(ctx.meta.cluster().lease(), now);
-        let is_leader = ctx.meta.leads(crate::metadata::CLUSTER);
+        let is_leader = ctx.raft.leads(crate::metadata::CLUSTER);
         let was_leader = std::mem::replace(&mut self.was_leader, is_leader);
         let holder = self.holder.get_or_insert_with(|| LeaseHolder::new(self.timing, now));
         match (was_leader, is_leader) {

@@ -15,8 +15,8 @@ use raft::{Change, Group, MemberRole};
 use types::{Instant, NodeId, VnodeId};
 
 use crate::context::Context;
-use crate::metadata::nodes::NodeView;
-use crate::metadata::{CLUSTER, is_lagging};
+use crate::metadata::nodes::{self, NodeView};
+use crate::metadata::{CLUSTER, is_lagging, placement_rules};
 use crate::runtime::liveness::Health;
 
 /// A gap this long between passes means that the process was paused. Its liveness view is then treated as
@@ -40,7 +40,7 @@ impl RaftMembers {
         if now < self.frozen_until {
             return;
         }
-        let led: Vec<VnodeId> = ctx.meta.led_groups().collect();
+        let led: Vec<VnodeId> = ctx.raft.led_groups().collect();
         for id in led {
             let desired = desired_raft_members(ctx, id);
             if !desired.is_empty() {
@@ -59,23 +59,23 @@ fn desired_raft_members(ctx: &Context, id: VnodeId) -> Vec<NodeId> {
 }
 
 fn desired_cluster_group_members(ctx: &Context) -> Vec<NodeId> {
-    let Some(group) = ctx.meta.group(CLUSTER) else { return Vec::new() };
+    let Some(group) = ctx.raft.group(CLUSTER) else { return Vec::new() };
     let current: Vec<NodeId> = group.members().iter().map(|(member, _)| member.node).collect();
-    let view = ctx.meta.node_view(&ctx.rt);
+    let view = nodes::node_view(&ctx.rt, &ctx.meta);
     let rf = cluster_group_size(view.members.len());
-    repair_members(Item::Cluster, &current, &view, rf, ctx.meta.group_domains().as_ref())
+    repair_members(Item::Cluster, &current, &view, rf, placement_rules::group_domains(&ctx.meta).as_ref())
 }
 
 fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
     let local = ctx.rt.config.node;
-    let Some(group) = ctx.meta.group(id) else { return };
+    let Some(group) = ctx.raft.group(id) else { return };
     let is_fast_successor = |node: &NodeId| {
         *node != local && !ctx.rt.liveness.is_slow(*node) && can_take_leadership(ctx, group, *node)
     };
     if ctx.rt.liveness.is_slow(local)
         && let Some(successor) = desired.iter().copied().find(is_fast_successor)
     {
-        return ctx.meta.transfer_leadership(&mut ctx.rt, id, Some(successor));
+        return ctx.raft.transfer_leadership(&mut ctx.rt, id, Some(successor));
     }
     let mut membership = raft_membership(ctx, group);
     // A departing voter that has only just disconnected still counts, so it stays until its replacements
@@ -94,7 +94,7 @@ fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
         MembershipStep::Remove(node) if node == local => {
             let is_ready = |node: &NodeId| *node != local && can_take_leadership(ctx, group, *node);
             let successor = desired.iter().copied().find(is_ready);
-            return ctx.meta.transfer_leadership(&mut ctx.rt, id, successor);
+            return ctx.raft.transfer_leadership(&mut ctx.rt, id, successor);
         }
         MembershipStep::Remove(node) => Change::Remove(node),
         MembershipStep::Wait(_) | MembershipStep::Blocked => return,
@@ -102,10 +102,10 @@ fn step_raft_membership(ctx: &mut Context, id: VnodeId, desired: &[NodeId]) {
             // Move leadership to the first member, so that leaders are spread as evenly as members.
             let first = desired.first().copied();
             let first = first.filter(is_fast_successor);
-            return ctx.meta.transfer_leadership(&mut ctx.rt, id, first.filter(|_| id != CLUSTER));
+            return ctx.raft.transfer_leadership(&mut ctx.rt, id, first.filter(|_| id != CLUSTER));
         }
     };
-    ctx.meta.change_members(&mut ctx.rt, id, change);
+    ctx.raft.change_members(&mut ctx.rt, id, change);
 }
 
 /// Whether `node` is a healthy voter that has every committed entry.
@@ -133,13 +133,13 @@ fn raft_membership(ctx: &Context, group: &Group) -> rebalance::Membership {
 /// was any. This only saves the others an election timeout, so the driver may stop waiting at any time.
 pub(super) fn transfer_leaderships(ctx: &mut Context) -> bool {
     let with_successor = |id| {
-        let group = ctx.meta.group(id)?;
+        let group = ctx.raft.group(id)?;
         let mut peers = group.peers().map(|peer| peer.member.node);
         Some((id, peers.find(|node| can_take_leadership(ctx, group, *node))?))
     };
-    let transfers: Vec<(VnodeId, NodeId)> = ctx.meta.led_groups().filter_map(with_successor).collect();
+    let transfers: Vec<(VnodeId, NodeId)> = ctx.raft.led_groups().filter_map(with_successor).collect();
     for (id, successor) in &transfers {
-        ctx.meta.transfer_leadership(&mut ctx.rt, *id, Some(*successor));
+        ctx.raft.transfer_leadership(&mut ctx.rt, *id, Some(*successor));
     }
     !transfers.is_empty()
 }

@@ -103,7 +103,7 @@ impl Control {
         if ctx.rt.is_shutting_down() {
             return self.hand_off(ctx);
         }
-        let has_metadata = ctx.meta.leads(CLUSTER) || ctx.meta.cluster().nodes().next().is_some();
+        let has_metadata = ctx.raft.leads(CLUSTER) || ctx.meta.cluster().nodes().next().is_some();
         if !has_metadata || ctx.meta.left_behind().is_some() {
             return;
         }
@@ -117,13 +117,14 @@ impl Control {
             }
         }
         // A node that will refuse the cluster must not register: its entry would block finalizing.
-        if ctx.meta.may_refuse_cluster() {
+        if !ctx.meta.is_cluster_recovered() && ctx.meta.cluster().version() < ctx.rt.config.build.version_min
+        {
             return;
         }
         let is_upgrading = self.upgrader.reconcile(ctx);
         self.registrar.reconcile(ctx);
         register_node::create_new_vnode_groups(ctx);
-        ctx.meta.dissolve_removed_vnodes(&mut ctx.rt);
+        ctx.dispatcher().dissolve_removed_vnodes();
         let has_peers = ctx.meta.cluster().nodes().count() > 1;
         // A single node avoids the lease, because renewal costs a write every few seconds.
         let needs_lease = has_peers || self.ring.has_work(ctx);

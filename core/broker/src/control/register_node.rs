@@ -108,14 +108,14 @@ fn next_registration_command(ctx: &Context) -> Option<Command> {
             flags: flags.iter().map(|flag| bytes(flag)).collect(),
         }));
     }
-    if let Some(declaration) = ctx.meta.missing_declaration() {
+    if let Some(declaration) = ctx.meta.settings().missing_declaration(ctx.meta.cluster()) {
         return Some(declaration);
     }
     // No node serves without a ring, so it comes after the versions and the format. A ring at a lower version
     // would also look like a cluster whose upgrade was never finalized.
     let version = state.version().min(ctx.meta.vnode_state(FIRST_VNODE).version());
     let has_version = version >= super::upgrade::initial_version(&ctx.rt.config);
-    let needs_ring = ctx.meta.leads(CLUSTER) && state.topology().is_none() && has_version;
+    let needs_ring = ctx.raft.leads(CLUSTER) && state.topology().is_none() && has_version;
     let BootstrapMode::Create { vnodes } = ctx.rt.config.bootstrap else { return None };
     let active = entry.state == NodeState::Active;
     (needs_ring && active).then(|| {
@@ -135,11 +135,11 @@ pub(super) fn create_new_vnode_groups(ctx: &mut Context) {
     let initial = initial.map(|(vnode, nodes)| (*vnode, &nodes[..]));
     let placed = initial.chain(topology.joining_vnode()).filter(|(_, nodes)| nodes.contains(&node));
     let missing: Vec<(VnodeId, Vec<NodeId>)> = placed
-        .filter(|(vnode, _)| !ctx.meta.hosts_group(*vnode))
+        .filter(|(vnode, _)| !ctx.raft.hosts_group(*vnode))
         .map(|(vnode, nodes)| (vnode, nodes.to_vec()))
         .collect();
     for (vnode, nodes) in missing {
-        ctx.meta.create_raft_group(&mut ctx.rt, vnode, &nodes);
+        ctx.raft.create_raft_group(&mut ctx.rt, vnode, &nodes);
     }
 }
 

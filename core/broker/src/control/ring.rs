@@ -31,7 +31,7 @@ use super::lease::Lease;
 use super::vnode_placer::choose_vnode_members;
 use super::{RECONCILE_INTERVAL, schedule_pass};
 use crate::context::Context;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, Catalog, nodes};
 use crate::runtime::tags::control::{ControlClusterProposal, ControlProposal, RingStage};
 use crate::runtime::{ClusterResult, ProposalError, VnodeResult};
 
@@ -80,12 +80,14 @@ impl RingChanger {
 
     /// Whether this node leads the cluster Raft group and the ring needs changing.
     pub(super) fn has_work(&self, ctx: &Context) -> bool {
-        if !ctx.meta.leads(CLUSTER) {
+        if !ctx.raft.leads(CLUSTER) {
             return false;
         }
         let Some(topology) = ctx.meta.cluster().topology() else { return false };
         let off_target = self.target.is_some_and(|target| target != topology.ring.len());
-        topology.pending.is_some() || off_target || unassigned_token_ranges(ctx, topology).next().is_some()
+        topology.pending.is_some()
+            || off_target
+            || unassigned_token_ranges(&ctx.meta, topology).next().is_some()
     }
 
     /// Proposes the next steps, if this node holds the lease and nothing is in flight.
@@ -128,12 +130,12 @@ impl RingChanger {
 
     fn plan_steps(&mut self, ctx: &mut Context, fence: FenceToken) {
         let Some(topology) = ctx.meta.cluster().topology() else { return };
-        let upgrades = missing_upgrades(ctx, topology);
+        let upgrades = missing_upgrades(&ctx.meta, topology);
         if !upgrades.is_empty() {
             return self.queue_steps(upgrades, fence);
         }
         let token_ranges: VecDeque<_> =
-            unassigned_token_ranges(ctx, topology).map(|set| initial_assignment(set, fence)).collect();
+            unassigned_token_ranges(&ctx.meta, topology).map(|set| initial_assignment(set, fence)).collect();
         if !token_ranges.is_empty() {
             return self.queue_steps(token_ranges, fence);
         }
@@ -208,7 +210,7 @@ impl RingChanger {
         let count = self.queue.len().min(STEPS_IN_FLIGHT_MAX);
         self.steps_in_flight += count;
         for (vnode, command) in self.queue.drain(..count) {
-            ctx.meta.propose_to(&mut ctx.rt, vnode, &command, ControlProposal(fence));
+            ctx.propose_to(vnode, &command, ControlProposal(fence));
         }
     }
 
@@ -218,10 +220,10 @@ impl RingChanger {
             self.queue.clear();
             match error {
                 ProposalError::Refused(Refusal::TopicTooLarge) => {
-                    self.roll_back(ctx, fence, Reason::TopicTooLarge)
+                    self.roll_back(&ctx.meta, fence, Reason::TopicTooLarge)
                 }
                 ProposalError::Refused(Refusal::TooManyTopics) => {
-                    self.roll_back(ctx, fence, Reason::TooManyTopics)
+                    self.roll_back(&ctx.meta, fence, Reason::TooManyTopics)
                 }
                 ProposalError::Refused(Refusal::StaleFence) => self.retire_fence(fence),
                 _ => {}
@@ -232,8 +234,8 @@ impl RingChanger {
         }
     }
 
-    fn roll_back(&mut self, ctx: &Context, fence: FenceToken, reason: Reason) {
-        if let Some(intent) = ctx.meta.cluster().topology().and_then(|topology| topology.pending.as_ref())
+    fn roll_back(&mut self, meta: &Catalog, fence: FenceToken, reason: Reason) {
+        if let Some(intent) = meta.cluster().topology().and_then(|topology| topology.pending.as_ref())
             && self.rollback.is_none_or(|(change_id, _)| change_id != intent.start_version)
         {
             self.rollback = Some((intent.start_version, reason));
@@ -244,14 +246,14 @@ impl RingChanger {
 }
 
 /// The steps that raise vnodes to the cluster's machine version before they gain or lose a token range.
-fn missing_upgrades(ctx: &Context, topology: &Topology) -> VecDeque<(VnodeId, Command)> {
+fn missing_upgrades(meta: &Catalog, topology: &Topology) -> VecDeque<(VnodeId, Command)> {
     let changing = topology.pending.iter().flat_map(|intent| match intent.change {
         RingChange::Split { vnode, token, .. } => [Some(vnode), topology.ring.route(token)],
         RingChange::Merge { vnode } => [Some(vnode), topology.ring.successor(vnode)],
     });
-    let to = ctx.meta.cluster().version();
-    let vnodes = unassigned_token_ranges(ctx, topology).map(|(vnode, _)| vnode).chain(changing.flatten());
-    let behind = vnodes.filter(|vnode| ctx.meta.vnode_state(*vnode).version() < to);
+    let to = meta.cluster().version();
+    let vnodes = unassigned_token_ranges(meta, topology).map(|(vnode, _)| vnode).chain(changing.flatten());
+    let behind = vnodes.filter(|vnode| meta.vnode_state(*vnode).version() < to);
     behind.map(|vnode| (vnode, Command::Upgrade { to })).collect()
 }
 
@@ -264,18 +266,21 @@ fn initial_assignment((vnode, ownership): (VnodeId, Ownership), lease: FenceToke
 }
 
 /// In a ring of several vnodes, those that have not yet been assigned their token range, with that range.
-fn unassigned_token_ranges(ctx: &Context, topology: &Topology) -> impl Iterator<Item = (VnodeId, Ownership)> {
+fn unassigned_token_ranges(
+    meta: &Catalog,
+    topology: &Topology,
+) -> impl Iterator<Item = (VnodeId, Ownership)> {
     let several = topology.ring.len() > 1;
     let token_ranges = topology
         .ring
         .token_ranges()
-        .filter(move |(vnode, _)| several && ctx.meta.vnode_state(*vnode).ownership() == Ownership::All);
+        .filter(move |(vnode, _)| several && meta.vnode_state(*vnode).ownership() == Ownership::All);
     token_ranges.map(|(vnode, token_range)| (vnode, Ownership::Tokens(token_range)))
 }
 
 /// The members of a new vnode, with the preferred leader first.
 fn initial_vnode_members(ctx: &Context, vnode: VnodeId) -> Vec<NodeId> {
-    let view = ctx.meta.node_view(&ctx.rt);
+    let view = nodes::node_view(&ctx.rt, &ctx.meta);
     let mut members = rank::rank(Item::Vnode(vnode), &choose_vnode_members(ctx, vnode, &[], &view));
     // A group of two is lost for good if either disk fails, so add a third member even if it is currently
     // unreachable.

@@ -15,7 +15,7 @@ use super::RECONCILE_INTERVAL;
 use crate::api::action::{Action, StopReason};
 use crate::api::config::{BootstrapMode, Config};
 use crate::context::Context;
-use crate::metadata::{CLUSTER, FIRST_VNODE};
+use crate::metadata::{CLUSTER, Catalog, FIRST_VNODE};
 use crate::runtime::tags::{ClusterProposal, Proposal};
 
 /// The part of the control loop that brings Raft groups to their version.
@@ -32,15 +32,13 @@ impl Upgrader {
         let behind = groups_behind(ctx);
         for &(group, to) in &behind {
             // Until it is ready, the leader of an existing cluster may see a state that looks new.
-            if self.retry_at.contains_key(&group) || !ctx.meta.is_ready_leader(group) {
+            if self.retry_at.contains_key(&group) || !ctx.raft.is_ready_leader(group) {
                 continue;
             }
             self.retry_at.insert(group, ctx.rt.now.plus(RECONCILE_INTERVAL));
             match group {
                 CLUSTER => ctx.propose_cluster(&cluster::Command::Upgrade { to }, ClusterProposal::Ignore),
-                _ => {
-                    ctx.meta.propose_to(&mut ctx.rt, group, &vnode::Command::Upgrade { to }, Proposal::Ignore)
-                }
+                _ => ctx.propose_to(group, &vnode::Command::Upgrade { to }, Proposal::Ignore),
             }
         }
         !behind.is_empty()
@@ -53,7 +51,7 @@ fn groups_behind(ctx: &Context) -> Vec<(VnodeId, Version)> {
     let is_new = matches!(config.bootstrap, BootstrapMode::Create { .. }) && state.topology().is_none();
     let initial = initial_version(config);
     let cluster = (is_new && state.version() < initial).then_some((CLUSTER, initial));
-    let vnodes = vnodes_behind(ctx).filter(|vnode| ctx.meta.hosts_group(*vnode));
+    let vnodes = vnodes_behind(&ctx.meta).filter(|vnode| ctx.raft.hosts_group(*vnode));
     cluster.into_iter().chain(vnodes.map(|vnode| (vnode, state.version()))).collect()
 }
 
@@ -77,11 +75,11 @@ pub(super) fn initial_flag(ctx: &Context) -> Option<cluster::Command> {
     Some(cluster::Command::EnableFlag(cluster::EnableFlag { flag: flag.into(), capabilities }))
 }
 
-pub(crate) fn vnodes_behind(ctx: &Context) -> impl Iterator<Item = VnodeId> {
-    let state = ctx.meta.cluster();
+pub(crate) fn vnodes_behind(meta: &Catalog) -> impl Iterator<Item = VnodeId> {
+    let state = meta.cluster();
     let vnodes = state.topology().into_iter().flat_map(|topology| topology.placements.keys().copied());
     let vnodes = vnodes.chain(state.topology().is_none().then_some(FIRST_VNODE));
-    vnodes.filter(|vnode| ctx.meta.vnode_state(*vnode).version() < state.version())
+    vnodes.filter(|vnode| meta.vnode_state(*vnode).version() < state.version())
 }
 
 /// Raises the data directories to the format of the enabled flags. The node then registers the new format.
@@ -90,6 +88,9 @@ pub(super) fn raise_format(ctx: &mut Context) {
     if format > ctx.rt.config.format && ctx.meta.left_behind().is_none() {
         ctx.rt.config.format = format;
         ctx.rt.out.push(Action::RaiseFormat(format));
+        if format >= 3 {
+            ctx.replicas.end_rollback();
+        }
     }
 }
 

@@ -24,8 +24,8 @@ use types::{FenceToken, Instant, NodeId, VnodeId};
 use super::members;
 use crate::api::config;
 use crate::context::Context;
-use crate::metadata::CLUSTER;
-use crate::metadata::nodes::NodeView;
+use crate::metadata::nodes::{self, NodeView};
+use crate::metadata::{CLUSTER, placement_rules};
 use crate::runtime::tags::control::ControlClusterProposal;
 
 /// Used while this node leads the cluster Raft group.
@@ -46,7 +46,7 @@ impl VnodePlacer {
 
     /// Proposes the next change of a vnode's members, if this node holds the lease.
     pub(super) fn reconcile(&mut self, ctx: &mut Context, fence: Option<FenceToken>) {
-        if fence.is_none() && !ctx.meta.leads(CLUSTER) {
+        if fence.is_none() && !ctx.raft.leads(CLUSTER) {
             // An operator must repeat a rebalance request at the new holder.
             *self = Self { in_flight: self.in_flight, ..Self::default() };
         }
@@ -93,7 +93,7 @@ impl VnodePlacer {
 }
 
 fn next_placement(ctx: &Context) -> Option<(VnodeId, Vec<NodeId>)> {
-    let view = ctx.meta.node_view(&ctx.rt);
+    let view = nodes::node_view(&ctx.rt, &ctx.meta);
     let topology = ctx.meta.cluster().topology()?;
     topology.placements.iter().find_map(|(vnode, current)| {
         let repaired = choose_vnode_members(ctx, *vnode, current, &view);
@@ -115,7 +115,7 @@ pub(super) fn choose_vnode_members(
     view: &NodeView,
 ) -> Vec<NodeId> {
     let rf = ctx.rt.config.vnode_replicas.max(1);
-    let (item, rules) = (Item::Vnode(vnode), ctx.meta.vnode_rules());
+    let (item, rules) = (Item::Vnode(vnode), placement_rules::vnode_rules(&ctx.meta));
     let repair = |view: &NodeView| members::repair_members(item, current, view, rf, rules.domains.as_ref());
     let eligible = view.eligible.iter().copied().filter(|node| rules.allows(*node)).collect();
     let allowed = NodeView { eligible, ..view.clone() };
@@ -139,8 +139,8 @@ pub(super) fn choose_vnode_members(
 /// The moves from the current placement to the ideal one. Empty if no placement is possible.
 pub(crate) fn rebalance_plan(ctx: &Context) -> Vec<(Change, Vec<NodeId>)> {
     let Some(topology) = ctx.meta.cluster().topology() else { return Vec::new() };
-    let (rules, rf) = (ctx.meta.vnode_rules(), ctx.rt.config.vnode_replicas.max(1));
-    let candidates = ctx.meta.node_view(&ctx.rt).eligible;
+    let (rules, rf) = (placement_rules::vnode_rules(&ctx.meta), ctx.rt.config.vnode_replicas.max(1));
+    let candidates = nodes::node_view(&ctx.rt, &ctx.meta).eligible;
     let eligible = best_nodes(&rules, &candidates, rf);
     let items: Vec<Item> = topology.ring.iter().map(|(vnode, _)| Item::Vnode(vnode)).collect();
     let options = Options { spread: rules.domains.as_ref(), min_domains: None };
@@ -168,7 +168,7 @@ pub(crate) fn rebalance_plan(ctx: &Context) -> Vec<(Change, Vec<NodeId>)> {
 /// Whether vnodes should move without an operator's request: they break a rule, or a node of a new cluster
 /// has none yet. Never while a node is unavailable.
 fn are_vnodes_misplaced(ctx: &Context) -> bool {
-    let (config, view) = (&ctx.rt.config, ctx.meta.node_view(&ctx.rt));
+    let (config, view) = (&ctx.rt.config, nodes::node_view(&ctx.rt, &ctx.meta));
     let Some((initial_nodes, ring)) = config.placement.initial_nodes.zip(ctx.meta.cluster().topology())
     else {
         return false;
@@ -176,14 +176,14 @@ fn are_vnodes_misplaced(ctx: &Context) -> bool {
     if !view.is_stable() {
         return false;
     }
-    let (rules, rf) = (ctx.meta.vnode_rules(), config.vnode_replicas.max(1));
+    let (rules, rf) = (placement_rules::vnode_rules(&ctx.meta), config.vnode_replicas.max(1));
     let mut loads: BTreeMap<NodeId, usize> =
         best_nodes(&rules, &view.eligible, rf).into_iter().map(|node| (node, 0)).collect();
     for node in ring.placements.values().flatten() {
         loads.entry(*node).and_modify(|load| *load += 1);
     }
     let most = loads.values().copied().max().unwrap_or(0);
-    let is_new = view.members.len() <= initial_nodes || ctx.meta.cluster_topic_count() == 0;
+    let is_new = view.members.len() <= initial_nodes || ctx.summaries.cluster_topic_count(&ctx.meta) == 0;
     let can_improve = |(vnode, nodes): (&VnodeId, &Vec<NodeId>)| {
         rules.cost(nodes).is_violation()
             && rules.improve(Item::Vnode(*vnode), nodes, &view.eligible).is_some()

@@ -29,7 +29,7 @@ impl Committer {
             return Ok(());
         }
         // The load is unknown only for a moment after this node has left the vnode.
-        let Some((groups, bytes)) = ctx.meta.position_load(key) else { return Ok(()) };
+        let Some((groups, bytes)) = ctx.positions.position_load(&ctx.meta, key) else { return Ok(()) };
         let is_below = |quarters: u64| {
             bytes < ctx.rt.config.position_bytes_max as u64 / 4 * quarters
                 && groups < limits::GROUPS_PER_TOPIC_MAX as u64 / 4 * quarters

@@ -14,16 +14,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
-use types::{Instant, RangeId, limits};
+use types::{Instant, RangeId, TopicId, limits};
 
 use super::commit::Error;
 use super::offset_reset::GroupOperation;
 use super::{DeferredRequest, Deps, Groups};
-use crate::api::event::{ConnectionId, RequestId};
+use crate::api::event::{ConnectionId, RequestId, requests_of};
 use crate::context::Context;
 use crate::metadata::MetadataError;
-use crate::read::{positions, requests_of};
+use crate::native::positions;
 use crate::runtime::tags::groups::GroupsTimer;
+use crate::runtime::tags::read::{GroupsRead, ReadTag, Refresh};
 
 /// Outlasts a failover, whose seal tells the end.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,7 +78,7 @@ impl BoundsChecks {
             queries_in_flight: 0,
             is_backing_off: false,
             has_barrier: false,
-            is_metadata_fresh: !deps.ctx.meta.may_be_stale(),
+            is_metadata_fresh: false,
         };
         self.waiting.insert(id, check);
         self.due.extend(self.first_in_line(id, key));
@@ -100,17 +101,15 @@ impl BoundsChecks {
         ids
     }
 
-    pub(super) fn on_end_refreshed(&mut self, id: RequestId, may_repeat: bool) {
+    pub(super) fn on_end_refreshed(&mut self, id: RequestId, refresh: Refresh, now: Instant) {
         let Some(check) = self.waiting.get_mut(&id) else { return };
         check.queries_in_flight -= 1;
-        check.is_backing_off |= !may_repeat;
+        check.is_backing_off |= refresh != Refresh::Answered;
+        // No failover can tell that end, so waiting would only hold up the connection's other requests.
+        if refresh == Refresh::Unreadable {
+            check.deadline = now;
+        }
         self.due.extend((check.queries_in_flight == 0).then_some(id));
-    }
-
-    /// No failover can tell that end, so waiting would only hold up the connection's other requests.
-    pub(super) fn on_end_unreadable(&mut self, id: RequestId, now: Instant) {
-        self.waiting.entry(id).and_modify(|check| check.deadline = now);
-        self.on_end_refreshed(id, false);
     }
 
     pub(super) fn on_barrier(&mut self, id: RequestId, is_fresh: bool) {
@@ -132,10 +131,14 @@ impl BoundsChecks {
 pub(super) fn unproven_positions(deps: &Deps<'_>, key: &GroupKey, all: &[SpanPosition]) -> Vec<SpanPosition> {
     let stored = super::members::positions_of(deps.ctx, key);
     let is_unproven = |at: &&SpanPosition| {
-        deps.reader.is_past_end(deps.ctx, deps.writer, (key.topic, *at), 0) != Some(false)
+        is_past_end(deps, key.topic, at, 0) != Some(false)
             && positions::resolve(stored, &[], &[at.span]) != [**at]
     };
     all.iter().filter(is_unproven).copied().collect()
+}
+
+pub(super) fn is_past_end(deps: &Deps<'_>, topic: TopicId, at: &SpanPosition, ticket: u64) -> Option<bool> {
+    deps.reader.is_past_end(deps.ctx, deps.writer, (RangeId { topic, seq: at.range }, at.next), ticket)
 }
 
 impl Groups {
@@ -167,8 +170,7 @@ impl Groups {
         let Some(name) = deps.ctx.meta.topic_name(topic) else {
             return Some(Err(Error::Meta(MetadataError::NoSuchTopic)));
         };
-        let is_past_end =
-            |at: &SpanPosition| deps.reader.is_past_end(deps.ctx, deps.writer, (topic, at), check.ticket);
+        let is_past_end = |at: &SpanPosition| is_past_end(deps, topic, at, check.ticket);
         check.unproven.retain(|at| is_past_end(at) != Some(false));
         let seems_past_end = check.unproven.iter().any(|at| is_past_end(at) == Some(true));
         if check.unproven.is_empty() {
@@ -183,8 +185,9 @@ impl Groups {
             check.has_barrier = check.has_barrier
                 || self.defer(deps.ctx, id, Some(&name), DeferredRequest::BoundsCheck).is_ok();
         } else if check.queries_in_flight == 0 && !check.is_backing_off {
+            let tag = ReadTag::Groups(GroupsRead::Commit(id));
             for at in check.unproven.iter().take(limits::LAG_WATERMARK_RPCS_MAX) {
-                let is_sent = deps.reader.refresh_end(deps.ctx, RangeId { topic, seq: at.range }, id);
+                let is_sent = deps.reader.refresh_end(deps.ctx, RangeId { topic, seq: at.range }, tag);
                 check.queries_in_flight += usize::from(is_sent);
             }
         }

@@ -3,8 +3,14 @@
 //! Only the coordinator knows which ranges a member still owns, so it proposes that member's commits. Commits
 //! without a member go directly to the metadata, so a forwarded cursor without a member is a reset. The
 //! metadata state machine merges the new positions with the stored ones.
+//!
+//! Invariants:
+//! - At most one coordinator proposes a commit. A call with an unknown outcome is not retried.
+//! - A commit is acknowledged once the local metadata includes it, so the next fetch starts after it.
+//!   A node that stores no positions need not wait, because its next fetch asks a member.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::machine::Version;
@@ -12,24 +18,28 @@ use metadata::vnode::{self, Command};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, MemberCommit, Refusal};
 use types::cursor::{Cursor, SpanPosition};
-use types::{Generation, NodeId, TopicId, limits};
+use types::{Generation, Instant, NodeId, RaftIndex, TopicId, limits};
 use wire::request::Commit;
 use wire::{Payload, Reason};
 
 use super::Deps;
 use super::admission::authorize_consumer;
 use super::bounds_check::{BoundsChecks, Held, unproven_positions};
-use super::coordinator_client::{CoordinatorClient, Outcome, Query, coordinator_hint};
 use super::members::Members;
 use crate::api::event::{CallId, ConnectionId, RequestId};
 use crate::api::reply::Reply;
 use crate::api::session::Session;
 use crate::context::Context;
-use crate::metadata::MetadataError;
-use crate::runtime::tags::groups::GroupsProposal;
+use crate::metadata::leader_calls::{Retry, Target};
+use crate::metadata::{Catalog, MetadataError, retriable_if_stale};
+use crate::probe::probe;
+use crate::runtime::tags::groups::{GroupsCall, GroupsProposal, GroupsTimer};
+use crate::runtime::{CallError, CallResult};
 
 /// Pseudo-connection used in the request ids of commits forwarded by peers.
 pub(super) const PEER_CONNECTION: ConnectionId = ConnectionId(u64::MAX);
+/// How long to wait for a stored commit to be applied locally before acknowledging it anyway.
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The commits in progress.
 #[derive(Debug, Default)]
@@ -39,6 +49,8 @@ pub(super) struct Committer {
     /// How many commits peers have forwarded, and how many of those are in progress.
     forwarded: u64,
     forwarded_pending: usize,
+    /// Stored commits, acknowledged when the local metadata reaches the index or the deadline passes.
+    awaiting_apply: Vec<(RequestId, TopicId, RaftIndex, Instant)>,
     /// Results that the streams have yet to take.
     pub(super) stream_results: VecDeque<(RequestId, StreamCommit, Result<(), Error>)>,
     pub(super) reserve: crate::budget::Reserve<GroupKey>,
@@ -108,7 +120,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Proposes a commit for a member connected to another node.
+    /// Proposes a member's commit or a reset, as the coordinator. `node` may be this one.
     pub(super) fn handle_forwarded_commit(
         &mut self,
         deps: &mut Deps<'_>,
@@ -117,8 +129,8 @@ impl Committer {
         call: CallId,
         MemberCommit { key, cursor }: MemberCommit,
     ) {
-        let reply = if !members.coordinator.accepts_peer_requests(deps.ctx, &key) {
-            CommitReply::NotCoordinator { hint: coordinator_hint(deps.ctx, key.topic) }
+        let reply = if let Err(hint) = members.accept_call(deps.ctx, &key) {
+            CommitReply::NotCoordinator { hint }
         } else if self.forwarded_pending >= limits::GROUP_RPCS_MAX {
             CommitReply::Refused(Refusal::Overloaded)
         } else {
@@ -143,6 +155,9 @@ impl Committer {
         key: GroupKey,
         cursor: Option<&Bytes>,
     ) {
+        if self.awaiting_apply.len() >= limits::GROUP_RPCS_MAX {
+            return self.track(deps.ctx, id, origin, Err(Error::Overloaded));
+        }
         // Any other cursor has been checked, here or by the peer, or is this node's own.
         let is_from_client = matches!(origin, Origin::Client | Origin::Stream(StreamCommit::Ack { .. }));
         let bounds = is_from_client.then_some(&mut self.bounds);
@@ -159,7 +174,7 @@ impl Committer {
         key: GroupKey,
         cursor: &Bytes,
     ) {
-        let origin = self.pending.remove(&id).expect("a held or forwarded commit is pending");
+        let origin = self.pending.remove(&id).expect("a held commit is pending");
         let is_pending = propose_positions(deps, members, None, (id, &origin), key, Some(cursor));
         self.track(deps.ctx, id, origin, is_pending);
     }
@@ -191,40 +206,47 @@ impl Committer {
         positions: Vec<SpanPosition>,
     ) {
         self.pending.insert(id, origin);
-        let commit =
-            vnode::Commit { reset_epoch: ctx.meta.committed_epoch(key), ..new_commit(ctx, key, positions) };
-        ctx.meta.commit_positions(&mut ctx.rt, id, commit);
+        let commit = vnode::Commit {
+            reset_epoch: ctx.positions.committed_epoch(&ctx.meta, key),
+            ..new_commit(ctx, key, positions)
+        };
+        ctx.proposals.commit_positions(&mut ctx.rt, &ctx.meta, id, commit);
     }
 
     /// Handles the outcome of a commit that was forwarded to the coordinator.
     pub(super) fn on_forwarded(
         &mut self,
-        deps: &mut Deps<'_>,
-        members: &mut Members,
+        ctx: &mut Context,
         id: RequestId,
-        key: GroupKey,
-        cursor: &Bytes,
-        outcome: Outcome,
+        topic: TopicId,
+        result: CallResult,
     ) {
-        let error = match outcome {
-            Outcome::Local => return self.resume(deps, members, id, key, cursor),
-            Outcome::Reply(Some(Message::CommitReply(CommitReply::Stored { as_of }))) => {
-                members.client.await_apply(deps.ctx, id, key.topic, as_of);
-                return self.finish_applied(deps.ctx, &mut members.client);
+        let error = match result {
+            Ok((_, Message::CommitReply(CommitReply::Stored { as_of }))) => {
+                self.awaiting_apply.push((id, topic, as_of, ctx.rt.now.plus(LOCAL_APPLY_TIMEOUT)));
+                return self.finish_applied(ctx);
             }
-            Outcome::Reply(Some(Message::CommitReply(CommitReply::Refused(refusal)))) => {
-                refusal_to_error(refusal)
-            }
-            Outcome::Reply(_) => Error::Meta(MetadataError::Unknown),
-            Outcome::NoCoordinator => Error::NotOwner,
+            Ok((_, Message::CommitReply(CommitReply::Refused(refusal)))) => refusal_to_error(refusal),
+            Ok(_) | Err(CallError::Unknown) => Error::Meta(MetadataError::Unknown),
+            Err(CallError::NoLeader) => Error::NotOwner,
+            Err(CallError::Overloaded) => Error::Overloaded,
         };
-        self.finish_commit(deps.ctx, id, Err(error));
+        self.finish_commit(ctx, id, Err(error));
     }
 
     /// Acknowledges the forwarded commits that the local metadata includes.
-    pub(super) fn finish_applied(&mut self, ctx: &mut Context, client: &mut CoordinatorClient) {
-        for id in client.take_applied(ctx) {
+    pub(super) fn finish_applied(&mut self, ctx: &mut Context) {
+        let done = self.awaiting_apply.extract_if(.., |(_, topic, as_of, deadline)| {
+            !ctx.meta.holds_positions(*topic)
+                || ctx.raft.topic_applied_index(&ctx.meta, *topic) >= *as_of
+                || *deadline <= ctx.rt.now
+        });
+        for (id, ..) in done.collect::<Vec<_>>() {
             self.finish_commit(ctx, id, Ok(()));
+        }
+        if let Some((.., deadline)) = self.awaiting_apply.first() {
+            probe!("groups: a forwarded commit waits for the local metadata");
+            await_metadata(ctx, *deadline);
         }
     }
 
@@ -246,10 +268,11 @@ impl Committer {
             (Origin::Stream(commit), _) => self.stream_results.push_back((id, commit, result)),
             (Origin::Peer(node, call, topic), _) => {
                 self.forwarded_pending -= 1;
-                let stored = |()| CommitReply::Stored { as_of: ctx.meta.topic_applied_index(topic) };
+                let stored =
+                    |()| CommitReply::Stored { as_of: ctx.raft.topic_applied_index(&ctx.meta, topic) };
                 ctx.rt.respond(node, call, Message::CommitReply(result.map_or_else(error_to_reply, stored)));
             }
-            (_, Err(error)) => ctx.reply(id, Err(ctx.meta.retriable_if_stale(error.reason()))),
+            (_, Err(error)) => ctx.reply(id, Err(retriable_if_stale(error.reason()))),
             (Origin::Client, Ok(())) => ctx.reply(id, Reply::DONE),
             (Origin::Reset { lag_before, lag_after }, Ok(())) => {
                 ctx.reply(id, Reply::Ok(Payload::GroupReset { lag_before, lag_after }))
@@ -258,14 +281,18 @@ impl Committer {
     }
 }
 
+/// Asks for another check when the local metadata advances, or at `deadline`.
+pub(super) fn await_metadata(ctx: &mut Context, deadline: Instant) {
+    ctx.rt.announce_metadata_step();
+    ctx.rt.timers.set_earliest(GroupsTimer::CatchUp, deadline);
+}
+
 /// Whether the cursor names a topic or range that the local metadata does not know yet.
-pub(super) fn commit_needs_fresh_metadata(ctx: &mut Context, request: &Commit) -> bool {
+pub(super) fn commit_needs_fresh_metadata(meta: &Catalog, request: &Commit) -> bool {
     let cursor = request.cursor.as_ref().and_then(|token| Cursor::decode(token).ok());
     let Some(cursor) = cursor.filter(|cursor| !cursor.is_for_missing_topic()) else { return false };
-    let topic = request.topic.as_ref().and_then(|name| ctx.meta.topic(name));
-    topic.is_none_or(|topic| {
-        cursor.topic != topic || !ctx.meta.could_issue_positions(topic, &cursor.positions)
-    })
+    let topic = request.topic.as_ref().and_then(|name| meta.topic(name));
+    topic.is_none_or(|topic| cursor.topic != topic || !meta.could_issue_positions(topic, &cursor.positions))
 }
 
 /// Proposes the cursor's positions, limited to a member's own assignment. Returns `false` if none are left.
@@ -288,7 +315,7 @@ fn propose_positions(
     }
     let Cursor { member, mut positions, reset_epoch, .. } = cursor;
     let is_reset = member.is_none() && matches!(origin, Origin::Reset { .. } | Origin::Peer(..));
-    if member.is_none() && !is_reset && deps.reader.has_fetched(id.connection) {
+    if member.is_none() && !is_reset && members.local.fetchers.contains(&id.connection) {
         members.local.attach_unnamed(key.clone(), id.connection);
     }
     if let Some(bounds) = bounds {
@@ -297,9 +324,14 @@ fn propose_positions(
             return bounds.hold(deps, (id, &key), unproven, Held::Commit(token.clone())).map(|()| true);
         }
     }
-    if (member.is_some() || is_reset) && !members.coordinator.is_coordinator(deps.ctx, &key) {
-        let to = members.client.route(deps.ctx, topic)?;
-        members.client.ask(deps.ctx, id, to, key, Query::Commit(token.clone()));
+    if (member.is_some() || is_reset) && !matches!(origin, Origin::Peer(..)) {
+        let commit = Message::MemberCommit(MemberCommit { key, cursor: token.clone() });
+        deps.ctx.call_leader(
+            Target::Topic(topic),
+            commit,
+            Retry::IfNotExecuted,
+            GroupsCall::Commit(id, topic),
+        );
         return Ok(true);
     }
     // Checked after forwarding, because the coordinator may assign ranges that this node has not seen.
@@ -313,13 +345,18 @@ fn propose_positions(
         return Ok(false);
     }
     let commit = new_commit(deps.ctx, &key, positions);
-    if is_reset && stores_resets(deps.ctx, topic) {
+    if is_reset && stores_resets(&deps.ctx.meta, topic) {
         deps.ctx.propose(&Command::ResetGroup(commit), GroupsProposal(id));
     } else {
-        deps.ctx.meta.commit_positions(&mut deps.ctx.rt, id, vnode::Commit { reset_epoch, ..commit });
+        deps.ctx.proposals.commit_positions(
+            &mut deps.ctx.rt,
+            &deps.ctx.meta,
+            id,
+            vnode::Commit { reset_epoch, ..commit },
+        );
     }
     if is_reset {
-        members.coordinator.fences.begin(id, key);
+        members.coordinator.begin_reset(id, key);
     }
     Ok(true)
 }
@@ -329,8 +366,8 @@ pub(super) fn new_commit(ctx: &Context, key: &GroupKey, positions: Vec<SpanPosit
 }
 
 /// Whether the topic's vnode has reset epochs.
-pub(super) fn stores_resets(ctx: &Context, topic: TopicId) -> bool {
-    ctx.meta.state_for(topic).version() >= Version::V3
+pub(super) fn stores_resets(meta: &Catalog, topic: TopicId) -> bool {
+    meta.state_for(topic).version() >= Version::V3
 }
 
 fn refusal_to_error(refusal: Refusal) -> Error {

@@ -1,6 +1,6 @@
 //! Proxies locally connected members to their group's coordinator on another node.
 //!
-//! Sends a heartbeat as soon as a member joins and every few seconds after that, batched per coordinator. A
+//! Sends a heartbeat as soon as a member joins and every few seconds after that, batched per vnode. A
 //! fetch never waits for a heartbeat while its member has a valid cached assignment. The state is in
 //! `remote_members`.
 //!
@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use peer::Message;
 use peer::message::group::{AssignmentChanged, Claim, GroupKey, MemberHeartbeat, MemberStatus};
-use types::{Generation, Instant, MemberName, NodeId, RangeId, limits};
+use types::{Generation, Instant, MemberName, NodeId, RangeId, VnodeId, limits};
 use wire::Reason;
 
-use super::coordinator_client::{await_metadata, coordinator_target};
-use super::hand_over::RELEASE_CHECK_INTERVAL;
+use super::commit::await_metadata;
+use super::coordinator::RELEASE_CHECK_INTERVAL;
 use super::local_consumers::LocalConsumers;
 use super::members::Members;
 use super::remote_members::{
@@ -26,12 +26,13 @@ use super::remote_members::{
 };
 use crate::api::event::RequestId;
 use crate::context::Context;
+use crate::metadata::leader_calls::{Retry, Target};
 use crate::probe::probe;
-use crate::runtime::tags::groups::{GroupsRpc, HeartbeatEntry};
+use crate::runtime::tags::groups::{GroupsCall, HeartbeatEntry};
 
-const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// A short delay that lets heartbeats batch up and in-flight slots free up.
 pub(super) const BATCH_DELAY: Duration = Duration::from_millis(20);
+
 impl Proxy {
     pub(super) fn await_assignment(
         &mut self,
@@ -66,7 +67,7 @@ impl Proxy {
         ctx: &Context,
         key: GroupKey,
         member: MemberName,
-    ) -> Option<(NodeId, HeartbeatEntry)> {
+    ) -> Option<(VnodeId, HeartbeatEntry)> {
         let now = ctx.rt.now;
         self.release_waiters(&key, &member, Some(now), Err(Reason::NotOwner));
         let remote = self.get_mut(&key, &member)?;
@@ -74,24 +75,23 @@ impl Proxy {
             self.remove(&key, &member, Ok(()));
             return None;
         }
-        let (hint, idle, leaving) = (remote.hint.take(), remote.idle(now), remote.leaving);
+        let (idle, leaving) = (remote.idle(now), remote.leaving);
         if remote.assignment.take_if(|cached| cached.expires_at <= now).is_some() {
             // The coordinator may have reassigned these ranges by now.
             self.changed.insert(key.clone());
         }
-        let to = hint.or_else(|| coordinator_target(ctx, key.topic)).filter(|to| ctx.rt.liveness.is_up(*to));
-        let Some(to) = to else {
+        let Some(to) = ctx.meta.owner_of(key.topic) else {
             self.schedule_heartbeat(&key, &member, now.plus(RETRY_BACKOFF));
             return None;
         };
-        Some((to, HeartbeatEntry { key, member, idle, leaving, by_hint: hint.is_some() }))
+        Some((to, HeartbeatEntry { key, member, idle, leaving }))
     }
 
     fn send_member_heartbeats(
         &mut self,
         ctx: &mut Context,
         local: &LocalConsumers,
-        to: NodeId,
+        to: VnodeId,
         members: Vec<HeartbeatEntry>,
     ) {
         let now = ctx.rt.now;
@@ -106,8 +106,13 @@ impl Proxy {
                 .map(|entry| self.build_member_heartbeat(ctx, local, entry, &mut budget))
                 .collect();
             *self.in_flight.entry(to).or_default() += 1;
-            let tag = GroupsRpc::Heartbeat { sent_at: now, members };
-            ctx.rt.call(to, tag, Message::MemberHeartbeats(heartbeats), RPC_TIMEOUT);
+            let tag = GroupsCall::Heartbeat { vnode: to, sent_at: now, members };
+            ctx.call_leader(
+                Target::Group(to),
+                Message::MemberHeartbeats(heartbeats),
+                Retry::IfNotExecuted,
+                tag,
+            );
         }
         for HeartbeatEntry { key, member, .. } in rest {
             self.schedule_heartbeat(&key, &member, now.plus(BATCH_DELAY));
@@ -137,7 +142,7 @@ impl Proxy {
             ranges,
             is_relocating: ctx.rt.is_shutting_down() && waiting_since.is_none(),
             has_released: asked
-                .is_some_and(|cached| local.has_released(ctx, &entry.key, &entry.member, &cached.ranges)),
+                .is_some_and(|cached| local.env(ctx).has_released(&entry.key, &entry.member, &cached.ranges)),
         });
         MemberHeartbeat {
             key: entry.key.clone(),
@@ -151,16 +156,16 @@ impl Proxy {
         }
     }
 
-    /// Handles a heartbeat reply. `None` means that the RPC failed.
+    /// Handles a heartbeat reply. `None` means that the call failed.
     pub(super) fn on_member_heartbeat_reply(
         &mut self,
         ctx: &mut Context,
-        node: NodeId,
+        vnode: VnodeId,
         sent_at: Instant,
         members: Vec<HeartbeatEntry>,
         reply: Option<Message>,
     ) {
-        *self.in_flight.get_mut(&node).expect("the heartbeat was counted") -= 1;
+        *self.in_flight.get_mut(&vnode).expect("the heartbeat was counted") -= 1;
         let mut statuses = match reply {
             Some(Message::MemberHeartbeatReply(statuses)) => statuses.into_iter(),
             _ => Vec::new().into_iter(),
@@ -187,9 +192,6 @@ impl Proxy {
             (Some(MemberStatus::Assignment { generation, standing, .. }), _) => (*generation, *standing),
             (_, cached) => cached.map(|cached| (cached.generation, cached.standing)).unwrap_or_default(),
         };
-        if let Some(MemberStatus::NotCoordinator { hint }) = status {
-            ctx.meta.on_wrong_leader(key.topic, hint);
-        }
         let ticket = self.positions.next_ticket();
         if standing.must_release && !ctx.meta.holds_positions(key.topic) {
             // The next heartbeat reports whether the member has committed.
@@ -230,10 +232,6 @@ impl Proxy {
                 return drop(self.remove(key, member, Err(Reason::NotOwner)));
             }
             Some(MemberStatus::Full) => return drop(self.remove(key, member, Err(Reason::Overloaded))),
-            Some(MemberStatus::NotCoordinator { hint: Some(hint) }) if !entry.by_hint => {
-                remote.hint = Some(hint);
-                now
-            }
             // The member rejoined before the reply arrived, or its assignment did not fit in the reply.
             Some(MemberStatus::Removed | MemberStatus::Retry) => now.plus(BATCH_DELAY),
             Some(MemberStatus::NotCoordinator { .. }) | None => now.plus(RETRY_BACKOFF),
@@ -260,10 +258,10 @@ impl Proxy {
         let Some(staged) = &remote.staged else { return };
         let is_local = ctx.meta.holds_positions(topic);
         let has_positions = if is_local {
-            ctx.meta.topic_applied_index(topic) >= staged.as_of
+            ctx.raft.topic_applied_index(&ctx.meta, topic) >= staged.as_of
                 || now.since(staged.arrived_at) > METADATA_CATCH_UP_TIMEOUT
         } else {
-            ctx.meta.fetched_positions.get(key).is_some_and(|answer| answer.ticket >= staged.ticket)
+            ctx.positions.fetched.get(key).is_some_and(|answer| answer.ticket >= staged.ticket)
         };
         // A range missing from the local metadata would be dropped from the assignment, and no member would
         // read it. If it was removed, the next heartbeat brings a newer assignment.
@@ -280,7 +278,7 @@ impl Proxy {
             return await_metadata(ctx, now.plus(RETRY_BACKOFF));
         };
         let cached =
-            CachedAssignment { spans: super::members::spans_of(ctx, topic, &cached.ranges), ..cached };
+            CachedAssignment { spans: super::members::spans_of(&ctx.meta, topic, &cached.ranges), ..cached };
         let generation = cached.generation;
         if remote.assignment.replace(cached).is_none_or(|old| old.generation != generation) {
             self.changed.insert(key.clone());
@@ -298,45 +296,36 @@ impl Members {
         from: NodeId,
         notification: &AssignmentChanged,
     ) {
-        if !self.coordinator.is_coordinator(ctx, &notification.key) {
-            self.resign_coordination(ctx, &notification.key);
+        let key = &notification.key;
+        if let Some(vnode) = ctx.meta.owner_of(key.topic) {
+            ctx.raft.note_leader(vnode, from);
         }
         // Members tend to join together, so wait briefly for further changes.
         let now = ctx.rt.now;
-        self.proxy.on_assignment_changed(
-            &notification.key,
-            from,
-            notification.generation,
-            now,
-            now.plus(BATCH_DELAY),
-        );
+        self.proxy.on_assignment_changed(key, notification.generation, now, now.plus(BATCH_DELAY));
     }
 
     /// Reports all local members to their coordinators before this node exits, so that they keep their ranges
     /// while they reconnect.
     pub(super) fn hand_over_members(&mut self, ctx: &mut Context) {
-        self.resign_lost_groups(ctx);
+        self.reassign(ctx, self.coordinator.with_members().collect());
         self.proxy.expedite_all(ctx.rt.now);
         self.send_due_heartbeats(ctx);
     }
 
     pub(super) fn send_due_heartbeats(&mut self, ctx: &mut Context) {
         let now = ctx.rt.now;
-        let mut batches: BTreeMap<NodeId, Vec<HeartbeatEntry>> = BTreeMap::new();
+        let mut batches: BTreeMap<VnodeId, Vec<HeartbeatEntry>> = BTreeMap::new();
         // After a pause, the end of a rebalance delay may be in the past too. A heartbeat that is postponed
         // until then must wait for the next call, or the delay's own timer would never run.
         let due: Vec<_> = std::iter::from_fn(|| self.proxy.take_due(now)).collect();
         for (key, member) in due {
-            if self.coordinator.is_coordinator(ctx, &key) {
-                if self.delay_initial_rebalance(ctx, &key, Generation(0)) {
-                    let at = self.coordinator.rebalance_delay_end(ctx, &key).plus(BATCH_DELAY);
-                    self.proxy.schedule_heartbeat(&key, &member, at);
-                } else {
-                    self.assume_coordination(ctx, &key);
+            if self.coordinates(ctx, &key) {
+                self.assume_coordination(ctx, &key, Generation(0));
+                if let Some(delay) = self.coordinator.rebalance_delay_remaining(now, &key) {
+                    self.proxy.schedule_heartbeat(&key, &member, now.plus(delay + BATCH_DELAY));
                 }
-                continue;
-            }
-            if let Some((to, entry)) = self.proxy.prepare_heartbeat(ctx, key, member) {
+            } else if let Some((to, entry)) = self.proxy.prepare_heartbeat(ctx, key, member) {
                 batches.entry(to).or_default().push(entry);
             }
         }

@@ -1,8 +1,9 @@
-//! A consumer group's fetches: resolves a member's assignment, hands it to the reader, and checks it again at
-//! each of the read's checkpoints.
+//! A consumer group's fetches: resolves a member's assignment, and checks it again whenever the fetch resumes,
+//! waits or replies. The check and the reply are one call, so no rebalance can come between them.
 
 use peer::message::group::GroupKey;
-use types::{Instant, TopicId};
+use types::cursor::CursorMember;
+use types::{Instant, MemberName, TopicId};
 use wire::Reason;
 
 use super::Deps;
@@ -15,10 +16,14 @@ use crate::api::reply::Reply;
 use crate::api::request::{Fetch, Membership};
 use crate::api::session::Session;
 use crate::auth;
+use crate::context::Context;
+use crate::native::fetch::{
+    ActiveFetch, Next, Resumed, Start, detach, named_group, named_member, starts_at_committed, takes_notices,
+};
 use crate::probe::probe;
-use crate::read::fetch::{detach, named_group, named_member, starts_at_committed, takes_notices};
-use crate::read::report::Checkpoint;
-use crate::read::state::{MemberFetch, Read, ReadPurpose};
+use crate::read::Reader;
+use crate::runtime::tags::Scope;
+use crate::runtime::tags::read::{GroupsRead, ReadOutcome, ReadTag};
 
 pub(super) fn group_fetch(
     deps: &mut Deps<'_>,
@@ -32,7 +37,7 @@ pub(super) fn group_fetch(
     if !members.slots.admit_member(session, &request, &deps.ctx.rt) {
         return Err(Reason::Overloaded);
     }
-    let deadline = deps.reader.register_fetch(deps.ctx, id, session, &request);
+    let deadline = members.fetches.register(deps.ctx, id, session, &request);
     start_group_fetch(deps, members, id, request, deadline);
     Ok(())
 }
@@ -45,32 +50,36 @@ pub(super) fn start_group_fetch(
     request: Fetch,
     deadline: Instant,
 ) {
-    resume_group_fetch(deps, members, id, request, deadline, None);
+    resume_group_fetch(deps, members, Start { id, request, deadline, is_fresh: false }, None);
 }
 
 /// `fetched` is the topic on which the group's positions have just been fetched for this request.
 pub(super) fn resume_group_fetch(
     deps: &mut Deps<'_>,
     members: &mut Members,
-    id: RequestId,
-    request: Fetch,
-    deadline: Instant,
+    start: Start,
     fetched: Option<TopicId>,
 ) {
+    let Start { id, ref request, deadline, is_fresh } = start;
     let topic = request.topic.as_ref().and_then(|name| deps.ctx.meta.topic_entry(name));
     let remote =
         topic.as_ref().map(|(_, topic)| *topic).filter(|topic| !deps.ctx.meta.holds_positions(*topic));
     let is_fetched = remote.is_some() && remote == fetched;
     let missing = remote.filter(|_| !is_fetched);
-    let resume = || Resume::Fetch(Box::new(detach(&request)), deadline);
-    if let Some(topic) = missing.filter(|_| starts_at_committed(&request))
-        && let Some(group) = named_group(&request)
+    let resume = || Resume::Fetch(Box::new(detach(request)), deadline);
+    if let Some(topic) = missing.filter(|_| starts_at_committed(request))
+        && let Some(group) = named_group(request)
     {
         return members.proxy.positions.wait(deps.ctx, &GroupKey { topic, group }, id, resume());
     }
-    let member = named_member(&request).filter(|_| !deps.reader.is_revoked(id));
+    let member = named_member(request).filter(|_| !members.fetches.is_revoked(id));
     let Some(((name, topic), (group, member))) = topic.zip(member) else {
-        return deps.reader.start_fetch(deps.ctx, deps.writer, id, request, deadline, is_fetched);
+        let start = Start { is_fresh: is_fresh || is_fetched, ..start };
+        let Some(fetch) = members.fetches.start(deps, start) else { return };
+        if let Some(group) = fetch.group().cloned() {
+            members.local.attach_unnamed(GroupKey { topic: fetch.read.topic, group }, id.connection);
+        }
+        return run(deps, members, fetch);
     };
     let key = GroupKey { topic, group };
     if is_fetched && !members.has_member(&key, &member) {
@@ -81,67 +90,146 @@ pub(super) fn resume_group_fetch(
     match members.join_or_refresh_member(deps.ctx, &key, &member) {
         Err(reason) => deps.ctx.reply(id, Err(reason)),
         Ok(false) => {
-            let waiter = Waiter::Fetch(Box::new(detach(&request)), deadline);
+            let waiter = Waiter::Fetch(Box::new(detach(request)), deadline);
             members.proxy.await_assignment(deps.ctx, id, (&key, &member), waiter);
         }
         Ok(true) if missing.is_some() => members.proxy.positions.wait(deps.ctx, &key, id, resume()),
         Ok(true) => {
-            let MemberAssignment { cursor, spans, .. } = members.member_assignment(deps.ctx, &key, &member);
-            let saved = deps.ctx.meta.committed_positions(&key).expect("held or just fetched").to_vec();
-            let positions = deps.reader.start_positions(deps.ctx, topic, &request, &saved, &spans);
-            let reset_epoch = deps.ctx.meta.committed_epoch(&key);
-            let member = Some(Box::new(MemberFetch { key, cursor, request: detach(&request) }));
-            let mut read =
-                deps.reader.new_fetch(deps.ctx, (name, topic), &request, positions, deadline, member);
-            read.reset_epoch = reset_epoch;
-            deps.reader.continue_read(deps.ctx, deps.writer, id, read);
+            let MemberAssignment { cursor, spans, .. } =
+                members.member_assignment(&deps.ctx.meta, &key, &member);
+            let saved =
+                deps.ctx.positions.committed(&deps.ctx.meta, &key).expect("held or just fetched").to_vec();
+            let saved = (&saved[..], deps.ctx.positions.committed_epoch(&deps.ctx.meta, &key));
+            if let Some(mut fetch) = members.fetches.start_at(deps, &start, (name, topic), saved, &spans) {
+                (fetch.read.member, fetch.request) = (Some(cursor), Some(detach(request)));
+                run(deps, members, fetch);
+            }
         }
     }
 }
 
-/// Lets a member's read go on, unless its ranges may belong to another member by now.
-pub(super) fn on_checkpoint(
+/// Whether the assignment that a fetch reads still holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Claim {
+    Holds,
+    /// Its ranges may belong to another member by now.
+    Reassigned,
+    /// The member has left, and a restart would make it rejoin.
+    Left,
+}
+
+fn claim(members: &Members, key: &GroupKey, CursorMember { member, generation }: &CursorMember) -> Claim {
+    match members.has_member(key, member) {
+        false => Claim::Left,
+        true if members.generation_of(key, member) != *generation => Claim::Reassigned,
+        true => Claim::Holds,
+    }
+}
+
+/// Reads, and then replies or waits.
+fn run(deps: &mut Deps<'_>, members: &mut Members, fetch: Box<ActiveFetch>) {
+    let Some((fetch, next)) = members.fetches.read(deps, fetch) else { return };
+    if let Some((key, cursor)) = fetch.member() {
+        match (claim(members, &key, &cursor), next) {
+            (Claim::Reassigned, _) => return restart(deps, members, *fetch),
+            (Claim::Left, Next::Wait(_)) => return members.fetches.reply(deps, *fetch),
+            (_, Next::Wait(_)) => members.begin_member_wait(&key, &cursor.member, fetch.since),
+            (_, Next::Deliver) => {
+                members.record_member_delivery(deps.ctx, &key, &cursor.member, fetch.read.positions());
+            }
+        }
+    }
+    members.fetches.proceed(deps, fetch, next);
+}
+
+fn restart(deps: &mut Deps<'_>, members: &mut Members, fetch: ActiveFetch) {
+    let ActiveFetch { id, read, deadline, request, .. } = fetch;
+    probe!("groups: a fetch drops its records after a rebalance", !read.is_empty());
+    drop(read);
+    start_group_fetch(deps, members, id, request.expect("a member's fetch keeps its request"), deadline);
+}
+
+/// Continues a fetch whose tag has come back from the reader.
+pub(super) fn on_read(deps: &mut Deps<'_>, members: &mut Members, id: RequestId, outcome: ReadOutcome) {
+    if let Some((key, cursor)) = members.fetches.poll(id).and_then(ActiveFetch::member) {
+        members.end_member_wait(deps.ctx, &key, &cursor.member);
+    }
+    let fetch = match members.fetches.resume(deps, id, outcome) {
+        Some(Resumed::Read(fetch)) => fetch,
+        Some(Resumed::Start(start)) => return resume_group_fetch(deps, members, *start, None),
+        None => return,
+    };
+    match (fetch.member().map_or(Claim::Holds, |(key, cursor)| claim(members, &key, &cursor)), outcome) {
+        (_, ReadOutcome::Woken(_)) => on_woken(deps, members, fetch),
+        (Claim::Holds, _) | (_, ReadOutcome::Readable) => run(deps, members, fetch),
+        // A restart would queue for memory again. The next fetch gets the new assignment.
+        (Claim::Reassigned, ReadOutcome::Admitted) | (Claim::Left, _) => members.fetches.reply(deps, *fetch),
+        (Claim::Reassigned, _) => restart(deps, members, *fetch),
+    }
+}
+
+/// A member cannot leave while it waits. One that is gone was forgotten by its coordinator, and rejoins.
+fn on_woken(deps: &mut Deps<'_>, members: &mut Members, fetch: Box<ActiveFetch>) {
+    if fetch.member().is_none_or(|(key, it)| members.generation_of(&key, &it.member) == it.generation) {
+        run(deps, members, fetch);
+    } else if fetch.request.as_ref().is_some_and(takes_notices)
+        && deps.ctx.meta.has_tombstone(fetch.read.topic)
+    {
+        deps.ctx.reply(fetch.id, Err(Reason::NoSuchTopic));
+    } else {
+        restart(deps, members, *fetch);
+    }
+}
+
+pub(super) fn on_barrier(deps: &mut Deps<'_>, members: &mut Members, scope: Scope, confirmed: bool) {
+    for start in members.fetches.on_barrier(deps.ctx, scope, confirmed) {
+        resume_group_fetch(deps, members, start, None);
+    }
+}
+
+/// Makes the long polls of a group's members pick up their new assignments.
+pub(super) fn reassign_polls(deps: &mut Deps<'_>, members: &mut Members, name: &[u8], key: &GroupKey) {
+    for mut fetch in take_polls(deps, members, name, key, |_| true) {
+        fetch.read.rescan(None);
+        on_woken(deps, members, Box::new(fetch));
+    }
+}
+
+/// A group's fetches that wait for new records in the topic called `name`.
+pub(super) fn polls_of<'a>(
+    reader: &Reader,
+    members: &'a Members,
+    name: &[u8],
+    key: &GroupKey,
+) -> Vec<&'a ActiveFetch> {
+    let polls = reader.waiting_on(name).into_iter().filter_map(|tag| match tag {
+        ReadTag::Groups(GroupsRead::Fetch(id)) => members.fetches.poll(id),
+        _ => None,
+    });
+    polls.filter(|fetch| fetch.read.topic == key.topic && fetch.group() == Some(&key.group)).collect()
+}
+
+/// Ends the long polls of the matching members. The caller resumes or answers them.
+fn take_polls(
     deps: &mut Deps<'_>,
     members: &mut Members,
-    id: RequestId,
-    read: Read,
-    checkpoint: Checkpoint,
-) {
-    let ReadPurpose::Fetch { deadline, since, member: Some(fetch) } = &read.purpose else {
-        unreachable!("only a member's fetch stops at checkpoints")
-    };
-    let (key, member) = (&fetch.key, &fetch.cursor.member);
-    let is_woken = matches!(checkpoint, Checkpoint::Woken(_));
-    if is_woken {
-        members.end_member_wait(deps.ctx, key, member);
+    name: &[u8],
+    key: &GroupKey,
+    matches: impl Fn(&MemberName) -> bool,
+) -> Vec<ActiveFetch> {
+    let mut polls = polls_of(deps.reader, members, name, key);
+    polls.retain(|fetch| fetch.read.member.as_ref().is_some_and(|it| matches(&it.member)));
+    let ids: Vec<_> = polls.iter().map(|fetch| fetch.id).collect();
+    let polls: Vec<_> = ids.into_iter().filter_map(|id| members.fetches.cancel(deps, id)).collect();
+    end_waits(deps.ctx, members, &polls);
+    polls
+}
+
+/// Must follow the cancellation of long polls, or their members would never expire.
+pub(super) fn end_waits(ctx: &Context, members: &mut Members, polls: &[ActiveFetch]) {
+    for (key, cursor) in polls.iter().filter_map(ActiveFetch::member) {
+        members.end_member_wait(ctx, &key, &cursor.member);
     }
-    let has_left = !members.has_member(key, member);
-    let is_reassigned = members.generation_of(key, member) != fetch.cursor.generation;
-    match checkpoint {
-        // The next fetch gets the new assignment.
-        Checkpoint::Admitted(_) if has_left || is_reassigned => {
-            return deps.reader.reply_to_fetch(deps.ctx, id, read);
-        }
-        // A restart would make the member rejoin.
-        Checkpoint::Wait(_) | Checkpoint::EndConfirmed if has_left => {
-            return deps.reader.reply_to_fetch(deps.ctx, id, read);
-        }
-        Checkpoint::Reply if (has_left || !is_reassigned) && !deps.reader.is_revoked(id) => {
-            members.record_member_delivery(deps.ctx, key, member, read.positions());
-        }
-        _ if is_reassigned => {
-            if is_woken && takes_notices(&fetch.request) && deps.ctx.meta.has_tombstone(key.topic) {
-                return deps.ctx.reply(id, Err(Reason::NoSuchTopic));
-            }
-            probe!("groups: a fetch drops its records after a rebalance", !read.is_empty());
-            return start_group_fetch(deps, members, id, fetch.request.clone(), *deadline);
-        }
-        Checkpoint::Wait(_) if deps.reader.has_poll_capacity() => {
-            members.begin_member_wait(key, member, *since)
-        }
-        _ => {}
-    }
-    deps.reader.proceed(deps.ctx, deps.writer, id, read, checkpoint);
 }
 
 /// Handles a leave request. Always succeeds if the session may use the topic and the group.
@@ -156,18 +244,13 @@ pub(super) fn leave_group(
     if !auth::can_consume(deps.ctx, session, name, request.group.as_deref()) {
         return Err(Reason::PermissionDenied);
     }
-    if let Some((key, member)) = resolve_membership(deps.ctx, request) {
+    if let Some((key, member)) = resolve_membership(&deps.ctx.meta, request) {
         // Complete the member's long polls first, or they would make it rejoin.
-        let is_own = |fetch: &MemberFetch| fetch.key == key && fetch.cursor.member == member;
-        for (id, read) in deps.reader.take_member_polls(deps.ctx, name, is_own) {
-            members.end_member_wait(deps.ctx, &key, &member);
-            deps.reader.reply_to_fetch(deps.ctx, id, read);
+        for fetch in take_polls(deps, members, name, &key, |it| *it == member) {
+            members.fetches.reply(deps, fetch);
         }
-        if !members.coordinator.is_coordinator(deps.ctx, &key) {
-            members.leave_remote_group(deps.ctx, id, &key, &member);
-            return Ok(());
-        }
-        members.leave_unless_waiting(deps.ctx, &key, &member);
+        members.leave(deps.ctx, id, &key, &member);
+        return Ok(());
     }
     deps.ctx.reply(id, Reply::DONE);
     Ok(())

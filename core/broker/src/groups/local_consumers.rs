@@ -7,11 +7,12 @@ use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
 use types::{KeySpan, MemberName, RangeSeq};
 
-use super::members::{positions_of, spans_of};
+use super::coordinator::Env;
+use super::members::spans_of;
 use crate::api::event::ConnectionId;
 use crate::context::Context;
+use crate::native::positions;
 use crate::probe::probe;
-use crate::read::positions;
 use crate::runtime::tags::groups::GroupsTimer;
 
 /// How long a member keeps its ranges after it lost its connection, so that it can reconnect to any node.
@@ -25,6 +26,8 @@ pub(crate) struct LocalConsumers {
     by_connection: BTreeMap<ConnectionId, BTreeSet<MemberKey>>,
     /// The group that each connection last used without a member name.
     unnamed: BTreeMap<ConnectionId, GroupKey>,
+    /// The connections that have fetched, with or without a group.
+    pub(super) fetchers: BTreeSet<ConnectionId>,
 }
 
 #[derive(Debug)]
@@ -35,6 +38,11 @@ struct LocalMember {
 }
 
 impl LocalConsumers {
+    pub(super) fn env<'a>(&'a self, ctx: &'a Context) -> Env<'a> {
+        let Context { rt, meta, positions, .. } = ctx;
+        Env { now: rt.now, config: &rt.config, meta, positions, local: self }
+    }
+
     /// Records that a member starts again from the committed positions, so it is done with earlier records.
     pub(crate) fn attach(&mut self, key: &GroupKey, member: &MemberName, connection: ConnectionId) {
         let id = (key.clone(), member.clone());
@@ -67,26 +75,6 @@ impl LocalConsumers {
         }
     }
 
-    /// Whether everything that the member received from outside `kept` is committed.
-    pub(super) fn has_released(
-        &self,
-        ctx: &Context,
-        key: &GroupKey,
-        member: &MemberName,
-        kept: &[RangeSeq],
-    ) -> bool {
-        let Some(local) = self.members.get(&(key.clone(), member.clone())) else { return true };
-        let exempt = positions::resolve(&local.delivered, &[], &spans_of(ctx, key.topic, kept));
-        let committed = positions_of(ctx, key);
-        let has_released = local.delivered.iter().all(|sent| {
-            // Child ranges have higher numbers than their parents.
-            let has_reached = |done: &SpanPosition| (done.range, done.next) >= (sent.range, sent.next);
-            positions::resolve(&exempt, committed, &[sent.span]).iter().all(has_reached)
-        });
-        probe!("groups: a hand-over waits for a commit", !has_released);
-        has_released
-    }
-
     pub(crate) fn attach_unnamed(&mut self, key: GroupKey, connection: ConnectionId) {
         self.unnamed.insert(connection, key);
     }
@@ -97,6 +85,7 @@ impl LocalConsumers {
 
     pub(super) fn start_grace_period(&mut self, ctx: &mut Context, connection: ConnectionId) {
         self.unnamed.remove(&connection);
+        self.fetchers.remove(&connection);
         if self.by_connection.contains_key(&connection) {
             ctx.rt.after(RECONNECT_GRACE, GroupsTimer::Departure(connection));
         }
@@ -107,5 +96,21 @@ impl LocalConsumers {
         let departed = self.by_connection.remove(&connection).unwrap_or_default();
         departed.iter().for_each(|id| self.remove(id));
         departed
+    }
+}
+
+impl Env<'_> {
+    /// Whether everything that the member received from outside `kept` is committed.
+    pub(super) fn has_released(&self, key: &GroupKey, member: &MemberName, kept: &[RangeSeq]) -> bool {
+        let Some(local) = self.local.members.get(&(key.clone(), member.clone())) else { return true };
+        let exempt = positions::resolve(&local.delivered, &[], &spans_of(self.meta, key.topic, kept));
+        let committed = self.positions.committed(self.meta, key).unwrap_or_default();
+        let has_released = local.delivered.iter().all(|sent| {
+            // Child ranges have higher numbers than their parents.
+            let has_reached = |done: &SpanPosition| (done.range, done.next) >= (sent.range, sent.next);
+            positions::resolve(&exempt, committed, &[sent.span]).iter().all(has_reached)
+        });
+        probe!("groups: a hand-over waits for a commit", !has_released);
+        has_released
     }
 }

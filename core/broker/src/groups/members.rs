@@ -1,38 +1,49 @@
 //! The members that this node knows, as their coordinator or as their proxy. They move between the two when a
 //! vnode's leadership changes.
 //!
+//! The coordinator's own members call it directly instead of sending heartbeats. Otherwise each rebalance would
+//! cost a heartbeat per member, and reach them later.
+//!
 //! Nothing here touches a read. Changed assignments and released requests are queued for [`super::Groups`].
 
-use peer::message::group::{GroupKey, Standing};
+use bytes::Bytes;
+use peer::Message;
+use peer::message::group::{GroupKey, MemberHeartbeat, MemberStatus, Standing};
 use types::cursor::{CursorMember, SpanPosition};
-use types::{Generation, GroupName, Instant, KeySpan, MemberName, RangeId, RangeSeq, TopicId};
+use types::{
+    Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeId, RangeSeq, TopicId, VnodeId, limits,
+};
 use wire::Reason;
 
 use super::consumer_slots::ConsumerSlots;
-use super::coordinator::{Coordinator, TooManyMembers};
-use super::coordinator_client::CoordinatorClient;
+use super::coordinator::{Coordinator, Output, TooManyMembers};
 use super::local_consumers::LocalConsumers;
-use super::remote_members::{CachedAssignment, Proxy, RemoteMember, Waiter};
+use super::remote_members::{CachedAssignment, Proxy, Waiter};
+use crate::api::action::{Action, LogEvent};
 use crate::api::config::Config;
 use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::api::request::Membership;
 use crate::context::Context;
-use crate::probe::probe;
+use crate::metadata::Catalog;
+use crate::native::fetch::Fetches;
+use crate::runtime::tags::Barrier;
+use crate::runtime::tags::read::{GroupsRead, ReadTag};
 
 #[derive(Debug)]
 pub(super) struct Members {
     pub(super) coordinator: Coordinator,
     pub(super) proxy: Proxy,
-    pub(super) client: CoordinatorClient,
     /// The consumers connected to this node, whichever node coordinates them.
     pub(super) local: LocalConsumers,
     pub(super) slots: ConsumerSlots,
+    /// The fetches of the local consumers.
+    pub(super) fetches: Fetches,
 }
 
 /// What a member has been doing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Activity {
+pub(crate) struct Activity {
     /// When its last request arrived or its last wait ended.
     pub(super) last_seen: Instant,
     /// Number of its pending requests and open streams on this node.
@@ -62,8 +73,8 @@ impl Members {
         Self {
             coordinator: Coordinator::default(),
             proxy: Proxy::default(),
-            client: CoordinatorClient::default(),
             local: LocalConsumers::default(),
+            fetches: Fetches::new(|id| ReadTag::Groups(GroupsRead::Fetch(id)), Barrier::DeferredGroupFetch),
             slots: ConsumerSlots::new(config.budget.consumers),
         }
     }
@@ -75,13 +86,10 @@ impl Members {
         key: &GroupKey,
         member: &MemberName,
     ) -> Result<bool, Reason> {
-        let (is_coordinator, now) = (self.coordinator.is_coordinator(ctx, key), ctx.rt.now);
-        if !is_coordinator {
-            self.resign_coordination(ctx, key);
-        } else if !self.delay_initial_rebalance(ctx, key, Generation(0)) {
-            self.assume_coordination(ctx, key);
+        let (is_coordinator, now) = (self.coordinates(ctx, key), ctx.rt.now);
+        if is_coordinator && self.assume_coordination(ctx, key, Generation(0)) {
             self.coordinator
-                .join_group(ctx, &self.local, key, member)
+                .join_group(&self.local.env(ctx), key, member)
                 .map_err(|TooManyMembers| Reason::Overloaded)?;
             return Ok(true);
         }
@@ -98,9 +106,8 @@ impl Members {
 
     /// The generation of the member's current assignment, or zero if it has none.
     pub(super) fn generation_of(&self, key: &GroupKey, member: &MemberName) -> Generation {
-        let group = self.coordinator.groups.get(key).filter(|group| !group.is_delayed());
-        group
-            .map(|group| group.generation)
+        self.coordinator
+            .assigned_generation(key)
             .or_else(|| Some(self.proxy.assignment(key, member)?.generation))
             .unwrap_or_default()
     }
@@ -108,7 +115,7 @@ impl Members {
     fn activity_mut(&mut self, key: &GroupKey, member: &MemberName) -> Option<&mut Activity> {
         match self.proxy.get_mut(key, member) {
             Some(remote) => Some(&mut remote.activity),
-            None => self.coordinator.member_mut(key, member).map(|member| &mut member.activity),
+            None => self.coordinator.activity_mut(key, member),
         }
     }
 
@@ -152,18 +159,16 @@ impl Members {
     /// The member's current assignment.
     pub(super) fn member_assignment(
         &self,
-        ctx: &Context,
+        meta: &Catalog,
         key: &GroupKey,
         member: &MemberName,
     ) -> MemberAssignment {
-        let group = self.coordinator.groups.get(key).filter(|group| !group.is_delayed());
-        let (generation, (ranges, standing)) = match (group, self.proxy.assignment(key, member)) {
-            (Some(group), _) => (group.generation, group.share_of(member, self.coordinator.fences.of(key))),
-            (None, Some(cached)) => (cached.generation, (cached.ranges.clone(), cached.standing)),
-            (None, None) => Default::default(),
-        };
-        let cached = self.proxy.assignment(key, member).filter(|_| group.is_none());
-        let spans = cached.map_or_else(|| spans_of(ctx, key.topic, &ranges), |cached| cached.spans.clone());
+        let (spans, (generation, ranges, standing)) =
+            match (self.coordinator.share(key, member), self.proxy.assignment(key, member)) {
+                (Some(share), _) => (spans_of(meta, key.topic, &share.1), share),
+                (None, Some(it)) => (it.spans.clone(), (it.generation, it.ranges.clone(), it.standing)),
+                (None, None) => Default::default(),
+            };
         MemberAssignment {
             cursor: CursorMember { member: member.clone(), generation },
             spans,
@@ -178,20 +183,15 @@ impl Members {
         if self.proxy.contains(key, member) {
             return self.proxy.detach_remote_member(ctx, key, member);
         }
-        if !self.coordinator.is_waiting(key, member) {
-            self.coordinator.remove_member(ctx, &self.local, key, member);
-        }
+        self.coordinator.remove_member(&self.local.env(ctx), key, member);
     }
 
     /// Handles a leave request. Replies once the coordinator confirms it or the wait times out.
-    pub(super) fn leave_remote_group(
-        &mut self,
-        ctx: &mut Context,
-        id: RequestId,
-        key: &GroupKey,
-        member: &MemberName,
-    ) {
-        self.resign_coordination(ctx, key);
+    pub(super) fn leave(&mut self, ctx: &mut Context, id: RequestId, key: &GroupKey, member: &MemberName) {
+        if self.coordinates(ctx, key) {
+            self.leave_unless_waiting(ctx, key, member);
+            return ctx.reply(id, Reply::DONE);
+        }
         let now = ctx.rt.now;
         let Some(remote) =
             self.proxy.get_or_insert(key, member, now).filter(|remote| remote.activity.waiting == 0)
@@ -205,9 +205,9 @@ impl Members {
     }
 
     /// Drops all group state of a deleted topic.
-    pub(super) fn remove_topic_groups(&mut self, ctx: &mut Context, topic: TopicId) {
+    pub(super) fn remove_topic_groups(&mut self, topic: TopicId) {
         for key in self.coordinator.group_keys_of(topic) {
-            self.coordinator.remove_group(ctx, &key);
+            self.coordinator.remove_group(&key);
         }
         // The waiters look the topic up again when they resume.
         for key in self.proxy.keys_of(topic) {
@@ -215,75 +215,137 @@ impl Members {
         }
     }
 
-    /// Resigns from the groups whose vnode this node no longer leads.
-    pub(super) fn resign_lost_groups(&mut self, ctx: &mut Context) {
-        let is_lost = |key: &&GroupKey| {
-            ctx.meta.owner_of(key.topic).is_some() && !self.coordinator.is_coordinator(ctx, key)
-        };
-        let lost: Vec<GroupKey> = self.coordinator.groups.keys().filter(is_lost).cloned().collect();
-        for key in lost {
-            self.resign_coordination(ctx, &key);
+    /// Starts or ends the coordinator's term. A leader that is cut off steps down, which keeps it from evicting
+    /// the other nodes' members and giving their ranges to its own.
+    pub(super) fn follow_term(&mut self, ctx: &Context, vnode: VnodeId) {
+        let term = ctx.raft.serving_term(vnode);
+        if self.coordinator.term(vnode).is_some_and(|current| Some(current) != term) {
+            self.coordinator.end_term(&ctx.meta, vnode).iter().for_each(|key| self.resign(ctx, key));
+        }
+        if let (None, Some(term)) = (self.coordinator.term(vnode), term) {
+            self.coordinator.start_term(vnode, term, ctx.rt.now);
         }
     }
 
-    /// Stops coordinating a group and becomes a proxy for its local members, which keep their assignments
-    /// until the new coordinator replies.
-    pub(super) fn resign_coordination(&mut self, ctx: &mut Context, key: &GroupKey) {
-        let Some(group) = self.coordinator.remove_group(ctx, key) else { return };
-        probe!("groups: a coordinator resigns");
+    /// Whether this node coordinates the group. Raft and the ring can be ahead of their events, so this first
+    /// catches up with them.
+    pub(super) fn coordinates(&mut self, ctx: &Context, key: &GroupKey) -> bool {
+        if let Some(vnode) = ctx.meta.owner_of(key.topic) {
+            self.follow_term(ctx, vnode);
+        }
+        let coordinates = self.coordinator.coordinates(&ctx.meta, key);
+        if !coordinates {
+            self.resign(ctx, key);
+        }
+        coordinates
+    }
+
+    /// Fails with a hint at the coordinator, unless this node takes calls for the group.
+    pub(super) fn accept_call(&mut self, ctx: &Context, key: &GroupKey) -> Result<(), Option<NodeId>> {
+        let vnode = ctx.meta.owner_of(key.topic).ok_or(None)?;
+        if ctx.rt.can_coordinate() && self.coordinates(ctx, key) {
+            return Ok(());
+        }
+        Err(ctx.raft.leader_hint(&ctx.meta, vnode).filter(|leader| *leader != ctx.rt.config.node))
+    }
+
+    /// Follows a change of the ranges or the vnode of these groups' topics.
+    pub(super) fn reassign(&mut self, ctx: &Context, keys: Vec<GroupKey>) {
+        for key in keys {
+            if self.coordinates(ctx, &key) {
+                self.coordinator.reassign(&self.local.env(ctx), &key);
+            }
+        }
+    }
+
+    /// Becomes a proxy for the group's local members, which keep their assignments until the new coordinator
+    /// replies.
+    fn resign(&mut self, ctx: &Context, key: &GroupKey) {
         let expires_at = ctx.rt.now.plus(ctx.rt.config.group_session_timeout);
-        // A group in its initial rebalance delay has assigned nothing, and its generation belongs to an
-        // earlier assignment.
-        let has_assigned = !group.is_delayed();
-        for (name, member) in &group.members {
-            if member.proxy.is_some() && member.activity.waiting == 0 {
-                continue;
-            }
-            let (ranges, standing) = group.share_of(name, self.coordinator.fences.of(key));
-            let spans = spans_of(ctx, key.topic, &ranges);
-            let cached =
-                CachedAssignment { generation: group.generation, ranges, spans, standing, expires_at };
-            self.proxy.adopt(key, name.clone(), member.activity, has_assigned.then_some(cached), ctx.rt.now);
+        for (name, activity, share) in self.coordinator.resign(key) {
+            let cached = share.map(|(generation, ranges, standing)| {
+                let spans = spans_of(&ctx.meta, key.topic, &ranges);
+                CachedAssignment { generation, ranges, spans, standing, expires_at }
+            });
+            self.proxy.adopt(key, name, activity, cached, ctx.rt.now);
         }
     }
 
-    /// Registers the members that this node was a proxy for, now that it coordinates their group. Returns
-    /// whether there were any, in which case it has rebalanced.
-    pub(super) fn assume_coordination(&mut self, ctx: &mut Context, key: &GroupKey) -> bool {
-        let Some(members) = self.proxy.take_group(key) else { return false };
-        for (name, RemoteMember { activity, .. }) in members.into_iter().filter(|(_, member)| !member.leaving)
-        {
-            let Activity { waiting, last_seen, .. } = activity;
-            // A member over the limit gets the error on its next request.
-            let registered = self.coordinator.register_member(ctx, key, &name, activity);
-            if matches!(registered, Ok(false))
-                && let Some(existing) = self.coordinator.member_mut(key, &name)
-            {
-                existing.activity.waiting += waiting;
-                existing.proxy =
-                    existing.proxy.filter(|_| waiting == 0 && existing.activity.last_seen > last_seen);
-            }
+    /// Moves the members that this node was a proxy for to its coordinator. Returns `false` if they must wait for
+    /// the initial rebalance delay. `known` is a generation that a peer has reported.
+    pub(super) fn assume_coordination(&mut self, ctx: &Context, key: &GroupKey, known: Generation) -> bool {
+        let env = &self.local.env(ctx);
+        let has_assignment = known > Generation(0) || self.proxy.assignments(key).next().is_some();
+        let is_delayed = self.coordinator.delay_initial_rebalance(env, key, has_assignment);
+        if !is_delayed && self.proxy.has_group(key) {
+            self.coordinator.take_over(env, key, self.proxy.take_group(key));
         }
-        self.coordinator.rebalance_group(ctx, &self.local, key);
-        true
+        !is_delayed
+    }
+
+    /// Applies a batch of heartbeats from a proxy, then returns each member's status.
+    pub(super) fn on_heartbeats(
+        &mut self,
+        ctx: &Context,
+        node: NodeId,
+        batch: &[MemberHeartbeat],
+    ) -> Vec<MemberStatus> {
+        let apply = |heartbeat: &MemberHeartbeat| match self.accept_call(ctx, &heartbeat.key) {
+            Err(hint) => Some(MemberStatus::NotCoordinator { hint }),
+            // This node was elected during its own call. The member moves over when it is next due.
+            Ok(()) if node == ctx.rt.config.node => Some(MemberStatus::Retry),
+            Ok(()) => {
+                self.assume_coordination(ctx, &heartbeat.key, heartbeat.known_generation);
+                self.coordinator.on_heartbeat(&self.local.env(ctx), node, heartbeat)
+            }
+        };
+        let early: Vec<_> = batch.iter().map(apply).collect();
+        let mut budget = limits::HEARTBEAT_RANGES_MAX;
+        let statuses = batch.iter().zip(early).map(|(heartbeat, early)| {
+            let as_of = ctx.raft.topic_applied_index(&ctx.meta, heartbeat.key.topic);
+            early.unwrap_or_else(|| self.coordinator.heartbeat_status(heartbeat, as_of, &mut budget))
+        });
+        statuses.collect()
+    }
+
+    pub(super) fn perform(&mut self, ctx: &mut Context, output: Output) {
+        match output {
+            Output::Rebalanced { key, generation, members } => ctx.log(LogEvent::GroupRebalanced {
+                topic: ctx.meta.topic_display_name(key.topic),
+                group: Bytes::copy_from_slice(key.group.as_bytes()),
+                generation: generation.0,
+                members,
+            }),
+            Output::Notify(to, changed) if ctx.rt.liveness.is_up(to) => {
+                ctx.rt.out.push(Action::Send { to, message: Message::AssignmentChanged(changed) })
+            }
+            Output::DelayOver(key) if self.coordinates(ctx, &key) => {
+                let env = &self.local.env(ctx);
+                for (member, cached) in self.proxy.assignments(&key) {
+                    self.coordinator.adopt_ranges(env, &key, member, cached.generation, &cached.ranges);
+                }
+                self.coordinator.end_delay(env, &key, self.proxy.take_group(&key));
+            }
+            Output::Notify(..) | Output::DelayOver(_) => {}
+        }
     }
 }
 
 /// Resolves the request's group and member. Returns `None` if the topic is unknown or a name is invalid.
-pub(super) fn resolve_membership(ctx: &mut Context, request: &Membership) -> Option<(GroupKey, MemberName)> {
-    let topic = ctx.meta.topic(request.topic.as_ref()?)?;
+pub(super) fn resolve_membership(meta: &Catalog, request: &Membership) -> Option<(GroupKey, MemberName)> {
+    let topic = meta.topic(request.topic.as_ref()?)?;
     let group = GroupName::new(request.group.as_ref()?).ok()?;
     let member = MemberName::new(request.member.as_ref()?).ok()?;
     Some((GroupKey { topic, group }, member))
 }
 
 pub(crate) fn has_positions(ctx: &Context, key: &GroupKey) -> bool {
-    ctx.meta.committed_at(key).is_some()
+    ctx.positions.committed_at(&ctx.meta, key).is_some()
 }
 
 /// The sorted key spans of the ranges that this node knows.
-pub(super) fn spans_of(ctx: &Context, topic: TopicId, ranges: &[RangeSeq]) -> Vec<KeySpan> {
-    let vnode = ctx.meta.state_for(topic);
+pub(super) fn spans_of(meta: &Catalog, topic: TopicId, ranges: &[RangeSeq]) -> Vec<KeySpan> {
+    let vnode = meta.state_for(topic);
     let mut spans: Vec<_> =
         ranges.iter().filter_map(|&seq| Some(vnode.range(RangeId { topic, seq })?.span)).collect();
     spans.sort_unstable();
@@ -292,5 +354,5 @@ pub(super) fn spans_of(ctx: &Context, topic: TopicId, ranges: &[RangeSeq]) -> Ve
 
 /// The group's committed positions, as far as this node knows. No read may start from these.
 pub(super) fn positions_of<'a>(ctx: &'a Context, key: &GroupKey) -> &'a [SpanPosition] {
-    ctx.meta.committed_positions(key).unwrap_or_default()
+    ctx.positions.committed(&ctx.meta, key).unwrap_or_default()
 }

@@ -17,13 +17,9 @@ mod bounds_check;
 mod commit;
 mod consumer_slots;
 mod coordinator;
-mod coordinator_client;
 mod coordinator_proxy;
 mod eviction;
 mod fetch;
-mod hand_over;
-mod heartbeats;
-mod initial_rebalance_delay;
 pub(crate) mod lag;
 mod local_consumers;
 mod members;
@@ -33,7 +29,7 @@ mod remote_members;
 mod reset_guard;
 mod stream;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use peer::Message;
 use peer::message::group::AssignmentChanged;
@@ -43,12 +39,11 @@ use wire::request::Commit;
 
 use self::commit::{Committer, Error, commit_needs_fresh_metadata};
 use self::coordinator::Coordinator;
-use self::coordinator_client::{Outcome, Query};
-use self::fetch::{group_fetch, leave_group, on_checkpoint, start_group_fetch};
+use self::fetch::{group_fetch, leave_group, start_group_fetch};
 use self::lag::LagTracker;
 use self::members::Members;
-use self::offset_reset::ResetMode;
-use self::position_queries::{Resume, stored_positions};
+use self::offset_reset::{GroupOperation, ResetMode};
+use self::position_queries::{Resume, request_positions, stored_positions};
 use self::remote_members::Waiter;
 use self::reset_guard::ReaderProbes;
 use self::stream::Streams;
@@ -59,25 +54,19 @@ use crate::api::reply::Reply;
 use crate::api::request::{Membership, Request, Subscribe};
 use crate::api::session::Session;
 use crate::context::Context;
-use crate::metadata::deferred::{Deferred, Freshness};
+use crate::deferred::{Deferred, Freshness};
+use crate::native::fetch::{ActiveFetch, PollInfo};
 use crate::read::Reader;
-use crate::read::report::{Checkpoint, Report};
-use crate::runtime::tags::groups::{GroupsIo, GroupsProposal, GroupsRpc, GroupsTimer};
+use crate::runtime::tags::groups::{GroupsCall, GroupsIo, GroupsProposal, GroupsRpc, GroupsTimer};
+use crate::runtime::tags::read::{GroupsRead, ReadOutcome, Refresh};
 use crate::runtime::tags::{Barrier, Scope};
-use crate::runtime::{InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
-use crate::write::Writer;
+use crate::runtime::{CallResult, InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
 
+pub(crate) use crate::native::consume::Deps;
 pub(crate) use coordinator::MemberStatus;
 pub(crate) use members::has_positions;
 pub(crate) use peer::message::group::GroupKey;
 pub(crate) use stream::StreamInfo;
-
-/// The lower owners that consumer groups need.
-pub(crate) struct Deps<'a> {
-    pub(crate) ctx: &'a mut Context,
-    pub(crate) writer: &'a Writer,
-    pub(crate) reader: &'a mut Reader,
-}
 
 /// Owns all consumer group state. `streams` calls `commits`, and both call `members`. What flows the other
 /// way is queued, and [`settle`](Self::settle) delivers it before an entry point returns.
@@ -88,6 +77,8 @@ pub(crate) struct Groups {
     streams: Streams,
     lags: LagTracker,
     probes: ReaderProbes,
+    /// Operations that wait for the coordinator to list the members.
+    operations: BTreeMap<RequestId, (GroupKey, GroupOperation)>,
     deferred: Deferred<DeferredRequest>,
 }
 
@@ -109,6 +100,7 @@ impl Groups {
             streams: Streams::default(),
             lags: LagTracker::default(),
             probes: ReaderProbes::default(),
+            operations: BTreeMap::new(),
             deferred: Deferred::new(Barrier::DeferredGroups),
         }
     }
@@ -147,7 +139,7 @@ impl Groups {
             }
             Request::Fetch(request) => group_fetch(deps, &mut self.members, id, session, request),
             Request::Wire(wire::Request::Commit(request))
-                if deps.ctx.meta.may_be_stale() && commit_needs_fresh_metadata(deps.ctx, &request) =>
+                if commit_needs_fresh_metadata(&deps.ctx.meta, &request) =>
             {
                 let topic = request.topic.clone();
                 self.defer(deps.ctx, id, topic.as_deref(), DeferredRequest::Commit(session.clone(), request))
@@ -205,14 +197,12 @@ impl Groups {
         topic: Option<&[u8]>,
         request: DeferredRequest,
     ) -> Result<(), Reason> {
-        let has_room = self.deferred.defer(&mut ctx.rt, &mut ctx.meta, id, Freshness::Topic(topic), request);
+        let has_room = self.deferred.defer(ctx, id, Freshness::Topic(topic), request);
         has_room.then_some(()).ok_or(Reason::Overloaded)
     }
 
     pub(crate) fn on_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
-        for (id, request, is_fresh) in
-            self.deferred.on_barrier(&mut deps.ctx.rt, &mut deps.ctx.meta, scope, confirmed)
-        {
+        for (id, request, is_fresh) in self.deferred.on_barrier(deps.ctx, scope, confirmed) {
             match request {
                 DeferredRequest::Stream => self.streams.start_stream(deps, &mut self.members, id),
                 DeferredRequest::Positions(node, call, key) => {
@@ -235,11 +225,9 @@ impl Groups {
     pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
         use InternalEvent as E;
         match event {
-            E::ReadsReported => {}
-            E::Started => {
-                self.members.evict_silent_members(deps.ctx);
-                self.members.check_leaderships(deps.ctx);
-            }
+            E::FirstFetch(connection) => _ = self.members.local.fetchers.insert(*connection),
+            E::Started => self.members.evict_silent_members(deps.ctx),
+            E::RoleChanged(vnode) => self.members.follow_term(deps.ctx, *vnode),
             E::Serving => deps.ctx.rt.after(deps.ctx.rt.config.lag.interval, GroupsTimer::LagSweep),
             E::Suspended => self.streams.end_all_streams(deps, &mut self.members),
             E::LeadershipsTransferred => {
@@ -251,25 +239,24 @@ impl Groups {
             E::SessionRenewed(connection, session) => self.streams.renew_session(*connection, session),
             E::AccessChanged if deps.ctx.rt.is_serving() => {
                 self.streams.end_denied_streams(deps, &mut self.members);
-                // A member can leave only once the end of its long polls is known.
-                self.settle(deps);
+                // A member can leave only once its long polls have ended.
+                let polls = self.members.fetches.fail_denied(deps);
+                fetch::end_waits(deps.ctx, &mut self.members, &polls);
                 self.members.remove_denied_members(deps.ctx);
             }
             E::TopicDeleted { topic, .. } => {
-                self.members.remove_topic_groups(deps.ctx, *topic);
+                self.members.remove_topic_groups(*topic);
                 self.streams.end_streams_of(deps, &mut self.members, *topic);
                 self.lags.remove_topic(*topic);
             }
-            E::TopicMigrated(topic) => self.reassign(deps.ctx, [*topic]),
-            E::RangesReplaced(ranges) => self.reassign(deps.ctx, [ranges[0].topic]),
-            E::SnapshotInstalled(_) => {
-                let topics: BTreeSet<_> =
-                    self.members.coordinator.with_members().map(|key| key.topic).collect();
-                self.reassign(deps.ctx, topics);
+            E::TopicMigrated(topic) | E::TopicLoaded(topic) => self.reassign(deps.ctx, *topic),
+            E::RangesReplaced(ranges) => self.reassign(deps.ctx, ranges[0].topic),
+            E::SnapshotInstalled(_) | E::OwnershipChanged => {
+                self.members.reassign(deps.ctx, self.members.coordinator.with_members().collect())
             }
             E::GroupDeleted { topic, group } => {
                 let key = GroupKey { topic: *topic, group: group.clone() };
-                self.members.coordinator.fence_deleted_group(deps.ctx, &key);
+                self.members.coordinator.fence_deleted_group(&deps.ctx.meta, &key);
             }
             E::MetadataAdvanced => self.catch_up(deps.ctx),
             _ => return,
@@ -277,17 +264,13 @@ impl Groups {
         self.settle(deps);
     }
 
-    fn reassign(&mut self, ctx: &mut Context, topics: impl IntoIterator<Item = TopicId>) {
-        for topic in topics {
-            if ctx.meta.state_for(topic).topic(topic).is_some() {
-                self.members.coordinator.reassign_topic(ctx, &self.members.local, topic);
-            }
-        }
+    fn reassign(&mut self, ctx: &Context, topic: TopicId) {
+        self.members.reassign(ctx, self.members.coordinator.group_keys_of(topic));
     }
 
     fn on_disconnected(&mut self, deps: &mut Deps<'_>, connection: ConnectionId) {
-        // The reader has just reported the end of the connection's long polls.
-        self.settle(deps);
+        let polls = self.members.fetches.forget(deps, connection);
+        fetch::end_waits(deps.ctx, &mut self.members, &polls);
         self.deferred.forget(connection);
         self.commits.forget_held(deps.ctx, connection);
         self.members.proxy.positions.forget(connection);
@@ -298,31 +281,23 @@ impl Groups {
 
     /// Releases the commits and assignments that were ahead of the local metadata.
     fn catch_up(&mut self, ctx: &mut Context) {
-        self.commits.finish_applied(ctx, &mut self.members.client);
+        self.commits.finish_applied(ctx);
         self.members.proxy.activate_staged_assignments(ctx);
     }
 
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: GroupsTimer) {
         match timer {
             GroupsTimer::Departure(connection) => self.members.on_departure(deps.ctx, connection),
-            GroupsTimer::ProxyLost(node) => self.members.on_proxy_lost(deps.ctx, node),
-            GroupsTimer::Positions(key) => self.retry_position_query(deps, &key),
+            GroupsTimer::Positions(key) => request_positions(deps.ctx, key),
             GroupsTimer::Eviction => {
                 self.evict_fetched_positions(deps.ctx);
                 self.streams.end_silent_streams(deps, &mut self.members);
                 self.streams.end_outdated_streams(deps, &mut self.members);
                 self.members.evict_silent_members(deps.ctx);
             }
-            GroupsTimer::Leadership => self.members.check_leaderships(deps.ctx),
-            GroupsTimer::RebalanceDelay(key) => self.members.finish_rebalance_delay(deps.ctx, &key),
-            GroupsTimer::HandOver(key) => {
-                self.members.coordinator.check_hand_over(deps.ctx, &self.members.local, &key)
-            }
-            GroupsTimer::NotifyProxies(key) => self.members.coordinator.notify_proxies(deps.ctx, &key),
-            GroupsTimer::CoordinatorRetry(id) => {
-                if let Some(outcome) = self.members.client.retry(deps.ctx, &self.members.coordinator, id) {
-                    self.on_outcome(deps, id, outcome);
-                }
+            GroupsTimer::Coordinator => {
+                let env = &self.members.local.env(deps.ctx);
+                self.members.coordinator.on_timer(env, |node| deps.ctx.rt.liveness.is_up(node));
             }
             GroupsTimer::BoundsCheck(id) => self.commits.bounds.on_timer(id),
             GroupsTimer::CatchUp => self.catch_up(deps.ctx),
@@ -333,38 +308,32 @@ impl Groups {
         self.settle(deps);
     }
 
-    /// A response of the wrong type counts as a failed RPC.
     pub(crate) fn on_rpc(
         &mut self,
         deps: &mut Deps<'_>,
-        node: NodeId,
-        tag: GroupsRpc,
+        GroupsRpc(id): GroupsRpc,
         response: Option<Message>,
     ) {
-        match tag {
-            GroupsRpc::Heartbeat { sent_at, members } => {
-                self.members.proxy.on_member_heartbeat_reply(deps.ctx, node, sent_at, members, response)
-            }
-            GroupsRpc::Coordinator(id) => {
-                if let Some(outcome) = self.members.client.on_reply(deps.ctx, id, response) {
-                    self.on_outcome(deps, id, outcome);
-                }
-            }
-            GroupsRpc::Positions(key) => self.on_positions_reply(deps, node, key, response),
-            GroupsRpc::Readers(id) => {
-                self.on_readers_reply(deps, id, matches!(response, Some(Message::ReadersReply(true))))
-            }
-        }
+        self.on_readers_reply(deps, id, response.is_some_and(|it| it == Message::ReadersReply(true)));
         self.settle(deps);
     }
 
-    fn on_outcome(&mut self, deps: &mut Deps<'_>, id: RequestId, outcome: Outcome) {
-        match self.members.client.take_request(id) {
-            (key, Query::Commit(cursor)) => {
-                self.commits.on_forwarded(deps, &mut self.members, id, key, &cursor, outcome)
+    /// A response of the wrong type counts as an unknown outcome.
+    pub(crate) fn on_call(&mut self, deps: &mut Deps<'_>, tag: GroupsCall, result: CallResult) {
+        match tag {
+            GroupsCall::Heartbeat { vnode, sent_at, members } => {
+                let reply = result.ok().map(|(_, reply)| reply);
+                self.members.proxy.on_member_heartbeat_reply(deps.ctx, vnode, sent_at, members, reply)
             }
-            (key, Query::Members(operation)) => self.on_members_known(deps, id, key, operation, outcome),
+            GroupsCall::Commit(id, topic) => self.commits.on_forwarded(deps.ctx, id, topic, result),
+            GroupsCall::Members(id) => {
+                if let Err(reason) = self.run_group_operation(deps, id, result) {
+                    deps.ctx.reply(id, Err(reason));
+                }
+            }
+            GroupsCall::Positions(key) => self.on_positions_reply(deps, key, result),
         }
+        self.settle(deps);
     }
 
     pub(crate) fn on_peer_request(
@@ -376,7 +345,8 @@ impl Groups {
     ) {
         match message {
             Message::MemberHeartbeats(members) => {
-                self.members.handle_member_heartbeats(deps.ctx, node, call, members)
+                let statuses = self.members.on_heartbeats(deps.ctx, node, &members);
+                deps.ctx.rt.respond(node, call, Message::MemberHeartbeatReply(statuses))
             }
             Message::MemberCommit(commit) => {
                 self.commits.handle_forwarded_commit(deps, &mut self.members, node, call, commit)
@@ -427,7 +397,7 @@ impl Groups {
         id: RequestId,
         result: Result<(), ProposalError<metadata::vnode::Refusal>>,
     ) {
-        self.members.coordinator.fence_after_reset(deps.ctx, &self.members.local, id);
+        self.members.coordinator.fence_after_reset(&self.members.local.env(deps.ctx), id);
         self.commits.finish_commit(deps.ctx, id, result.map_err(|error| Error::Meta(error.into())));
         self.settle(deps);
     }
@@ -446,9 +416,11 @@ impl Groups {
     /// pushes records that are no longer its own.
     fn settle(&mut self, deps: &mut Deps<'_>) {
         loop {
-            if let Some(key) = self.members.coordinator.changed.pop_first() {
+            if let Some(output) = self.members.coordinator.outputs.pop_front() {
+                self.members.perform(deps.ctx, output);
+            } else if let Some(key) = self.members.coordinator.changed.pop_first() {
                 // No fetched answer is known to be as recent as this assignment.
-                deps.ctx.meta.fetched_positions.remove(&key);
+                deps.ctx.positions.fetched.remove(&key);
                 self.on_rebalanced(deps, &key);
             } else if let Some(key) = self.members.proxy.changed.pop_first() {
                 self.on_rebalanced(deps, &key);
@@ -460,11 +432,14 @@ impl Groups {
                 self.resume(deps, id, resume, Err(Reason::Overloaded));
             } else if let Some(id) = self.commits.bounds.due.pop_first() {
                 self.continue_bounds_check(deps, id);
-            } else if let Some(report) = deps.reader.next_report() {
-                self.on_report(deps, report);
+            } else if let Some(id) = self.streams.due.pop_front() {
+                self.streams.read(deps, &mut self.members, id);
             } else {
                 break;
             }
+        }
+        if let Some(at) = self.members.coordinator.next_deadline() {
+            deps.ctx.rt.timers.set_earliest(GroupsTimer::Coordinator, at);
         }
         if let Some(at) = self.members.proxy.next_deadline() {
             deps.ctx.rt.timers.set_earliest(GroupsTimer::Heartbeats, at);
@@ -475,9 +450,7 @@ impl Groups {
     fn on_rebalanced(&mut self, deps: &mut Deps<'_>, key: &GroupKey) {
         let Some(name) = deps.ctx.meta.topic_name(key.topic) else { return };
         self.streams.reassign_streams(deps, &mut self.members, &mut self.commits, key);
-        for (id, read) in deps.reader.take_member_polls(deps.ctx, &name, |fetch| fetch.key == *key) {
-            on_checkpoint(deps, &mut self.members, id, read, Checkpoint::Woken(None));
-        }
+        fetch::reassign_polls(deps, &mut self.members, &name, key);
     }
 
     /// Retries or fails a request that waited for the coordinator. Leaving always succeeds.
@@ -499,29 +472,34 @@ impl Groups {
         }
     }
 
-    fn on_report(&mut self, deps: &mut Deps<'_>, report: Report) {
-        match report {
-            Report::MemberRead(id, read, checkpoint) => {
-                on_checkpoint(deps, &mut self.members, id, read, checkpoint)
+    pub(crate) fn on_read(&mut self, deps: &mut Deps<'_>, tag: GroupsRead, outcome: ReadOutcome) {
+        match (tag, outcome) {
+            (GroupsRead::Fetch(id), _) => fetch::on_read(deps, &mut self.members, id, outcome),
+            (GroupsRead::Stream(id), _) => self.streams.on_read(deps, &mut self.members, id, outcome),
+            (GroupsRead::Commit(id), ReadOutcome::Refreshed(refresh)) => {
+                self.commits.bounds.on_end_refreshed(id, refresh, deps.ctx.rt.now);
             }
-            Report::NeedsAssignment(id, request, deadline) => {
-                start_group_fetch(deps, &mut self.members, id, request, deadline)
+            (GroupsRead::Lag(number, range), ReadOutcome::Refreshed(refresh)) => {
+                self.lags.on_lag_watermark(deps, number, range, refresh == Refresh::Answered);
             }
-            Report::WaitEnded(key, member) => self.members.end_member_wait(deps.ctx, &key, &member),
-            Report::UnnamedConsumer(key, connection) => self.members.local.attach_unnamed(key, connection),
-            Report::StreamRead(id, read) => {
-                self.streams.finish_stream_read(deps, &mut self.members, id, read)
-            }
-            Report::StreamTopicChanged(id) => self.streams.start_stream(deps, &mut self.members, id),
-            Report::StreamUnavailable(id) => {
-                self.streams.end_stream(deps, &mut self.members, id, Reason::Unavailable)
-            }
-            Report::EndRefreshed { id, may_repeat } => self.commits.bounds.on_end_refreshed(id, may_repeat),
-            Report::EndUnreadable(id) => self.commits.bounds.on_end_unreadable(id, deps.ctx.rt.now),
-            Report::Watermark { number, range, succeeded } => {
-                self.lags.on_lag_watermark(deps, number, range, succeeded)
-            }
+            _ => unreachable!("{tag:?} does not wait for {outcome:?}"),
         }
+        self.settle(deps);
+    }
+
+    pub(crate) fn on_fetch_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
+        fetch::on_barrier(deps, &mut self.members, scope, confirmed);
+        self.settle(deps);
+    }
+
+    /// A group's waiting fetches.
+    pub(crate) fn polls_of(
+        &self,
+        reader: &Reader,
+        topic: &[u8],
+        key: &GroupKey,
+    ) -> impl Iterator<Item = PollInfo> {
+        fetch::polls_of(reader, &self.members, topic, key).into_iter().map(ActiveFetch::info)
     }
 
     /// Whether a local consumer needs the topic's metadata.

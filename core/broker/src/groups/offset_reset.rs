@@ -21,7 +21,6 @@ use wire::{Payload, Reason};
 use super::admission::check_group_names;
 use super::bounds_check::Held;
 use super::commit::{Error, Origin, new_commit, stores_resets};
-use super::coordinator_client::{Outcome, Query, coordinator_hint};
 use super::lag::estimate_lag;
 use super::members::positions_of;
 use super::position_queries::Resume;
@@ -31,10 +30,12 @@ use crate::api::reply::Reply;
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
-use crate::metadata::MetadataError;
-use crate::read::{Reader, positions};
-use crate::runtime::VnodeResult;
-use crate::runtime::tags::groups::{GroupsProposal, LagRequester};
+use crate::metadata::leader_calls::{Retry, Target};
+use crate::metadata::{Catalog, MetadataError};
+use crate::native::positions;
+use crate::read::Reader;
+use crate::runtime::tags::groups::{GroupsCall, GroupsProposal, LagRequester};
+use crate::runtime::{CallError, CallResult, VnodeResult};
 use crate::write::Writer;
 
 /// An operation that needs information from the group's coordinator.
@@ -79,7 +80,7 @@ impl Groups {
         let key =
             authorize_group(deps.ctx, session, topic.as_ref(), group.as_ref(), mode == ResetMode::Missing)?;
         let positions = match (cursor, source_group) {
-            (Some(cursor), None) => reset_positions_from_cursor(deps.ctx, key.topic, cursor)?,
+            (Some(cursor), None) => reset_positions_from_cursor(&deps.ctx.meta, key.topic, cursor)?,
             (None, Some(like)) if !auth::can_describe_group(deps.ctx, session, like) => {
                 return Err(Reason::PermissionDenied);
             }
@@ -154,49 +155,33 @@ impl Groups {
         key: GroupKey,
         operation: GroupOperation,
     ) {
-        let outcome = match self.members.client.route(deps.ctx, key.topic) {
-            _ if self.members.coordinator.is_coordinator(deps.ctx, &key) => Outcome::Local,
-            Ok(to) => return self.members.client.ask(deps.ctx, id, to, key, Query::Members(operation)),
-            Err(_) => Outcome::NoCoordinator,
-        };
-        self.on_members_known(deps, id, key, operation, outcome);
-    }
-
-    pub(super) fn on_members_known(
-        &mut self,
-        deps: &mut Deps<'_>,
-        id: RequestId,
-        key: GroupKey,
-        operation: GroupOperation,
-        outcome: Outcome,
-    ) {
-        if let Err(reason) = self.run_group_operation(deps, id, key, operation, outcome) {
-            deps.ctx.reply(id, Err(reason));
-        }
+        deps.ctx.call_leader(
+            Target::Topic(key.topic),
+            Message::Members(key.clone()),
+            Retry::Idempotent,
+            GroupsCall::Members(id),
+        );
+        self.operations.insert(id, (key, operation));
     }
 
     /// Runs the operation if the group is in the state that it requires.
-    fn run_group_operation(
+    pub(super) fn run_group_operation(
         &mut self,
         deps: &mut Deps<'_>,
         id: RequestId,
-        key: GroupKey,
-        operation: GroupOperation,
-        outcome: Outcome,
+        result: CallResult,
     ) -> Result<(), Reason> {
-        let ((generation, members), commit_rate) = match outcome {
-            Outcome::Reply(Some(Message::MembersReply(MembersReply::Members {
-                generation,
-                members,
-                commit_rate,
-            }))) => ((generation, members), commit_rate),
+        let (key, operation) = self.operations.remove(&id).expect("a call has one outcome");
+        let (generation, members, commit_rate) = match result {
+            Ok((_, Message::MembersReply(MembersReply::Members { generation, members, commit_rate }))) => {
+                (generation, members, commit_rate)
+            }
             // A lag query can do without the coordinator.
             _ if matches!(operation, GroupOperation::Lag { .. }) => Default::default(),
-            Outcome::Local => (self.members.coordinator.describe(deps.ctx, &key), None),
-            Outcome::Reply(_) => return Err(Reason::Unavailable),
-            Outcome::NoCoordinator => return Err(Reason::NotOwner),
+            Ok(_) | Err(CallError::Unknown) => return Err(Reason::Unavailable),
+            Err(_) => return Err(Reason::NotOwner),
         };
-        let committed = deps.ctx.meta.committed_positions(&key).ok_or(Reason::Unavailable)?;
+        let committed = deps.ctx.positions.committed(&deps.ctx.meta, &key).ok_or(Reason::Unavailable)?;
         let exists = !members.is_empty() || !committed.is_empty();
         let creates = matches!(operation, GroupOperation::Reset { mode: ResetMode::Missing, .. });
         match operation {
@@ -215,12 +200,12 @@ impl Groups {
                 let info = info(deps.ctx, deps.writer, deps.reader, &key, (generation, members));
                 deps.ctx.reply(id, Reply::Ok(Payload::Group(info)));
             }
-            GroupOperation::Delete if stores_resets(deps.ctx, key.topic) => {
+            GroupOperation::Delete if stores_resets(&deps.ctx.meta, key.topic) => {
                 let delete = Command::ResetGroup(new_commit(deps.ctx, &key, Vec::new()));
                 deps.ctx.propose(&delete, GroupsProposal(id));
             }
             GroupOperation::Delete => {
-                self.members.coordinator.fence_deleted_group(deps.ctx, &key);
+                self.members.coordinator.fence_deleted_group(&deps.ctx.meta, &key);
                 let group = Bytes::copy_from_slice(key.group.as_bytes());
                 let expire = ExpireGroup { topic: key.topic, group, idle_since: WallTime(u64::MAX) };
                 deps.ctx.propose(&Command::ExpireGroup(expire), GroupsProposal(id));
@@ -251,15 +236,15 @@ impl Groups {
         reader: &Reader,
         key: &GroupKey,
     ) -> GroupInfo {
-        info(ctx, writer, reader, key, self.members.coordinator.describe(ctx, key))
+        info(ctx, writer, reader, key, self.members.coordinator.describe(ctx.rt.now, key))
     }
 
-    /// The answer to a peer's query for the group's members and commit rate.
-    pub(super) fn members_reply(&self, ctx: &Context, key: &GroupKey) -> MembersReply {
-        if !ctx.rt.can_coordinate() || !self.members.coordinator.is_coordinator(ctx, key) {
-            return MembersReply::NotCoordinator { hint: coordinator_hint(ctx, key.topic) };
+    /// The answer to a query for the group's members and commit rate.
+    pub(super) fn members_reply(&mut self, ctx: &Context, key: &GroupKey) -> MembersReply {
+        if let Err(hint) = self.members.accept_call(ctx, key) {
+            return MembersReply::NotCoordinator { hint };
         }
-        let (generation, members) = self.members.coordinator.describe(ctx, key);
+        let (generation, members) = self.members.coordinator.describe(ctx.rt.now, key);
         MembersReply::Members { generation, members, commit_rate: self.lags.commit_rate_of(ctx, key) }
     }
 }
@@ -300,15 +285,15 @@ fn authorize_group(
 
 /// Decodes a cursor, which must cover the whole topic and belong to no member.
 fn reset_positions_from_cursor(
-    ctx: &Context,
+    meta: &Catalog,
     topic: TopicId,
     token: &Bytes,
 ) -> Result<Vec<SpanPosition>, Reason> {
     let cursor = Cursor::decode(token).map_err(|_| Reason::InvalidCursor)?;
-    let full_span = ctx.meta.state_for(topic).full_span_of(topic).ok_or(Reason::NoSuchTopic)?;
+    let full_span = meta.state_for(topic).full_span_of(topic).ok_or(Reason::NoSuchTopic)?;
     let covered: u64 = cursor.positions.iter().map(|position| position.span.size()).sum();
     let is_valid = cursor.topic == topic && cursor.member.is_none() && covered == full_span.size();
-    if is_valid && ctx.meta.could_issue_positions(topic, &cursor.positions) {
+    if is_valid && meta.could_issue_positions(topic, &cursor.positions) {
         Ok(cursor.positions)
     } else {
         Err(Reason::InvalidCursor)
@@ -325,7 +310,7 @@ fn reset_positions_from_group(
     let source = GroupName::new(source).map_err(|_| Reason::InvalidGroup)?;
     let vnode = ctx.meta.state_for(topic);
     let committed =
-        ctx.meta.committed_positions(&GroupKey { topic, group: source }).ok_or(Reason::Unavailable)?;
+        ctx.positions.committed(&ctx.meta, &GroupKey { topic, group: source }).ok_or(Reason::Unavailable)?;
     let full_span = vnode.full_span_of(topic).filter(|_| !committed.is_empty()).ok_or(Reason::NoSuchGroup)?;
     let positions = positions::resolve(committed, &[], &[full_span]);
     if positions.len() > types::limits::CURSOR_POSITIONS_MAX {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use peer::Message;
 use peer::message::group::{Committed, GroupKey};
-use types::{GroupName, Instant, NodeId, TopicId, VnodeId, limits};
+use types::{GroupName, Instant, NodeId, TopicId, limits};
 use wire::Reason;
 use wire::request::{Commit, ResetGroup};
 
@@ -27,25 +27,25 @@ use crate::api::request::{Fetch, Request};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
+use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::positions::Answer;
+use crate::native::fetch::Start;
 use crate::probe::probe;
-use crate::runtime::tags::groups::{GroupsRpc, GroupsTimer};
+use crate::runtime::CallResult;
+use crate::runtime::tags::groups::{GroupsCall, GroupsTimer};
 
-const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// Outlasts the election of a new leader.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+/// How long a query is repeated while its answers name ranges that the local metadata lacks.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 /// How long an answer is kept if the group has no local stream or member.
 const ANSWER_TTL: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 pub(super) struct PositionQueries {
-    /// Each has either an RPC in flight or a retry timer.
+    /// Each has either a call in progress or a timer.
     queries: BTreeMap<GroupKey, Query>,
     next_ticket: u64,
     waiter_count: usize,
-    /// Selects the peer to ask, so that later queries avoid one that failed.
-    misses: BTreeMap<VnodeId, usize>,
     /// Requests that found no room.
     pub(super) refused: VecDeque<(RequestId, Resume)>,
 }
@@ -88,10 +88,10 @@ impl PositionQueries {
         if self.queries.contains_key(key) {
             return false;
         }
-        let (ticket, deadline) = (self.next_ticket, ctx.rt.now.plus(QUERY_TIMEOUT));
+        let (ticket, deadline) = (self.next_ticket, ctx.rt.now.plus(CATCH_UP_TIMEOUT));
         self.next_ticket += 1;
         self.queries.insert(key.clone(), Query { ticket, deadline, waiting: Vec::new(), queued: Vec::new() });
-        self.send(ctx, key);
+        request_positions(ctx, key.clone());
         true
     }
 
@@ -105,31 +105,6 @@ impl PositionQueries {
         probe!("groups: a read waits for the next position query", !can_share);
         let query = self.queries.get_mut(key).expect("it has just been started");
         if can_share { query.waiting.push((id, resume)) } else { query.queued.push((id, resume)) }
-    }
-
-    fn send(&self, ctx: &mut Context, key: &GroupKey) {
-        let target = ctx.meta.owner_of(key.topic).and_then(|vnode| {
-            let (peers, misses) = (ctx.meta.candidates(vnode), self.misses.get(&vnode).unwrap_or(&0));
-            Some(peers[misses.checked_rem(peers.len())?])
-        });
-        let Some(to) = target else {
-            return ctx.rt.after(RETRY_BACKOFF, GroupsTimer::Positions(key.clone()));
-        };
-        ctx.rt.call(to, GroupsRpc::Positions(key.clone()), Message::Positions(key.clone()), RPC_TIMEOUT);
-    }
-
-    /// Learns from `node`'s reply whom to ask next.
-    fn choose_peer(&mut self, ctx: &mut Context, vnode: VnodeId, node: NodeId, reply: Option<&Committed>) {
-        let (peers, misses) = (ctx.meta.candidates(vnode), self.misses.entry(vnode).or_default());
-        match reply.map(|reply| reply.leader) {
-            Some(Some(leader)) => {
-                ctx.meta.note_leader(vnode, leader);
-                self.misses.remove(&vnode);
-            }
-            // Concurrent failures of one peer count once.
-            None if misses.checked_rem(peers.len()).is_some_and(|at| peers[at] == node) => *misses += 1,
-            _ => {}
-        }
     }
 
     pub(super) fn has_topic(&self, topic: TopicId) -> bool {
@@ -185,44 +160,29 @@ impl Groups {
         (must_wait && is_allowed()).then(|| (key, source.as_deref().and_then(key_of)))
     }
 
-    pub(super) fn on_positions_reply(
-        &mut self,
-        deps: &mut Deps<'_>,
-        node: NodeId,
-        key: GroupKey,
-        response: Option<Message>,
-    ) {
-        let (ctx, queries) = (&mut *deps.ctx, &mut self.members.proxy.positions);
-        let reply = if let Some(Message::PositionsReply(reply)) = response { reply } else { None };
-        if let Some(vnode) = ctx.meta.owner_of(key.topic) {
-            queries.choose_peer(ctx, vnode, node, reply.as_ref());
+    pub(super) fn on_positions_reply(&mut self, deps: &mut Deps<'_>, key: GroupKey, result: CallResult) {
+        let (ctx, query) = (&mut *deps.ctx, &self.members.proxy.positions.queries[&key]);
+        if ctx.meta.state_for(key.topic).topic(key.topic).is_none() {
+            return self.finish_query(deps, &key, Err(Reason::NoSuchTopic));
         }
-        let Some(committed) = reply.filter(|reply| ctx.meta.knows_positions(key.topic, &reply.positions))
-        else {
-            return ctx.rt.after(RETRY_BACKOFF, GroupsTimer::Positions(key));
+        let Ok((_, Message::PositionsReply(Some(committed)))) = result else {
+            return self.finish_query(deps, &key, Err(Reason::Unavailable));
         };
-        let answer = Answer { committed, ticket: queries.queries[&key].ticket, received_at: ctx.rt.now };
-        ctx.meta.fetched_positions.insert(key.clone(), answer);
+        if let Some((vnode, leader)) = ctx.meta.owner_of(key.topic).zip(committed.leader) {
+            ctx.raft.note_leader(vnode, leader);
+        }
+        if !ctx.meta.knows_positions(key.topic, &committed.positions) {
+            if query.deadline <= ctx.rt.now {
+                return self.finish_query(deps, &key, Err(Reason::Unavailable));
+            }
+            return ctx.rt.after(CATCH_UP_PAUSE, GroupsTimer::Positions(key));
+        }
+        let answer = Answer { committed, ticket: query.ticket, received_at: ctx.rt.now };
+        ctx.positions.fetched.insert(key.clone(), answer);
         self.finish_query(deps, &key, Ok(()));
         self.members.proxy.activate_staged_assignments_of(deps.ctx, &key);
-        if deps.ctx.meta.fetched_positions.len() > limits::GROUPS_COORDINATED_MAX && !self.has_consumers(&key)
-        {
-            deps.ctx.meta.fetched_positions.remove(&key);
-        }
-    }
-
-    pub(super) fn retry_position_query(&mut self, deps: &mut Deps<'_>, key: &GroupKey) {
-        let (meta, queries) = (&deps.ctx.meta, &mut self.members.proxy.positions);
-        let vnode = meta.owner_of(key.topic);
-        if meta.state_for(key.topic).topic(key.topic).is_none() {
-            self.finish_query(deps, key, Err(Reason::NoSuchTopic));
-        } else if queries.queries[key].deadline <= deps.ctx.rt.now
-            || vnode.is_some_and(|vnode| meta.is_cut_off_from(vnode))
-        {
-            queries.misses.retain(|other, _| Some(*other) != vnode);
-            self.finish_query(deps, key, Err(Reason::Unavailable));
-        } else {
-            queries.send(deps.ctx, key);
+        if deps.ctx.positions.fetched.len() > limits::GROUPS_COORDINATED_MAX && !self.has_consumers(&key) {
+            deps.ctx.positions.fetched.remove(&key);
         }
     }
 
@@ -253,7 +213,8 @@ impl Groups {
         match (resume, fetched) {
             // Reads look the name up again, and may wait for a new topic.
             (Resume::Fetch(request, deadline), Ok(_) | Err(Reason::NoSuchTopic)) => {
-                resume_group_fetch(deps, members, id, *request, deadline, fetched.ok())
+                let start = Start { id, request: *request, deadline, is_fresh: false };
+                resume_group_fetch(deps, members, start, fetched.ok())
             }
             (Resume::Stream, Ok(_) | Err(Reason::NoSuchTopic)) => {
                 self.streams.on_positions_fetched(deps, members, id, fetched.ok())
@@ -273,12 +234,12 @@ impl Groups {
     }
 
     pub(super) fn evict_fetched_positions(&self, ctx: &mut Context) {
-        let mut answers = std::mem::take(&mut ctx.meta.fetched_positions);
+        let mut answers = std::mem::take(&mut ctx.positions.fetched);
         answers.retain(|key, answer| {
             !ctx.meta.holds_positions(key.topic)
                 && (ctx.rt.now.since(answer.received_at) < ANSWER_TTL || self.has_consumers(key))
         });
-        ctx.meta.fetched_positions = answers;
+        ctx.positions.fetched = answers;
     }
 
     /// Holds a peer's query until a read barrier has passed.
@@ -292,17 +253,26 @@ impl Groups {
     }
 }
 
+pub(super) fn request_positions(ctx: &mut Context, key: GroupKey) {
+    ctx.call_leader(
+        Target::Topic(key.topic),
+        Message::Positions(key.clone()),
+        Retry::Idempotent,
+        GroupsCall::Positions(key),
+    );
+}
+
 /// What this node stores of the group. `None` if it does not store the topic's positions.
 pub(super) fn stored_positions(ctx: &Context, key: &GroupKey) -> Option<Committed> {
     let meta = &ctx.meta;
     meta.state_for(key.topic).topic(key.topic).filter(|_| meta.holds_positions(key.topic))?;
-    let (topic_groups, charged_bytes) = meta.position_load(key)?;
+    let (topic_groups, charged_bytes) = ctx.positions.position_load(meta, key)?;
     Some(Committed {
-        positions: meta.committed_positions(key)?.to_vec(),
-        at: meta.committed_at(key),
+        positions: ctx.positions.committed(meta, key)?.to_vec(),
+        at: ctx.positions.committed_at(meta, key),
         topic_groups,
         charged_bytes,
-        reset_epoch: meta.committed_epoch(key),
-        leader: meta.leader(meta.owner_of(key.topic)?),
+        reset_epoch: ctx.positions.committed_epoch(meta, key),
+        leader: ctx.raft.leader(meta.owner_of(key.topic)?),
     })
 }

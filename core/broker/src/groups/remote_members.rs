@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use peer::message::group::{GroupKey, Standing};
-use types::{Generation, Instant, MemberName, NodeId, RaftIndex, RangeSeq, TopicId, limits};
+use types::{Generation, Instant, MemberName, RaftIndex, RangeSeq, TopicId, VnodeId, limits};
 use wire::Reason;
 
 use super::coordinator::first_key;
@@ -36,8 +36,8 @@ pub(super) const METADATA_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Proxy {
     groups: BTreeMap<GroupKey, RemoteGroup>,
     schedule: BTreeSet<(Instant, GroupKey, MemberName)>,
-    /// The number of heartbeats in flight to each coordinator.
-    pub(super) in_flight: BTreeMap<NodeId, usize>,
+    /// The number of heartbeats in flight to each vnode's leader.
+    pub(super) in_flight: BTreeMap<VnodeId, usize>,
     /// Members whose new assignment is waiting for the local metadata to catch up.
     pub(super) staged: BTreeSet<(GroupKey, MemberName)>,
     /// Groups whose local consumers have yet to pick up a new assignment.
@@ -62,8 +62,6 @@ pub(super) struct RemoteMember {
     pub(super) assignment: Option<CachedAssignment>,
     pub(super) staged: Option<StagedAssignment>,
     heartbeat_at: Option<Instant>,
-    /// The coordinator according to the last reply or notification.
-    pub(super) hint: Option<NodeId>,
     /// Whether the next heartbeat asks to leave the group.
     pub(super) leaving: bool,
     pub(super) waiters: Vec<(RequestId, Instant, Waiter)>,
@@ -122,9 +120,12 @@ impl Proxy {
         self.groups.get(key)?.members.get(member)?.assignment.as_ref()
     }
 
-    pub(super) fn assignments(&self, key: &GroupKey) -> Vec<(MemberName, CachedAssignment)> {
+    pub(super) fn assignments(
+        &self,
+        key: &GroupKey,
+    ) -> impl Iterator<Item = (&MemberName, &CachedAssignment)> {
         let members = self.groups.get(key).into_iter().flat_map(|group| &group.members);
-        members.filter_map(|(name, remote)| Some((name.clone(), remote.assignment.clone()?))).collect()
+        members.filter_map(|(name, remote)| Some((name, remote.assignment.as_ref()?)))
     }
 
     pub(super) fn get_mut(&mut self, key: &GroupKey, member: &MemberName) -> Option<&mut RemoteMember> {
@@ -207,14 +208,12 @@ impl Proxy {
     pub(super) fn on_assignment_changed(
         &mut self,
         key: &GroupKey,
-        coordinator: NodeId,
         generation: Generation,
         now: Instant,
         at: Instant,
     ) {
         let Some(group) = self.groups.get_mut(key) else { return };
         group.last_change = Some((now, generation));
-        group.members.values_mut().for_each(|remote| remote.hint = Some(coordinator));
         let members: Vec<MemberName> = group.members.keys().cloned().collect();
         for member in members {
             self.expedite_heartbeat(key, &member, at);
@@ -261,11 +260,11 @@ impl Proxy {
         Some(remote)
     }
 
-    /// Removes and returns all members of a group. Their waiters are retried.
-    pub(super) fn take_group(&mut self, key: &GroupKey) -> Option<Vec<(MemberName, RemoteMember)>> {
-        let members: Vec<MemberName> = self.groups.get(key)?.members.keys().cloned().collect();
-        let take = |member: MemberName| Some((member.clone(), self.remove(key, &member, Ok(()))?));
-        Some(members.into_iter().filter_map(take).collect())
+    /// Removes all members of a group, and returns those that are not leaving. Their waiters are retried.
+    pub(super) fn take_group(&mut self, key: &GroupKey) -> Vec<(MemberName, Activity)> {
+        let members = self.members_of(key).into_iter();
+        let taken = members.filter_map(|name| Some((self.remove(key, &name, Ok(()))?, name)));
+        taken.filter(|(remote, _)| !remote.leaving).map(|(remote, name)| (name, remote.activity)).collect()
     }
 
     /// Releases the member's waiters: all of them, or those that time out by `due`.
@@ -311,7 +310,6 @@ impl RemoteMember {
             assignment: None,
             staged: None,
             heartbeat_at: Some(now),
-            hint: None,
             leaving: false,
             waiters: Vec::new(),
         }

@@ -27,6 +27,7 @@ use crate::api::config::Config;
 use crate::api::event::{PeerEvent, Volume};
 use crate::api::health_log::HealthLogEvent;
 use crate::context::Context;
+use crate::metadata::{Catalog, nodes};
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::Timer;
 
@@ -231,7 +232,7 @@ impl Health {
         self.ticks += 1;
         self.volumes.tick();
         self.judge_speed(ctx);
-        ctx.rt.space.was_cluster_full = ctx.meta.is_cluster_full(&ctx.rt);
+        ctx.rt.space.was_cluster_full = nodes::is_cluster_full(&ctx.rt, &ctx.meta);
         let (local, ticks) = (self.next_heartbeat(ctx), self.ticks);
         if local.withdrawn != self.is_withdrawn() {
             let reason = local.fault.clone().filter(|_| local.withdrawn);
@@ -277,15 +278,15 @@ impl Health {
 
     fn next_heartbeat(&mut self, ctx: &Context) -> Heartbeat {
         let healthy = Heartbeat {
-            full: ctx.meta.is_full(&ctx.rt, self.node),
-            leaderless: !ctx.meta.has_cluster_leader(),
+            full: nodes::is_full(&ctx.rt, self.node),
+            leaderless: !ctx.raft.has_cluster_leader(),
             ..Heartbeat::default()
         };
         if let Some(version) = ctx.meta.left_behind() {
             let fault = format!("{LEFT_BEHIND} {}", version.0);
             return Heartbeat { withdrawn: true, fault: Some(fault), ..healthy };
         }
-        let raft_log_failed = ctx.meta.has_log_failed();
+        let raft_log_failed = ctx.raft.has_log_failed();
         let [log_dir, raft_dir] = &ctx.rt.config.directories;
         let stopped = || format!("the Raft log in {raft_dir} stopped after a failed write");
         let raft = self.volumes.fault(Volume::Raft, raft_dir).or_else(|| raft_log_failed.then(stopped));
@@ -297,15 +298,15 @@ impl Health {
         }
         self.fault_ticks.take_if(|(_, latest)| now - *latest >= RECOVERY_TICKS);
         let Some((first, _)) = self.fault_ticks else { return healthy };
-        let withdrawn = now - first >= WITHDRAW_TICKS && self.can_others_take_over(ctx);
+        let withdrawn = now - first >= WITHDRAW_TICKS && self.can_others_take_over(&ctx.meta);
         Heartbeat { withdrawn, raft_log_failed, fault, ..healthy }
     }
 
     /// Withdrawing helps only if enough nodes remain. Otherwise, for example when every Raft volume is full,
     /// it would only end the reads and appends that still work.
-    fn can_others_take_over(&self, ctx: &Context) -> bool {
+    fn can_others_take_over(&self, meta: &Catalog) -> bool {
         // A node that is still recovering does not know the registered nodes.
-        let nodes = ctx.meta.cluster().nodes().count().max(self.connected().count() + 1);
+        let nodes = meta.cluster().nodes().count().max(self.connected().count() + 1);
         let sick = 1 + self.connected().filter(|(_, peer)| peer.heartbeat.fault.is_some()).count();
         nodes - sick >= sick.max(2)
     }

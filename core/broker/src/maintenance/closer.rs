@@ -23,6 +23,7 @@ use crate::api::action::{LogEvent, SealCause};
 use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::runtime::tags::admin::Closure;
 use crate::runtime::tags::maintenance::{CloseRpc, MaintenanceProposal, MaintenanceTimer};
 use crate::runtime::{InternalEvent, VnodeResult};
@@ -75,7 +76,7 @@ impl Closer {
                 self.start(ctx, topic);
             }
             E::Serving | E::BecameLeader | E::OwnershipChanged | E::SnapshotInstalled(_) => {
-                let led = ctx.meta.led_groups().map(|vnode| ctx.meta.vnode_state(vnode));
+                let led = ctx.raft.led_groups().map(|vnode| ctx.meta.vnode_state(vnode));
                 for topic in led.flat_map(|state| state.closing_topics()).collect::<Vec<_>>() {
                     self.start(ctx, topic);
                 }
@@ -128,7 +129,7 @@ impl Closer {
             return;
         }
         if !is_gone {
-            ctx.meta.want_topic(topic);
+            ctx.follower.want_topic(&ctx.meta, topic);
         }
         ctx.rt.after((now.since(job.since) / 4).clamp(RETRY_MIN, RETRY_MAX), MaintenanceTimer::Close(topic));
         if deletes && (is_fenced || forces) {
@@ -160,6 +161,10 @@ impl Closer {
     pub(super) fn on_proposal(&mut self, ctx: &mut Context, topic: TopicId, result: VnodeResult) {
         let Some(job) = self.jobs.get_mut(&topic) else { return };
         job.is_proposing = false;
+        if result.is_err() && ctx.raft.has_log_failed() {
+            // Only a restart helps, so the clients need not wait for their deadlines.
+            job.requests.drain(..).for_each(|(id, ..)| ctx.reply(id, Err(Reason::Timeout)));
+        }
         if let Ok(Applied::TopicDeleted { segments }) = result {
             ctx.log(LogEvent::TopicDeleted { topic: job.name.clone(), segments: segments.len() });
         }
@@ -171,7 +176,7 @@ impl Job {
         let fails_over = is_leader_of_closed(ctx, topic) && ctx.rt.now.since(self.since) >= CONFIRM_TIMEOUT;
         for &(segment, primary) in unfenced {
             if ctx.rt.liveness.is_up(primary) && self.asked.insert(primary) {
-                let message = probe(ctx, topic);
+                let message = probe(&ctx.meta, topic);
                 ctx.rt.call(primary, CloseRpc(topic), message, RPC_TIMEOUT);
             }
             if fails_over {
@@ -182,16 +187,17 @@ impl Job {
 }
 
 fn is_leader_of_closed(ctx: &Context, topic: TopicId) -> bool {
-    ctx.meta.topic_leadership(topic).is_some() && ctx.meta.topic_state(topic) > Some(TopicState::Active)
+    ctx.raft.topic_leadership(&ctx.meta, topic).is_some()
+        && ctx.meta.topic_state(topic) > Some(TopicState::Active)
 }
 
 /// An append that is never stored, because its checksum is wrong. Its range has no children, so a node refuses it
 /// as `Sealed` exactly if it knows that the topic is closed. Nodes of release 0.2.0 answer it too.
-fn probe(ctx: &Context, topic: TopicId) -> Message {
-    let (range, _) =
-        ctx.meta.state_for(topic).leaf_ranges_of(topic).next().expect("a topic has a leaf range");
+fn probe(meta: &Catalog, topic: TopicId) -> Message {
+    let (range, _) = meta.state_for(topic).leaf_ranges_of(topic).next().expect("a topic has a leaf range");
     let records = Bytes::from_static(&[0; 32]);
     let crc = !crc32fast::hash(&records);
-    let sub_batch = SubBatch { compression: Compression::None, count: 1, crc, records, sequence: None };
+    let sub_batch =
+        SubBatch { compression: Compression::None, count: 1, crc, records: records.into(), sequence: None };
     Message::Append(Append { range, sub_batches: vec![sub_batch] })
 }

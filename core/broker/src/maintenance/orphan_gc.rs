@@ -32,7 +32,7 @@ use crate::api::action::{LogEvent, StopReason};
 use crate::api::config::OrphanPolicy;
 use crate::api::maintenance_config;
 use crate::context::Context;
-use crate::metadata::CLUSTER;
+use crate::metadata::{CLUSTER, Catalog};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Barrier;
 use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceTimer};
@@ -123,14 +123,14 @@ impl OrphanGc {
             for replica in replicas.filter(|(segment, _)| !ctx.meta.is_topic_loaded(segment.range.topic)) {
                 self.unchecked.entry(replica.0.range.topic).or_default().push(replica);
             }
-            self.unchecked.keys().for_each(|topic| ctx.meta.want_topic(*topic));
+            self.unchecked.keys().for_each(|topic| ctx.follower.want_topic(&ctx.meta, *topic));
         }
     }
 
     /// Completes the startup check for rolled-back metadata.
     pub(super) fn on_topic_loaded(&mut self, ctx: &mut Context, topic: TopicId) {
         let replicas = self.unchecked.remove(&topic).into_iter().flatten();
-        if let Some(reason) = find_unregistered(ctx, None, replicas) {
+        if let Some(reason) = find_unregistered(&ctx.meta, None, replicas) {
             ctx.rt.stop(reason);
         }
     }
@@ -145,7 +145,7 @@ impl OrphanGc {
         // The store still tracks a replica whose files have vanished, and that record must be collected too.
         let gone = || ctx.replicas.store().is_missing(segment).then_some(Status::MetaPending);
         let status = ctx.replicas.store().status(segment).or_else(gone);
-        status.is_some_and(|status| classify(ctx, segment, status) == ReplicaClass::Removed)
+        status.is_some_and(|status| classify(&ctx.meta, segment, status) == ReplicaClass::Removed)
             && !self.is_removing(segment)
     }
 
@@ -165,7 +165,7 @@ impl OrphanGc {
             listed.extend(store.missing_replicas());
         }
         listed.retain(|segment| self.is_suspect(ctx, *segment));
-        listed.iter().for_each(|segment| ctx.meta.want_topic(segment.range.topic));
+        listed.iter().for_each(|segment| ctx.follower.want_topic(&ctx.meta, segment.range.topic));
         self.suspects.extend(listed);
         if !is_finished {
             return ctx.rt.after(STEP_PAUSE, MaintenanceTimer::OrphanScan);
@@ -179,10 +179,10 @@ impl OrphanGc {
         let (vnodes, unavailable): (BTreeSet<VnodeId>, _) = topology
             .into_iter()
             .flat_map(|ring| ring.placements.keys().copied())
-            .partition(|vnode| ctx.meta.is_loaded(*vnode) && !ctx.meta.lacks_quorum(*vnode));
+            .partition(|vnode| ctx.meta.is_loaded(*vnode) && !ctx.raft.lacks_quorum(*vnode));
         self.barrier =
             Some(PendingBarrier { version: topology.map(|ring| ring.version), unavailable, next_pass });
-        ctx.meta.start_read_barrier(&mut ctx.rt, Barrier::OrphanGc, std::iter::once(CLUSTER).chain(vnodes));
+        ctx.barriers.start(&mut ctx.rt, Barrier::OrphanGc, std::iter::once(CLUSTER).chain(vnodes));
     }
 
     /// Sweeps the suspected orphans if the read barrier succeeded and the ring is stable.
@@ -199,7 +199,7 @@ impl OrphanGc {
         } else if topology.is_some_and(|ring| ring.pending.is_some()) {
             "a ring change is in progress"
         } else if !unavailable.is_empty() {
-            suspects.retain(|segment| has_confirmed_owner(ctx, &unavailable, segment.range.topic));
+            suspects.retain(|segment| has_confirmed_owner(&ctx.meta, &unavailable, segment.range.topic));
             self.sweep_orphans(ctx, &suspects);
             "a vnode is unavailable, so replicas that may belong to it are kept"
         } else if !ctx.meta.covers_ring() {
@@ -348,8 +348,8 @@ impl OrphanGc {
     }
 }
 
-fn classify(ctx: &Context, segment: SegmentId, status: Status) -> ReplicaClass {
-    let vnode = ctx.meta.state_for(segment.range.topic);
+fn classify(meta: &Catalog, segment: SegmentId, status: Status) -> ReplicaClass {
+    let vnode = meta.state_for(segment.range.topic);
     if vnode.references_segment(segment) {
         // A prepared segment accepts no writes until it is activated.
         let has_records = matches!(status, Status::Present(extent) if extent.end > extent.base);
@@ -381,15 +381,14 @@ fn names<'a>(segments: impl Iterator<Item = &'a SegmentId>) -> Vec<String> {
 /// Migrating topics are exempt, because the local view of such a topic dates from when it left its old
 /// vnode.
 pub(crate) fn check_stale_metadata(ctx: &Context, only: Option<VnodeId>) -> Option<StopReason> {
-    find_unregistered(ctx, only, ctx.replicas.store().replicas())
+    find_unregistered(&ctx.meta, only, ctx.replicas.store().replicas())
 }
 
 fn find_unregistered(
-    ctx: &Context,
+    meta: &Catalog,
     only: Option<VnodeId>,
     replicas: impl Iterator<Item = (SegmentId, Status)>,
 ) -> Option<StopReason> {
-    let meta = &ctx.meta;
     let is_in_owning_vnode = |segment: &SegmentId| {
         let topic = segment.range.topic;
         let vnode = meta
@@ -400,7 +399,7 @@ fn find_unregistered(
         vnode.is_some_and(|state| state.topic(topic).is_some_and(|row| state.owns(&row.name)))
     };
     let unregistered =
-        replicas.filter(|(segment, status)| classify(ctx, *segment, *status) == ReplicaClass::Unregistered);
+        replicas.filter(|(segment, status)| classify(meta, *segment, *status) == ReplicaClass::Unregistered);
     let unregistered: Vec<SegmentId> =
         unregistered.map(|(segment, _)| segment).filter(is_in_owning_vnode).collect();
     let stop = StopReason::StaleMetadata { replicas: unregistered.len(), names: names(unregistered.iter()) };
@@ -437,8 +436,7 @@ fn is_below_range_start(ctx: &Context, segment: SegmentId) -> bool {
 }
 
 /// Whether `topic` has a tombstone, or a vnode that passed the read barrier lists and owns it.
-fn has_confirmed_owner(ctx: &Context, unavailable: &BTreeSet<VnodeId>, topic: TopicId) -> bool {
-    let meta = &ctx.meta;
+fn has_confirmed_owner(meta: &Catalog, unavailable: &BTreeSet<VnodeId>, topic: TopicId) -> bool {
     meta.has_tombstone(topic)
         || meta.owner_of(topic).zip(meta.state_for(topic).topic(topic)).is_some_and(|(vnode, row)| {
             !unavailable.contains(&vnode)

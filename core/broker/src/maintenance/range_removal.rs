@@ -10,6 +10,7 @@ use metadata::vnode::Command;
 use types::{RangeId, RangeSeq, TopicId, VnodeId};
 
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
 
@@ -37,7 +38,7 @@ impl RangeRemoval {
     pub(super) fn step(&mut self, ctx: &mut Context) {
         let Some(mut scan) = self.scan.take() else { return };
         let (mut budget, mut commands) = (ctx.rt.config.scan_batch_max, Vec::new());
-        let ranges = |after| ctx.meta.led_ranges_after(after);
+        let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
         let is_finished = scan.step(&mut budget, ranges, |(group, id), range| {
             let (vnode, topic) = (ctx.meta.vnode_state(group), id.topic);
             if range.is_leaf() || vnode.version() < Version::V3 {
@@ -48,7 +49,7 @@ impl RangeRemoval {
             }
             let row = vnode.topic(topic).expect("a range's topic exists");
             if self.seen.insert(topic, row.next_range_seq).is_none() {
-                commands.extend(self.removal(ctx, topic).map(|command| (command, Some(topic))));
+                commands.extend(self.removal(&ctx.meta, topic).map(|command| (command, Some(topic))));
             }
             // The node that sealed an empty segment may have failed before it deleted it.
             let empty = vnode.segments_of(id).next().filter(|(_, it)| it.next_start() == Some(it.start));
@@ -63,15 +64,15 @@ impl RangeRemoval {
     /// `topic` has just had ranges removed, and may have more than one command takes.
     pub(super) fn on_result(&mut self, ctx: &mut Context, topic: Option<TopicId>) {
         self.in_flight -= 1;
-        if let Some(command) = topic.and_then(|topic| self.removal(ctx, topic)) {
+        if let Some(command) = topic.and_then(|topic| self.removal(&ctx.meta, topic)) {
             self.propose(ctx, &command, topic);
         }
         self.schedule_step(ctx);
     }
 
-    fn removal(&self, ctx: &Context, topic: TopicId) -> Option<Command> {
+    fn removal(&self, meta: &Catalog, topic: TopicId) -> Option<Command> {
         let below = *self.due.get(&topic)?;
-        let is_due = ctx.meta.state_for(topic).has_removable_ranges(topic, below);
+        let is_due = meta.state_for(topic).has_removable_ranges(topic, below);
         is_due.then_some(Command::RemoveRanges { topic, below })
     }
 

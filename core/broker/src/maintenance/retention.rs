@@ -30,7 +30,7 @@ use super::consumed::consumed_by_all;
 use crate::api::maintenance_config::{ExpiryRefusal, LogEvent};
 use crate::context::Context;
 use crate::metadata::retention_rules::{Bounds, bounds};
-use crate::metadata::{CLUSTER, MetadataError};
+use crate::metadata::{CLUSTER, Catalog, MetadataError};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
 use crate::runtime::tags::{Barrier, Proposal};
@@ -143,7 +143,7 @@ impl Retention {
     }
 
     fn start_barrier(&mut self, ctx: &mut Context, without_policies: bool) {
-        let mut groups: Vec<VnodeId> = ctx.meta.led_groups().filter(|group| *group != CLUSTER).collect();
+        let mut groups: Vec<VnodeId> = ctx.raft.led_groups().filter(|group| *group != CLUSTER).collect();
         if groups.is_empty() {
             return self.end_sweep(ctx);
         }
@@ -151,7 +151,7 @@ impl Retention {
         self.policy_epochs =
             groups.iter().map(|it| (*it, ctx.meta.vnode_state(*it).policy_epoch())).collect();
         groups.extend((!without_policies).then_some(CLUSTER));
-        ctx.meta.start_read_barrier(&mut ctx.rt, Barrier::Retention, groups);
+        ctx.barriers.start(&mut ctx.rt, Barrier::Retention, groups);
     }
 
     pub(super) fn on_barrier(&mut self, ctx: &mut Context, confirmed: bool) {
@@ -168,7 +168,7 @@ impl Retention {
         } else {
             ctx.rt.log_maintenance(LogEvent::RetentionSkipped);
             // The other nodes may meanwhile have agreed on this node's defaults.
-            if ctx.meta.overridden_settings().iter().any(|setting| setting.name.starts_with("RETENTION_")) {
+            if ctx.meta.settings().overridden().iter().any(|setting| setting.name.starts_with("RETENTION_")) {
                 return self.end_sweep(ctx);
             }
             self.start_barrier(ctx, true);
@@ -194,8 +194,8 @@ impl Retention {
             || meta.cluster().policies().any(|(_, policy)| policy.topic_bytes_max.value().is_some());
         // Leaving out a vnode whose state may be stale can only keep more.
         let include = |vnode| match defaults.node_bytes_max {
-            Some(_) => meta.is_loaded(vnode) && !meta.lacks_quorum(vnode),
-            None => has_topic_budgets && meta.leads(vnode),
+            Some(_) => meta.is_loaded(vnode) && !ctx.raft.lacks_quorum(vnode),
+            None => has_topic_budgets && ctx.raft.leads(vnode),
         };
         let mut budget = ctx.rt.config.scan_batch_max;
         let segments = |after| meta.segments_after(after, include);
@@ -209,7 +209,7 @@ impl Retention {
         if !is_finished {
             self.stage = Some(Stage::Measuring(scan));
             ctx.rt.after(STEP_PAUSE, MaintenanceTimer::RetentionStep);
-        } else if meta.led_groups().any(|group| group != CLUSTER) {
+        } else if ctx.raft.led_groups().any(|group| group != CLUSTER) {
             self.stage = Some(Stage::Expiring(Scan::default()));
             ctx.rt.timers.set(MaintenanceTimer::RetentionStep, ctx.rt.now);
         } else {
@@ -221,7 +221,7 @@ impl Retention {
         let (capacity, mut budget) = (EXPIRING_MAX - self.expiring.len(), ITEMS_PER_STEP);
         let mut last_topic = scan.last().map(|(_, range)| range.topic);
         let (mut topics, mut to_expire) = (Vec::new(), Vec::new());
-        let ranges = |after| ctx.meta.led_ranges_after(after);
+        let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
         let is_finished = scan.step(&mut budget, ranges, |(_, range), _| {
             if last_topic.replace(range.topic) != Some(range.topic) {
                 topics.push(range.topic);
@@ -235,7 +235,8 @@ impl Retention {
         });
         // A proposal may apply other entries, so the commands must record what the scan saw before the first.
         let to_expire = to_expire.into_iter().take(capacity);
-        let to_expire: Vec<_> = to_expire.map(|(id, bytes)| (id, bytes, self.deletion(ctx, id))).collect();
+        let to_expire: Vec<_> =
+            to_expire.map(|(id, bytes)| (id, bytes, self.deletion(&ctx.meta, id))).collect();
         for (segment, bytes, command) in to_expire {
             // A migrating topic may appear in two vnodes.
             if self.expiring.insert(segment, bytes).is_none() {
@@ -254,14 +255,14 @@ impl Retention {
         self.schedule_step(ctx);
     }
 
-    fn deletion(&self, ctx: &Context, segment: SegmentId) -> Command {
-        let (topic, state) = (segment.range.topic, ctx.meta.state_for(segment.range.topic));
+    fn deletion(&self, meta: &Catalog, segment: SegmentId) -> Command {
+        let (topic, state) = (segment.range.topic, meta.state_for(segment.range.topic));
         let Some(row) =
-            state.topic(topic).filter(|_| state.version().max(ctx.meta.cluster().version()) >= Version::V3)
+            state.topic(topic).filter(|_| state.version().max(meta.cluster().version()) >= Version::V3)
         else {
             return Command::DeleteSegment { segment };
         };
-        let epoch = ctx.meta.owner_of(topic).and_then(|vnode| self.policy_epochs.get(&vnode));
+        let epoch = meta.owner_of(topic).and_then(|vnode| self.policy_epochs.get(&vnode));
         let basis = ExpiryBasis { limits: row.limits_digest(), policy_epoch: epoch.copied().unwrap_or(0) };
         Command::ExpireSegment { segment, basis }
     }
@@ -373,7 +374,7 @@ impl Retention {
         };
         let local = ctx.rt.config.node;
         let unreachable_replicas =
-            replicas.iter().filter(|node| **node != local && !ctx.meta.is_connected(**node)).count();
+            replicas.iter().filter(|node| **node != local && !ctx.raft.is_connected(**node)).count();
         let topic = ctx.meta.topic_display_name(segment.range.topic);
         ctx.rt.log_maintenance(LogEvent::SegmentExpired { topic, segment, bytes, unreachable_replicas });
     }

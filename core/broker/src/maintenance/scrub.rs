@@ -19,6 +19,7 @@ use types::{Instant, SegmentId};
 
 use crate::api::maintenance_config::{LogEvent, ScrubResult};
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceTimer};
 
 /// Maximum number of replicas queued for a priority check.
@@ -104,7 +105,7 @@ impl Scrubber {
             return None;
         }
         let sealed = |(segment, status): (SegmentId, Status)| {
-            (is_sealed(status) && sealed_extent(ctx, segment).is_some()).then_some(segment)
+            (is_sealed(status) && sealed_extent(&ctx.meta, segment).is_some()).then_some(segment)
         };
         let after = |last| ctx.replicas.store().replicas_after(last).find_map(sealed);
         let next = after(self.last).or_else(|| after(None));
@@ -125,7 +126,7 @@ impl Scrubber {
     ) {
         self.is_verifying = false;
         ctx.rt.timers.set(MaintenanceTimer::ScrubRead, ctx.rt.now);
-        let Some((records, bytes)) = sealed_extent(ctx, segment) else {
+        let Some((records, bytes)) = sealed_extent(&ctx.meta, segment) else {
             return self.forget(segment);
         };
         let read = result.as_ref().map_or(bytes, |report| report.bytes);
@@ -186,12 +187,12 @@ fn is_sealed(status: Status) -> bool {
 
 /// Whether the segment is sealed both in the metadata and in the local store.
 fn can_scrub(ctx: &Context, segment: SegmentId) -> bool {
-    ctx.replicas.store().status(segment).is_some_and(is_sealed) && sealed_extent(ctx, segment).is_some()
+    ctx.replicas.store().status(segment).is_some_and(is_sealed) && sealed_extent(&ctx.meta, segment).is_some()
 }
 
 /// The expected record count and byte size of a sealed segment.
-fn sealed_extent(ctx: &Context, segment: SegmentId) -> Option<(u64, u64)> {
-    match ctx.meta.segment(segment)?.state {
+fn sealed_extent(meta: &Catalog, segment: SegmentId) -> Option<(u64, u64)> {
+    match meta.segment(segment)?.state {
         SegmentState::Active => None,
         SegmentState::Sealed(sealed) => Some((sealed.length, sealed.byte_size)),
     }

@@ -1,66 +1,100 @@
-//! Applies committed entries, whether they come from a local Raft replica or are observed through a peer.
+//! Applies committed entries and snapshots to the catalog, from a local Raft replica or from a peer.
 //!
 //! This is the one place that turns applied commands into events. It does so on every node that holds the
 //! topic, so the effects of a change do not depend on which node proposed it.
 
 use bytes::Bytes;
 use metadata::cluster;
-use metadata::vnode::{Audience, Command, Reply};
-use peer::message::{ProposeRefusal, ProposeReply};
+use metadata::machine::Version;
+use metadata::vnode::{Audience, Command, Reply, Vnode};
+use peer::Message;
+use peer::message::follow::Changes;
+use peer::message::{ObserveReply, ProposeReply};
 use raft::{Entry, ProposalId};
 use types::codec::Codec;
-use types::{GroupName, VnodeId};
+use types::{GroupName, RaftIndex, TopicId, VnodeId};
 
+use super::catalog::Catalog;
+use super::follower::Follower;
+use super::observer::Update;
 use super::origin::Origin;
-use super::proposals::Pending;
+use super::peer_service::PeerService;
+use super::proposals::{Pending, Proposals};
+use super::raft_groups::RaftGroups;
 use super::skipped_proposals::Outcome;
-use super::state_machine::Applied;
-use super::{CLUSTER, Metadata};
-use crate::runtime::{Completion, InternalEvent, ProposalError, ProposalFailure};
+use super::snapshots::free_off_thread;
+use super::state_machine::{Applied, RestoreError, StateMachine};
+use super::version_mismatch::on_restore_failed;
+use super::{CLUSTER, group_name};
+use crate::api::action::LogEvent;
+use crate::api::event::RpcId;
+use crate::api::task::Output;
+use crate::runtime::{Completion, InternalEvent, ProposalError, Runtime};
 
-impl Metadata {
+/// Borrows the catalog and the owners that must hear of its changes.
+pub(super) struct Applier<'a> {
+    pub(super) rt: &'a mut Runtime,
+    pub(super) meta: &'a mut Catalog,
+    pub(super) raft: &'a mut RaftGroups,
+    pub(super) proposals: &'a mut Proposals,
+    pub(super) follower: &'a mut Follower,
+    pub(super) service: &'a mut PeerService,
+    /// The highest machine version that this build applies.
+    pub(super) supported: Version,
+}
+
+/// Entries.
+impl Applier<'_> {
     /// Applies an entry committed by the local replica.
     pub(super) fn apply(&mut self, group: VnodeId, entry: Entry, proposal: Option<ProposalId>) {
         let (index, (origin, command, is_stale)) = (entry.index, decode_entry(&entry));
         let mut outcome = None;
         if group == CLUSTER {
-            let applied = self.cluster.apply(self.supported, index, Some(&command));
+            let applied = self.meta.cluster_machine_mut().apply(self.supported, index, Some(&command));
             self.on_cluster_entry_applied(origin, applied);
-        } else if let Some(shard) = self.shards.get_mut(&group) {
-            let audience = shard.state_machine.state().audience_of(&command);
-            let applied = shard.state_machine.apply(self.supported, index, (!is_stale).then_some(&command));
+        } else if self.meta.machines().contains_key(&group) {
+            let machine = self.meta.machine_mut(group);
+            let audience = machine.state().audience_of(&command);
+            let applied = machine.apply(self.supported, index, (!is_stale).then_some(&command));
             #[cfg(any(test, feature = "test-hooks"))]
-            self.leader_decisions.extend(super::LeaderDecision::of(group, &entry, origin, &applied.reply));
+            self.raft.history.leader_decisions.extend(super::LeaderDecision::of(
+                group,
+                &entry,
+                origin,
+                &applied.reply,
+            ));
             outcome = proposal.and_then(|_| Outcome::of(&applied.reply));
             self.end_view_if_complete(group);
-            self.journal(group, &entry, audience, &applied);
-            self.on_vnode_entry_applied(group, origin, &command, applied);
+            self.journal(group, &entry, audience.as_ref(), &applied);
+            self.on_vnode_entry_applied(group, origin, &command, audience, applied);
         }
         if let Some(id) = proposal {
             let reply = outcome.map_or_else(Bytes::new, |outcome| outcome.to_bytes());
-            self.reply_to_proposer(id, ProposeReply::Applied { index, reply });
+            self.service.reply_to_proposer(id, ProposeReply::Applied { index, reply });
         }
-        self.advanced_groups.insert(group);
+        self.service.on_advanced(group);
     }
 
     /// Applies an entry observed through a peer. Empty entries carry no command.
-    pub(super) fn apply_observed(&mut self, group: VnodeId, entry: Entry) {
+    fn apply_observed(&mut self, group: VnodeId, entry: Entry) {
         if entry.data.is_empty() {
             return;
         }
         let (index, (origin, command, is_stale)) = (entry.index, decode_entry(&entry));
         if group == CLUSTER {
-            if let Some(applied) = self.cluster.apply_observed(self.supported, index, Some(&command)) {
+            if let Some(applied) =
+                self.meta.cluster_machine_mut().apply_observed(self.supported, index, Some(&command))
+            {
                 self.on_cluster_entry_applied(origin, applied);
             }
         } else {
-            let state = &mut self.shards.entry(group).or_default().state_machine;
+            let state = self.meta.machine_mut(group);
             let audience = state.state().audience_of(&command);
             if let Some(applied) =
                 state.apply_observed(self.supported, index, (!is_stale).then_some(&command))
             {
-                self.journal(group, &entry, audience, &applied);
-                self.on_vnode_entry_applied(group, origin, &command, applied);
+                self.journal(group, &entry, audience.as_ref(), &applied);
+                self.on_vnode_entry_applied(group, origin, &command, audience, applied);
             }
         }
     }
@@ -70,60 +104,43 @@ impl Metadata {
         &mut self,
         vnode: VnodeId,
         entry: &Entry,
-        audience: Option<Audience>,
+        audience: Option<&Audience>,
         applied: &Applied<Reply>,
     ) {
         let is_change = !applied.is_replay && !matches!(applied.reply, Reply::Refused(_));
-        if let Some(audience) = audience.filter(|_| is_change && !self.is_partial(vnode)) {
-            self.feeds.record(vnode, entry, audience);
-            self.advanced_groups.insert(vnode);
-        }
-    }
-
-    /// Emits `BecameLeader` once this node leads a group and has applied all entries of earlier terms.
-    pub(super) fn report_new_leadership(&mut self) {
-        let (host, mut became_leader) = (&self.host, false);
-        self.role_changes.retain(|group| {
-            let led = host.group(*group).filter(|group| group.role() == raft::Role::Leader);
-            became_leader |= led.is_some_and(raft::Group::is_ready);
-            led.is_some_and(|group| !group.is_ready())
-        });
-        if became_leader {
-            self.emit(InternalEvent::BecameLeader);
+        if let Some(audience) = audience.filter(|_| is_change && !self.meta.is_partial(vnode)) {
+            self.service.feeds.record(vnode, entry, audience.clone());
+            self.service.on_advanced(vnode);
         }
     }
 
     fn on_cluster_entry_applied(&mut self, origin: Option<Origin>, applied: Applied<cluster::Reply>) {
         use cluster::Reply as R;
         #[cfg(any(test, feature = "test-hooks"))]
-        self.count_applied();
+        {
+            self.raft.history.applied_count += 1;
+        }
         let Applied { reply, unsupported_version, .. } = applied;
         // The reply comes first, because a password change revokes the session that waits for it.
-        if let Some(Pending::Cluster(tag)) = self.take_pending(CLUSTER, origin) {
+        if let Some(Pending::Cluster(tag)) = self.proposals.take_pending(CLUSTER, origin) {
             let result = match &reply {
                 R::Refused(refusal) => Err(ProposalError::Refused(*refusal)),
                 reply => Ok(reply.clone()),
             };
-            self.completions.push(Completion::ClusterProposal(tag, result));
+            self.rt.report_metadata(Completion::ClusterProposal(tag, result));
         }
         if let R::UserDeleted { user: Some(user), revision } | R::PasswordChanged { user, revision } = &reply
         {
-            self.emit(InternalEvent::SessionsRevoked { user: user.shared(), revision: *revision });
+            self.rt
+                .report_metadata(InternalEvent::SessionsRevoked { user: user.shared(), revision: *revision });
         }
         if matches!(reply, R::UserChanged | R::UserDeleted { .. } | R::Granted | R::Revoked) {
-            self.emit(InternalEvent::AccessChanged);
+            self.rt.report_metadata(InternalEvent::AccessChanged);
         }
-        self.cluster_changed |=
-            matches!(reply, R::NodesChanged(_) | R::RingChanged { .. } | R::FlagEnabled | R::Upgraded(_));
-        self.report_unsupported_version(CLUSTER, unsupported_version);
-    }
-
-    /// A snapshot may contain any change, and no events were emitted for the entries that it covers.
-    pub(super) fn on_cluster_state_replaced(&mut self) {
-        self.cluster_changed = true;
-        if self.ready.0 {
-            self.emit(InternalEvent::AccessChanged);
+        if matches!(reply, R::NodesChanged(_) | R::RingChanged { .. } | R::FlagEnabled | R::Upgraded(_)) {
+            self.meta.mark_cluster_changed();
         }
+        self.meta.report_unsupported_version(self.rt, CLUSTER, unsupported_version);
     }
 
     fn on_vnode_entry_applied(
@@ -131,110 +148,278 @@ impl Metadata {
         group: VnodeId,
         origin: Option<Origin>,
         command: &Bytes,
+        audience: Option<Audience>,
         applied: Applied<Reply>,
     ) {
         #[cfg(any(test, feature = "test-hooks"))]
-        self.count_applied();
+        {
+            self.raft.history.applied_count += 1;
+        }
         let Applied { reply, is_replay, unsupported_version } = applied;
         // A replayed entry must not affect routing: its topic may since have migrated or been deleted.
         if !is_replay {
-            self.update_routes(group, command, &reply);
+            self.meta.update_routes(self.rt, group, command, &reply);
         }
-        let pending = self.take_pending(group, origin);
+        let pending = self.proposals.take_pending(group, origin);
         // During recovery, nothing depends on the metadata yet.
-        if (pending.is_some() || self.is_loaded(group))
-            && let Some(event) = self.event_for(command, &reply)
+        if (pending.is_some() || self.meta.is_loaded(group))
+            && let Some(event) = event_for(command, audience, &reply)
         {
-            self.emit(event);
+            self.rt.report_metadata(event);
         }
         if let Some(pending) = pending {
-            self.complete(group, pending, command, reply);
+            self.proposals.complete(self.rt, self.meta, group, pending, command, reply);
         }
-        self.report_unsupported_version(group, unsupported_version);
+        self.meta.report_unsupported_version(self.rt, group, unsupported_version);
+    }
+}
+
+/// Snapshots of the local replica.
+impl Applier<'_> {
+    /// Resets the local replica's state machine to a snapshot, or to the empty state for `None`.
+    pub(super) fn load_state(&mut self, group: VnodeId, state: Option<Bytes>) -> Result<(), RestoreError> {
+        if group == CLUSTER {
+            self.on_cluster_state_replaced();
+            return self.meta.cluster_machine_mut().restore(self.supported, state);
+        }
+        let state_machine = self.meta.machine_mut(group);
+        let before = state_machine.state().clone();
+        state_machine.restore(self.supported, state)?;
+        self.on_vnode_state_replaced(group, &before);
+        Ok(())
     }
 
-    /// Emits `MetadataAdvanced` after the next step, even if it applies only entries that have no event.
-    pub(crate) fn announce_next_step(&mut self) {
-        self.announces_next_step = true;
+    pub(super) fn restore(&mut self, group: VnodeId, state: Bytes) {
+        free_off_thread(self.rt, self.meta, group);
+        if let Err(error) = self.load_state(group, Some(state)) {
+            on_restore_failed(self.rt, self.meta, group, error);
+        }
+        self.proposals.resolve_skipped_proposals(self.rt, self.meta, group);
+        self.service.on_advanced(group);
     }
 
-    /// The event for an applied command, or `None` if no in-memory state depends on it.
-    fn event_for(&mut self, command: &Bytes, reply: &Reply) -> Option<InternalEvent> {
-        let removed = match reply {
-            Reply::Refused(_) | Reply::PositionsCommitted(_) => return None,
-            Reply::TopicDeleted { segments } => Some(segments.clone()),
-            _ => None,
-        };
-        Some(match Command::read(command)? {
-            Command::CreateTopic(create) | Command::CreateTopicWith { create, .. } => {
-                InternalEvent::TopicCreated(create.name)
+    pub(super) fn on_decoded(
+        &mut self,
+        vnode: VnodeId,
+        incarnation: u64,
+        bytes: Bytes,
+        state: Option<Box<Vnode>>,
+    ) {
+        let is_current = self.raft.host.install_snapshot(vnode, incarnation);
+        match state {
+            Some(state) if is_current && self.meta.machines().contains_key(&vnode) => {
+                self.meta.machine_mut(vnode).set_decoded(bytes, *state)
             }
-            Command::RestoreTopic(export) => {
-                InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
-            }
-            Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
-            Command::BeginDeletion { topic } => InternalEvent::TopicDeleting(topic),
-            Command::DeleteTopic { topic } => {
-                InternalEvent::TopicDeleted { topic, name: self.names.forget(topic), segments: removed }
-            }
-            Command::SplitRange { range } | Command::SplitByLoad { range } => {
-                InternalEvent::RangesReplaced(vec![range])
-            }
-            Command::MergeRanges { a, b } | Command::MergeByLoad { a, b } => {
-                InternalEvent::RangesReplaced(vec![a, b])
-            }
-            Command::RegisterSegment(register) => InternalEvent::SegmentRegistered(register.segment),
-            Command::SealSegment(seal) => InternalEvent::SegmentSealed(seal.segment),
-            Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
-                InternalEvent::SegmentDeleted(segment)
-            }
-            Command::SetOwnership(_) => InternalEvent::OwnershipChanged,
-            Command::ResetGroup(to) if to.positions.is_empty() => {
-                InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }
-            }
-            Command::ExpireGroup(expire) => InternalEvent::GroupDeleted {
-                topic: expire.topic,
-                group: GroupName::new(&expire.group).ok()?,
-            },
-            _ => return None,
-        })
+            // If decoding failed, restoring repeats it and reports the error.
+            state => self.rt.discard((bytes, state)),
+        }
     }
 
-    /// Completes a local proposal to a vnode, or redirects it if it reached the wrong one.
-    pub(super) fn complete(&mut self, vnode: VnodeId, pending: Pending, command: &Bytes, reply: Reply) {
-        match (pending, reply) {
-            (Pending::Commits(ids), Reply::PositionsCommitted(results)) => {
-                self.on_commits_applied(vnode, ids, command, results);
-            }
-            (Pending::Commits(ids), Reply::Refused(refusal)) => {
-                self.fail_commits(vnode, ids, ProposalError::Refused(refusal));
-            }
-            (Pending::Routed(tag, deadline), Reply::Refused(refusal)) => {
-                match self.misrouted_command(vnode, command, refusal) {
-                    Some(command) => self.redirect(command, tag, deadline),
-                    None => self.fail(tag, ProposalError::Refused(refusal)),
+    /// A snapshot may contain any change, and no events were emitted for the entries that it covers.
+    fn on_cluster_state_replaced(&mut self) {
+        self.meta.mark_cluster_changed();
+        if self.meta.is_cluster_recovered() {
+            self.rt.report_metadata(InternalEvent::AccessChanged);
+        }
+    }
+
+    fn on_vnode_state_replaced(&mut self, vnode: VnodeId, before: &Vnode) {
+        self.end_view_if_complete(vnode);
+        self.service.feeds.restart(vnode, self.meta.vnode_state(vnode).applied());
+        self.meta.on_snapshot_installed(self.rt, vnode, before);
+    }
+
+    pub(super) fn on_group_left(&mut self, group: VnodeId) {
+        self.meta.with_state_machine(group, StateMachine::drop_replica, StateMachine::drop_replica);
+        self.service.release_observers(group);
+        self.drop_removed_vnodes();
+    }
+
+    /// Drops the state of vnodes that have left the ring.
+    pub(super) fn drop_removed_vnodes(&mut self) {
+        let is_gone = |vnode: &VnodeId| self.meta.is_removed(*vnode) && !self.raft.hosts_group(*vnode);
+        for vnode in Vec::from_iter(self.meta.machines().keys().copied().filter(is_gone)) {
+            self.follower.on_vnode_dropped(vnode);
+            self.meta.drop_vnode(self.rt, vnode);
+            self.proposals.on_vnode_dropped(self.rt, vnode);
+        }
+        self.meta.prune_in_transit(self.rt);
+    }
+}
+
+/// What `Follower` has fetched.
+impl Applier<'_> {
+    pub(super) fn on_observe_reply(
+        &mut self,
+        rpc: RpcId,
+        group: VnodeId,
+        from: RaftIndex,
+        reply: Option<ObserveReply>,
+    ) {
+        // Discard the reply in two cases. If this node has since become a member, its replica is about to
+        // apply the same entries, and their proposers would be told that they were already applied. If the
+        // vnode has left the ring, no state remains to apply them to. Treat both as a failed RPC, because
+        // entries counted as received but not applied would leave a gap.
+        let reply = reply.filter(|_| self.raft.is_observed(self.meta, group) && !self.meta.is_removed(group));
+        // Unfiltered entries must not reach a partial state.
+        let reply =
+            reply.filter(|it| !(self.meta.is_partial(group) && matches!(it, ObserveReply::Entries(_))));
+        match self.follower.observer.on_reply(group, from, rpc, reply, self.rt.now) {
+            Some(Update::Entries(entries)) => {
+                self.meta.on_observed(group, RaftIndex((from.0 + entries.len() as u64).saturating_sub(1)));
+                for (index, (term, data)) in (from.0..).zip(entries) {
+                    self.apply_observed(group, Entry { index: RaftIndex(index), term, data });
                 }
             }
-            (Pending::Pinned(tag), Reply::Refused(refusal)) => {
-                self.fail(tag, ProposalError::Refused(refusal))
+            Some(Update::Snapshot(index, bytes)) if group == CLUSTER => {
+                self.follower.observer.finish_snapshot(group, index, true);
+                self.restore_observed(group, index, bytes);
             }
-            (Pending::Pinned(tag) | Pending::Routed(tag, _), reply) => {
-                self.completions.push(Completion::Proposal(tag, Ok(reply)));
+            Some(Update::Snapshot(index, bytes)) => {
+                let supported = self.supported;
+                self.rt.compute(move || {
+                    let state = Vnode::decode_snapshot_up_to(supported, bytes.clone()).ok().map(Box::new);
+                    Output::Observed { vnode: group, snapshot: (index, bytes.clone()), state }
+                });
             }
-            (pending, reply) => unreachable!("unexpected reply to {pending:?}: {reply:?}"),
+            None => {}
         }
     }
 
-    pub(super) fn on_proposal_refused(&mut self, group: VnodeId, id: ProposalId, reason: raft::Refusal) {
-        let reply = match reason {
-            raft::Refusal::NotLeader { leader } => ProposeReply::NotLeader { hint: leader },
-            raft::Refusal::TooLarge => ProposeReply::Refused(ProposeRefusal::TooLarge),
-            _ => ProposeReply::Refused(ProposeRefusal::Overloaded),
+    /// Installs an observed snapshot, unless the vnode is no longer observed.
+    pub(super) fn on_observed_snapshot(
+        &mut self,
+        vnode: VnodeId,
+        (index, bytes): (RaftIndex, Bytes),
+        state: Option<Box<Vnode>>,
+    ) {
+        let is_needed = self.raft.is_observed(self.meta, vnode) && !self.meta.is_removed(vnode);
+        if !self.follower.observer.finish_snapshot(vnode, index, is_needed) {
+            return self.rt.discard(state);
+        }
+        free_off_thread(self.rt, self.meta, vnode);
+        if let Some(state) = state {
+            self.meta.machine_mut(vnode).set_decoded(bytes.clone(), *state);
+        }
+        self.restore_observed(vnode, index, bytes);
+    }
+
+    fn restore_observed(&mut self, group: VnodeId, index: RaftIndex, state: Bytes) {
+        self.meta.on_observed(group, index);
+        let result = if group == CLUSTER {
+            self.on_cluster_state_replaced();
+            self.meta.cluster_machine_mut().restore_observed(self.supported, state)
+        } else {
+            let state_machine = self.meta.machine_mut(group);
+            let before = state_machine.state().clone();
+            let result = state_machine.restore_observed(self.supported, state);
+            self.on_vnode_state_replaced(group, &before);
+            result
         };
-        if !self.reply_to_proposer(id, reply) {
-            self.on_proposal_lost((group, id.0), ProposalFailure::NotCommitted);
+        if let Err(RestoreError::NewerVersion(version)) = result {
+            self.meta.report_unsupported_version(self.rt, group, Some(version));
+        } else if let Err(error) = result {
+            let detail =
+                format!("cannot load a peer's snapshot of {} at index {index}: {error:?}", group_name(group));
+            self.rt.log(LogEvent::MetadataStopped { detail });
+        }
+        self.proposals.resolve_skipped_proposals(self.rt, self.meta, group);
+    }
+
+    pub(super) fn on_follow_reply(&mut self, vnode: VnodeId, rpc: RpcId, response: Option<Message>) {
+        let reply = self.follower.on_follow_reply(self.rt, self.meta, vnode, rpc, response);
+        let Some((poll, Changes { through, entries, is_reset, .. }, rows)) = reply else { return };
+        for (index, term, data) in entries {
+            self.apply_observed(vnode, Entry { index, term, data });
+        }
+        let state = self.meta.machine_mut(vnode).state_mut();
+        let added: Vec<TopicId> =
+            rows.topics().map(|(topic, _)| topic).filter(|topic| state.topic(*topic).is_none()).collect();
+        let before = is_reset.then(|| {
+            let tombstones = state.restricted_to(state.deleted_after(RaftIndex::ZERO));
+            std::mem::replace(state, tombstones)
+        });
+        state.merge(&rows);
+
+        self.follower.on_changes_applied(self.rt, self.meta, vnode, poll, through);
+        self.follower.select_by_name(self.meta, vnode, &added);
+        if let Some(before) = before {
+            self.on_vnode_state_replaced(vnode, &before);
+        }
+        for topic in added {
+            self.meta.on_topic_seen(self.rt, topic, vnode);
+            self.announce_loaded(vnode, topic);
+        }
+        self.meta.prune_in_transit(self.rt);
+        self.proposals.resolve_skipped_proposals(self.rt, self.meta, vnode);
+        self.rt.announce_metadata_step();
+    }
+
+    fn announce_loaded(&mut self, vnode: VnodeId, topic: TopicId) {
+        if self.meta.is_loaded(vnode) {
+            self.rt.report_metadata(InternalEvent::TopicLoaded(topic));
         }
     }
+
+    /// Drops the view once a snapshot or the local replica has replaced the partial state.
+    fn end_view_if_complete(&mut self, vnode: VnodeId) {
+        if !self.meta.is_partial(vnode) || self.meta.vnode_state(vnode).is_partial() {
+            return;
+        }
+        self.follower.end_view(self.meta, vnode);
+        self.service.feeds.restart(vnode, self.meta.vnode_state(vnode).applied());
+        let topics = self.meta.vnode_state(vnode).topic_ids();
+        let added: Vec<TopicId> = topics.filter(|topic| self.meta.owner_of(*topic) != Some(vnode)).collect();
+        self.meta.index_topics(self.rt, vnode);
+        added.into_iter().for_each(|topic| self.announce_loaded(vnode, topic));
+        self.meta.prune_in_transit(self.rt);
+        self.rt.announce_metadata_step();
+    }
+}
+
+/// The event for an applied command, or `None` if no in-memory state depends on it.
+fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Option<InternalEvent> {
+    let removed = match reply {
+        Reply::Refused(_) | Reply::PositionsCommitted(_) => return None,
+        Reply::TopicDeleted { segments } => Some(segments.clone()),
+        _ => None,
+    };
+    Some(match Command::read(command)? {
+        Command::CreateTopic(create) | Command::CreateTopicWith { create, .. } => {
+            InternalEvent::TopicCreated(create.name)
+        }
+        Command::RestoreTopic(export) => {
+            InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
+        }
+        Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
+        Command::BeginDeletion { topic } => InternalEvent::TopicDeleting(topic),
+        Command::DeleteTopic { topic } => {
+            let name = match audience {
+                Some(Audience::Topic(_, name)) => Some(name.as_str().to_owned().into()),
+                _ => None,
+            };
+            InternalEvent::TopicDeleted { topic, name, segments: removed }
+        }
+        Command::SplitRange { range } | Command::SplitByLoad { range } => {
+            InternalEvent::RangesReplaced(vec![range])
+        }
+        Command::MergeRanges { a, b } | Command::MergeByLoad { a, b } => {
+            InternalEvent::RangesReplaced(vec![a, b])
+        }
+        Command::RegisterSegment(register) => InternalEvent::SegmentRegistered(register.segment),
+        Command::SealSegment(seal) => InternalEvent::SegmentSealed(seal.segment),
+        Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
+            InternalEvent::SegmentDeleted(segment)
+        }
+        Command::SetOwnership(_) => InternalEvent::OwnershipChanged,
+        Command::ResetGroup(to) if to.positions.is_empty() => {
+            InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }
+        }
+        Command::ExpireGroup(expire) => {
+            InternalEvent::GroupDeleted { topic: expire.topic, group: GroupName::new(&expire.group).ok()? }
+        }
+        _ => return None,
+    })
 }
 
 /// Returns an entry's origin and command, and whether it is a leader-only command that was appended after its

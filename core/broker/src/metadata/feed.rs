@@ -13,7 +13,8 @@ use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
 use raft::Entry;
 use types::{Instant, NodeId, RaftIndex, TopicId, VnodeId};
 
-use super::Metadata;
+use super::catalog::Catalog;
+use super::raft_groups::RaftGroups;
 use super::rpc_handlers::Caller;
 use crate::api::action::Action;
 use crate::api::event::CallId;
@@ -79,45 +80,50 @@ impl Feeds {
             rt.out.push(Action::Send { to: node, message: Message::FollowDropped });
         }
     }
-}
 
-impl Metadata {
-    pub(super) fn handle_follow(&mut self, (node, call): Caller, request: Follow) {
+    /// Holds a poll. Returns the reply to it if it is refused, or else to the one that it replaces.
+    pub(super) fn handle_follow(
+        &mut self,
+        rt: &Runtime,
+        meta: &Catalog,
+        raft: &RaftGroups,
+        (node, call): Caller,
+        request: Follow,
+    ) -> Option<(Caller, Message)> {
         let vnode = request.vnode;
-        let refused = if self.can_feed(vnode) {
-            let deadline = self.now.plus(Duration::from_millis(request.wait_ms.into()));
+        let refused = if can_feed(meta, raft, vnode) {
+            let deadline = rt.now.plus(Duration::from_millis(request.wait_ms.into()));
             let poll = Poll { call, checked: request.after, request, deadline };
-            self.advanced_groups.insert(vnode);
-            self.feeds.vnodes.entry(vnode).or_default().polls.insert(node, poll).map(|old| old.call)
+            self.vnodes.entry(vnode).or_default().polls.insert(node, poll).map(|old| old.call)
         } else {
             Some(call)
         };
-        let reply = Message::FollowReply(FollowReply::NotServed { hint: self.leader_hint(vnode) });
-        self.replies.extend(refused.map(|call| ((node, call), reply)));
+        let reply = Message::FollowReply(FollowReply::NotServed { hint: raft.leader_hint(meta, vnode) });
+        refused.map(|call| ((node, call), reply))
     }
 
-    fn can_feed(&self, vnode: VnodeId) -> bool {
-        self.host.group(vnode).is_some_and(|group| group.role() != raft::Role::Stopped)
-            && self.shards.contains_key(&vnode)
-            && !self.is_partial(vnode)
-            && self.left_behind.is_none()
-    }
-
-    /// Has all polls checked for their timeout, and forgets removed vnodes. Called on every tick.
-    pub(super) fn tick_feeds(&mut self) {
-        self.feeds.vnodes.retain(|vnode, feed| !feed.polls.is_empty() || self.shards.contains_key(vnode));
-        let polled = self.feeds.vnodes.iter().filter(|(_, feed)| !feed.polls.is_empty());
-        self.advanced_groups.extend(polled.map(|(vnode, _)| *vnode));
+    /// Forgets removed and partial vnodes, and returns those whose polls must be checked for their timeout.
+    pub(super) fn tick(&mut self, meta: &Catalog) -> impl Iterator<Item = VnodeId> {
+        let is_complete = |vnode: &VnodeId| meta.machines().contains_key(vnode) && !meta.is_partial(*vnode);
+        self.vnodes.retain(|vnode, feed| !feed.polls.is_empty() || is_complete(vnode));
+        self.vnodes.iter().filter(|(_, feed)| !feed.polls.is_empty()).map(|(vnode, _)| *vnode)
     }
 
     /// Answers the polls on `vnode` that need not wait any longer.
-    pub(super) fn wake_feed(&mut self, vnode: VnodeId) {
-        let Some(feed) = self.feeds.vnodes.get_mut(&vnode) else { return };
-        let (mut polls, mut replies) = (std::mem::take(&mut feed.polls), Vec::new());
-        let applied = self.can_feed(vnode).then(|| self.applied_index(vnode));
-        let (feed, state) = (&self.feeds.vnodes[&vnode], self.vnode_state(vnode));
+    pub(super) fn wake(
+        &mut self,
+        rt: &Runtime,
+        meta: &Catalog,
+        raft: &RaftGroups,
+        vnode: VnodeId,
+        replies: &mut Vec<(Caller, Message)>,
+    ) {
+        let Some(feed) = self.vnodes.get_mut(&vnode) else { return };
+        let mut polls = std::mem::take(&mut feed.polls);
+        let applied = can_feed(meta, raft, vnode).then(|| raft.applied_index(meta, vnode));
+        let (feed, state) = (&self.vnodes[&vnode], meta.vnode_state(vnode));
         polls.retain(|node, poll| {
-            let is_expired = poll.deadline <= self.now;
+            let is_expired = poll.deadline <= rt.now;
             let reply = match applied {
                 Some(applied) if applied >= poll.checked => {
                     if !is_expired && !feed.has_news(poll, applied) {
@@ -127,14 +133,20 @@ impl Metadata {
                     feed.reply(state, *node, poll, applied)
                 }
                 Some(_) if !is_expired => return true,
-                _ => FollowReply::NotServed { hint: self.leader_hint(vnode) },
+                _ => FollowReply::NotServed { hint: raft.leader_hint(meta, vnode) },
             };
             replies.push(((*node, poll.call), Message::FollowReply(reply)));
             false
         });
-        self.replies.extend(replies);
-        self.feeds.vnodes.entry(vnode).or_default().polls = polls;
+        self.vnodes.entry(vnode).or_default().polls = polls;
     }
+}
+
+fn can_feed(meta: &Catalog, raft: &RaftGroups, vnode: VnodeId) -> bool {
+    raft.group(vnode).is_some_and(|group| group.role() != raft::Role::Stopped)
+        && meta.machines().contains_key(&vnode)
+        && !meta.is_partial(vnode)
+        && meta.left_behind().is_none()
 }
 
 impl Feed {

@@ -13,10 +13,11 @@ use raft::{Role, SnapshotMark};
 use types::codec::Codec;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
+use super::CLUSTER;
+use super::catalog::Catalog;
 use super::origin::Origin;
+use super::raft_groups::RaftGroups;
 use super::state_machine::{ReplicatedState, StateMachine};
-use super::{CLUSTER, Metadata};
-use crate::runtime::Runtime;
 
 /// Only a forced group reaches this index, so it also records that the cluster was recovered.
 const FORCED_INDEX_MIN: u64 = 1 << 48;
@@ -113,71 +114,54 @@ impl Remains<'_> {
     }
 }
 
-impl Metadata {
-    /// Whether a recovery has ever forced a Raft group of this cluster.
-    pub(crate) fn was_forced(&self) -> bool {
-        let mut indexes = self.vnodes().map(Vnode::applied).chain([self.cluster().applied()]);
-        indexes.any(|index| index.0 >= FORCED_INDEX_MIN)
-    }
+/// Whether a recovery has ever forced a Raft group of this cluster.
+pub(crate) fn was_forced(meta: &Catalog) -> bool {
+    let mut indexes = meta.vnodes().map(Vnode::applied).chain([meta.cluster().applied()]);
+    indexes.any(|index| index.0 >= FORCED_INDEX_MIN)
+}
 
-    /// A snapshot of each topic that has left its vnode, and that this node has not seen in another.
-    pub(crate) fn in_transit_snapshots(&self) -> Vec<Bytes> {
-        self.in_transit().map(Vnode::encode_snapshot).collect()
-    }
+/// A snapshot of each topic that has left its vnode, and that this node has not seen in another.
+pub(crate) fn in_transit_snapshots(meta: &Catalog) -> Vec<Bytes> {
+    meta.in_transit().map(Vnode::encode_snapshot).collect()
+}
 
-    pub(crate) fn connected_peers(&self) -> &BTreeSet<NodeId> {
-        &self.connected
-    }
+/// Reports on every group, with the state of the `wanted` ones. Returns `None` while a Raft replica is
+/// loading, because it would pass for a missing one.
+pub(crate) fn group_reports(
+    meta: &Catalog,
+    raft: &RaftGroups,
+    wanted: &BTreeSet<VnodeId>,
+) -> Option<BTreeMap<VnodeId, GroupReport>> {
+    let groups = meta.machines().keys().copied().chain(raft.host.lost_groups()).chain([CLUSTER]);
+    let reports = groups.map(|group| (group, group_report(meta, raft, group, wanted.contains(&group))));
+    (!raft.host.is_loading()).then(|| reports.collect())
+}
 
-    /// Reports on every group, with the state of the `wanted` ones. Returns `None` while a Raft replica is
-    /// loading, because it would pass for a missing one.
-    pub(crate) fn group_reports(&self, wanted: &BTreeSet<VnodeId>) -> Option<BTreeMap<VnodeId, GroupReport>> {
-        let groups = self.shards.keys().copied().chain(self.host.lost_groups()).chain([CLUSTER]);
-        let reports = groups.map(|group| (group, self.group_report(group, wanted.contains(&group))));
-        (!self.host.is_loading()).then(|| reports.collect())
-    }
-
-    fn group_report(&self, group: VnodeId, is_wanted: bool) -> GroupReport {
-        let applied = self.applied_index(group);
-        let replica = self.host.group(group).map(|running| {
-            let entries = if is_wanted { self.host.unapplied_entries(group) } else { Vec::new() };
-            let tail = entries.into_iter().filter_map(|entry| {
-                let (origin, command) = Origin::decode_entry(&raft::command_of(&entry.data)?).ok()?;
-                (!origin.has_stale_term(entry.term)).then_some((entry.index, command))
-            });
-            let last = self.host.stored(group).map(|view| view.last).unwrap_or_default();
-            RaftReplica {
-                id: running.replica().0,
-                is_leader: running.role() == Role::Leader,
-                voters: running.members().voters().map(|voter| (voter.node, voter.replica.0)).collect(),
-                term: running.term(),
-                last_entry: (last.term, last.index),
-                tail: tail.collect(),
-            }
+fn group_report(meta: &Catalog, raft: &RaftGroups, group: VnodeId, is_wanted: bool) -> GroupReport {
+    let applied = raft.applied_index(meta, group);
+    let replica = raft.group(group).map(|running| {
+        let entries = if is_wanted { raft.host.unapplied_entries(group) } else { Vec::new() };
+        let tail = entries.into_iter().filter_map(|entry| {
+            let (origin, command) = Origin::decode_entry(&raft::command_of(&entry.data)?).ok()?;
+            (!origin.has_stale_term(entry.term)).then_some((entry.index, command))
         });
-        let states = match self.shards.get(&group) {
-            Some(shard) if is_wanted => states_of(&shard.state_machine, applied),
-            None if is_wanted && group == CLUSTER => states_of(&self.cluster, applied),
-            _ => Vec::new(),
-        };
-        let is_available = group == CLUSTER || self.is_loaded(group) && !self.lacks_quorum(group);
-        GroupReport { applied, is_available, replica, is_damaged: self.host.has_lost_replica(group), states }
-    }
-
-    /// See [`consensus::Host::force`].
-    pub(crate) fn force(
-        &mut self,
-        rt: &mut Runtime,
-        group: VnodeId,
-        mark: SnapshotMark,
-        state: &[u8],
-    ) -> bool {
-        // The forced group may already have moved on to other nodes.
-        let is_done = self.applied_index(group) >= mark.index || self.host.force(group, mark, state);
-        self.advanced_groups.extend(is_done.then_some(group));
-        self.drain(rt);
-        is_done
-    }
+        let last = raft.host.stored(group).map(|view| view.last).unwrap_or_default();
+        RaftReplica {
+            id: running.replica().0,
+            is_leader: running.role() == Role::Leader,
+            voters: running.members().voters().map(|voter| (voter.node, voter.replica.0)).collect(),
+            term: running.term(),
+            last_entry: (last.term, last.index),
+            tail: tail.collect(),
+        }
+    });
+    let states = match meta.machines().get(&group) {
+        Some(machine) if is_wanted => states_of(machine, applied),
+        None if is_wanted && group == CLUSTER => states_of(meta.cluster_machine(), applied),
+        _ => Vec::new(),
+    };
+    let is_available = group == CLUSTER || meta.is_loaded(group) && !raft.lacks_quorum(group);
+    GroupReport { applied, is_available, replica, is_damaged: raft.host.has_lost_replica(group), states }
 }
 
 fn states_of<M: ReplicatedState>(machine: &StateMachine<M>, at: RaftIndex) -> Vec<(RaftIndex, bool, Bytes)> {

@@ -4,7 +4,6 @@ use metadata::vnode::Reply;
 use raft::Entry;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
-use super::Metadata;
 use super::origin::Origin;
 
 /// An applied command that only the vnode leader may propose.
@@ -27,16 +26,9 @@ impl LeaderDecision {
     }
 }
 
-impl Metadata {
-    pub(super) fn count_applied(&mut self) {
-        self.applied_count += 1;
-    }
-
-    pub(crate) fn take_applied_count(&mut self) -> u64 {
-        std::mem::take(&mut self.applied_count)
-    }
-
-    pub(crate) fn take_leader_decisions(&mut self) -> Vec<LeaderDecision> {
-        std::mem::take(&mut self.leader_decisions)
-    }
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) leader_decisions: Vec<LeaderDecision>,
+    /// Commands applied in any Raft group, as a member or not.
+    pub(crate) applied_count: u64,
 }

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use metadata::cluster::NodeState;
-use raft::Group;
 use types::{NodeId, VnodeId};
 use wire::Reason;
 
-use super::{CLUSTER, Metadata};
+use super::CLUSTER;
+use super::catalog::Catalog;
+use super::placement_rules::replicas_min;
+use super::raft_groups::RaftGroups;
 use crate::runtime::Runtime;
 
 /// The cluster's nodes, classified for placement decisions.
@@ -37,89 +39,80 @@ impl NodeView {
     }
 }
 
-impl Metadata {
-    pub(crate) fn node_view(&self, rt: &Runtime) -> NodeView {
-        let (liveness, now) = (&rt.liveness, rt.now);
-        let mut view = NodeView::default();
-        for (id, node) in self.cluster().nodes() {
-            match node.state {
-                NodeState::Draining => drop(view.draining.insert(id)),
-                NodeState::Joining => drop(view.members.insert(id)),
-                NodeState::Active => {
-                    view.members.insert(id);
-                    view.active_count += 1;
-                }
-            }
-            if node.state == NodeState::Active && liveness.is_usable(id) {
-                view.eligible.insert(id);
-            }
-            let since = liveness.dead_since(id);
-            if since.is_some_and(|since| now.since(since) >= rt.config.replace_after) {
-                view.lost.insert(id);
+pub(crate) fn node_view(rt: &Runtime, meta: &Catalog) -> NodeView {
+    let (liveness, now) = (&rt.liveness, rt.now);
+    let mut view = NodeView::default();
+    for (id, node) in meta.cluster().nodes() {
+        match node.state {
+            NodeState::Draining => drop(view.draining.insert(id)),
+            NodeState::Joining => drop(view.members.insert(id)),
+            NodeState::Active => {
+                view.members.insert(id);
+                view.active_count += 1;
             }
         }
-        view
-    }
-
-    /// Whether the cluster has other nodes. A removed node counts while it is connected, because it may have
-    /// opened a segment before learning of its removal.
-    pub(crate) fn has_other_nodes(&self, rt: &Runtime) -> bool {
-        self.cluster().nodes().nth(1).is_some() || rt.liveness.unregistered().next().is_some()
-    }
-
-    /// Whether the latest write of this node, or of a connected one, failed for lack of space.
-    pub(crate) fn is_full(&self, rt: &Runtime, node: NodeId) -> bool {
-        if node == rt.config.node {
-            return rt.space.is_log_volume_full || rt.space.was_raft_volume_full && self.has_log_failed();
+        if node.state == NodeState::Active && liveness.is_usable(id) {
+            view.eligible.insert(id);
         }
-        rt.space.full_peers.contains(&node)
-    }
-
-    pub(crate) fn full_nodes(&self, rt: &Runtime) -> impl Iterator<Item = NodeId> {
-        self.cluster().nodes().map(|(node, _)| node).filter(|node| self.is_full(rt, *node))
-    }
-
-    /// The connected nodes that are neither joining nor draining.
-    pub(crate) fn reachable_active_nodes(&self, rt: &Runtime) -> impl Iterator<Item = NodeId> {
-        let active = self.cluster().nodes().filter(|(_, entry)| entry.state == NodeState::Active);
-        active.map(|(node, _)| node).filter(|node| rt.liveness.is_up(*node))
-    }
-
-    /// Whether enough nodes for a write are reachable, but too few of them have space.
-    pub(crate) fn is_cluster_full(&self, rt: &Runtime) -> bool {
-        let needed = self.replicas_min(rt.config.segment_replicas);
-        self.reachable_active_nodes(rt).count() >= needed
-            && self.reachable_active_nodes(rt).filter(|node| !self.is_full(rt, *node)).count() < needed
-    }
-
-    /// Replaces a symptom of a full cluster by its cause. All of these reasons leave the outcome unknown.
-    pub(crate) fn produce_failure_reason(&self, rt: &Runtime, reason: Reason) -> Reason {
-        let is_symptom =
-            matches!(reason, Reason::Storage | Reason::NoQuorum | Reason::Timeout | Reason::Unavailable);
-        if is_symptom && self.is_cluster_full(rt) { Reason::StorageFull } else { reason }
-    }
-
-    /// Connected peers that lead, belong to, or are assigned to any of `groups`.
-    pub(crate) fn raft_status_sources(&self, rt: &Runtime, groups: &[VnodeId]) -> BTreeSet<NodeId> {
-        let mut nodes = BTreeSet::new();
-        for group in groups {
-            nodes.extend(self.leader(*group));
-            nodes.extend(self.placement(*group));
-            let members = self.group(*group).into_iter().flat_map(|group| group.members().iter());
-            nodes.extend(members.map(|(member, _)| member.node));
-            // The cluster Raft group has no placement, so a non-member queries every peer.
-            if *group == CLUSTER && self.group(CLUSTER).is_none() {
-                nodes.extend(self.candidates(CLUSTER));
-            }
+        let since = liveness.dead_since(id);
+        if since.is_some_and(|since| now.since(since) >= rt.config.replace_after) {
+            view.lost.insert(id);
         }
-        let local = rt.config.node;
-        nodes.retain(|node| *node != local && rt.liveness.is_up(*node));
-        nodes
     }
+    view
+}
 
-    /// Whether the local replica of the cluster Raft group leads or hears from a leader. That implies a
-    /// recent quorum, because a leader without one steps down. Always `false` on a node without a replica.
-    pub(crate) fn has_cluster_leader(&self) -> bool {
-        self.group(CLUSTER).is_some_and(Group::has_recent_leader)
+/// Whether the latest write of this node, or of a connected one, failed for lack of space.
+pub(crate) fn is_full(rt: &Runtime, node: NodeId) -> bool {
+    if node == rt.config.node {
+        return rt.space.is_log_volume_full || rt.space.was_raft_volume_full && rt.space.has_raft_log_failed;
     }
+    rt.space.full_peers.contains(&node)
+}
+
+pub(crate) fn full_nodes(rt: &Runtime, meta: &Catalog) -> impl Iterator<Item = NodeId> {
+    meta.cluster().nodes().map(|(node, _)| node).filter(|node| is_full(rt, *node))
+}
+
+/// The connected nodes that are neither joining nor draining.
+pub(crate) fn reachable_active_nodes(rt: &Runtime, meta: &Catalog) -> impl Iterator<Item = NodeId> {
+    let active = meta.cluster().nodes().filter(|(_, entry)| entry.state == NodeState::Active);
+    active.map(|(node, _)| node).filter(|node| rt.liveness.is_up(*node))
+}
+
+/// Whether enough nodes for a write are reachable, but too few of them have space.
+pub(crate) fn is_cluster_full(rt: &Runtime, meta: &Catalog) -> bool {
+    let needed = replicas_min(meta, rt.config.segment_replicas);
+    reachable_active_nodes(rt, meta).count() >= needed
+        && reachable_active_nodes(rt, meta).filter(|node| !is_full(rt, *node)).count() < needed
+}
+
+/// Replaces a symptom of a full cluster by its cause. All of these reasons leave the outcome unknown.
+pub(crate) fn produce_failure_reason(rt: &Runtime, meta: &Catalog, reason: Reason) -> Reason {
+    let is_symptom =
+        matches!(reason, Reason::Storage | Reason::NoQuorum | Reason::Timeout | Reason::Unavailable);
+    if is_symptom && is_cluster_full(rt, meta) { Reason::StorageFull } else { reason }
+}
+
+/// Connected peers that lead, belong to, or are assigned to any of `groups`.
+pub(crate) fn raft_status_sources(
+    rt: &Runtime,
+    meta: &Catalog,
+    raft: &RaftGroups,
+    groups: &[VnodeId],
+) -> BTreeSet<NodeId> {
+    let mut nodes = BTreeSet::new();
+    for group in groups {
+        nodes.extend(raft.leader(*group));
+        nodes.extend(meta.placement(*group));
+        let members = raft.group(*group).into_iter().flat_map(|group| group.members().iter());
+        nodes.extend(members.map(|(member, _)| member.node));
+        // The cluster Raft group has no placement, so a non-member queries every peer.
+        if *group == CLUSTER && raft.group(CLUSTER).is_none() {
+            nodes.extend(raft.candidates(meta, CLUSTER));
+        }
+    }
+    let local = rt.config.node;
+    nodes.retain(|node| *node != local && rt.liveness.is_up(*node));
+    nodes
 }

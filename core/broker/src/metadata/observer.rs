@@ -30,8 +30,6 @@ struct ObservedGroup {
     partial: Option<PartialSnapshot>,
     /// The index of a received snapshot that is being decoded. Polling waits for it.
     decoding: Option<RaftIndex>,
-    /// The last index received. The state machine's own index skips entries without a command.
-    last_index: RaftIndex,
 }
 
 #[derive(Debug)]
@@ -67,11 +65,6 @@ impl Observer {
 
     pub(super) fn remove(&mut self, group: VnodeId) {
         self.groups.remove(&group);
-    }
-
-    /// The last index received for `group`, or 0 if there is none.
-    pub(super) fn last_index(&self, group: VnodeId) -> RaftIndex {
-        self.groups.get(&group).map_or(RaftIndex::ZERO, |group| group.last_index)
     }
 
     /// Groups that have no request in flight and are not backing off.
@@ -114,8 +107,6 @@ impl Observer {
             Some(ObserveReply::Entries(entries)) => {
                 group.on_success(node);
                 group.partial = None;
-                group.last_index =
-                    group.last_index.max(RaftIndex((from.0 + entries.len() as u64).saturating_sub(1)));
                 Some(Update::Entries(entries))
             }
             // An isolated peer's snapshot can end before `from`. Asking it again at once would never end.
@@ -144,11 +135,7 @@ impl Observer {
     /// Resumes polling after an [`Update::Snapshot`]. Returns whether the caller must install that snapshot.
     pub(super) fn finish_snapshot(&mut self, id: VnodeId, index: RaftIndex, is_needed: bool) -> bool {
         let Some(group) = self.groups.get_mut(&id) else { return false };
-        let installs = group.decoding.take_if(|at| *at == index).is_some() && is_needed;
-        if installs {
-            group.last_index = group.last_index.max(index);
-        }
-        installs
+        group.decoding.take_if(|at| *at == index).is_some() && is_needed
     }
 
     /// Switches to `node`, which is known to have new entries, and abandons any request in flight to another

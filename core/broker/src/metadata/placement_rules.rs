@@ -18,214 +18,192 @@ use types::selector::Selector;
 use types::{NodeId, SegmentId, TopicId, VnodeId, quorum};
 use wire::Reason;
 
-use super::{CLUSTER, Metadata};
-use crate::api::config::{Config, Placement};
+use super::CLUSTER;
+use super::catalog::Catalog;
+use super::raft_groups::RaftGroups;
+use crate::api::config::Placement;
 use crate::runtime::liveness::Liveness;
 
-/// The node's settings, which apply where a policy is silent.
-#[derive(Debug)]
-pub(super) struct Defaults {
-    segment_replicas: usize,
-    placement: Placement,
+/// The policy that the topic is bound to, if any, on top of the topic's own settings.
+pub(crate) fn policy_of(meta: &Catalog, topic: TopicId) -> Cow<'_, Policy> {
+    let Some(row) = meta.state_for(topic).topic(topic) else { return Cow::Borrowed(Policy::inherit()) };
+    let policy = row.policy.as_ref().and_then(|name| meta.cluster().policy(name.as_str()));
+    row.ext.settings.under(policy.unwrap_or(Policy::inherit()))
 }
 
-impl From<&Config> for Defaults {
-    fn from(config: &Config) -> Self {
-        Self { segment_replicas: config.segment_replicas, placement: config.placement.clone() }
+pub(crate) fn replication_factor(meta: &Catalog, topic: TopicId) -> usize {
+    factor_of(meta, &policy_of(meta, topic))
+}
+
+fn factor_of(meta: &Catalog, policy: &Policy) -> usize {
+    policy
+        .placement
+        .replicas
+        .value()
+        .map_or(meta.settings().defaults.segment_replicas.max(1), |count| (*count).into())
+}
+
+/// The smallest replica set allowed: a majority of the replication factor that the cluster can support.
+///
+/// A node that sees fewer peers is partitioned, and its undersized registration would commit once the
+/// partition ends. Constraints do not lower this: a narrow selector must not silently weaken durability.
+pub(crate) fn replicas_min(meta: &Catalog, factor: usize) -> usize {
+    quorum::ack_count(factor.min(active_nodes(meta).count()).max(1))
+}
+
+fn active_nodes(meta: &Catalog) -> impl Iterator<Item = NodeId> {
+    meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active).map(|(id, _)| id)
+}
+
+pub(crate) fn segment_rules(meta: &Catalog, topic: TopicId) -> Rules {
+    rules_of(meta, &policy_of(meta, topic))
+}
+
+/// Chooses the replicas of a segment whose topic does not exist yet, and will be bound to `policy`.
+pub(crate) fn place_restored(
+    meta: &Catalog,
+    liveness: &Liveness,
+    segment: SegmentId,
+    policy: Option<&[u8]>,
+    own_replicas: Option<u8>,
+) -> Result<Vec<NodeId>, Reason> {
+    let policy = policy.and_then(|name| meta.cluster().policy(std::str::from_utf8(name).ok()?));
+    let policy = policy.unwrap_or(Policy::inherit());
+    let factor = policy
+        .placement
+        .replicas
+        .or(own_replicas.filter(|count| *count > 0))
+        .map_or(factor_of(meta, policy), usize::from);
+    let rules = rules_of(meta, policy);
+    let choose = |nodes: &[NodeId]| {
+        let set = rules.choose(&rank(Item::Segment(segment), nodes), factor);
+        (rules.accepts(&set) && set.len() >= replicas_min(meta, factor)).then_some(set)
+    };
+    let mut nodes: Vec<NodeId> = active_nodes(meta).filter(|node| rules.allows(*node)).collect();
+    choose(&nodes).ok_or(Reason::InsufficientDomains)?;
+    nodes.retain(|node| liveness.is_usable(*node));
+    choose(&nodes).ok_or(Reason::Unavailable)
+}
+
+fn rules_of(meta: &Catalog, policy: &Policy) -> Rules {
+    let (defaults, placement) = (&meta.settings().defaults.placement, &policy.placement);
+    let mut rules = selector_rules(meta, placement.require.value(), placement.prefer.value());
+    rules.domains = match &policy.spread_by {
+        Setting::Off => None,
+        Setting::Value(key) => Some(domains_by(meta, std::str::from_utf8(key).unwrap_or_default())),
+        Setting::Inherit => defaults.spread_by.as_deref().map(|key| domains_by(meta, key)),
+    };
+    let min_domains = placement.min_domains.map(|count| usize::from(*count));
+    rules.min_domains = min_domains.or(defaults.min_domains.map(|min| min.count)).unwrap_or(0);
+    rules.strict_domains = placement.strict_domains.or(Some(defaults.is_strict())).unwrap_or(false);
+    rules.max_skew = placement.max_skew.value().zip(rules.domains.as_ref()).map(|(skew, domains)| {
+        let allowed: Vec<NodeId> = active_nodes(meta).filter(|node| rules.allows(*node)).collect();
+        MaxSkew { replicas: (*skew).into(), domains: domains.count(&allowed) }
+    });
+    rules
+}
+
+pub(crate) fn vnode_rules(meta: &Catalog) -> Rules {
+    let Placement { vnode_require, vnode_prefer, min_domains, .. } = &meta.settings().defaults.placement;
+    let domains = group_domains(meta);
+    Rules {
+        min_domains: min_domains.filter(|_| domains.is_some()).map_or(0, |min| min.count),
+        domains,
+        ..selector_rules(meta, vnode_require.as_ref(), vnode_prefer.as_ref())
     }
 }
 
-impl Metadata {
-    pub(crate) fn reload_defaults(&mut self, config: &Config) {
-        self.defaults = config.into();
+fn selector_rules(meta: &Catalog, require: Option<&Selector>, prefer: Option<&Selector>) -> Rules {
+    let failing = |selector: &Selector| -> Vec<(NodeId, usize)> {
+        let nodes = meta.cluster().nodes();
+        nodes
+            .map(|(id, node)| (id, selector.unmet_terms(|key| node.attributes.get(key).map(|it| &**it))))
+            .filter(|(_, unmet)| *unmet > 0)
+            .collect()
+    };
+    Rules {
+        excluded: require.into_iter().flat_map(failing).map(|(id, _)| id).collect(),
+        penalties: prefer.into_iter().flat_map(failing).collect(),
+        ..Rules::default()
     }
+}
 
-    /// The policy that the topic is bound to, if any, on top of the topic's own settings.
-    pub(crate) fn policy_of(&self, topic: TopicId) -> Cow<'_, Policy> {
-        let Some(row) = self.state_for(topic).topic(topic) else { return Cow::Borrowed(Policy::inherit()) };
-        let policy = row.policy.as_ref().and_then(|name| self.cluster().policy(name.as_str()));
-        row.ext.settings.under(policy.unwrap_or(Policy::inherit()))
+/// One sentence for each of the policy's own rules that the active nodes cannot meet.
+pub(crate) fn placement_warnings(meta: &Catalog, policy: &Policy) -> Vec<String> {
+    if !policy.affects_placement() {
+        return Vec::new();
     }
-
-    pub(crate) fn replication_factor(&self, topic: TopicId) -> usize {
-        self.factor_of(&self.policy_of(topic))
+    let (rules, factor) = (rules_of(meta, policy), factor_of(meta, policy));
+    let active: Vec<NodeId> = active_nodes(meta).collect();
+    let best = rules.choose(&active, factor);
+    let (cost, mut warnings) = (rules.cost(&best), Vec::new());
+    let effect = |is_refused: bool| if is_refused { "; writes are refused" } else { "" };
+    let too_few = |count: usize, selector: &Selector| match count {
+        0 => format!("no node satisfies \"{selector}\""),
+        _ => format!("the nodes that satisfy \"{selector}\" can hold only {count} of {factor} replicas"),
+    };
+    if let Some(selector) = policy.placement.require.value().filter(|_| best.len() < factor.min(active.len()))
+    {
+        warnings.push(too_few(best.len(), selector) + effect(best.len() < replicas_min(meta, factor)));
+    } else if policy.placement.replicas.value().is_some() && best.len() < factor {
+        warnings.push(format!("the cluster can hold only {} of {factor} replicas", best.len()));
     }
-
-    fn factor_of(&self, policy: &Policy) -> usize {
-        policy
-            .placement
-            .replicas
-            .value()
-            .map_or(self.defaults.segment_replicas.max(1), |count| (*count).into())
+    let preferred = active.iter().filter(|node| rules.allows(**node) && rules.penalty(**node) == 0).count();
+    if let Some(selector) = policy.placement.prefer.value().filter(|_| preferred < best.len()) {
+        warnings.push(too_few(preferred, selector) + "; other nodes are used");
     }
-
-    /// The smallest replica set allowed: a majority of the replication factor that the cluster can support.
-    ///
-    /// A node that sees fewer peers is partitioned, and its undersized registration would commit once the
-    /// partition ends. Constraints do not lower this: a narrow selector must not silently weaken durability.
-    pub(crate) fn replicas_min(&self, factor: usize) -> usize {
-        quorum::ack_count(factor.min(self.active_nodes().count()).max(1))
+    if let Some(key) = policy.spread_by.value().filter(|_| rules.domains == Some(Domains::default())) {
+        let key = String::from_utf8_lossy(key);
+        warnings.push(format!("no node has the attribute \"{key}\", so replicas are not spread"));
     }
-
-    fn active_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active).map(|(id, _)| id)
-    }
-
-    pub(crate) fn segment_rules(&self, topic: TopicId) -> Rules {
-        self.rules_of(&self.policy_of(topic))
-    }
-
-    /// Chooses the replicas of a segment whose topic does not exist yet, and will be bound to `policy`.
-    pub(crate) fn place_restored(
-        &self,
-        liveness: &Liveness,
-        segment: SegmentId,
-        policy: Option<&[u8]>,
-        own_replicas: Option<u8>,
-    ) -> Result<Vec<NodeId>, Reason> {
-        let policy = policy.and_then(|name| self.cluster().policy(std::str::from_utf8(name).ok()?));
-        let policy = policy.unwrap_or(Policy::inherit());
-        let factor = policy
-            .placement
-            .replicas
-            .or(own_replicas.filter(|count| *count > 0))
-            .map_or(self.factor_of(policy), usize::from);
-        let rules = self.rules_of(policy);
-        let choose = |nodes: &[NodeId]| {
-            let set = rules.choose(&rank(Item::Segment(segment), nodes), factor);
-            (rules.accepts(&set) && set.len() >= self.replicas_min(factor)).then_some(set)
-        };
-        let mut nodes: Vec<NodeId> = self.active_nodes().filter(|node| rules.allows(*node)).collect();
-        choose(&nodes).ok_or(Reason::InsufficientDomains)?;
-        nodes.retain(|node| liveness.is_usable(*node));
-        choose(&nodes).ok_or(Reason::Unavailable)
-    }
-
-    fn rules_of(&self, policy: &Policy) -> Rules {
-        let (defaults, placement) = (&self.defaults.placement, &policy.placement);
-        let mut rules = self.selector_rules(placement.require.value(), placement.prefer.value());
-        rules.domains = match &policy.spread_by {
-            Setting::Off => None,
-            Setting::Value(key) => Some(self.domains_by(std::str::from_utf8(key).unwrap_or_default())),
-            Setting::Inherit => defaults.spread_by.as_deref().map(|key| self.domains_by(key)),
-        };
-        let min_domains = placement.min_domains.map(|count| usize::from(*count));
-        rules.min_domains = min_domains.or(defaults.min_domains.map(|min| min.count)).unwrap_or(0);
-        rules.strict_domains = placement.strict_domains.or(Some(defaults.is_strict())).unwrap_or(false);
-        rules.max_skew = placement.max_skew.value().zip(rules.domains.as_ref()).map(|(skew, domains)| {
-            let allowed: Vec<NodeId> = self.active_nodes().filter(|node| rules.allows(*node)).collect();
-            MaxSkew { replicas: (*skew).into(), domains: domains.count(&allowed) }
-        });
-        rules
-    }
-
-    pub(crate) fn vnode_rules(&self) -> Rules {
-        let Placement { vnode_require, vnode_prefer, min_domains, .. } = &self.defaults.placement;
-        let domains = self.group_domains();
-        Rules {
-            min_domains: min_domains.filter(|_| domains.is_some()).map_or(0, |min| min.count),
-            domains,
-            ..self.selector_rules(vnode_require.as_ref(), vnode_prefer.as_ref())
-        }
-    }
-
-    fn selector_rules(&self, require: Option<&Selector>, prefer: Option<&Selector>) -> Rules {
-        let failing = |selector: &Selector| -> Vec<(NodeId, usize)> {
-            let nodes = self.cluster().nodes();
-            nodes
-                .map(|(id, node)| (id, selector.unmet_terms(|key| node.attributes.get(key).map(|it| &**it))))
-                .filter(|(_, unmet)| *unmet > 0)
-                .collect()
-        };
-        Rules {
-            excluded: require.into_iter().flat_map(failing).map(|(id, _)| id).collect(),
-            penalties: prefer.into_iter().flat_map(failing).collect(),
-            ..Rules::default()
-        }
-    }
-
-    /// One sentence for each of the policy's own rules that the active nodes cannot meet.
-    pub(crate) fn placement_warnings(&self, policy: &Policy) -> Vec<String> {
-        if !policy.affects_placement() {
-            return Vec::new();
-        }
-        let (rules, factor) = (self.rules_of(policy), self.factor_of(policy));
-        let active: Vec<NodeId> = self.active_nodes().collect();
-        let best = rules.choose(&active, factor);
-        let (cost, mut warnings) = (rules.cost(&best), Vec::new());
-        let effect = |is_refused: bool| if is_refused { "; writes are refused" } else { "" };
-        let too_few = |count: usize, selector: &Selector| match count {
-            0 => format!("no node satisfies \"{selector}\""),
-            _ => format!("the nodes that satisfy \"{selector}\" can hold only {count} of {factor} replicas"),
-        };
-        if let Some(selector) =
-            policy.placement.require.value().filter(|_| best.len() < factor.min(active.len()))
-        {
-            warnings.push(too_few(best.len(), selector) + effect(best.len() < self.replicas_min(factor)));
-        } else if policy.placement.replicas.value().is_some() && best.len() < factor {
-            warnings.push(format!("the cluster can hold only {} of {factor} replicas", best.len()));
-        }
-        let preferred =
-            active.iter().filter(|node| rules.allows(**node) && rules.penalty(**node) == 0).count();
-        if let Some(selector) = policy.placement.prefer.value().filter(|_| preferred < best.len()) {
-            warnings.push(too_few(preferred, selector) + "; other nodes are used");
-        }
-        if let Some(key) = policy.spread_by.value().filter(|_| rules.domains == Some(Domains::default())) {
-            let key = String::from_utf8_lossy(key);
-            warnings.push(format!("no node has the attribute \"{key}\", so replicas are not spread"));
-        }
-        let (min, effect) = (rules.min_domains, effect(rules.strict_domains));
-        if cost.missing_domains > 0 {
-            warnings.push(format!(
-                "replicas can span only {} of {min} domains{effect}",
-                min - cost.missing_domains
-            ));
-        }
-        if cost.excess_skew > 0 {
-            warnings.push(format!("some domain has too few nodes for the maximum skew{effect}"));
-        }
-        if rules.domains.is_none() && policy.placement.max_skew.value().is_some() {
-            warnings.push("the maximum skew has no effect without spread_by".to_owned());
-        }
+    let (min, effect) = (rules.min_domains, effect(rules.strict_domains));
+    if cost.missing_domains > 0 {
         warnings
+            .push(format!("replicas can span only {} of {min} domains{effect}", min - cost.missing_domains));
     }
+    if cost.excess_skew > 0 {
+        warnings.push(format!("some domain has too few nodes for the maximum skew{effect}"));
+    }
+    if rules.domains.is_none() && policy.placement.max_skew.value().is_some() {
+        warnings.push("the maximum skew has no effect without spread_by".to_owned());
+    }
+    warnings
+}
 
-    /// Whether any segment could break a placement rule.
-    pub(crate) fn has_segment_rules(&self) -> bool {
-        self.defaults.placement.min_domains.is_some() || self.cluster().any_policy_constrains()
-    }
+/// Whether any segment could break a placement rule.
+pub(crate) fn has_segment_rules(meta: &Catalog) -> bool {
+    meta.settings().defaults.placement.min_domains.is_some() || meta.cluster().any_policy_constrains()
+}
 
-    /// Counts the vnodes that this node leads whose members break a rule.
-    pub(crate) fn vnode_violations(&self) -> usize {
-        let led = self.led_groups().filter(|vnode| *vnode != CLUSTER);
-        let members = |vnode: VnodeId| -> Vec<NodeId> {
-            let group = self.group(vnode).into_iter();
-            group.flat_map(|group| group.members().iter()).map(|(member, _)| member.node).collect()
-        };
-        let rules = self.vnode_rules();
-        led.filter(|vnode| rules.cost(&members(*vnode)).is_violation()).count()
-    }
+/// Counts the vnodes that this node leads whose members break a rule.
+pub(crate) fn vnode_violations(meta: &Catalog, raft: &RaftGroups) -> usize {
+    let led = raft.led_groups().filter(|vnode| *vnode != CLUSTER);
+    let members = |vnode: VnodeId| -> Vec<NodeId> {
+        let group = raft.group(vnode).into_iter();
+        group.flat_map(|group| group.members().iter()).map(|(member, _)| member.node).collect()
+    };
+    let rules = vnode_rules(meta);
+    led.filter(|vnode| rules.cost(&members(*vnode)).is_violation()).count()
+}
 
-    /// The failure domains for Raft members, or `None` if spreading is off.
-    pub(crate) fn group_domains(&self) -> Option<Domains> {
-        let Placement { spread_by, topology, .. } = &self.defaults.placement;
-        if topology.is_empty() {
-            return Some(self.domains_by(spread_by.as_deref()?));
-        }
-        let assignments = self.cluster().nodes().filter_map(|(id, node)| {
-            let advertised = || node.attributes.get(spread_by.as_deref()?).map(|value| &**value);
-            let value = topology.get(node.name.as_str()).map(|value| &**value).or_else(advertised)?;
-            Some((id, Bytes::copy_from_slice(value.as_bytes())))
-        });
-        Some(Domains::new(assignments))
+/// The failure domains for Raft members, or `None` if spreading is off.
+pub(crate) fn group_domains(meta: &Catalog) -> Option<Domains> {
+    let Placement { spread_by, topology, .. } = &meta.settings().defaults.placement;
+    if topology.is_empty() {
+        return Some(domains_by(meta, spread_by.as_deref()?));
     }
+    let assignments = meta.cluster().nodes().filter_map(|(id, node)| {
+        let advertised = || node.attributes.get(spread_by.as_deref()?).map(|value| &**value);
+        let value = topology.get(node.name.as_str()).map(|value| &**value).or_else(advertised)?;
+        Some((id, Bytes::copy_from_slice(value.as_bytes())))
+    });
+    Some(Domains::new(assignments))
+}
 
-    /// Groups nodes by the attribute `key`. Nodes without it share one domain.
-    fn domains_by(&self, key: &str) -> Domains {
-        let value =
-            |node: &Node| node.attributes.get(key).map(|value| Bytes::copy_from_slice(value.as_bytes()));
-        Domains::new(self.cluster().nodes().filter_map(|(id, node)| Some((id, value(node)?))))
-    }
+/// Groups nodes by the attribute `key`. Nodes without it share one domain.
+fn domains_by(meta: &Catalog, key: &str) -> Domains {
+    let value = |node: &Node| node.attributes.get(key).map(|value| Bytes::copy_from_slice(value.as_bytes()));
+    Domains::new(meta.cluster().nodes().filter_map(|(id, node)| Some((id, value(node)?))))
 }
 
 impl Placement {

@@ -14,8 +14,8 @@ use metadata::vnode::{Survivor, Vnode};
 use types::{NodeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use super::CLUSTER;
-use super::routing::token_of;
-use super::salvage::Catalog;
+use super::catalog::token_of;
+use super::salvage::SalvagedCatalog;
 use crate::api::build::Build;
 
 /// The metadata of the new cluster.
@@ -28,7 +28,7 @@ pub struct Recovered {
     pub segments: BTreeSet<SegmentId>,
 }
 
-impl Catalog {
+impl SalvagedCatalog {
     /// Builds the new cluster, given the replicas on `node` that hold records. `salt` must be random. Fails
     /// if the broker would reject the result.
     pub fn recover(

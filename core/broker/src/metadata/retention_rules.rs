@@ -6,7 +6,7 @@ use metadata::cluster::{Cluster, Policy, Setting};
 use metadata::vnode::Topic;
 use types::TopicId;
 
-use super::Metadata;
+use super::catalog::Catalog;
 use crate::api::config::Config;
 use crate::api::maintenance_config::RetentionConfig;
 
@@ -93,25 +93,22 @@ impl Bounds {
     }
 }
 
-impl Metadata {
-    /// The limits of a topic, or none if it is unknown.
-    pub(crate) fn retention_bounds(&self, config: &Config, topic: TopicId) -> Bounds {
-        let entry = self.state_for(topic).topic(topic);
-        entry.map_or(Bounds::NONE, |entry| bounds(&config.retention, self.cluster(), entry))
-    }
+/// The limits of a topic, or none if it is unknown.
+pub(crate) fn retention_bounds(meta: &Catalog, config: &Config, topic: TopicId) -> Bounds {
+    let entry = meta.state_for(topic).topic(topic);
+    entry.map_or(Bounds::NONE, |entry| bounds(&config.retention, meta.cluster(), entry))
+}
 
-    /// The age and size at which an active segment must be sealed, so that retention can delete its records
-    /// in time. `None` if segments do not roll by age.
-    pub(crate) fn roll_limits(&self, config: &Config, topic: TopicId) -> Option<(Duration, u64)> {
-        let vnode = self.state_for(topic);
-        let bounds = bounds(&config.retention, self.cluster(), vnode.topic(topic)?);
-        let share = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| limit / ROLL_DIVISOR);
-        let age = Duration::from_millis(
-            share(bounds.age_max).min(share(bounds.read_age_max).max(READ_ROLL_MS_MIN)),
-        );
-        let budget = bounds.budgets.topic.into_iter().chain(bounds.budgets.node).min();
-        let bytes = budget
-            .map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
-        Some((config.segment_age?.min(age), bytes))
-    }
+/// The age and size at which an active segment must be sealed, so that retention can delete its records
+/// in time. `None` if segments do not roll by age.
+pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Option<(Duration, u64)> {
+    let vnode = meta.state_for(topic);
+    let bounds = bounds(&config.retention, meta.cluster(), vnode.topic(topic)?);
+    let share = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| limit / ROLL_DIVISOR);
+    let age =
+        Duration::from_millis(share(bounds.age_max).min(share(bounds.read_age_max).max(READ_ROLL_MS_MIN)));
+    let budget = bounds.budgets.topic.into_iter().chain(bounds.budgets.node).min();
+    let bytes =
+        budget.map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
+    Some((config.segment_age?.min(age), bytes))
 }

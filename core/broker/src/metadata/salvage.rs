@@ -19,7 +19,7 @@ use super::{CLUSTER, group_name};
 
 /// The metadata of the Raft groups that one node hosted. It may be stale or incomplete.
 #[derive(Debug, Default)]
-pub struct Catalog {
+pub struct SalvagedCatalog {
     /// Every name found, including those of deleted topics.
     pub names: BTreeMap<TopicId, TopicName>,
     pub segments: BTreeMap<SegmentId, Segment>,
@@ -34,7 +34,7 @@ pub struct Catalog {
     pub(super) vnodes: BTreeMap<VnodeId, Vnode>,
 }
 
-impl Catalog {
+impl SalvagedCatalog {
     #[must_use]
     pub fn new(log: SalvagedLog) -> Self {
         let SalvagedLog { groups, problems, corrections, is_newer_format } = log;

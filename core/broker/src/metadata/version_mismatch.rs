@@ -10,63 +10,56 @@
 
 use std::time::Duration;
 
-use metadata::machine::Version;
-use types::VnodeId;
+use types::{Instant, VnodeId};
 
-use super::Metadata;
+use super::bootstrap::is_founder;
+use super::catalog::Catalog;
+use super::raft_groups::Env;
 use super::state_machine::RestoreError;
 use crate::api::action::StopReason;
 use crate::api::event::Volume;
-use crate::runtime::Lifecycle;
+use crate::runtime::{Lifecycle, Runtime};
 
 /// How long a node that refuses the cluster stays in its Raft group. If all nodes were upgraded at once, the
 /// others need its quorum to pass their barriers and report the same error.
 const REFUSAL_DELAY: Duration = Duration::from_secs(3);
 
-impl Metadata {
-    /// Whether the local state is below the lowest version, and the node has not accepted the cluster yet.
-    pub(crate) fn may_refuse_cluster(&self) -> bool {
-        !self.is_cluster_recovered() && self.cluster().version() < self.version_min
-    }
+#[derive(Debug, Default)]
+pub(super) struct VersionCheck {
+    /// When the node learned that the cluster is below the lowest version.
+    unfinalized_since: Option<Instant>,
+}
 
+impl VersionCheck {
     /// Returns whether startup may continue, and stops the node if the cluster was never finalized. The
     /// cluster metadata must have passed the barrier.
-    pub(super) fn check_version_min(&mut self) -> bool {
-        let (version, needed) = (self.cluster().version(), self.version_min);
+    pub(super) fn check_version_min(&mut self, env: &mut Env<'_>) -> bool {
+        let (version, needed) = (env.meta.cluster().version(), env.rt.config.build.version_min);
         if version >= needed {
             return true;
         }
         // The founder raises a new cluster's version before it creates the ring. The others wait for either.
-        if self.cluster().topology().is_none() {
-            return self.bootstraps;
+        if env.meta.cluster().topology().is_none() {
+            return is_founder(&env.rt.config);
         }
-        let since = *self.unfinalized_since.get_or_insert(self.now);
-        if self.connected.is_empty() || self.now.since(since) >= REFUSAL_DELAY {
-            self.report(Lifecycle::Stop(StopReason::NotFinalized { version: version.0, needed: needed.0 }));
+        let since = *self.unfinalized_since.get_or_insert(env.rt.now);
+        if env.raft.connected_peers().is_empty() || env.rt.now.since(since) >= REFUSAL_DELAY {
+            env.rt.report_metadata(Lifecycle::Stop(StopReason::NotFinalized {
+                version: version.0,
+                needed: needed.0,
+            }));
         }
         false
     }
+}
 
-    /// The unsupported machine version that some Raft group has moved to, if any.
-    pub(crate) fn left_behind(&self) -> Option<Version> {
-        self.left_behind
-    }
-
-    pub(super) fn report_unsupported_version(&mut self, group: VnodeId, version: Option<Version>) {
-        if let (None, Some(version)) = (self.left_behind, version) {
-            self.left_behind = Some(version);
-            self.report(Lifecycle::UnsupportedVersion { group, version });
+pub(super) fn on_restore_failed(rt: &mut Runtime, meta: &mut Catalog, group: VnodeId, error: RestoreError) {
+    let reason = match error {
+        RestoreError::NewerVersion(version) => {
+            return meta.report_unsupported_version(rt, group, Some(version));
         }
-    }
-
-    pub(super) fn on_restore_failed(&mut self, group: VnodeId, error: RestoreError) {
-        let reason = match error {
-            RestoreError::NewerVersion(version) => {
-                return self.report_unsupported_version(group, Some(version));
-            }
-            RestoreError::NewerFormat(detail) => StopReason::NewerFormat { volume: Volume::Raft, detail },
-            RestoreError::Damaged(detail) => StopReason::Damaged { detail },
-        };
-        self.report(Lifecycle::Stop(reason));
-    }
+        RestoreError::NewerFormat(detail) => StopReason::NewerFormat { volume: Volume::Raft, detail },
+        RestoreError::Damaged(detail) => StopReason::Damaged { detail },
+    };
+    rt.report_metadata(Lifecycle::Stop(reason));
 }

@@ -16,7 +16,7 @@ use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::groups::Groups;
-use crate::metadata::interest::Load;
+use crate::metadata::follower::Load;
 use crate::read::Reader;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::Timer;
@@ -61,14 +61,15 @@ impl Inbound {
 
     fn must_wait(&self, ctx: &mut Context, topic: &TopicKey) -> bool {
         let peer = if let Self::Peer(node, ..) = self { Some(*node) } else { None };
-        ctx.rt.is_serving() && ctx.meta.load(&mut ctx.rt, topic, peer) == Load::Pending
+        ctx.rt.is_serving()
+            && ctx.follower.load(&mut ctx.rt, &ctx.meta, &ctx.raft, topic, peer) == Load::Pending
     }
 }
 
 impl Gate {
     /// Returns the request unless it has to wait.
     pub(super) fn admit(&mut self, ctx: &mut Context, request: Inbound) -> Option<Inbound> {
-        if !ctx.meta.tracks_interest() && self.queues.is_empty() {
+        if !ctx.follower.tracks_interest() && self.queues.is_empty() {
             return Some(request);
         }
         let Some(topic) = request.topic() else { return Some(request) };
@@ -142,7 +143,9 @@ pub(super) fn evict(ctx: &mut Context, writer: &Writer, reader: &Reader, groups:
             || groups.uses_topic(topic)
     };
     match timer {
-        Timer::RestrictVnode => ctx.meta.restrict_next_vnode(&mut ctx.rt, is_in_use),
-        _ => ctx.meta.evict_idle_topics(&mut ctx.rt, is_in_use),
+        Timer::RestrictVnode => {
+            ctx.follower.restrict_next_vnode(&mut ctx.rt, &mut ctx.meta, &ctx.raft, is_in_use)
+        }
+        _ => ctx.follower.evict_idle_topics(&mut ctx.rt, &mut ctx.meta, is_in_use),
     }
 }

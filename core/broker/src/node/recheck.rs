@@ -18,7 +18,7 @@ use crate::api::event::{ConnectionId, RequestId};
 use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::context::Context;
-use crate::metadata::deferred::{Deferred, Freshness};
+use crate::deferred::{Deferred, Freshness};
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::{Barrier, Scope, Timer};
 
@@ -73,7 +73,7 @@ impl Recheck {
         }
         let key = (id.connection, admin::topic_of(&request));
         if let Some(needs) = needs {
-            if !self.barriers.defer(&mut ctx.rt, &mut ctx.meta, id, needs, key.clone()) {
+            if !self.barriers.defer(ctx, id, needs, key.clone()) {
                 ctx.reply(id, Err(self.unconfirmed));
                 return None;
             }
@@ -87,16 +87,12 @@ impl Recheck {
     }
 
     fn needs<'a>(&self, ctx: &mut Context, session: &Session, request: &'a Request) -> Option<Freshness<'a>> {
-        if ctx.rt.is_serving() && ctx.meta.may_be_stale() {
-            (self.lacks)(ctx, session, request)
-        } else {
-            None
-        }
+        if ctx.rt.is_serving() { (self.lacks)(ctx, session, request) } else { None }
     }
 
     /// A timer releases the requests, because a barrier can end while earlier ones are being released.
     pub(super) fn on_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
-        for (id, key, is_fresh) in self.barriers.on_barrier(&mut ctx.rt, &mut ctx.meta, scope, confirmed) {
+        for (id, key, is_fresh) in self.barriers.on_barrier(ctx, scope, confirmed) {
             // The connection may have closed.
             if let Some(held) = self.queues.get_mut(&key).and_then(|queue| queue.get_mut(&id.number)) {
                 held.is_fresh = Some(is_fresh);

@@ -94,11 +94,11 @@ impl TestHooks for Node {
     }
 
     fn raft_replica(&self, group: VnodeId) -> Option<&Group> {
-        self.ctx.meta.group(group)
+        self.ctx.raft.group(group)
     }
 
     fn has_group(&self, group: VnodeId) -> bool {
-        self.ctx.meta.hosts_group(group)
+        self.ctx.raft.hosts_group(group)
     }
 
     fn held_fence(&self, now: Instant) -> Option<FenceToken> {
@@ -106,7 +106,7 @@ impl TestHooks for Node {
     }
 
     fn is_connected(&self, node: NodeId) -> bool {
-        self.ctx.meta.is_connected(node)
+        self.ctx.raft.is_connected(node)
     }
 
     fn replica_status(&self, segment: SegmentId) -> Option<storage::store::Status> {
@@ -123,11 +123,11 @@ impl TestHooks for Node {
     }
 
     fn take_applied_count(&mut self) -> u64 {
-        self.ctx.meta.take_applied_count()
+        std::mem::take(&mut self.ctx.raft.history.applied_count)
     }
 
     fn take_leader_decisions(&mut self) -> Vec<LeaderDecision> {
-        self.ctx.meta.take_leader_decisions()
+        std::mem::take(&mut self.ctx.raft.history.leader_decisions)
     }
 
     fn group_assignment(
@@ -139,7 +139,7 @@ impl TestHooks for Node {
         let members = self
             .groups
             .coordinator()
-            .member_statuses(&self.ctx, &key)
+            .member_statuses(self.ctx.rt.now, &key)
             .into_iter()
             .map(|member| (member.name, member.ranges));
         (self.groups.coordinator().generation(&key).0, members.collect())
@@ -175,11 +175,11 @@ impl TestHooks for Node {
     }
 
     fn propose_entry(&mut self, command: &[u8], actions: &mut Actions) {
-        self.run(actions, |Node { ctx, .. }| ctx.meta.propose_bytes(&mut ctx.rt, CLUSTER, None, command));
+        self.run(actions, |Node { ctx, .. }| ctx.propose_bytes(CLUSTER, None, command));
     }
 
     fn propose_as_leader(&mut self, vnode: VnodeId, term: Term, command: &[u8], actions: &mut Actions) {
-        self.run(actions, |Node { ctx, .. }| ctx.meta.propose_bytes(&mut ctx.rt, vnode, Some(term), command));
+        self.run(actions, |Node { ctx, .. }| ctx.propose_bytes(vnode, Some(term), command));
     }
 
     fn bind_policy(&mut self, topic: TopicId, policy: Option<&[u8]>, actions: &mut Actions) {

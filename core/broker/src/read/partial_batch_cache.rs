@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use types::{Offset, SegmentId};
 
-use crate::read::batch_slice::BatchSlice;
+use crate::payload::BatchSlice;
 
 /// Maximum number of entries, shared by all readers.
 const ENTRIES_MAX: usize = 128;

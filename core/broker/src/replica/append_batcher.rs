@@ -11,7 +11,7 @@ use storage::store::Request;
 use types::{NodeId, SegmentId, limits};
 
 use super::{EPOCH_FIRST, Replicas};
-use crate::metadata::Metadata;
+use crate::metadata::Catalog;
 use crate::runtime::Runtime;
 use crate::runtime::tags::Io;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
@@ -45,7 +45,7 @@ impl Replicas {
     pub(crate) fn append(
         &mut self,
         rt: &mut Runtime,
-        meta: &Metadata,
+        meta: &Catalog,
         node: NodeId,
         tag: WriteIo,
         batch: Batch,
@@ -74,7 +74,7 @@ impl Replicas {
     pub(super) fn flush_appends_to(
         &mut self,
         rt: &mut Runtime,
-        meta: &Metadata,
+        meta: &Catalog,
         node: NodeId,
         segment: SegmentId,
     ) {
@@ -83,7 +83,7 @@ impl Replicas {
         }
     }
 
-    pub(super) fn flush_appends(&mut self, rt: &mut Runtime, meta: &Metadata) {
+    pub(super) fn flush_appends(&mut self, rt: &mut Runtime, meta: &Catalog) {
         let mut replicas: Vec<_> = self.appends.keys().copied().collect();
         replicas.sort_by_key(|(node, _)| *node == rt.config.node);
         for (node, segment) in replicas {

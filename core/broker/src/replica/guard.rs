@@ -15,10 +15,10 @@ use storage::store::Request;
 use types::{SegmentId, TopicId};
 
 use super::EPOCH_FIRST;
-use crate::metadata::Metadata;
+use crate::metadata::Catalog;
 
 /// Refuses a peer's request that would break these rules.
-pub(super) fn check(meta: &Metadata, request: &Request) -> Result<(), Reply> {
+pub(super) fn check(meta: &Catalog, request: &Request) -> Result<(), Reply> {
     match *request {
         Request::Create { segment, epoch: EPOCH_FIRST, .. } if is_sealed_or_deleted(meta, segment) => {
             Err(Reply::Failed(Error::Fenced { epoch: EPOCH_FIRST.next() }))
@@ -43,7 +43,7 @@ pub(super) fn check(meta: &Metadata, request: &Request) -> Result<(), Reply> {
 
 /// Whether the local metadata shows the segment as sealed or deleted. False for a segment that it has not
 /// seen yet.
-fn is_sealed_or_deleted(meta: &Metadata, segment: SegmentId) -> bool {
+fn is_sealed_or_deleted(meta: &Catalog, segment: SegmentId) -> bool {
     let vnode = meta.state_for(segment.range.topic);
     if vnode.references_segment(segment) {
         return vnode.segment(segment).is_some_and(|entry| !entry.is_active());
@@ -53,7 +53,7 @@ fn is_sealed_or_deleted(meta: &Metadata, segment: SegmentId) -> bool {
 
 /// Whether the topic is unlisted, although this node may have known it. A restart can lose the route and the
 /// tombstone, so a former replica counts too. Any other unlisted topic is taken to be new.
-fn may_be_deleted(meta: &Metadata, topic: TopicId, had_replica: bool) -> bool {
+fn may_be_deleted(meta: &Catalog, topic: TopicId, had_replica: bool) -> bool {
     meta.state_for(topic).topic(topic).is_none()
         && (had_replica
             || meta.owner_of(topic).is_some()

@@ -10,7 +10,7 @@ use types::{NodeId, limits};
 
 use super::{Replicas, guard, translate};
 use crate::api::event::CallId;
-use crate::metadata::Metadata;
+use crate::metadata::Catalog;
 use crate::runtime::tags::replica::ReplicaIo;
 use crate::runtime::{InternalEvent, Runtime};
 
@@ -25,7 +25,7 @@ impl Replicas {
     pub(crate) fn on_peer_request(
         &mut self,
         rt: &mut Runtime,
-        meta: &Metadata,
+        meta: &Catalog,
         node: NodeId,
         call: CallId,
         message: ReplicaRequest,
@@ -40,14 +40,14 @@ impl Replicas {
 
     /// Whether the request needs no metadata. Repair probes random nodes for stray replicas, which would
     /// otherwise load every topic on every node.
-    pub(crate) fn is_probe_of_nothing(&self, meta: &Metadata, message: &ReplicaRequest) -> bool {
+    pub(crate) fn is_probe_of_nothing(&self, meta: &Catalog, message: &ReplicaRequest) -> bool {
         message.request == Request::Inspect && meta.is_fully_loaded() && self.local(message.segment).is_none()
     }
 
     fn admit(
         &mut self,
         rt: &Runtime,
-        meta: &Metadata,
+        meta: &Catalog,
         tag: ReplicaIo,
         message: ReplicaRequest,
     ) -> Result<store::Request, Reply> {

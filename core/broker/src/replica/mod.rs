@@ -22,7 +22,8 @@ use types::{Epoch, NodeId, SegmentId, limits};
 
 use crate::api::action::{Action, LogEvent, StopReason};
 use crate::api::event::Volume;
-use crate::metadata::Metadata;
+use crate::metadata::Catalog;
+use crate::probe::probe;
 use crate::runtime::tags::Io;
 use crate::runtime::tags::replica::{ReplicaRpc, ReplicaTimer};
 use crate::runtime::tags::write::{WriteIo, WriteStep};
@@ -35,6 +36,8 @@ pub(crate) use translate::storage_error;
 pub(crate) const EPOCH_FIRST: Epoch = Epoch(1);
 /// Timeout for a request that needs at most one write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for creating the replica of a new segment on a disk that is busy with other writes.
+pub(crate) const BUSY_CREATE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for a read or a timestamp lookup.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a request that reads the entire replica.
@@ -57,6 +60,8 @@ pub(crate) struct Replicas {
     disk_health: DiskHealth,
     /// Until when new segments should not be placed on each node.
     avoided: BTreeMap<NodeId, types::Instant>,
+    /// When each node last finished a write, if that was recently.
+    written_at: BTreeMap<NodeId, types::Instant>,
 }
 
 impl Replicas {
@@ -71,6 +76,7 @@ impl Replicas {
             delete_precondition: Default::default(),
             disk_health: DiskHealth::default(),
             avoided: BTreeMap::new(),
+            written_at: BTreeMap::new(),
         }
     }
 
@@ -102,8 +108,13 @@ impl Replicas {
         self.drain(rt);
     }
 
+    /// Tells the store that release 0.2.0 can no longer open the directory.
+    pub(crate) fn end_rollback(&mut self) {
+        self.store.end_rollback();
+    }
+
     pub(crate) fn checkpoint_for_shutdown(&mut self, rt: &mut Runtime) {
-        self.store.checkpoint_for_shutdown(rt.config.format < 3, &mut self.store_actions);
+        self.store.checkpoint_for_shutdown(&mut self.store_actions);
         self.drain(rt);
     }
 
@@ -113,9 +124,10 @@ impl Replicas {
     }
 
     /// The `Flush` timer only has to wake the node, because a flush ends every batch of events.
-    pub(crate) fn on_timer(&mut self, rt: &mut Runtime, meta: &Metadata, timer: ReplicaTimer) {
+    pub(crate) fn on_timer(&mut self, rt: &mut Runtime, meta: &Catalog, timer: ReplicaTimer) {
         if timer == ReplicaTimer::StoreTick {
             rt.after(STORE_TICK, timer);
+            self.written_at.retain(|_, at| rt.now.since(*at) < WRITE_TIMEOUT);
             self.store.tick(rt.now, &mut self.store_actions);
             let is_sealed = |id| meta.segment(id).is_some_and(|segment| !segment.is_active());
             self.store.release_markers(&is_sealed, &mut self.store_actions);
@@ -124,7 +136,7 @@ impl Replicas {
     }
 
     /// Sends the queued appends and lets the store write them.
-    pub(crate) fn flush(&mut self, rt: &mut Runtime, meta: &Metadata) {
+    pub(crate) fn flush(&mut self, rt: &mut Runtime, meta: &Catalog) {
         self.flush_appends(rt, meta);
         loop {
             self.store.flush(rt.now, &mut self.store_actions);
@@ -159,6 +171,9 @@ impl Replicas {
                 store::Action::Disk(job) => rt.out.push(Action::Disk(Volume::Log, job)),
                 store::Action::Reply(id, reply) => {
                     self.disk_health.on_reply(rt.now, id, &reply);
+                    if is_write(&reply) {
+                        self.written_at.insert(rt.config.node, rt.now);
+                    }
                     rt.set_log_volume_full(self.disk_health.is_full());
                     if matches!(reply, store::Reply::Deleted) {
                         rt.emit(InternalEvent::ReplicaDeleted);
@@ -177,6 +192,10 @@ impl Replicas {
                     rt.stop(StopReason::Unreadable { volume: Volume::Log, detail: error.to_string() });
                 }
                 store::Action::LogEvent(event) => {
+                    use store::LogEvent::{StateLogDegraded, StateLogFailed, StateLogLost};
+                    probe!("replica: one state log file stands in for the other", event == StateLogDegraded);
+                    probe!("replica: a lost state log fences the replicas", event == StateLogLost);
+                    probe!("replica: a write to the state log fails", matches!(event, StateLogFailed { .. }));
                     self.disk_health.on_log_event(&event);
                     rt.log(LogEvent::Store(event));
                 }
@@ -188,7 +207,7 @@ impl Replicas {
     pub(crate) fn request(
         &mut self,
         rt: &mut Runtime,
-        meta: &Metadata,
+        meta: &Catalog,
         node: NodeId,
         tag: Io,
         request: Request,
@@ -205,6 +224,38 @@ impl Replicas {
             respond(rt, node, tag, ReplicaResponse::Unreachable);
         }
     }
+
+    /// Passes a remote replica's response on to the owner that made the request.
+    pub(crate) fn on_rpc(
+        &mut self,
+        rt: &mut Runtime,
+        node: NodeId,
+        rpc: ReplicaRpc,
+        response: Option<Message>,
+    ) {
+        let response = match (response, rpc.retry) {
+            (Some(Message::ReplicaReply(replica::Reply::TooLarge)), Some(request)) => {
+                return send_rpc(rt, node, rpc.tag, *request, false);
+            }
+            (Some(Message::ReplicaReply(reply)), _) => translate::reply_from_peer(rpc.segment, reply)
+                .map_or(ReplicaResponse::Unreachable, ReplicaResponse::Store),
+            _ => ReplicaResponse::NoReply,
+        };
+        if matches!(&response, ReplicaResponse::Store(reply) if is_write(reply)) {
+            self.written_at.insert(node, rt.now);
+        }
+        respond(rt, node, rpc.tag, response);
+    }
+
+    /// Whether the node's disk has recently finished a write. If so, it is at worst busy, and not hung.
+    pub(crate) fn is_making_progress(&self, now: types::Instant, node: NodeId) -> bool {
+        self.written_at.get(&node).is_some_and(|at| now.since(*at) < WRITE_TIMEOUT)
+    }
+}
+
+fn is_write(reply: &store::Reply) -> bool {
+    use store::Reply::{Appended, Created, Fenced, Sealed};
+    matches!(reply, Created | Appended { .. } | Fenced(_) | Sealed(_))
 }
 
 fn respond(rt: &mut Runtime, node: NodeId, tag: Io, response: ReplicaResponse) {
@@ -212,7 +263,7 @@ fn respond(rt: &mut Runtime, node: NodeId, tag: Io, response: ReplicaResponse) {
 }
 
 /// Whether to send the request at low priority.
-fn is_bulk(meta: &Metadata, tag: Io, request: &Request) -> bool {
+fn is_bulk(meta: &Catalog, tag: Io, request: &Request) -> bool {
     let is_background = match tag {
         Io::Write(WriteIo(_, WriteStep::Replicate { bulk, .. })) => bulk,
         Io::Maintenance(tag) => tag.is_bulk(),
@@ -243,23 +294,11 @@ fn send_rpc(rt: &mut Runtime, node: NodeId, tag: Io, request: Request, bulk: boo
     let timeout = match request {
         Request::Read { .. } | Request::SeekTime { .. } => READ_TIMEOUT,
         Request::Verify { .. } => VERIFY_TIMEOUT,
+        Request::Create { epoch: EPOCH_FIRST, rebuilding: false, .. } => BUSY_CREATE_TIMEOUT,
         _ => WRITE_TIMEOUT,
     };
     let retry = (bulk && matches!(request, Request::Read { .. })).then(|| Box::new(request));
     rt.call(node, ReplicaRpc { segment, tag, retry }, Message::Replica(message), timeout);
-}
-
-/// Passes a remote replica's response on to the owner that made the request.
-pub(crate) fn on_rpc(rt: &mut Runtime, node: NodeId, rpc: ReplicaRpc, response: Option<Message>) {
-    let response = match (response, rpc.retry) {
-        (Some(Message::ReplicaReply(replica::Reply::TooLarge)), Some(request)) => {
-            return send_rpc(rt, node, rpc.tag, *request, false);
-        }
-        (Some(Message::ReplicaReply(reply)), _) => translate::reply_from_peer(rpc.segment, reply)
-            .map_or(ReplicaResponse::Unreachable, ReplicaResponse::Store),
-        _ => ReplicaResponse::NoReply,
-    };
-    respond(rt, node, rpc.tag, response);
 }
 
 impl ReplicaResponse {

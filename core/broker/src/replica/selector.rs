@@ -9,7 +9,7 @@ use storage::store;
 use types::{Instant, NodeId, Offset, SegmentId};
 
 use super::Replicas;
-use crate::metadata::Metadata;
+use crate::metadata::Catalog;
 use crate::runtime::Runtime;
 
 impl Replicas {
@@ -17,7 +17,7 @@ impl Replicas {
     pub(crate) fn next_read_replica(
         &self,
         rt: &Runtime,
-        meta: &Metadata,
+        meta: &Catalog,
         segment: SegmentId,
         from: Offset,
         tried: &[NodeId],

@@ -147,13 +147,16 @@ pub(crate) fn storage_error(detail: String) -> Error {
 }
 
 fn encode_frame(batch: &Batch, seed: Seed) -> Frame {
-    Frame { header: batch.header.encode_shared(seed), payload: batch.payload.clone() }
+    Frame { header: batch.header.encode_shared(seed), payload: batch.payload.clone().into() }
 }
 
 fn decode_frame(frame: Frame, seed: Seed, may_be_gap: bool) -> Result<Batch, InvalidFrame> {
     let header = Header::decode_shared(&frame.header, seed).map_err(|_| InvalidFrame)?;
-    let batch = Batch { header, payload: frame.payload };
-    if batch.is_intact(seed) || (may_be_gap && batch.is_gap()) { Ok(batch) } else { Err(InvalidFrame) }
+    let (payload, crc) = frame.payload.into_parts();
+    let len = u64::from(header.payload_len);
+    let is_intact = payload.len() as u64 == len && seed.combine(crc, len) == header.payload_crc;
+    let batch = Batch { header, payload };
+    if is_intact || (may_be_gap && batch.is_gap()) { Ok(batch) } else { Err(InvalidFrame) }
 }
 
 fn error_to_peer(error: &Error) -> replica::Error {

@@ -5,13 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use metadata::machine::Version;
 use metadata::{cluster, vnode};
+use peer::Message;
 use storage::store;
 use types::{GroupName, NodeId, RangeId, SegmentId, TopicId, VnodeId};
 
 use super::tags;
 use crate::api::action::{SealCause, StopReason};
-use crate::api::event::{ConnectionId, RequestId};
+use crate::api::append::{Appended, Failure};
+use crate::api::event::{CallId, ConnectionId, RequestId, RpcId};
 use crate::api::session::Session;
+use crate::api::trace::Requester;
 
 /// Something that happened. Every owner sees it, lowest first. The state may already be ahead of the event,
 /// so handlers are idempotent.
@@ -45,7 +48,7 @@ pub(crate) enum InternalEvent {
     TopicDeleting(TopicId),
     TopicDeleted {
         topic: TopicId,
-        /// Set if this node has ever resolved the name.
+        /// `None` if the local metadata had already lost the topic.
         name: Option<Bytes>,
         /// `None` if this node did not see the entry. Only a tombstone then allows deleting replicas.
         segments: Option<vnode::RemovedSegments>,
@@ -77,6 +80,8 @@ pub(crate) enum InternalEvent {
     SummariesWanted,
     /// This node became the leader of a Raft group and has applied all entries of earlier terms.
     BecameLeader,
+    /// The local replica of a Raft group has a new role or term, or is gone.
+    RoleChanged(VnodeId),
     /// The user's sessions older than `revision` are invalid.
     SessionsRevoked {
         user: Arc<str>,
@@ -92,8 +97,6 @@ pub(crate) enum InternalEvent {
     RangeAdvanced(RangeId),
     /// This primary cannot seal its segment cleanly. The result appears in the metadata.
     FailoverNeeded(SegmentId, SealCause),
-    /// A consumer read from an unsealed segment that a previous process wrote.
-    StaleSegmentRead,
     /// A read of the local replica failed.
     ReadFailed(SegmentId),
     /// Verifying the local replica found corruption.
@@ -104,9 +107,9 @@ pub(crate) enum InternalEvent {
     ReplicaDeleted,
     LogVolumeFull,
 
-    // From `read` and `groups`.
-    /// The reader has reports for `groups` to take.
-    ReadsReported,
+    // From `native` and `groups`.
+    /// The connection has begun to fetch, so its commits are those of a consumer.
+    FirstFetch(ConnectionId),
     /// A lag measurement for `explain` has finished.
     LagMeasured {
         requester: tags::groups::LagRequester,
@@ -137,8 +140,14 @@ pub(crate) enum Completion {
         tag: tags::Io,
         response: ReplicaResponse,
     },
+    Append(Requester, Result<Appended, Failure>),
+    /// An RPC from this node to itself, and its response.
+    LocalRequest(CallId, Box<Message>),
+    LocalResponse(RpcId, Box<Message>),
+    Call(Box<(tags::Call, CallResult)>),
     Proposal(tags::Proposal, VnodeResult),
     ClusterProposal(tags::ClusterProposal, ClusterResult),
+    Read(tags::read::ReadTag, tags::read::ReadOutcome),
     /// A consumer group's position commit.
     Commit(RequestId, Result<(), ProposalError<vnode::Refusal>>),
     /// `confirmed` is false if the read barrier timed out.
@@ -180,6 +189,19 @@ pub(crate) enum ReplicaResponse {
     NoReply,
 }
 
+/// The node that answered a call to a leader, and its response.
+pub(crate) type CallResult = Result<(NodeId, Message), CallError>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallError {
+    /// Not executed: too many calls of this kind are in progress.
+    Overloaded,
+    /// Not executed: no leader accepted the request in time.
+    NoLeader,
+    /// The request may have been executed, or may still be.
+    Unknown,
+}
+
 /// `Ok` never holds `Reply::Refused`.
 pub(crate) type VnodeResult = Result<vnode::Reply, ProposalError<vnode::Refusal>>;
 pub(crate) type ClusterResult = Result<cluster::Reply, ProposalError<cluster::Refusal>>;
@@ -198,4 +220,16 @@ pub(crate) enum ProposalFailure {
     NotCommitted,
     /// The proposal may have been committed, or may still be.
     Unknown,
+}
+
+impl From<InternalEvent> for Completion {
+    fn from(event: InternalEvent) -> Self {
+        Self::Event(event)
+    }
+}
+
+impl From<Lifecycle> for Completion {
+    fn from(report: Lifecycle) -> Self {
+        Self::Lifecycle(report)
+    }
 }

@@ -4,6 +4,7 @@
 //! Nothing here calls an owner. One that waits for something leaves a [tag](tags), and `node` returns it
 //! together with the result.
 
+pub(crate) mod concurrency;
 mod event;
 pub(crate) mod liveness;
 mod rpc;
@@ -28,8 +29,8 @@ use crate::api::trace::TraceEvent;
 use crate::cluster_clock::{ClockStatus, FUTURE_MS};
 
 pub(crate) use event::{
-    ClusterResult, Completion, InternalEvent, Lifecycle, ProposalError, ProposalFailure, ReplicaResponse,
-    VnodeResult,
+    CallError, CallResult, ClusterResult, Completion, InternalEvent, Lifecycle, ProposalError,
+    ProposalFailure, ReplicaResponse, VnodeResult,
 };
 pub(crate) use timers::Timers;
 
@@ -65,7 +66,9 @@ pub(crate) struct Runtime {
     /// One generator for each half of the 128-bit seed.
     rng: [Rng; 2],
     shutting_down: bool,
-    events: VecDeque<InternalEvent>,
+    has_metadata_work: bool,
+    has_metadata_advanced: bool,
+    events: VecDeque<Completion>,
     completions: VecDeque<Completion>,
 }
 
@@ -84,6 +87,8 @@ impl Runtime {
             trace_events: None,
             rng: [Rng::new(config.seed as u64), Rng::new((config.seed >> 64) as u64)],
             shutting_down: false,
+            has_metadata_work: false,
+            has_metadata_advanced: false,
             events: VecDeque::new(),
             completions: VecDeque::new(),
             config,
@@ -105,7 +110,12 @@ impl Runtime {
 
     /// Announces `event` to every owner once the current handler has returned.
     pub(crate) fn emit(&mut self, event: InternalEvent) {
-        self.events.push_back(event);
+        self.continue_with(Completion::Event(event));
+    }
+
+    /// Queues a consequence of the current handler, which precedes the other completions as an event does.
+    pub(crate) fn continue_with(&mut self, completion: Completion) {
+        self.events.push_back(completion);
     }
 
     /// Queues a result for the owner that waits for it.
@@ -113,9 +123,36 @@ impl Runtime {
         self.completions.push_back(completion);
     }
 
+    /// Has the metadata layer run a step once the current handler has returned.
+    pub(crate) fn wake_metadata(&mut self) {
+        self.has_metadata_work = true;
+    }
+
+    pub(crate) fn has_metadata_work(&self) -> bool {
+        self.has_metadata_work
+    }
+
+    /// Queues an event or a result of the metadata layer. They stay in log order.
+    pub(crate) fn report_metadata(&mut self, completion: impl Into<Completion>) {
+        self.complete(completion.into());
+        self.announce_metadata_step();
+    }
+
+    /// Emits `MetadataAdvanced` after that layer's next step, even if it applies only entries without events.
+    pub(crate) fn announce_metadata_step(&mut self) {
+        self.has_metadata_advanced = true;
+    }
+
+    pub(crate) fn finish_metadata_step(&mut self) {
+        self.has_metadata_work = false;
+        if std::mem::take(&mut self.has_metadata_advanced) {
+            self.complete(InternalEvent::MetadataAdvanced.into());
+        }
+    }
+
     /// Emitted events come first, so that all consequences of one completion precede the next completion.
     pub(crate) fn next_completion(&mut self) -> Option<Completion> {
-        self.events.pop_front().map(Completion::Event).or_else(|| self.completions.pop_front())
+        self.events.pop_front().or_else(|| self.completions.pop_front())
     }
 
     /// Sets `timer` to fire after `delay`, replacing its deadline if it has one.
@@ -124,7 +161,7 @@ impl Runtime {
     }
 
     /// Sends an RPC. `tag` comes back exactly once: with the response, or with none after a timeout or a
-    /// disconnect.
+    /// disconnect. If `to` is this node, it handles the request within this step, and there is no timeout.
     pub(crate) fn call(
         &mut self,
         to: NodeId,
@@ -133,13 +170,21 @@ impl Runtime {
         timeout: Duration,
     ) -> RpcId {
         let rpc = self.rpcs.register(to, tag.into());
-        self.out.push(Action::SendRequest { to, rpc, message, timeout });
+        if to == self.config.node {
+            self.continue_with(Completion::LocalRequest(CallId(rpc.0), Box::new(message)));
+        } else {
+            self.out.push(Action::SendRequest { to, rpc, message, timeout });
+        }
         rpc
     }
 
-    /// Answers a peer's RPC.
+    /// Answers an RPC.
     pub(crate) fn respond(&mut self, to: NodeId, call: CallId, message: Message) {
-        self.out.push(Action::SendResponse { to, call, message });
+        if to == self.config.node {
+            self.continue_with(Completion::LocalResponse(RpcId(call.0), Box::new(message)));
+        } else {
+            self.out.push(Action::SendResponse { to, call, message });
+        }
     }
 
     /// Answers a client's request.

@@ -18,6 +18,8 @@ pub(crate) struct Space {
     pub(crate) is_log_volume_full: bool,
     /// A job on the Raft volume ran out of space, and no I/O error has followed.
     pub(crate) was_raft_volume_full: bool,
+    /// The Raft log has stopped accepting writes.
+    pub(crate) has_raft_log_failed: bool,
     /// Connected peers whose latest heartbeat says that they are full.
     pub(crate) full_peers: BTreeSet<NodeId>,
     /// The verdict at the latest health tick, for checks that run for every range.

@@ -6,7 +6,7 @@ use crate::metadata::FIRST_VNODE;
 #[test]
 fn commands_applied_while_a_snapshot_is_encoded_survive_a_restart() {
     let mut broker = TestBroker::with(|config| config.snapshot_entries = 10);
-    let saved = |broker: &TestBroker| broker.node.ctx.meta.group(FIRST_VNODE).unwrap().snapshot().index.0;
+    let saved = |broker: &TestBroker| broker.node.ctx.raft.group(FIRST_VNODE).unwrap().snapshot().index.0;
     broker.holds_tasks = true;
     assert_eq!(broker.call(create("t")), Reply::DONE);
     (0..30).for_each(|range| drop(broker.call(split(range))));

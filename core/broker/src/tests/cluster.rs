@@ -18,10 +18,13 @@ mod freshness;
 mod hand_over;
 mod interrupted_repair;
 mod lag;
+mod leader_calls;
 mod leader_fencing;
 mod maintenance;
+mod many_ranges;
 mod members;
 mod missing_replicas;
+mod offsets;
 mod operator;
 mod partial_orphans;
 mod partial_partition;
@@ -33,6 +36,7 @@ mod races;
 mod recovery;
 mod regressions;
 mod remote_positions;
+mod remote_reads;
 mod repair;
 mod replicas;
 mod ring;
@@ -323,12 +327,12 @@ impl Cluster {
     /// The number of voters according to the leader.
     fn voters(&self, group: types::VnodeId) -> usize {
         let leader =
-            self.nodes.iter().find_map(|node| node.node.ctx.meta.group(group).filter(|g| g.is_ready()));
+            self.nodes.iter().find_map(|node| node.node.ctx.raft.group(group).filter(|g| g.is_ready()));
         leader.map_or(0, |group| group.members().voters().count())
     }
 
     fn leader(&self, group: types::VnodeId) -> Option<usize> {
-        (0..self.nodes.len()).find(|node| self.nodes[*node].node.ctx.meta.leads(group))
+        (0..self.nodes.len()).find(|node| self.nodes[*node].node.ctx.raft.leads(group))
     }
 
     /// Sends a request to `node` and advances time until the reply arrives.
@@ -358,7 +362,7 @@ impl Cluster {
         for (node, topic) in (0..self.nodes.len()).flat_map(|node| topics.iter().map(move |it| (node, it))) {
             let topic = peer::message::follow::TopicKey::Name(TopicName::new(topic.as_bytes()).unwrap());
             self.with_context(node, |ctx| {
-                ctx.meta.load(&mut ctx.rt, &topic, None);
+                ctx.follower.load(&mut ctx.rt, &ctx.meta, &ctx.raft, &topic, None);
             });
         }
         self.deliver_all();
@@ -415,7 +419,7 @@ fn received_snapshot_is_installed_only_after_it_is_decoded() {
     let lagging = (leader + 1) % 3;
     cluster.isolate(lagging);
     cluster.wait_until("the leader gives up on the follower", |cluster| {
-        cluster.nodes[leader].node.ctx.meta.group(FIRST_VNODE).unwrap().peers().any(|peer| !peer.is_active)
+        cluster.nodes[leader].node.ctx.raft.group(FIRST_VNODE).unwrap().peers().any(|peer| !peer.is_active)
     });
     assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
     (0..30).for_each(|range| drop(cluster.call(leader, split(range))));
@@ -437,7 +441,7 @@ fn majority_makes_progress_and_the_isolated_node_catches_up() {
     cluster.isolate(leader);
     let other = (leader + 1) % 3;
     cluster.wait_until("other nodes take over leadership", |cluster| {
-        let leads = |group| (0..3).any(|n| n != leader && cluster.nodes[n].node.ctx.meta.leads(group));
+        let leads = |group| (0..3).any(|n| n != leader && cluster.nodes[n].node.ctx.raft.leads(group));
         leads(FIRST_VNODE) && leads(CLUSTER)
     });
     assert_eq!(cluster.call(other, create("t")), Reply::DONE);
@@ -453,7 +457,7 @@ fn non_member_observes_the_raft_group() {
     let mut cluster = Cluster::with_nodes(5);
     cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
     let observer =
-        (0..5).find(|node| cluster.nodes[*node].node.ctx.meta.group(FIRST_VNODE).is_none()).unwrap();
+        (0..5).find(|node| cluster.nodes[*node].node.ctx.raft.group(FIRST_VNODE).is_none()).unwrap();
     cluster.keep_complete_views(observer);
     assert_eq!(cluster.call(observer, create("t")), Reply::DONE);
     assert!(cluster.has_topic(observer, "t"));
@@ -484,14 +488,14 @@ fn late_voters_and_observers_catch_up_on_a_large_log() {
     cluster.wait_until("there are three voters", |cluster| cluster.voters(CLUSTER) == 3);
     cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
     let is_observer =
-        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.meta.group(CLUSTER).is_none();
+        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.raft.group(CLUSTER).is_none();
     assert!((0..4).any(|node| is_observer(&cluster, node)), "one node is an observer");
 }
 
 #[test]
 fn joining_via_an_observer_discovers_the_other_nodes() {
     let mut cluster = Cluster::with_nodes(4);
-    let is_voter = |node: &usize| cluster.nodes[*node].node.ctx.meta.group(CLUSTER).is_some();
+    let is_voter = |node: &usize| cluster.nodes[*node].node.ctx.raft.group(CLUSTER).is_some();
     let observer = (0..4).find(|node| !is_voter(node)).unwrap();
     let late = cluster.join_via(observer);
     cluster.wait_until("the new node knows the others", |cluster| {
@@ -507,7 +511,7 @@ fn joining_via_an_observer_discovers_the_other_nodes() {
 fn observer_of_an_isolated_member_sees_its_own_proposal() {
     let mut cluster = Cluster::with_nodes(4);
     let is_voter =
-        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.meta.group(FIRST_VNODE).is_some();
+        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.raft.group(FIRST_VNODE).is_some();
     let observer = (0..4).find(|node| !is_voter(&cluster, *node)).unwrap();
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let lagging = (0..4).find(|node| ![observer, leader].contains(node)).unwrap();
@@ -627,7 +631,7 @@ fn snapshot_install_reconciles_local_segments() {
     assert_eq!(cluster.nodes[isolated].node.gauges().open_segments, owned.len());
     cluster.isolate(isolated);
     cluster.wait_until("another node takes over leadership", |cluster| {
-        (0..3).any(|node| node != isolated && cluster.nodes[node].node.ctx.meta.leads(FIRST_VNODE))
+        (0..3).any(|node| node != isolated && cluster.nodes[node].node.ctx.raft.leads(FIRST_VNODE))
     });
     let delete = Request::Wire(wire::Request::ForceDeleteTopic { topic: name(deleted) });
     assert_eq!(cluster.call(other, delete), Reply::DONE);

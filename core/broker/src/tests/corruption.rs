@@ -170,3 +170,16 @@ fn deleted_sealed_segment_is_a_reported_gap_for_reads_and_seeks() {
         }
     }
 }
+
+#[test]
+fn repair_does_not_keep_reporting_the_only_replica() {
+    let mut broker = broker_with_sealed_segment();
+    broker.corrupt_batch(2, 80);
+    assert_eq!(broker.read_concatenated(), "abcdghijk");
+    for _ in 0..12 {
+        broker.advance(Duration::from_secs(5));
+    }
+    assert_eq!(broker.node.gauges().under_replicated_segments, 1, "repair has checked it");
+    assert!(!broker.log_events.iter().any(|it| matches!(it, LogEvent::Repair(_))), "{:?}", broker.log_events);
+    assert_eq!(broker.read_concatenated(), "abcdghijk");
+}

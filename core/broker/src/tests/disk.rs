@@ -211,6 +211,7 @@ impl Disk {
             }
             Step::Write { file, at, data } => self.write(file, at, &data.concat()),
             Step::Zero { file, at, len } => self.write(file, at, &vec![0; to_usize(len)]),
+            Step::Allocate { file, len } => self.write(file, len, &[]),
             Step::Sync(file) => self.writable(file).map(|_| Output::Done),
             Step::Truncate { file, len } => {
                 self.writable(file)?.resize(to_usize(len), 0);
@@ -222,7 +223,7 @@ impl Disk {
                 Ok(Output::Done)
             }
             Step::Remove(path) => self.files.remove(&path).map(|_| Output::Done).ok_or(ErrorKind::NotFound),
-            Step::Read { file, at, len } => {
+            Step::Read { file, at, len } | Step::ReadFrames { file, at, len, .. } => {
                 let index = *self.open.get(&file).ok_or(ErrorKind::NotOpen)?;
                 if let Some(kind) = self.fail_reads {
                     return Err(kind);
@@ -230,7 +231,9 @@ impl Disk {
                 let contents = &self.contents[index];
                 let start = to_usize(at).min(contents.len());
                 let end = (start + len).min(contents.len());
-                Ok(Output::Data(Bytes::copy_from_slice(&contents[start..end])))
+                let data = Bytes::copy_from_slice(&contents[start..end]);
+                let Step::ReadFrames { payload_left, .. } = step else { return Ok(Output::Data(data)) };
+                Ok(Output::Frames(storage::format::window::Window::checksummed(data, payload_left).into()))
             }
             Step::List(dir) => {
                 let entry = |name: &Name, is_dir| Entry { name: name.as_str().to_owned(), is_dir };

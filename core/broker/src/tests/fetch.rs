@@ -239,7 +239,7 @@ fn full_store_queue_is_reported_as_overloaded() {
 fn fetch_continues_across_a_concurrent_seal() {
     // Sealing the old segment must not fail the fetch, whatever the timing of its reads.
     let mut served = 0;
-    for jobs in 0..40 {
+    for jobs in 0..50 {
         let mut broker = TestBroker::new_on(OnDisk, |config| config.store.open_replicas_max = 1);
         for topic in ["t", "u"] {
             assert_eq!(broker.call(create(topic)), Reply::DONE);
@@ -277,7 +277,10 @@ fn full_batch_keeps_its_checksum_and_a_slice_has_none() {
             panic!("expected a fetch reply")
         };
         let slice = &fetched.slices[0];
-        assert_eq!(slice.crc, is_full_batch.then(|| wire::request::checksum(&slice.records)));
+        assert_eq!(
+            slice.batch.crc,
+            is_full_batch.then(|| wire::request::checksum(&slice.batch.decompressed().unwrap()))
+        );
     }
 }
 

@@ -1,6 +1,7 @@
 //! Broker unit tests, and their harness: one node on two in-memory disks.
 
 mod auto_split;
+mod barriers;
 mod bounded_steps;
 mod budget;
 mod clocks;
@@ -26,6 +27,7 @@ mod regressions;
 mod retention;
 mod revocation;
 mod round_trip;
+mod route_tables;
 mod salvage;
 mod scrub;
 mod segment_lifecycle;
@@ -195,7 +197,7 @@ impl TestBroker {
 
     fn step(&mut self, event: Event) {
         // Tests edit the configuration of running nodes.
-        self.node.ctx.meta.reload_defaults(&self.node.ctx.rt.config);
+        self.node.ctx.dispatcher().reload_defaults();
         let mut actions = std::mem::take(&mut self.node.ctx.rt.out);
         self.node.step(self.now, Event::WallClock(self.wall), &mut actions);
         self.node.step(self.now, event, &mut actions);
@@ -324,7 +326,8 @@ impl TestBroker {
     /// Commits a metadata command directly, without a client request.
     fn apply_command(&mut self, command: &Command) {
         let ctx = &mut self.node.ctx;
-        ctx.meta.propose_bytes(&mut ctx.rt, crate::metadata::FIRST_VNODE, None, &command.encode());
+        ctx.propose_bytes(crate::metadata::FIRST_VNODE, None, &command.encode());
+        ctx.dispatcher().drain();
         let actions = std::mem::take(&mut self.node.ctx.rt.out);
         self.perform(actions);
         self.run_to_idle();
@@ -368,7 +371,8 @@ struct Page {
 
 impl Page {
     fn decode(fetched: Fetched) -> Self {
-        let joined: Vec<u8> = fetched.slices.iter().flat_map(|slice| slice.records.to_vec()).collect();
+        let joined: Vec<u8> =
+            fetched.slices.iter().flat_map(|slice| slice.batch.decompressed().unwrap().to_vec()).collect();
         let mut reader = types::codec::Reader::new(joined.clone().into());
         let values: Vec<String> = RecordScanner::new(&joined)
             .map(|_| Record::decode(&mut reader).unwrap())
@@ -427,6 +431,7 @@ fn produce(topic: &'static str, values: &[&str]) -> Request {
         count: u32::try_from(values.len()).unwrap(),
         crc,
         sequence: None,
+        partitioned: None,
     })
 }
 
@@ -447,6 +452,7 @@ fn produce_keyed(topic: &'static str, records: &[(&str, &str)]) -> Request {
         count,
         crc,
         sequence: None,
+        partitioned: None,
     })
 }
 

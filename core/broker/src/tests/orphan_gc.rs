@@ -254,6 +254,8 @@ fn prepared_segment_with_uncheckpointed_records_is_logged_and_kept() {
 fn replica_with_corrupt_meta_is_kept() {
     let mut broker = TestBroker::with_topic_on(OnDisk);
     assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    // The background writes `copy.meta`.
+    broker.advance(Duration::from_secs(1));
     let deleted = broker.send(delete("t"));
     broker.run_raft_disk();
     assert_eq!(broker.reply(deleted), Some(Reply::DONE));

@@ -118,27 +118,19 @@ fn unsealed_count(broker: &TestBroker) -> usize {
 }
 
 #[test]
-fn seals_after_a_restart_wait_for_a_reader_but_producers_do_not() {
+fn reader_does_not_wait_for_the_seals_after_a_restart() {
     let mut broker = restarted_with_stale_segments();
+    broker.raft.stalled = true;
     let page = broker.fetch_page(fetch_all());
     assert_eq!(page.values.len(), 900);
     assert!(unsealed_count(&broker) > 100);
+    broker.raft.stalled = false;
     let keys: Vec<String> = (0..10).map(|key| format!("k{key}")).collect();
     let records: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, "new")).collect();
     assert_eq!(broker.call(produce_keyed("t", &records)), produced(10));
     assert_eq!(broker.fetch_page(Fetch { cursor: Some(page.cursor), ..fetch_all() }).values, ["new"; 10]);
     broker.advance(Duration::from_secs(2));
     assert!(unsealed_count(&broker) <= 10);
-}
-
-#[test]
-fn readers_cannot_postpone_the_seals_forever() {
-    let mut broker = restarted_with_stale_segments();
-    for _ in 0..36 {
-        assert_eq!(broker.fetch_page(fetch_all()).values.len(), 900);
-        broker.advance(Duration::from_millis(900));
-    }
-    assert_eq!(unsealed_count(&broker), 0);
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl TestBroker {
     /// The append time of each batch in the first page of topic `t`.
     fn append_times(&mut self) -> Vec<u64> {
         match self.call(Request::Fetch(fetch("t"))) {
-            Reply::Fetched(fetched) => fetched.slices.iter().map(|slice| slice.append_time.0).collect(),
+            Reply::Fetched(fetched) => fetched.slices.iter().map(|slice| slice.batch.append_time.0).collect(),
             reply => panic!("{reply:?}"),
         }
     }
@@ -109,11 +109,15 @@ fn failed_segment_create_does_not_block_split_children() {
 /// INV-52: a parent whose segment cannot be sealed blocks no other range of the topic.
 #[test]
 fn unsealable_parent_blocks_only_its_own_keys() {
-    let mut broker = TestBroker::with_topic_on(OnDisk);
+    // In format 2, the fence after a restart must write a file of this replica alone.
+    let mut broker =
+        TestBroker::new_on(OnDisk, |config| (config.build, config.format) = (crate::Build::PREVIOUS, 2));
+    assert_eq!(broker.call(create("t")), Reply::DONE);
     let (low, high) = low_and_high_keys();
     assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), produced(2));
     broker.log.fail_creates_matching = Some("r1-s0/copy.meta");
+    broker.restart();
     assert_eq!(broker.call(split(1)), Reply::Ok(Payload::Split { left: 3, right: 4 }));
     for _ in 0..3 {
         // The volume counts as full only until the other range's next write succeeds.
@@ -356,7 +360,7 @@ fn append_of_a_closed_writer_is_ignored_by_its_successor() {
     broker.node.ctx.emit(TopicDeleted { topic: range.topic, name: None, segments: Some(Vec::new().into()) });
     broker.node.ctx.emit(SegmentRegistered(types::SegmentId { range, seq: types::SegmentSeq(0) }));
     broker.step(Event::Timer);
-    assert_eq!(broker.reply(request), Some(failed(Reason::NoSuchTopic)));
+    assert_eq!(broker.reply(request), Some(failed(Reason::Unavailable)));
     assert_eq!(broker.call(produce("t", &["c"])), produced(1));
     assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b", "c"]);
 }

@@ -54,6 +54,7 @@ fn stored(requests: &[Vec<Record>], segment_bytes: u64, restarted: bool) -> Test
             count,
             crc,
             sequence: None,
+            partitioned: None,
         });
         assert_eq!(broker.call(produce), produced(count));
     }
@@ -76,7 +77,7 @@ fn read_all(broker: &mut TestBroker, mut cursor: Option<Bytes>, max: u32) -> (Ve
         if fetched.count == 0 {
             return (read, ends);
         }
-        fetched.slices.iter().for_each(|slice| read.extend_from_slice(&slice.records));
+        fetched.slices.iter().for_each(|slice| read.extend_from_slice(&slice.batch.decompressed().unwrap()));
     }
     panic!("the read never reached the end");
 }

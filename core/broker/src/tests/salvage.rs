@@ -4,7 +4,7 @@ use storage::raft_log::SalvagedLog;
 
 use super::{TestBroker, create, produce};
 use crate::Reply;
-use crate::metadata::salvage::Catalog;
+use crate::metadata::salvage::SalvagedCatalog;
 
 #[test]
 fn snapshots_and_log_files_stand_in_for_each_other() {
@@ -17,7 +17,7 @@ fn snapshots_and_log_files_stand_in_for_each_other() {
     let files = broker.raft.read_all();
     let without = |suffix: &str| {
         let names = files.keys().filter(|name| !name.ends_with(suffix)).cloned().collect();
-        Catalog::new(SalvagedLog::parse(names, |name| files[name].clone()))
+        SalvagedCatalog::new(SalvagedLog::parse(names, |name| files[name].clone()))
     };
     let [intact, log_only, snapshots_only] = [".tmp", ".snap", ".wal"].map(without);
     assert_eq!(intact.problems, [""; 0]);

@@ -30,6 +30,21 @@ fn full_segment_is_sealed_after_the_batch_that_filled_it() {
 }
 
 #[test]
+fn only_replica_that_missed_its_seal_is_sealed_by_repair() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    let (segment, ..) = broker.node.ctx.meta.active_segments().next().unwrap();
+    broker.log.stalled = true;
+    assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
+    assert_eq!(sealed(&broker), [(1, SealCause::Replaced)], "the seal does not wait for the replica");
+    broker.log.stalled = false;
+    broker.restart();
+    broker.advance(Duration::from_secs(30));
+    let Some(store::Status::Present(extent)) = broker.node.ctx.replicas.local(segment) else { panic!() };
+    assert_eq!((extent.state, extent.end.0), (store::State::Sealed, 1));
+}
+
+#[test]
 fn restart_seals_the_active_segment_and_opens_a_new_one() {
     let mut broker = TestBroker::with_topic();
     assert_eq!(broker.call(produce("t", &["a", "b"])), produced(2));

@@ -87,6 +87,7 @@ impl World {
             count,
             crc,
             sequence: None,
+            partitioned: None,
         }));
         assert_eq!(reply, produced(count));
     }

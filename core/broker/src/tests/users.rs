@@ -106,8 +106,23 @@ fn seed_users_are_created_once() {
         Reply::DONE
     );
     broker.restart();
-    assert_eq!(broker.seeded, [user_with(NO_PERMISSIONS)], "only the deleted user is seeded again");
+    assert_eq!(broker.seeded, [""; 0], "a deleted user stays deleted");
     assert_eq!(broker.credentials(user).hash.as_deref(), Some("$second$"));
+}
+
+#[test]
+fn deleted_default_administrators_return_only_if_none_is_left() {
+    let mut broker = TestBroker::new();
+    let admins = test_users().filter(|user| user.permissions.admin);
+    for user in admins.map(|user| &*user.name.to_string().leak()) {
+        assert!(broker.node.ctx.meta.cluster().user(user).is_some());
+        broker.seeded.clear();
+        broker.restart();
+        assert_eq!(broker.seeded, [""; 0]);
+        assert_eq!(broker.call_in_session(&broker.session(user), delete_user(user)), Reply::DONE);
+    }
+    broker.restart();
+    assert_eq!(broker.seeded.len(), 4);
 }
 
 #[test]

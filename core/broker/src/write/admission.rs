@@ -1,21 +1,18 @@
-//! Limits the produce requests in flight, and replies to each once all of its sub-batches have completed.
+//! Limits the appends in flight, and completes each once all of its sub-batches have completed.
 //!
 //! - Success is reported only when every sub-batch is durable.
-//! - A request counts against the limits from acceptance until its single reply.
+//! - A request counts against the limits from acceptance until its single completion.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use peer::message::primary::{AppendReply, Outcome};
-use types::{NodeId, limits};
-use wire::{Effect, Payload};
+use types::limits;
 
-use super::error::{Error, to_peer_outcome};
-use crate::api::event::CallId;
-use crate::api::reply::Reply;
+use super::Error;
+use crate::api::append::{Appended, Failure, Outcome};
 use crate::api::trace::Requester;
 use crate::context::Context;
-use crate::probe::probe;
+use crate::runtime::Completion;
 
 /// Admission control and completion tracking for in-flight produce requests.
 #[derive(Debug, Default)]
@@ -26,8 +23,6 @@ pub(super) struct Admission {
     record_limit: Option<RecordLimit>,
     /// Requests that have more than one sub-batch.
     split_requests: BTreeMap<Requester, SplitRequest>,
-    /// Forwarded RPCs, with the outcome of each sub-batch so far.
-    peer_calls: BTreeMap<(NodeId, CallId), Vec<Option<Outcome>>>,
 }
 
 /// Counts in-flight records against a limit.
@@ -43,11 +38,11 @@ struct RecordLimit {
 struct SplitRequest {
     /// Sub-batches that have not completed.
     remaining: usize,
-    /// Total number of records.
-    count: u32,
+    /// The sum of the sub-batches that succeeded.
+    appended: Appended,
     failed: Option<Error>,
-    /// At least one sub-batch was or may have been stored.
-    maybe_stored: bool,
+    /// What to report if any sub-batch fails.
+    outcome: Outcome,
 }
 
 impl Admission {
@@ -79,15 +74,15 @@ impl Admission {
         Ok(())
     }
 
-    /// Records that a request or sub-batch of `count` records was split into `sub_batches` pieces.
-    pub(super) fn split(&mut self, requester: Requester, count: u32, sub_batches: usize) {
+    /// Records that a request or sub-batch was split into `sub_batches` pieces.
+    pub(super) fn split(&mut self, requester: Requester, sub_batches: usize) {
         assert!(sub_batches > 0, "a split yields at least one sub-batch");
         if sub_batches > 1 {
             let request = self.split_requests.entry(requester).or_insert(SplitRequest {
                 remaining: 1,
-                count,
+                appended: Appended { count: 0, batches: Vec::with_capacity(sub_batches) },
                 failed: None,
-                maybe_stored: false,
+                outcome: Outcome::NotStored,
             });
             request.remaining += sub_batches - 1;
         }
@@ -98,31 +93,31 @@ impl Admission {
         &mut self,
         requester: Requester,
         bytes: usize,
-        result: Result<u32, Error>,
-    ) -> Option<Result<u32, Error>> {
+        result: Result<Appended, Error>,
+    ) -> Option<Result<Appended, Failure>> {
         assert!(self.bytes >= bytes, "released more bytes than were admitted");
         self.bytes -= bytes;
         let result = match self.split_requests.entry(requester) {
-            Entry::Vacant(_) => result,
+            Entry::Vacant(_) => result.map_err(Failure::from),
             Entry::Occupied(mut entry) => {
                 let request = entry.get_mut();
                 request.remaining -= 1;
-                request.maybe_stored |=
-                    result.map_or_else(|error| error.reason().effect() == Effect::Unknown, |_| true);
-                request.failed = request.failed.or(result.err());
+                if !matches!(result, Err(cause) if cause.outcome() == Outcome::NotStored) {
+                    request.outcome = Outcome::Unknown;
+                }
+                match result {
+                    Ok(Appended { count, batches }) => {
+                        request.appended.count += count;
+                        request.appended.batches.extend(batches);
+                    }
+                    Err(cause) => request.failed = request.failed.or(Some(cause)),
+                }
                 if request.remaining > 0 {
                     return None;
                 }
                 match entry.remove() {
-                    SplitRequest { failed: None, count, .. } => Ok(count),
-                    SplitRequest { failed: Some(error), maybe_stored: true, .. } => {
-                        probe!(
-                            "write: a refused request is partly stored",
-                            error.reason().effect() == Effect::None
-                        );
-                        Err(error.for_partial_write())
-                    }
-                    SplitRequest { failed: Some(error), maybe_stored: false, .. } => Err(error),
+                    SplitRequest { failed: None, appended, .. } => Ok(appended),
+                    SplitRequest { failed: Some(cause), outcome, .. } => Err(Failure { cause, outcome }),
                 }
             }
         };
@@ -134,44 +129,16 @@ impl Admission {
         Some(result)
     }
 
-    /// Completes one sub-batch of `bytes` and replies if the whole request is done.
+    /// Completes one sub-batch of `bytes` and, if it was the last, the whole append.
     pub(super) fn complete_sub_batch(
         &mut self,
         ctx: &mut Context,
         requester: Requester,
         bytes: usize,
-        result: Result<u32, Error>,
+        result: Result<Appended, Error>,
     ) {
-        match (requester, self.complete(requester, bytes, result)) {
-            (_, None) => {}
-            (Requester::Client(id), Some(Ok(count))) => ctx.reply(id, Reply::Ok(Payload::Stored(count))),
-            (Requester::Client(id), Some(Err(error))) => {
-                let reason = ctx.meta.produce_failure_reason(&ctx.rt, error.reason());
-                ctx.reply(id, Reply::Failed(ctx.meta.retriable_if_stale(reason)));
-            }
-            (Requester::Peer { node, call, index }, Some(result)) => {
-                self.record_outcome(ctx, (node, call), index, to_peer_outcome(result));
-            }
-        }
-    }
-
-    pub(super) fn open_peer_call(&mut self, caller: (NodeId, CallId), sub_batches: usize) {
-        self.peer_calls.insert(caller, vec![None; sub_batches]);
-    }
-
-    /// Records the outcome of one forwarded sub-batch and responds to the peer once all are known.
-    pub(super) fn record_outcome(
-        &mut self,
-        ctx: &mut Context,
-        caller: (NodeId, CallId),
-        index: u32,
-        outcome: Outcome,
-    ) {
-        let outcomes = self.peer_calls.get_mut(&caller).expect("a call stays open until its last outcome");
-        outcomes[index as usize] = Some(outcome);
-        if let Some(outcomes) = outcomes.iter().copied().collect() {
-            self.peer_calls.remove(&caller);
-            ctx.rt.respond(caller.0, caller.1, peer::Message::AppendReply(AppendReply(outcomes)));
+        if let Some(result) = self.complete(requester, bytes, result) {
+            ctx.rt.complete(Completion::Append(requester, result));
         }
     }
 }
@@ -180,6 +147,10 @@ impl Admission {
 mod tests {
     use super::*;
     use crate::api::event::{ConnectionId, RequestId};
+
+    fn appended(count: u32) -> Appended {
+        Appended { count, batches: Vec::new() }
+    }
 
     fn client(order: u64) -> Requester {
         Requester::Client(RequestId { connection: ConnectionId(1), number: order })
@@ -192,7 +163,7 @@ mod tests {
             assert_eq!(admission.admit(client(1), 1, 1), Ok(()));
         }
         assert_eq!(admission.admit(client(1), 1, 1), Err(Error::Overloaded));
-        assert_eq!(admission.complete(client(1), 1, Ok(1)), Some(Ok(1)));
+        assert_eq!(admission.complete(client(1), 1, Ok(appended(1))), Some(Ok(appended(1))));
         assert_eq!(admission.admit(client(1), 1, 1), Ok(()));
     }
 
@@ -202,7 +173,7 @@ mod tests {
         let large = limits::PRODUCE_BYTES_IN_FLIGHT_MAX + 1;
         assert_eq!(admission.admit(client(1), 1, large), Ok(()));
         assert_eq!(admission.admit(client(1), 1, 1), Err(Error::Overloaded));
-        assert_eq!(admission.complete(client(1), large, Ok(1)), Some(Ok(1)));
+        assert_eq!(admission.complete(client(1), large, Ok(appended(1))), Some(Ok(appended(1))));
         assert_eq!(admission.admit(client(1), 1, limits::PRODUCE_BYTES_IN_FLIGHT_MAX), Ok(()));
         assert_eq!(admission.admit(client(1), 1, 1), Err(Error::Overloaded));
     }
@@ -211,17 +182,20 @@ mod tests {
     fn split_request_completes_last_and_reports_first_error() {
         let mut admission = Admission::default();
         assert_eq!(admission.admit(client(1), 1, 10), Ok(()));
-        admission.split(client(1), 7, 2);
+        admission.split(client(1), 2);
         // One of the two sub-batches is split again.
-        admission.split(client(1), 4, 2);
-        assert_eq!(admission.complete(client(1), 5, Ok(3)), None);
+        admission.split(client(1), 2);
+        assert_eq!(admission.complete(client(1), 5, Ok(appended(3))), None);
         assert_eq!(admission.complete(client(1), 2, Err(Error::Storage)), None);
-        assert_eq!(admission.complete(client(1), 3, Err(Error::Unroutable)), Some(Err(Error::Storage)));
+        assert_eq!(
+            admission.complete(client(1), 3, Err(Error::Unroutable)),
+            Some(Err(Error::Storage.into()))
+        );
         assert!(admission.split_requests.is_empty() && admission.requests == 0 && admission.bytes == 0);
         assert_eq!(admission.admit(client(1), 1, 10), Ok(()));
-        admission.split(client(1), 7, 2);
-        assert_eq!(admission.complete(client(1), 5, Ok(3)), None);
-        assert_eq!(admission.complete(client(1), 5, Ok(4)), Some(Ok(7)));
+        admission.split(client(1), 2);
+        assert_eq!(admission.complete(client(1), 5, Ok(appended(3))), None);
+        assert_eq!(admission.complete(client(1), 5, Ok(appended(4))), Some(Ok(appended(7))));
     }
 
     #[test]
@@ -229,17 +203,15 @@ mod tests {
         let mut admission = Admission::default();
         let mut combine = |first, second| {
             assert_eq!(admission.admit(client(1), 1, 10), Ok(()));
-            admission.split(client(1), 7, 2);
+            admission.split(client(1), 2);
             assert_eq!(admission.complete(client(1), 5, first), None);
             admission.complete(client(1), 5, second).unwrap()
         };
-        assert_eq!(combine(Ok(3), Err(Error::Unroutable)), Err(Error::Sealed));
-        assert_eq!(combine(Err(Error::Overloaded), Ok(4)), Err(Error::Storage));
-        assert_eq!(combine(Err(Error::Overloaded), Err(Error::Storage)), Err(Error::Storage));
-        assert_eq!(combine(Err(Error::Overloaded), Err(Error::Unroutable)), Err(Error::Overloaded));
-        let errors = [Error::Overloaded, Error::Unroutable, Error::Storage, Error::Unavailable];
-        for error in errors.into_iter().chain([Error::Timeout, Error::TooLarge]) {
-            assert_eq!(error.for_partial_write().reason().effect(), Effect::Unknown, "{error:?}");
-        }
+        let unknown = |cause| Err(Failure { cause, outcome: Outcome::Unknown });
+        assert_eq!(combine(Ok(appended(3)), Err(Error::Unroutable)), unknown(Error::Unroutable));
+        assert_eq!(combine(Err(Error::Overloaded), Ok(appended(4))), unknown(Error::Overloaded));
+        assert_eq!(combine(Err(Error::Overloaded), Err(Error::Storage)), unknown(Error::Overloaded));
+        let refused = Failure { cause: Error::Overloaded, outcome: Outcome::NotStored };
+        assert_eq!(combine(Err(Error::Overloaded), Err(Error::Unroutable)), Err(refused));
     }
 }

@@ -1,35 +1,37 @@
-//! The write path, from a produce request to its acknowledgement.
+//! The write path, from [`Writer::append`] to its result. It knows no client protocol.
 //!
-//! 1. [`produce`] authorizes the request, and [`admission`] counts it against the in-flight limits.
-//! 2. [`partitioner`] splits its records by key into one sub-batch per range.
-//! 3. [`forwarder`] sends a sub-batch to the range's primary if that is another node.
+//! 1. [`partitioner`] splits records by key into one sub-batch per range.
+//! 2. [`append`] has [`admission`] count them against the in-flight limits, and routes each sub-batch.
+//! 3. [`forwarder`] sends a sub-batch to the range's primary if that is another node, where [`inbound`]
+//!    receives it.
 //! 4. [`range_writer`] assigns offsets, replicates the batch and reports it once a quorum has fsynced it.
-//! 5. [`admission`] replies when the last sub-batch has completed.
+//! 5. [`admission`] returns the caller's tag and the offsets when the last sub-batch has completed.
 
 mod admission;
-mod error;
+mod append;
 mod forwarder;
+mod inbound;
 mod partitioner;
 pub(crate) mod placement;
-mod produce;
 mod range_writer;
-pub(crate) mod records;
 
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use peer::Message;
+use peer::message::primary::Outcome;
 use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, TopicId, WallTime};
 
 use crate::api::action::SealCause;
+use crate::api::append::Cause as Error;
 use crate::api::config::Config;
-use crate::api::event::RpcId;
+use crate::api::event::{CallId, RpcId};
 use crate::api::stats::{Gauges, QuorumStats};
 use crate::context::Context;
 use crate::runtime::scan::Scan;
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteRpc, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
 
-pub(crate) use error::Error;
 pub(crate) use range_writer::{
     Gaps, InFlightAppend, Meter, OpenSegment, PrimaryLocation, RangeWriter, Rate, ReplicaSet, SealStep,
     Sealer, WriterState, ended_before, log_data_loss, replica_records_max,
@@ -41,6 +43,8 @@ pub(crate) struct Writer {
     partitioner: partitioner::Partitioner,
     forwarders: forwarder::Forwarders,
     ranges: range_writer::Ranges,
+    /// RPCs that peers forwarded, with the outcome of each sub-batch so far.
+    peer_calls: BTreeMap<(NodeId, CallId), Vec<Option<Outcome>>>,
 }
 
 impl Writer {
@@ -50,6 +54,7 @@ impl Writer {
             partitioner: Default::default(),
             forwarders: Default::default(),
             ranges: Default::default(),
+            peer_calls: BTreeMap::new(),
         }
     }
 

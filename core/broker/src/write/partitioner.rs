@@ -1,47 +1,75 @@
-//! Partitions the records of a produce request by range.
+//! Owns the route tables with which connections partition requests, and checks their results.
 //!
-//! A topic with one range is the common case, and its records pass through untouched.
-//!
-//! Invariants:
-//! - Every record is in exactly one sub-batch, and each sub-batch keeps the request's order.
-//! - Partitioning fails as a whole unless every record maps to an active range.
+//! The node partitions only what a connection could not: a small request without a table, a request whose
+//! table was stale, and a sub-batch whose range was retired while it waited.
 
 use std::collections::BTreeMap;
 
-use bytes::BytesMut;
 use metadata::vnode::Vnode;
-use types::record::RecordScanner;
-use types::{KeySpan, Position, ProducerSequence, RangeId, TopicId};
+use types::{KeySpan, Position, RangeId, TopicId};
 
 use super::Error;
-use super::records::Records;
+use crate::payload::{self, KeyLayout, Partitioned, Records, RouteTable, Routes, SubBatch};
 use crate::probe::probe;
 
-/// The records of one request that go to one range.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SubBatch {
-    pub(super) range: RangeId,
-    pub(super) records: Records,
-}
+/// Memory for route tables. It holds about 340,000 ranges, or 50,000 topics with one range.
+const TABLE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Partitioner {
-    /// Per-topic round-robin position for records without a key.
+    /// Per-topic round-robin position for the keyless records that the node partitions.
     keyless_rotation: BTreeMap<TopicId, u64>,
+    /// A stale table stays until a request shows that it is.
+    tables: BTreeMap<TopicId, RouteTable>,
+    table_bytes: usize,
 }
 
 impl Partitioner {
     pub(super) fn forget(&mut self, topic: TopicId) {
         self.keyless_rotation.remove(&topic);
+        self.withdraw(topic);
     }
 
-    /// Splits a request's records into one sub-batch per range.
+    fn withdraw(&mut self, topic: TopicId) {
+        self.table_bytes -= self.tables.remove(&topic).map_or(0, |table| table.memory_bytes());
+    }
+
+    pub(super) fn routes(&mut self, vnode: &Vnode, topic: TopicId) -> Option<Routes> {
+        if !self.tables.contains_key(&topic) {
+            self.insert(topic, RouteTable::of_topic(vnode, topic)?);
+        }
+        self.tables.get(&topic).map(RouteTable::share)
+    }
+
+    fn insert(&mut self, topic: TopicId, table: RouteTable) {
+        self.table_bytes += table.memory_bytes();
+        // Topic ids are random, so the next one is a random victim.
+        while self.table_bytes > TABLE_BYTES_MAX
+            && let Some((&victim, _)) = self.tables.range(topic..).chain(&self.tables).next()
+        {
+            self.withdraw(victim);
+        }
+        self.tables.insert(topic, table);
+    }
+
+    /// Splits a request's records into one sub-batch per range, unless its connection has done so correctly.
     pub(super) fn partition_records(
         &mut self,
         vnode: &Vnode,
         topic: TopicId,
         records: Records,
+        partitioned: Option<Partitioned>,
     ) -> Result<Vec<SubBatch>, Error> {
+        if let Some(partitioned) = partitioned {
+            if partitioned.is_current(vnode, topic) {
+                return Ok(partitioned.sub_batches);
+            }
+            probe!("write: a request was partitioned with a stale route table");
+            // The table may have been replaced already, or belong to a former topic of this name.
+            if self.tables.get(&partitioned.topic).map(RouteTable::share) == Some(partitioned.routes) {
+                self.withdraw(partitioned.topic);
+            }
+        }
         partition(vnode, topic, self.keyless_rotation.entry(topic).or_default(), records)
     }
 }
@@ -89,115 +117,48 @@ fn partition(
     if let Some(range) = vnode.only_active_range_of(topic) {
         return Ok(vec![SubBatch { range, records }]);
     }
-    if vnode.active_ranges_of(topic).next().is_none() {
-        // The topic may have been deleted while the request was queued.
-        let exists = vnode.topic(topic).is_some();
-        return Err(if exists { Error::Unroutable } else { Error::NoSuchTopic });
-    }
-    let mut partitioner = Partitioning::new(vnode, topic, *rotation)?;
-    partitioner.sequence = records.sequence;
-    let sub_batches = partitioner.partition(records)?;
-    *rotation = partitioner.rotation;
-    Ok(sub_batches)
+    // The topic may have been deleted or sealed while the request was queued.
+    let layout = KeyLayout::of(vnode.topic(topic).ok_or(Error::NoSuchTopic)?);
+    vnode.active_ranges_of(topic).next().ok_or(Error::Unroutable)?;
+    let rotate = || {
+        let position = *rotation % layout.keyspace.size();
+        let position = Position(u32::try_from(position).expect("a keyspace has at most 2^32 positions"));
+        *rotation = vnode.active_range_at(topic, position).map_or(0, |(_, range)| range.span.end());
+        position
+    };
+    // Searching the ranges found so far is much faster than searching the vnode's.
+    let mut found = BTreeMap::<u64, (RangeId, KeySpan)>::new();
+    let range_at = |position: Position| {
+        let before = found.range(..=u64::from(position.0)).next_back().map(|(_, route)| *route);
+        before.filter(|(_, span)| span.contains(position)).or_else(|| {
+            let (id, range) = vnode.active_range_at(topic, position)?;
+            Some(*found.entry(range.span.start()).or_insert((id, range.span)))
+        })
+    };
+    // The connection has validated the records. One that still fails to parse cannot be routed.
+    let decoded = records.decode().map_err(|_| Error::Unroutable)?;
+    let split = payload::partition((&records, &decoded), layout, records.crc, rotate, range_at);
+    Ok(split.ok_or(Error::Unroutable)?.0)
 }
 
-/// The state for partitioning one request.
-struct Partitioning<'a> {
-    vnode: &'a Vnode,
-    topic: TopicId,
-    metadata: &'a metadata::vnode::Topic,
-    /// One slot per destination range seen so far.
-    slots: Vec<Slot>,
-    /// Slot indexes by the start of their key span.
-    by_start: BTreeMap<u64, usize>,
-    /// Index of the slot of keyless records.
-    keyless: Option<usize>,
-    /// The keyspace position that selects the range for the next keyless records.
-    rotation: u64,
-    /// Set for idempotent requests, whose keyless records must map to the same position on every retry.
-    sequence: Option<ProducerSequence>,
-}
+#[cfg(test)]
+mod tests {
+    use types::keyspace::KeyHash;
+    use types::{Keyspace, RangeSeq};
 
-struct Slot {
-    range: RangeId,
-    span: KeySpan,
-    bytes: usize,
-    count: u32,
-}
+    use super::*;
 
-impl<'a> Partitioning<'a> {
-    fn new(vnode: &'a Vnode, topic: TopicId, rotation: u64) -> Result<Self, Error> {
-        let metadata = vnode.topic(topic).ok_or(Error::NoSuchTopic)?;
-        let (slots, by_start) = (Vec::new(), BTreeMap::new());
-        Ok(Self { vnode, topic, metadata, slots, by_start, keyless: None, rotation, sequence: None })
-    }
-
-    fn partition(&mut self, batch: Records) -> Result<Vec<SubBatch>, Error> {
-        let records = &batch.decompressed().map_err(|_| Error::Unroutable)?;
-        let mut assignments = Vec::with_capacity(batch.count as usize);
-        let mut last = 0;
-        for span in RecordScanner::new(records) {
-            // The server has validated the records. One that still fails to parse cannot be routed.
-            let span = span.map_err(|_| Error::Unroutable)?;
-            last = match span.key {
-                Some(key) => self.keyed_slot(key, last)?,
-                None => self.keyless_slot()?,
-            };
-            self.slots[last].bytes += span.end - span.start;
-            self.slots[last].count += 1;
-            assignments.push((last, span.start..span.end));
+    #[test]
+    fn route_tables_are_bounded_although_connections_refer_to_them() {
+        let layout = KeyLayout { keyspace: Keyspace::from_bits(16).unwrap(), hash: KeyHash::Xxh32 };
+        let ranges: Vec<_> =
+            (0..1 << 16).map(|at| (KeySpan::new(at, at + 1).unwrap(), RangeSeq(at))).collect();
+        let (mut partitioner, mut shared) = (Partitioner::default(), Vec::new());
+        for topic in (0..10).map(TopicId) {
+            partitioner.insert(topic, RouteTable::new(topic, layout, ranges.clone()).unwrap());
+            shared.push(partitioner.tables[&topic].share());
         }
-        if let [slot] = &self.slots[..] {
-            return Ok(vec![SubBatch { range: slot.range, records: batch }]);
-        }
-        let mut bodies: Vec<BytesMut> =
-            self.slots.iter().map(|slot| BytesMut::with_capacity(slot.bytes)).collect();
-        for (slot, bytes) in assignments {
-            bodies[slot].extend_from_slice(&records[bytes]);
-        }
-        let sub_batch = |(slot, body): (&Slot, BytesMut)| SubBatch {
-            range: slot.range,
-            records: batch.sub_batch(body.freeze(), slot.count),
-        };
-        Ok(self.slots.iter().zip(bodies).map(sub_batch).collect())
-    }
-
-    /// The slot for `key`. Checks `last`, the previous record's slot, first.
-    fn keyed_slot(&mut self, key: &[u8], last: usize) -> Result<usize, Error> {
-        let position = self.metadata.keyspace.position(self.metadata.key_hash, key);
-        if self.slots.get(last).is_some_and(|slot| slot.span.contains(position)) {
-            return Ok(last);
-        }
-        self.slot(position)
-    }
-
-    /// The slot for all keyless records of this request. Ranges are used round-robin, except that an
-    /// idempotent request derives its range from the producer sequence.
-    fn keyless_slot(&mut self) -> Result<usize, Error> {
-        if let Some(slot) = self.keyless {
-            return Ok(slot);
-        }
-        let slot = if let Some(sequence) = self.sequence {
-            self.slot(sequence.keyless_position(self.metadata.keyspace))?
-        } else {
-            let position = self.rotation % self.metadata.keyspace.size();
-            let position = Position(u32::try_from(position).expect("a keyspace has at most 2^32 positions"));
-            let slot = self.slot(position)?;
-            self.rotation = self.slots[slot].span.end();
-            slot
-        };
-        self.keyless = Some(slot);
-        Ok(slot)
-    }
-
-    fn slot(&mut self, position: Position) -> Result<usize, Error> {
-        let before = self.by_start.range(..=u64::from(position.0)).next_back();
-        if let Some((_, &slot)) = before.filter(|(_, slot)| self.slots[**slot].span.contains(position)) {
-            return Ok(slot);
-        }
-        let (range, found) = self.vnode.active_range_at(self.topic, position).ok_or(Error::Unroutable)?;
-        self.by_start.insert(found.span.start(), self.slots.len());
-        self.slots.push(Slot { range, span: found.span, bytes: 0, count: 0 });
-        Ok(self.slots.len() - 1)
+        let alive = shared.iter().filter(|routes| !routes.is_withdrawn()).count();
+        assert_eq!(alive, TABLE_BYTES_MAX / size_of_val(&ranges[..]));
     }
 }

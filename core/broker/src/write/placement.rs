@@ -10,6 +10,7 @@ use placement::rules::Rules;
 use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, quorum};
 
 use crate::context::Context;
+use crate::metadata::{Catalog, placement_rules};
 
 /// How long placement avoids a node after one of its replicas failed or lagged.
 const AVOID_DURATION: Duration = Duration::from_secs(60);
@@ -21,9 +22,11 @@ const NOT_SERVING_AVOID_DURATION: Duration = Duration::from_secs(1);
 /// replica keeps the topic's metadata, so drawing from all nodes would give them every long-lived topic.
 const SPARE_FOLLOWERS: usize = 1;
 
-/// Temporarily prefers other nodes over one whose replica failed or lagged.
+/// Temporarily prefers other nodes, if there are any, over one whose replica failed or lagged.
 pub(crate) fn avoid(ctx: &mut Context, node: NodeId) {
-    ctx.replicas.avoid(ctx.rt.now, node, AVOID_DURATION);
+    if ctx.meta.cluster().nodes().any(|(other, _)| other != node) {
+        ctx.replicas.avoid(ctx.rt.now, node, AVOID_DURATION);
+    }
 }
 
 /// Lets another node open the next segment, because `node` is connected but still starting, or suspended.
@@ -46,11 +49,11 @@ fn range_item(range: RangeId) -> Item {
 /// leader that registers the topic's segments.
 pub(crate) fn primary_candidates(ctx: &Context, topic: TopicId) -> Vec<NodeId> {
     let mut nodes = eligible_nodes(ctx);
-    if ctx.meta.owner_of(topic).is_some_and(|vnode| ctx.meta.is_isolated_from(vnode)) {
+    if ctx.meta.owner_of(topic).is_some_and(|vnode| ctx.follower.is_isolated_from(vnode)) {
         nodes.retain(|node| *node != ctx.rt.config.node);
     }
-    if ctx.meta.policy_of(topic).has_constraints() {
-        let rules = ctx.meta.segment_rules(topic);
+    if placement_rules::policy_of(&ctx.meta, topic).has_constraints() {
+        let rules = placement_rules::segment_rules(&ctx.meta, topic);
         nodes.retain(|node| rules.allows(*node));
         prefer_fast(ctx, &mut nodes);
         let least = nodes.iter().map(|node| rules.penalty(*node)).min();
@@ -122,7 +125,10 @@ pub(crate) fn declines_primary(ctx: &Context, topic: TopicId) -> bool {
 /// Chooses a replica set with this node first, or `None` if the topic's hard rules cannot be met.
 pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<NodeId>> {
     let (local, topic) = (ctx.rt.config.node, segment.range.topic);
-    let (rules, factor) = (ctx.meta.segment_rules(topic), ctx.meta.replication_factor(topic));
+    let (rules, factor) = (
+        placement_rules::segment_rules(&ctx.meta, topic),
+        placement_rules::replication_factor(&ctx.meta, topic),
+    );
     let is_follower = |node: &NodeId| *node != local && rules.allows(*node);
     let mut nodes = rank(range_item(segment.range), &eligible_nodes(ctx));
     nodes.retain(is_follower);
@@ -135,39 +141,49 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     // A node that failed recently is better than too few replicas.
     let missing = quorum::ack_count(factor).saturating_sub(nodes.len());
     nodes.extend(fallback_nodes(ctx).into_iter().filter(is_follower).take(missing));
-    acceptable_set(ctx, &rules, &nodes, factor).filter(|_| rules.allows(local))
+    acceptable_set(&ctx.meta, &rules, &nodes, factor).filter(|_| rules.allows(local))
 }
 
-fn acceptable_set(ctx: &Context, rules: &Rules, ranked: &[NodeId], factor: usize) -> Option<Vec<NodeId>> {
+fn acceptable_set(meta: &Catalog, rules: &Rules, ranked: &[NodeId], factor: usize) -> Option<Vec<NodeId>> {
     let set = rules.choose(ranked, factor);
-    let excludes_too_many = !rules.excluded.is_empty() && set.len() < ctx.meta.replicas_min(factor);
+    let excludes_too_many =
+        !rules.excluded.is_empty() && set.len() < placement_rules::replicas_min(meta, factor);
     (rules.accepts(&set) && !excludes_too_many).then_some(set)
 }
 
-/// Whether the eligible nodes cannot meet the topic's hard rules, so that no segment can be opened.
+/// Whether the usable nodes cannot meet the topic's hard rules, so that no segment can be opened.
 pub(crate) fn lacks_domains(ctx: &Context, topic: TopicId) -> bool {
-    let (rules, factor) = (ctx.meta.segment_rules(topic), ctx.meta.replication_factor(topic));
-    acceptable_set(ctx, &rules, &eligible_nodes(ctx), factor).is_none()
+    let (rules, factor) = (
+        placement_rules::segment_rules(&ctx.meta, topic),
+        placement_rules::replication_factor(&ctx.meta, topic),
+    );
+    let mut nodes = eligible_nodes(ctx);
+    let missing = quorum::ack_count(factor).saturating_sub(nodes.len());
+    nodes.extend(fallback_nodes(ctx).into_iter().take(missing));
+    acceptable_set(&ctx.meta, &rules, &nodes, factor).is_none()
 }
 
 /// Whether the topic's hard rules can be met now, but not without `node`.
 pub(crate) fn placement_needs(ctx: &Context, topic: TopicId, node: NodeId) -> bool {
-    let (rules, factor) = (ctx.meta.segment_rules(topic), ctx.meta.replication_factor(topic));
+    let (rules, factor) = (
+        placement_rules::segment_rules(&ctx.meta, topic),
+        placement_rules::replication_factor(&ctx.meta, topic),
+    );
     let mut nodes = [eligible_nodes(ctx), fallback_nodes(ctx)].concat();
-    let is_met = acceptable_set(ctx, &rules, &nodes, factor).is_some();
+    let is_met = acceptable_set(&ctx.meta, &rules, &nodes, factor).is_some();
     nodes.retain(|other| *other != node);
-    is_met && acceptable_set(ctx, &rules, &nodes, factor).is_none()
+    is_met && acceptable_set(&ctx.meta, &rules, &nodes, factor).is_none()
 }
 
 /// Whether the topic's policy calls for another replica set than this one, whose primary is this node.
 pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
-    let policy = ctx.meta.policy_of(segment.range.topic);
+    let policy = placement_rules::policy_of(&ctx.meta, segment.range.topic);
     if !policy.has_constraints() {
         return false;
     }
-    let rules = ctx.meta.segment_rules(segment.range.topic);
+    let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
     let is_better = |set: Vec<NodeId>| set.len() == replicas.len() && rules.cost(&set) < rules.cost(replicas);
     !rules.accepts(replicas)
-        || replicas.len() > ctx.meta.replication_factor(segment.range.topic)
+        || replicas.len() > placement_rules::replication_factor(&ctx.meta, segment.range.topic)
         || choose_replicas(ctx, segment).is_some_and(is_better)
 }

@@ -17,9 +17,10 @@
 mod replies;
 mod requests;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use broker::budget::Charge;
+use broker::payload::Routes;
 use broker::{ConnectionId, Event, RequestId, Session};
 use bytes::{Bytes, BytesMut};
 use types::{Instant, limits};
@@ -51,8 +52,8 @@ pub struct Connection<H: Host> {
     /// The feature bits from the client's `hello`.
     features: u64,
     /// The topics for which the node has confirmed the produce permission since it last denied a request.
-    /// This only saves asking again: the node still authorizes every produce.
-    permitted_topics: BTreeSet<Box<[u8]>>,
+    /// This only saves asking again: the node still authorizes every produce, and checks its routing.
+    permitted_topics: BTreeMap<Box<[u8]>, Routes>,
     buffer: BytesMut,
     last_read_at: Instant,
     input: InputState,
@@ -120,7 +121,7 @@ impl<H: Host> Connection<H> {
             id: first.connection,
             session,
             features: 0,
-            permitted_topics: BTreeSet::new(),
+            permitted_topics: BTreeMap::new(),
             buffer,
             last_read_at: now,
             input: InputState::Open,

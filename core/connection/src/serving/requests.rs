@@ -1,22 +1,26 @@
 //! Takes one frame at a time from the read buffer to the node.
 //!
 //! Validating records takes time, and only the node knows permissions. So before the connection validates a
-//! costly produce, it asks whether the user may write to that topic. It remembers a yes until the node denies
-//! a request, and never remembers a no, so a grant applies at once.
+//! costly produce, it asks whether the user may write to that topic. A yes brings the topic's routes. The
+//! connection remembers it until the node withdraws them or denies a request, and never remembers a no, so a
+//! grant applies at once.
+//!
+//! Records are decompressed and partitioned only after their memory is paid for, so that a connection that
+//! waits for memory holds nothing but its frame.
 
 use std::time::Duration;
 
 use broker::budget::Charge;
+use broker::payload::Routes;
 use broker::{Dispatch, Event, NewPassword, Produce, Reply, Request, RequestId};
 use bytes::BytesMut;
-use types::limits;
 use wire::request::Envelope;
 use wire::{ApiKey, Payload, Reason, Response, Str, features, frame};
 
 use super::{Connection, InputState, KEPT_BUFFER_BYTES_MAX, Step};
 use crate::in_flight::{Continuation, Slot};
 use crate::parse::{Frame, Outcome, Parsed, Work};
-use crate::{Host, Job, JobResult, ORDINARY_REQUEST_BYTES_MAX, hello};
+use crate::{Host, Job, JobResult, ORDINARY_REQUEST_BYTES_MAX, Produced, hello};
 
 /// Beyond this many topics, a connection asks again for some.
 const PERMITTED_TOPICS_MAX: usize = 512;
@@ -27,10 +31,11 @@ pub(super) enum Next<C> {
     Authorize(Frame, Str),
     Authorizing(Frame, Str),
     ParseLarge(Frame),
-    Decompress(Slot<C>, Produce),
     /// The driver has a [`Job`]. A frame gets its slot once it is parsed.
     Running(Option<Slot<C>>),
     Submit(Slot<C>, Request),
+    /// A produce that was allowed to start before its job ran.
+    Prepared(Slot<C>, Produce),
     OwnPassword {
         slot: Slot<C>,
         current: Str,
@@ -60,8 +65,12 @@ impl<H: Host> Connection<H> {
                 if let (Request::Fetch(fetch), InputState::Eof) = (&mut request, self.input) {
                     fetch.wait_ms = 0;
                 }
-                self.submit(slot, request);
+                match request {
+                    Request::Produce(produce) => return self.prepare_produce(slot, produce),
+                    request => self.submit(slot, request),
+                }
             }
+            Next::Prepared(slot, produce) => self.submit(slot, Request::Produce(produce)),
             Next::Authorize(frame, topic) if self.in_flight.can_pipeline() => {
                 let slot = self.slot(frame.envelope, Charge::default()).then(Continuation::Parse);
                 let number = self.in_flight.start_internal(slot, true);
@@ -71,11 +80,6 @@ impl<H: Host> Connection<H> {
             Next::ParseLarge(frame) => {
                 self.next = Some(Next::Running(None));
                 return Step::Run(Job(Work::Parse(frame)));
-            }
-            Next::Decompress(slot, produce) => {
-                let (bytes, frame_bytes_max) = (slot.bytes, self.settings.frame_bytes_max);
-                self.next = Some(Next::Running(Some(slot)));
-                return Step::Run(Job(Work::Decompress { produce, bytes, frame_bytes_max }));
             }
             Next::OwnPassword { slot, current, new } if is_alone => {
                 return Step::ChangeOwnPassword {
@@ -99,12 +103,9 @@ impl<H: Host> Connection<H> {
     pub fn on_job_done(&mut self, result: JobResult) {
         self.next = Some(match (self.next.take(), result.0) {
             (Some(Next::Running(None)), Outcome::Parsed(frame, parsed)) => self.on_parsed(frame, parsed),
-            (Some(Next::Running(Some(slot))), Outcome::Decompressed(result)) => match result {
-                Ok((produced, produce)) => {
-                    Next::Submit(Slot { produced: Some(produced), ..slot }, Request::Produce(produce))
-                }
-                Err(reason) => self.refusal(&slot, reason),
-            },
+            (Some(Next::Running(Some(slot))), Outcome::Prepared(result, produce)) => {
+                self.on_prepared(slot, result, produce)
+            }
             _ => panic!("this job was not running"),
         });
     }
@@ -125,12 +126,15 @@ impl<H: Host> Connection<H> {
             return;
         }
         let topic = topic.unwrap_or_default();
-        if *reply == Reply::DONE && topic.len() <= limits::TOPIC_NAME_BYTES_MAX {
-            if self.permitted_topics.len() == PERMITTED_TOPICS_MAX {
+        // Only an existing topic has routes, so the length of its name is limited.
+        if let Reply::Routes(routes) = reply {
+            if self.permitted_topics.len() == PERMITTED_TOPICS_MAX
+                && !self.permitted_topics.contains_key(&topic[..])
+            {
                 self.permitted_topics.pop_first();
             }
             // A copy, because a slice would keep the whole frame in memory.
-            self.permitted_topics.insert(topic[..].into());
+            self.permitted_topics.insert(topic[..].into(), routes.clone());
         }
         self.next = Some(self.parse(frame));
     }
@@ -165,7 +169,7 @@ impl<H: Host> Connection<H> {
         Some(if self.streams.is_exclusive() {
             self.parse_stream_ack(frame)
         } else if let Some(topic) = frame.topic_of_costly_produce()
-            && !self.permitted_topics.contains(topic.as_deref().unwrap_or_default())
+            && self.routes(&topic).is_withdrawn()
         {
             Next::Authorize(frame, topic)
         } else {
@@ -192,16 +196,16 @@ impl<H: Host> Connection<H> {
         self.on_parsed(frame, parsed)
     }
 
-    fn on_parsed(&mut self, frame: Frame, (dispatch, produced): Parsed) -> Next<H::Change> {
+    fn on_parsed(&mut self, frame: Frame, dispatch: Parsed) -> Next<H::Change> {
         if ApiKey::from_number(frame.envelope.api_key).is_none() {
             return Next::Respond(frame.envelope.correlation_id, Response::Error(Reason::UnknownApiKey));
         }
-        let mut slot = Slot { produced, ..self.slot(frame.envelope, frame.memory) };
+        let mut slot = self.slot(frame.envelope, frame.memory);
         // The node must confirm that the user is an administrator before a password is hashed or an error is
         // revealed.
         let if_admin = match dispatch {
             Err(reason) => return self.refusal(&slot, reason),
-            Ok(Dispatch::Core(Request::Produce(produce))) => return self.prepare_produce(slot, produce),
+            Ok(Dispatch::Core(Request::Produce(produce))) => return self.measure_produce(slot, produce),
             Ok(Dispatch::Core(request)) => return self.prepare(slot, request),
             Ok(Dispatch::Hello { client, features }) => return self.greet(&slot, client, features),
             Ok(Dispatch::OwnPassword { current, new }) => {
@@ -230,18 +234,43 @@ impl<H: Host> Connection<H> {
         Next::Submit(slot.then(if_admin), Request::CheckAdmin)
     }
 
-    fn prepare_produce(&mut self, mut slot: Slot<H::Change>, produce: Produce) -> Next<H::Change> {
+    fn measure_produce(&mut self, mut slot: Slot<H::Change>, produce: Produce) -> Next<H::Change> {
         if self.host.is_rate_limited(&self.session.user, self.last_read_at) {
             return self.refusal(&slot, Reason::RateLimited);
         }
         // Charge the decompressed size, which is what the batch may occupy in the node.
-        slot.bytes =
-            compression::uncompressed_len(produce.compression, &produce.records, usize::MAX).unwrap_or(0);
-        if produce.compression.is_none() {
-            Next::Submit(slot, Request::Produce(produce))
-        } else {
-            Next::Decompress(slot, produce)
+        slot.bytes = match produce.uncompressed_len(self.settings.frame_bytes_max) {
+            Ok(bytes) => bytes,
+            Err(reason) => return self.refusal(&slot, reason),
+        };
+        Next::Submit(slot, Request::Produce(produce))
+    }
+
+    /// An ordinary uncompressed request takes about as long to partition as to parse, so it needs no job.
+    fn prepare_produce(&mut self, slot: Slot<H::Change>, mut produce: Produce) -> Step {
+        let (routes, bytes) = (self.routes(&produce.topic), slot.bytes);
+        if produce.compression.is_none() && bytes <= ORDINARY_REQUEST_BYTES_MAX {
+            self.next = Some(self.on_prepared(slot, Produced::prepare(&mut produce, &routes), produce));
+            return self.step();
         }
+        self.next = Some(Next::Running(Some(slot)));
+        Step::Run(Job(Work::Prepare { produce, bytes, routes }))
+    }
+
+    fn on_prepared(
+        &mut self,
+        slot: Slot<H::Change>,
+        result: Result<Produced, Reason>,
+        produce: Produce,
+    ) -> Next<H::Change> {
+        match result {
+            Ok(produced) => Next::Prepared(Slot { produced: Some(produced), ..slot }, produce),
+            Err(reason) => self.refusal(&slot, reason),
+        }
+    }
+
+    fn routes(&self, topic: &Str) -> Routes {
+        self.permitted_topics.get(topic.as_deref().unwrap_or_default()).cloned().unwrap_or_default()
     }
 
     fn prepare(&mut self, mut slot: Slot<H::Change>, mut request: Request) -> Next<H::Change> {

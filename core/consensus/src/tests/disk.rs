@@ -75,6 +75,7 @@ impl MemoryDisk {
                 self.names.insert(name(&to), inode);
             }
             Step::Remove(path) => drop(self.names.remove(&name(&path)).ok_or(ErrorKind::NotFound)?),
+            Step::ReadFrames { .. } => unreachable!("the Raft log has no frames"),
             Step::Read { file, at, len } => {
                 let bytes = &self.contents[self.open.get(&file).ok_or(ErrorKind::NotOpen)?];
                 let start = (at as usize).min(bytes.len());
@@ -85,7 +86,9 @@ impl MemoryDisk {
                 let entry = |name: &String| Entry { name: name.clone(), is_dir: false };
                 return Ok(Output::Entries(self.names.keys().map(entry).collect()));
             }
-            Step::CreateDir(_) | Step::RemoveDir(_) | Step::Truncate { .. } => return Err(ErrorKind::Other),
+            Step::CreateDir(_) | Step::RemoveDir(_) | Step::Allocate { .. } | Step::Truncate { .. } => {
+                return Err(ErrorKind::Other);
+            }
         }
         Ok(Output::Done)
     }

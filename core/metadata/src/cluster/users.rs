@@ -14,6 +14,9 @@ use types::{WallTime, limits};
 
 use super::text::text;
 use super::{Cluster, CreateUser, Refusal, Reply};
+use crate::machine::Version;
+
+const DELETED_USERS_MAX: usize = 4096;
 
 text! {
     /// A user's name: 1 to 128 bytes of `A-Z a-z 0-9 . _ @ : / + -`, compared byte for byte.
@@ -187,7 +190,31 @@ impl Users {
     }
 }
 
+/// Keeps a restart from creating a deleted default user again. A full table forgets the user that was created
+/// last, because default users are among the first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub(super) struct DeletedUsers {
+    #[codec(len = ..=DELETED_USERS_MAX)]
+    created_at: BTreeMap<UserName, WallTime>,
+}
+
+impl DeletedUsers {
+    fn insert(&mut self, name: UserName, created_at: WallTime) {
+        self.created_at.insert(name, created_at);
+        if self.created_at.len() > DELETED_USERS_MAX {
+            let newest = self.created_at.iter().max_by_key(|(_, at)| **at).map(|(name, _)| name.clone());
+            self.created_at.remove(&newest.expect("the table is full"));
+        }
+    }
+}
+
 impl Cluster {
+    /// Whether a user of this name was deleted at machine version 3 or later, and not created since.
+    #[must_use]
+    pub fn is_user_deleted(&self, name: &str) -> bool {
+        self.deleted_users.created_at.contains_key(name)
+    }
+
     pub(super) fn create_user(&mut self, create: CreateUser) -> Result<Reply, Refusal> {
         let name = UserName::new(&create.user).map_err(|_| Refusal::InvalidUserName)?;
         if self.users.get(name.as_str()).is_some() {
@@ -199,6 +226,7 @@ impl Cluster {
         let revision = self.users.allocate_revision();
         let CreateUser { hash, permissions, role, at, .. } = create;
         let user = User { hash, revision, permissions, role, created_at: at, updated_at: at };
+        self.deleted_users.created_at.remove(&name);
         self.users.insert(name, user);
         Ok(Reply::UserCreated { revision })
     }
@@ -207,7 +235,11 @@ impl Cluster {
     pub(super) fn delete_user(&mut self, user: &Bytes) -> Reply {
         let user = UserName::new(user).ok();
         if let Some(name) = &user {
-            self.users.by_name.remove(name);
+            if let Some(row) = self.users.by_name.remove(name)
+                && self.version >= Version::V3
+            {
+                self.deleted_users.insert(name.clone(), row.created_at);
+            }
             self.grants.remove_user(name.as_str());
             self.lockouts.clear(name, None);
         }

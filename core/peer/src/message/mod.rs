@@ -3,6 +3,7 @@
 //! This module defines each message, its kind number and its default stream. Raft messages, commands and
 //! client requests are carried as opaque slices. Framing, calls and flow control are in `link`.
 
+mod checksummed;
 pub mod follow;
 pub mod group;
 pub(crate) mod kind;
@@ -17,6 +18,7 @@ use types::{
     FenceToken, Instant, NodeId, RaftIndex, Term, TopicId, TopicName, VectoredBuf, VnodeId, WallTime, limits,
 };
 
+pub use checksummed::Checksummed;
 pub use kind::Category;
 
 use crate::stream::{Class, StreamId};

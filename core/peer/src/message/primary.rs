@@ -1,8 +1,7 @@
 //! Requests to a range's primary: forwarded appends and high watermark long polls. Records are opaque here.
 
-use bytes::Bytes;
 use types::codec::{self, Codec, Format, Reader, Writer};
-use types::{Compression, NodeId, Offset, ProducerSequence, RangeId, SegmentId, limits};
+use types::{Compression, NodeId, Offset, ProducerSequence, RangeId, RangeSeq, SegmentId, WallTime, limits};
 
 /// Sub-batches of several produce requests for one range, in the order they were accepted. Each gets its own
 /// outcome. Once the receiver refuses to admit one, it refuses all later ones.
@@ -23,7 +22,7 @@ pub struct SubBatch {
     /// CRC-32 over `records`, with no seed.
     pub crc: u32,
     /// Concatenated wire-encoded records.
-    pub records: Bytes,
+    pub records: super::Checksummed,
     /// Set for an idempotent producer. The decoder checks that it is valid for `count` records.
     #[codec(with = WithPredecessor)]
     pub sequence: Option<ProducerSequence>,
@@ -59,6 +58,28 @@ pub enum Outcome {
     NotStored(Refusal) = 1,
     /// The records may have been stored, or may still be.
     Unknown(UnknownOutcome) = 2,
+    /// As `Stored`, with the batch that holds the records. Sent from machine version 3.
+    StoredAt { count: u32, batch: StoredBatch } = 3,
+}
+
+/// Where and when a topic stored one batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct StoredBatch {
+    pub range: RangeSeq,
+    /// The offset of the first record.
+    #[codec(valid = Offset::is_bounded)]
+    pub base: Offset,
+    pub count: u32,
+    /// The append time in the batch's header.
+    pub time: WallTime,
+}
+
+impl StoredBatch {
+    /// The offset after the last record.
+    #[must_use]
+    pub fn end(self) -> Offset {
+        self.base.plus(self.count.into())
+    }
 }
 
 /// Why nothing was stored.

@@ -92,7 +92,7 @@ pub struct Frame {
     #[codec(len = ..=HEADER_BYTES_MAX)]
     pub header: Bytes,
     /// The records.
-    pub payload: Bytes,
+    pub payload: super::Checksummed,
 }
 
 /// The outcome of a replica request.

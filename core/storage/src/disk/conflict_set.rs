@@ -50,11 +50,12 @@ impl Job {
                 Step::Remove(path) => {
                     touched.insert(subdir_resource(&path.dir)?);
                 }
-                Step::Close(file) | Step::Read { file, .. } => {
+                Step::Close(file) | Step::Read { file, .. } | Step::ReadFrames { file, .. } => {
                     touched.insert(Resource::File(*file));
                 }
                 Step::Write { file, .. }
                 | Step::Zero { file, .. }
+                | Step::Allocate { file, .. }
                 | Step::Sync(file)
                 | Step::Truncate { file, .. } => {
                     (may_change_open || opened.contains(file)).then_some(())?;
@@ -92,9 +93,11 @@ impl Job {
             Step::Open { .. } => writes,
             Step::Write { .. }
             | Step::Zero { .. }
+            | Step::Allocate { .. }
             | Step::Sync(_)
             | Step::Truncate { .. }
             | Step::Read { .. }
+            | Step::ReadFrames { .. }
             | Step::Close(_) => true,
             Step::CreateDir(_)
             | Step::RemoveDir(_)

@@ -175,6 +175,9 @@ pub enum Step {
         /// Number of bytes.
         len: u64,
     },
+    /// Grows a shorter file to `len` bytes, and reserves their space without writing them (`fallocate`). They
+    /// read as zeros. A failure may leave the file partly grown, and does not poison it.
+    Allocate { file: FileId, len: u64 },
     /// Makes the file's contents and length durable.
     Sync(FileId),
     /// Sets the file's length, zero-extending if it grows.
@@ -191,6 +194,15 @@ pub enum Step {
         /// Maximum bytes to read.
         len: usize,
     },
+    /// A [`Step::Read`] of a replica's log that also checksums the payloads, so that the submitter's thread need
+    /// not. Returns [`Output::Frames`]. The scheduler passes it to the file system as a plain read.
+    ReadFrames {
+        file: FileId,
+        at: u64,
+        len: usize,
+        /// The distance from `at` to the next frame header.
+        payload_left: usize,
+    },
     /// Lists a directory in unspecified order. Returns [`Output::Entries`].
     List(Dir),
 }
@@ -199,7 +211,7 @@ impl Step {
     /// Whether the step modifies nothing.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Read { .. } | Self::List(_))
+        matches!(self, Self::Read { .. } | Self::ReadFrames { .. } | Self::List(_))
     }
 }
 
@@ -219,6 +231,8 @@ pub enum Output {
     Length(u64),
     /// Bytes read; shorter than asked for only at the end of the file.
     Data(Bytes),
+    /// Like `Data`, with checksums.
+    Frames(Box<crate::format::window::Window>),
     /// A directory listing.
     Entries(Vec<Entry>),
 }

@@ -49,7 +49,7 @@ const LOCAL_CRC_AT: usize = 68;
 
 /// The CRC of a segment id, which binds checksums to that segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Seed(u32);
+pub struct Seed(pub(crate) u32);
 
 impl Seed {
     /// Length of the hashed segment id.
@@ -61,8 +61,7 @@ impl Seed {
     }
 
     /// A hasher that has already consumed the segment id.
-    #[must_use]
-    pub fn hasher(self) -> crc32fast::Hasher {
+    fn hasher(self) -> crc32fast::Hasher {
         crc32fast::Hasher::new_with_initial_len(self.0, Self::LEN)
     }
 
@@ -300,6 +299,30 @@ impl Header {
     }
 }
 
+/// Finishes `hasher` over frames of which every second slice is one payload. Those are not read, because the
+/// header that ends the slice before has their checksum. The header of a [`Batch::gap`] has none.
+pub(super) fn crc_of_frames(mut hasher: crc32fast::Hasher, segment: SegmentId, slices: &[Bytes]) -> u32 {
+    let mut seed = None;
+    for pair in slices.chunks(2) {
+        match (pair[0].last_chunk::<HEADER_BYTES>(), pair.get(1)) {
+            (Some(header), Some(payload)) if header.starts_with(&MAGIC) => {
+                hasher.update(&pair[0]);
+                let Seed(seed) = *seed.get_or_insert_with(|| Seed::of(segment));
+                // This replaces the seed in the payload's checksum by the checksum so far.
+                let stored = u32::from_be_bytes(field(header, PAYLOAD_CRC_AT));
+                let crc = shift(hasher.finalize() ^ seed, payload.len() as u64) ^ stored;
+                hasher = crc32fast::Hasher::new_with_initial(crc);
+            }
+            _ => pair.iter().for_each(|slice| hasher.update(slice)),
+        }
+    }
+    hasher.finalize()
+}
+
+pub(super) fn unverified_payload_len(header: &[u8; HEADER_BYTES]) -> u32 {
+    u32::from_be_bytes(field(header, 4))
+}
+
 /// Verifies the magic and CRC of a shared prefix, and returns the CRC.
 fn verify_crc(bytes: &[u8; SHARED_BYTES], seed: Seed) -> Result<u32, Undecodable> {
     let crc = u32::from_be_bytes(field(bytes, HEADER_CRC_AT));
@@ -398,6 +421,21 @@ mod tests {
         bytes[HEADER_CRC_AT..DURABLE_AT].copy_from_slice(&crc.to_be_bytes());
         bytes[LOCAL_CRC_AT..].copy_from_slice(&local_crc(identity, crc, 0).to_be_bytes());
         bytes
+    }
+
+    #[test]
+    fn checksum_of_frames_is_derived_from_their_headers() {
+        let segment =
+            SegmentId { range: RangeId { topic: TopicId(1), seq: RangeSeq(0) }, seq: SegmentSeq(0) };
+        let frame = |payload: Vec<u8>| {
+            [header(&payload, Seed::of(segment)).encode(identity(1, 2), 0).into(), payload]
+        };
+        let gap = [vec![0; HEADER_BYTES], vec![0; 500]];
+        let frames = [frame(vec![1; 1000]), gap, frame(vec![2; 10]), frame(vec![3; 300])];
+        let mut slices: Vec<_> = frames.into_iter().flatten().map(Bytes::from).collect();
+        let expected = crc32fast::hash(&slices.concat());
+        slices[1] = vec![9; 1000].into();
+        assert_eq!(crc_of_frames(crc32fast::Hasher::new(), segment, &slices), expected);
     }
 
     #[test]

@@ -121,7 +121,7 @@ pub struct Header {
 
 impl Header {
     /// Encodes the header of a record that starts at `at`, with the concatenation of `payload` as its
-    /// payload.
+    /// payload. Every second slice must be the payload of one frame.
     #[must_use]
     pub fn encode(&self, file_header: FileHeader, at: u64, payload: &[Bytes]) -> Bytes {
         let mut out = BytesMut::with_capacity(HEADER_BYTES);
@@ -133,11 +133,7 @@ impl Header {
         out.put_u64(self.position);
         out.put_u64(self.durable_before.sequence);
         out.put_u64(self.durable_before.at);
-        let mut hasher = file_header.hasher(at);
-        for slice in payload {
-            hasher.update(slice);
-        }
-        out.put_u32(hasher.finalize());
+        out.put_u32(super::batch::crc_of_frames(file_header.hasher(at), self.segment, payload));
         let mut hasher = file_header.hasher(at);
         hasher.update(&out);
         out.put_u32(hasher.finalize());

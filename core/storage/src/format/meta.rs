@@ -110,6 +110,11 @@ impl Meta {
         }
     }
 
+    /// Whether the replica counts towards quorums. Only such a replica's changes may bypass `copy.meta`.
+    pub(crate) fn is_in_service(&self) -> bool {
+        self.quarantined.is_none() && !self.rebuilding && !self.deleting
+    }
+
     /// The checksum inputs for this replica's frames.
     #[must_use]
     pub fn identity(&self) -> Identity {

@@ -10,3 +10,4 @@ pub mod portable;
 pub mod raft_log;
 pub mod raft_snapshot;
 pub mod state_log;
+pub mod window;

@@ -1,32 +1,39 @@
 //! The state log format: two mirrored files of fixed-size records, and how to merge them after any damage.
 //!
 //! ```text
-//!  0  magic "SL", version 1, kind 1    zeros never decode
-//!  4  generation   u64
-//! 12  body         64 bytes, zero-padded
-//! 76  CRC          u32                 over the record's index as a u64, and bytes 0..76
+//!   0  magic "SL", version 1, kind 1    zeros never decode
+//!   4  generation   u64
+//!  12  body         112 bytes, zero-padded
+//! 124  CRC          u32                 over the record's index as a u64, and bytes 0..124
 //!
-//! 1 begin        records u64, file bytes u64
-//! 2 mark         synced records u64
-//! 3 checkpoint   segment id 32, nonce u64, position u64, end u64, written position u64
-//! 4 forget       segment id 32
+//! 1      begin    records in the file u64
+//! 2      free
+//! 3      forget   segment id 32
+//! 4..=6  entry    written position u64, the 104 bytes of a copy.meta; the kind gives the `MetaFile`
 //! ```
 //!
-//! A *generation* starts at index 0 with a snapshot, and overwrites its predecessor in one file after the
-//! other. A record has the same index in both files and decodes alone, so either file can stand in for it.
+//! A *generation* fills a whole file: a snapshot, and then free records, which changes replace in order. It
+//! overwrites its predecessor in one file after the other. A record has the same index in both files and
+//! decodes alone, so either file can stand in for it.
+//!
+//! Unused space has checksums too. Damage therefore never looks like the end of the log, even if it hits the
+//! newest records of both files alike.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use types::{Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
+use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 use super::batch::Nonce;
 use super::meta::Meta;
 
 /// The two files, which are directly in the data directory. Release 0.2.0 ignores them there.
 pub const FILES: [&str; 2] = ["malachi.state-a", "malachi.state-b"];
-/// Size of every record.
-pub const RECORD_BYTES: usize = 80;
+/// Size of every record. It divides a sector, so a device with atomic sectors tears no record.
+pub const RECORD_BYTES: usize = 128;
+/// The highest epoch that may be recorded in the state log alone, which is that of every failover. Fencing at
+/// this epoch therefore restores any fence that a damaged log may have held.
+pub const EPOCH_MAX: Epoch = Epoch(2);
 const MAGIC: [u8; 3] = [b'S', b'L', 1];
 const CRC_AT: usize = RECORD_BYTES - 4;
 
@@ -56,40 +63,91 @@ impl Checkpoint {
     }
 }
 
-/// The latest checkpoint of each replica that the state log tracks.
-pub type Checkpoints = BTreeMap<SegmentId, Checkpoint>;
+/// How a replica's `copy.meta` compares with its entry. The file may be newer than this says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MetaFile {
+    /// It has not been written, so the entry alone describes the replica.
+    Unwritten = 4,
+    /// It lacks the entry's fence or seal.
+    Outdated = 5,
+    Current = 6,
+}
+
+/// What the state log knows about one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// Unlike in `copy.meta`, the durable position includes frames that are only in the journal.
+    pub meta: Meta,
+    /// Log bytes that were durable in the log file itself.
+    pub written: u64,
+    pub meta_file: MetaFile,
+}
+
+/// The entry of each replica that the state log tracks.
+pub type Entries = BTreeMap<SegmentId, Entry>;
+
+impl Entry {
+    /// An entry that proves only that the segment has had a replica here.
+    pub(crate) fn placeholder(segment: SegmentId) -> Self {
+        let meta = Meta::new(segment, Offset::ZERO, Nonce::default(), Epoch::ZERO);
+        Self { meta, written: 0, meta_file: MetaFile::Current }
+    }
+
+    #[must_use]
+    pub fn checkpoint(&self) -> Checkpoint {
+        let Meta { nonce, durable_position: position, durable_end: end, .. } = self.meta;
+        Checkpoint { nonce, position, end, written: self.written }
+    }
+
+    /// Adds the entry's fence and seal to the contents of `copy.meta`. Either may be the newer one. A fence
+    /// holds for any replica of the segment, but a seal only for the one whose log it measured.
+    #[must_use]
+    pub fn apply_to(&self, mut meta: Meta) -> Meta {
+        meta.epoch = meta.epoch.max(self.meta.epoch.min(EPOCH_MAX));
+        let Meta { nonce, sealed_at, durable_position, durable_end, .. } = self.meta;
+        if nonce == meta.nonce && sealed_at.is_some() && meta.sealed_at.is_none() {
+            return Meta { sealed_at, durable_position, durable_end, ..meta };
+        }
+        meta
+    }
+
+    /// What stands in for a missing `copy.meta`. `None` if that file was written, and so has been lost.
+    #[must_use]
+    pub fn unwritten_meta(&self) -> Option<Meta> {
+        let empty = Meta { sealed_at: None, durable_position: 0, durable_end: self.meta.base, ..self.meta };
+        (self.meta_file == MetaFile::Unwritten).then(|| self.apply_to(empty))
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
-    /// Starts a snapshot of `records` records, including this one, in files of `file_bytes`.
-    Begin {
-        records: u64,
-        file_bytes: u64,
-    },
-    /// The generation's first `synced` records were durable in both files.
-    Mark {
-        synced: u64,
-    },
-    Checkpoint(SegmentId, Checkpoint),
+    /// Starts a generation of this many records, including this one and the free ones.
+    Begin(u64),
+    Free,
     Forget(SegmentId),
+    Entry(Entry),
 }
 
 impl Record {
     fn encode(self, generation: u64, index: u64, out: &mut BytesMut) {
-        let (kind, segment, words) = match self {
-            Self::Begin { records, file_bytes } => (1, None, [records, file_bytes, 0, 0]),
-            Self::Mark { synced } => (2, None, [synced, 0, 0, 0]),
-            Self::Checkpoint(id, it) => (3, Some(id), [it.nonce.0, it.position, it.end.0, it.written]),
-            Self::Forget(id) => (4, Some(id), [0; 4]),
-        };
         let start = out.len();
         out.put_slice(&MAGIC);
-        out.put_u8(kind);
+        out.put_u8(match self {
+            Self::Begin(_) => 1,
+            Self::Free => 2,
+            Self::Forget(_) => 3,
+            Self::Entry(entry) => entry.meta_file as u8,
+        });
         out.put_u64(generation);
-        if let Some(segment) = segment {
-            out.put_slice(&segment.to_bytes());
+        match self {
+            Self::Begin(records) => out.put_u64(records),
+            Self::Free => {}
+            Self::Forget(segment) => out.put_slice(&segment.to_bytes()),
+            Self::Entry(entry) => {
+                out.put_u64(entry.written);
+                out.put_slice(&entry.meta.encode());
+            }
         }
-        words.into_iter().for_each(|word| out.put_u64(word));
         out.resize(start + CRC_AT, 0);
         let crc = crc(index, &out[start..]);
         out.put_u32(crc);
@@ -100,22 +158,25 @@ impl Record {
         if !bytes.starts_with(&MAGIC) || crc(index, &bytes[..CRC_AT]).to_be_bytes() != bytes[CRC_AT..] {
             return None;
         }
-        let mut body = &bytes[4..];
+        let mut body = &bytes[4..CRC_AT];
         let generation = body.get_u64();
-        let segment = |body: &mut &[u8]| SegmentId {
-            range: RangeId { topic: TopicId(body.get_u128()), seq: RangeSeq(body.get_u64()) },
-            seq: SegmentSeq(body.get_u64()),
-        };
         let record = match bytes[3] {
-            1 => Self::Begin { records: body.get_u64(), file_bytes: body.get_u64() },
-            2 => Self::Mark { synced: body.get_u64() },
-            3 => {
-                let id = segment(&mut body);
-                let [nonce, position, end, written] = [(); 4].map(|()| body.get_u64());
-                Self::Checkpoint(id, Checkpoint { nonce: Nonce(nonce), position, end: Offset(end), written })
+            1 => Self::Begin(body.get_u64()),
+            2 => Self::Free,
+            3 => Self::Forget(SegmentId {
+                range: RangeId { topic: TopicId(body.get_u128()), seq: RangeSeq(body.get_u64()) },
+                seq: SegmentSeq(body.get_u64()),
+            }),
+            kind => {
+                let kinds = [MetaFile::Unwritten, MetaFile::Outdated, MetaFile::Current];
+                let meta_file = kinds.into_iter().find(|it| *it as u8 == kind)?;
+                let written = body.get_u64();
+                Self::Entry(Entry {
+                    meta: Meta::decode(&Bytes::copy_from_slice(body)).ok()?,
+                    written,
+                    meta_file,
+                })
             }
-            4 => Self::Forget(segment(&mut body)),
-            _ => return None,
         };
         Some((generation, record))
     }
@@ -135,33 +196,41 @@ pub(crate) fn encode(generation: u64, first: u64, records: impl IntoIterator<Ite
     out.freeze()
 }
 
-/// Encodes the start of a generation whose files have at least `file_bytes`.
+/// Encodes a whole file, with room for `free` changes.
 #[must_use]
-pub fn snapshot(generation: u64, file_bytes: u64, checkpoints: &Checkpoints) -> Bytes {
-    let begin = Record::Begin { records: checkpoints.len() as u64 + 1, file_bytes };
-    let rest = checkpoints.iter().map(|(segment, checkpoint)| Record::Checkpoint(*segment, *checkpoint));
+pub fn snapshot(generation: u64, entries: &Entries, free: u64) -> Bytes {
+    let begin = Record::Begin(1 + entries.len() as u64 + free);
+    let rest = entries.values().copied().map(Record::Entry).chain((0..free).map(|_| Record::Free));
     encode(generation, 0, std::iter::once(begin).chain(rest))
 }
 
 /// The condition of the two files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
+    /// The files differ by an interrupted write at most.
     Intact,
-    /// The files differ because a write was interrupted.
-    Torn,
-    /// One file lacks durable records, which the other has.
+    /// One file lacks records, which the other has.
     Degraded,
-    /// Both files lack a durable record.
+    /// Both files lack the same record.
     Lost,
-    /// Neither file has a complete snapshot: they are missing, destroyed, or were never written.
+    /// Neither file has a record: they are missing, destroyed, or were never written.
     #[default]
     Absent,
+}
+
+impl Health {
+    /// Whether every change that was fsynced in both files has been read.
+    #[must_use]
+    pub fn is_complete(self) -> bool {
+        matches!(self, Self::Intact | Self::Degraded)
+    }
 }
 
 /// What the two files hold together.
 #[derive(Debug, Default)]
 pub struct Contents {
-    pub checkpoints: Checkpoints,
+    /// Unless the log is complete, entries may be old or missing.
+    pub entries: Entries,
     pub health: Health,
     /// The highest generation in either file.
     pub generation: u64,
@@ -172,40 +241,15 @@ pub struct Contents {
 /// The surviving records of one generation.
 #[derive(Default)]
 struct Generation {
-    /// By index, with the files that have each.
-    records: BTreeMap<u64, (Record, [bool; 2])>,
-    snapshot_records: u64,
-    file_bytes: u64,
-    synced: u64,
+    /// All but the free ones, in order.
+    records: Vec<Record>,
+    in_file: [u64; 2],
+    in_either: u64,
 }
 
 impl Generation {
-    /// The number of records below index `end` that one of `files` has.
-    fn count(&self, end: u64, files: &[usize]) -> u64 {
-        self.records.range(..end).filter(|(_, (_, has))| files.iter().any(|file| has[*file])).count() as u64
-    }
-
-    /// Whether its snapshot was written in full, which makes earlier generations obsolete.
     fn is_complete(&self) -> bool {
-        let records = self.snapshot_records;
-        self.synced > 0 || (records > 0 && self.count(records, &[0, 1]) == records)
-    }
-
-    fn health(&self, files: &[Bytes; 2], is_overwritten: bool) -> Health {
-        let is_short = |file: &usize| self.synced > 0 && (files[*file].len() as u64) < self.file_bytes;
-        let lacks =
-            |files: &[usize]| self.count(self.synced, files) < self.synced || files.iter().all(is_short);
-        if lacks(&[0, 1]) {
-            Health::Lost
-        } else if is_overwritten {
-            Health::Torn
-        } else if lacks(&[0]) || lacks(&[1]) {
-            Health::Degraded
-        } else if self.records.values().any(|(_, has)| has.contains(&false)) {
-            Health::Torn
-        } else {
-            Health::Intact
-        }
+        self.records.first() == Some(&Record::Begin(self.in_either))
     }
 }
 
@@ -213,36 +257,37 @@ impl Contents {
     /// Merges the files. A missing or unreadable one is passed as empty.
     #[must_use]
     pub fn read(files: &[Bytes; 2]) -> Self {
+        let files = files.each_ref().map(|bytes| bytes.as_chunks().0);
         let mut generations = BTreeMap::<u64, Generation>::new();
-        for (file, bytes) in files.iter().enumerate() {
-            for (index, bytes) in (0..).zip(bytes.as_chunks().0) {
-                let Some((number, record)) = Record::decode(bytes, index) else { continue };
+        for index in 0..files[0].len().max(files[1].len()) {
+            let pair = files.map(|file| Record::decode(file.get(index)?, index as u64));
+            for (file, decoded) in pair.iter().enumerate() {
+                let Some((number, record)) = *decoded else { continue };
                 let it = generations.entry(number).or_default();
-                it.records.entry(index).or_insert((record, [false; 2])).1[file] = true;
-                match record {
-                    Record::Begin { records, file_bytes } => {
-                        (it.snapshot_records, it.file_bytes) = (records, file_bytes);
-                    }
-                    Record::Mark { synced } => it.synced = it.synced.max(synced),
-                    Record::Checkpoint(..) | Record::Forget(_) => {}
+                it.in_file[file] += 1;
+                it.in_either += u64::from(file == 0 || pair[0].is_none_or(|(other, _)| other != number));
+                if record != Record::Free && it.records.last() != Some(&record) {
+                    it.records.push(record);
                 }
             }
         }
-        let generation = generations.last_key_value().map_or(0, |(number, _)| *number);
-        let mut contents = Self { generation, ..Self::default() };
-        let mut oldest = 0;
-        if let Some((number, base)) = generations.iter().rfind(|(_, it)| it.is_complete()) {
-            oldest = *number;
-            contents.health = base.health(files, oldest < generation);
-            let completeness =
-                |file| [base.synced.max(base.snapshot_records), u64::MAX].map(|end| base.count(end, &[file]));
-            contents.worse = usize::from(completeness(1) < completeness(0));
+        let Some((&generation, _)) = generations.last_key_value() else { return Self::default() };
+        let mut contents = Self { generation, health: Health::Lost, ..Self::default() };
+        // A newer generation counts once it has overwritten both files, and this one would then be gone.
+        let complete = generations.iter().rfind(|(_, it)| it.is_complete());
+        if let Some((_, it)) = complete {
+            let is_intact = generations.len() > 1 || it.in_file == [it.in_either; 2];
+            contents.health = if is_intact { Health::Intact } else { Health::Degraded };
         }
-        for (record, _) in generations.range(oldest..).flat_map(|(_, it)| it.records.values()) {
+        // A generation that is in one file only may have been interrupted, so the oldest is worth most.
+        let base = complete.or(generations.first_key_value());
+        contents.worse = base.map_or(0, |(_, it)| usize::from(it.in_file[1] < it.in_file[0]));
+        let numbers = complete.map_or(0..=generation, |(number, _)| *number..=*number);
+        for record in generations.range(numbers).flat_map(|(_, it)| &it.records) {
             match *record {
-                Record::Checkpoint(segment, it) => _ = contents.checkpoints.insert(segment, it),
-                Record::Forget(segment) => _ = contents.checkpoints.remove(&segment),
-                Record::Begin { .. } | Record::Mark { .. } => {}
+                Record::Entry(entry) => _ = contents.entries.insert(entry.meta.segment, entry),
+                Record::Forget(segment) => _ = contents.entries.remove(&segment),
+                Record::Begin(_) | Record::Free => {}
             }
         }
         contents
@@ -257,42 +302,45 @@ mod tests {
 
     const GOLDEN: &[u8] = include_bytes!("golden/state_log.bin");
 
-    fn entry(seq: u64) -> (SegmentId, Checkpoint) {
+    fn entry(seq: u64) -> (SegmentId, Entry) {
         let range = RangeId { topic: TopicId(0xfeed), seq: RangeSeq(1) };
-        let checkpoint = Checkpoint { nonce: Nonce(3), position: 4096, end: Offset(9), written: 512 };
-        (SegmentId { range, seq: SegmentSeq(seq) }, checkpoint)
+        let empty = Meta::new(SegmentId { range, seq: SegmentSeq(seq) }, Offset(5), Nonce(3), Epoch(2));
+        let meta = Meta { durable_position: 4096, durable_end: Offset(9), ..empty };
+        (meta.segment, Entry { meta, written: 512, meta_file: MetaFile::Outdated })
     }
 
-    fn read(a: &[u8], b: &[u8]) -> (Health, Checkpoints, usize) {
+    fn read(a: &[u8], b: &[u8]) -> (Health, Entries, usize) {
         let contents = Contents::read(&[a, b].map(Bytes::copy_from_slice));
-        (contents.health, contents.checkpoints, contents.worse)
+        (contents.health, contents.entries, contents.worse)
     }
 
     #[test]
     fn state_log_matches_golden_bytes() {
-        let rest = [Record::Mark { synced: 3 }, Record::Forget(entry(1).0), Record::Mark { synced: 5 }];
-        assert_eq!([snapshot(6, 480, &[entry(1), entry(2)].into()), encode(6, 3, rest)].concat(), GOLDEN);
-        assert_eq!(read(GOLDEN, GOLDEN), (Health::Intact, [entry(2)].into(), 0));
+        let before = snapshot(6, &[entry(1), entry(2)].into(), 2);
+        let change = encode(6, 3, [Record::Forget(entry(1).0)]);
+        assert_eq!([&before[..3 * RECORD_BYTES], &change, &before[4 * RECORD_BYTES..]].concat(), GOLDEN);
+        for (a, b) in [(GOLDEN, GOLDEN), (GOLDEN, &before[..]), (&before[..], GOLDEN)] {
+            assert_eq!(read(a, b), (Health::Intact, [entry(2)].into(), 0));
+        }
     }
 
     #[test]
     fn damage_loses_nothing_in_one_file_and_is_reported_in_both() {
-        for bit in 0..5 * RECORD_BYTES * 8 {
-            let mut flipped = GOLDEN.to_vec();
+        for bit in 0..(GOLDEN.len() - 1) * 8 {
+            let (mut flipped, mut zeroed) = (GOLDEN.to_vec(), GOLDEN.to_vec());
             flipped[bit / 8] ^= 1 << (bit % 8);
-            for damaged in [&flipped[..], &GOLDEN[..bit / 8]] {
+            zeroed[bit / 8..].fill(0);
+            for damaged in [&flipped[..], &zeroed[..], &GOLDEN[..bit / 8]] {
                 assert_eq!(read(damaged, GOLDEN), (Health::Degraded, [entry(2)].into(), 0), "bit {bit}");
                 assert_eq!(read(GOLDEN, damaged), (Health::Degraded, [entry(2)].into(), 1), "bit {bit}");
+                assert!(!read(damaged, damaged).0.is_complete(), "bit {bit}");
             }
-            assert_eq!(read(&flipped, &flipped).0, Health::Lost, "bit {bit}");
         }
-        assert_eq!(read(&GOLDEN[..330], &GOLDEN[..330]).0, Health::Lost);
-        assert_eq!(read(&GOLDEN[..100], &[]).0, Health::Absent);
     }
 
     #[test]
     fn interrupted_snapshot_neither_loses_nor_revives_an_entry() {
-        let new = snapshot(7, 480, &[2, 3, 4, 5].map(entry).into());
+        let new = snapshot(7, &[2, 3, 4].map(entry).into(), 1);
         for kept in 1..31 {
             let mut torn = GOLDEN.to_vec();
             for index in (0..5).filter(|index| kept & (1 << index) != 0) {
@@ -300,19 +348,16 @@ mod tests {
                 torn[span.clone()].copy_from_slice(&new[span]);
             }
             for other in [GOLDEN, &new[..]] {
-                let (health, checkpoints, worse) = read(other, &torn);
-                let has = [1, 2].map(|seq| checkpoints.contains_key(&entry(seq).0));
-                assert_eq!((health, has, worse), (Health::Torn, [false, true], 1), "{kept:b}");
+                assert_eq!(read(other, &torn), (Health::Intact, read(other, other).1, 1), "{kept:b}");
             }
+            assert_eq!(read(&[], &torn).0, Health::Lost);
         }
     }
 
     proptest! {
         #[test]
-        fn records_decode_only_at_their_index(words: [u64; 6], index in 0..1_u64 << 40) {
-            let [generation, seq, nonce, position, end, written] = words;
-            let checkpoint = Checkpoint { nonce: Nonce(nonce), position, end: Offset(end), written };
-            let record = Record::Checkpoint(entry(seq).0, checkpoint);
+        fn records_decode_only_at_their_index(generation: u64, seq: u64, written: u64, index: u64) {
+            let (record, index) = (Record::Entry(Entry { written, ..entry(seq).1 }), index / 2);
             let bytes = encode(generation, index, [record]);
             let decoded = [index, index ^ 1].map(|index| Record::decode(bytes.first_chunk().unwrap(), index));
             prop_assert_eq!(decoded, [Some((generation, record)), None]);

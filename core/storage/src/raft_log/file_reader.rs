@@ -42,7 +42,7 @@ impl FileReader {
                 eof = data.is_empty();
                 self.data.extend_from_slice(&data);
             }
-            Output::Done | Output::Entries(_) => eof = true,
+            Output::Done | Output::Frames(_) | Output::Entries(_) => eof = true,
         }
         let at = self.data.len() as u64;
         let remaining = self.len.unwrap_or_default().saturating_sub(at);

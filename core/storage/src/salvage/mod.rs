@@ -18,23 +18,23 @@ pub use self::rebuild::rebuild_meta;
 use crate::disk::Path;
 use crate::format::batch::{Batch, HEADER_BYTES, Header, MAGIC, SHARED_BYTES, Seed, Undecodable};
 use crate::format::meta::Meta;
-use crate::format::state_log::{Checkpoint, Checkpoints};
+use crate::format::state_log::{Checkpoint, Entries, Entry};
 use crate::store::journal;
 use crate::store::replay::{JournalContents, Patch};
 
-/// The parsed journal of a log directory, and the checkpoints in its state log.
+/// The parsed journal of a log directory, and the entries in its state log.
 #[derive(Debug, Default)]
-pub struct Journal(JournalContents, Checkpoints);
+pub struct Journal(JournalContents, Entries);
 
 impl Journal {
     /// Parses both files. `load` returns a file's content, which is empty if the file is missing.
-    pub fn parse(checkpoints: Checkpoints, load: impl FnMut(Path) -> Bytes) -> Self {
-        Self(JournalContents::read([0, 1].map(journal::Journal::path).map(load), &checkpoints), checkpoints)
+    pub fn parse(entries: Entries, load: impl FnMut(Path) -> Bytes) -> Self {
+        Self(JournalContents::read([0, 1].map(journal::Journal::path).map(load), &entries), entries)
     }
 
-    /// The segments whose replica is known to have had records.
+    /// The state log's entries. Each proves that its replica existed, and may be newer than its `copy.meta`.
     #[must_use]
-    pub fn checkpoints(&self) -> &Checkpoints {
+    pub fn entries(&self) -> &Entries {
         &self.1
     }
 
@@ -94,7 +94,7 @@ pub struct Salvage<'a, R> {
 impl<'a, R: FnMut(u64, &mut [u8])> Salvage<'a, R> {
     pub fn new(mut replica: Replica, journal: &'a Journal, file_len: u64, read: R) -> Self {
         if let Some(meta) = &mut replica.meta {
-            let checkpoint = Checkpoint::latest(meta, journal.1.get(&meta.segment).copied());
+            let checkpoint = Checkpoint::latest(meta, journal.1.get(&meta.segment).map(Entry::checkpoint));
             (meta.durable_position, meta.durable_end) = (checkpoint.position, checkpoint.end);
         }
         let meta = replica.meta;

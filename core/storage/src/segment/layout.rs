@@ -62,6 +62,12 @@ pub fn is_log(name: &str) -> bool {
     is_numbered(name, ".log")
 }
 
+/// The base offset in a name produced by [`log`].
+#[must_use]
+pub fn parse_log(name: &str) -> Option<Offset> {
+    name.strip_suffix(".log").filter(|_| is_log(name))?.parse().ok().map(Offset)
+}
+
 /// Whether `name` has the form produced by [`index`].
 #[must_use]
 pub fn is_index(name: &str) -> bool {

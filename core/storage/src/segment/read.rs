@@ -1,11 +1,11 @@
 //! Reads complete batches for a fetch, starting from an index entry.
 
-use bytes::Bytes;
 use types::Offset;
 use types::limits::READ_WINDOW_BYTES;
 
 use super::index::Entry;
 use crate::format::batch::{Batch, HEADER_BYTES, Header, Identity, Undecodable};
+use crate::format::window::Window;
 use crate::store::{Damage, DamageClass};
 
 /// Collects batches up to a byte limit, starting with the one that contains `from`. Returned batches are
@@ -71,7 +71,7 @@ impl BatchReader {
 
     /// Consumes the result of the last read, which may be short only at the end of the file.
     #[must_use]
-    pub fn feed(&mut self, mut data: Bytes) -> Progress {
+    pub fn feed(&mut self, mut data: Window) -> Progress {
         let eof = data.len() < self.next_read().1;
         loop {
             if self.at >= self.limit {
@@ -109,15 +109,17 @@ impl BatchReader {
                     return Progress::More;
                 }
             }
+            data.advance(HEADER_BYTES);
             if requested {
-                let batch = Batch { header, payload: data.slice(HEADER_BYTES..frame_len) };
-                if !batch.is_intact(self.identity.seed) {
+                let (payload, crc) = data.take(frame_len - HEADER_BYTES, self.identity.seed.0);
+                if crc != header.payload_crc {
                     return self.finish(DamageClass::Payload);
                 }
                 self.bytes += header.frame_len();
-                self.batches.push(batch);
+                self.batches.push(Batch { header, payload });
+            } else {
+                data.advance(frame_len - HEADER_BYTES);
             }
-            data = data.slice(frame_len.min(data.len())..);
             self.at += header.frame_len();
             self.next = header.end_offset();
         }

@@ -1,11 +1,11 @@
 //! Scans a log file in bounded windows: frame by frame while it is intact, and byte by byte after corruption.
 
-use bytes::Bytes;
 use types::Offset;
 use types::limits::SCAN_WINDOW_BYTES;
 
 use super::index::Entry;
 use crate::format::batch::{HEADER_BYTES, Header, Identity, MAGIC, Undecodable};
+use crate::format::window::Window;
 use crate::store::{Damage, DamageClass};
 
 /// An intact frame.
@@ -58,7 +58,8 @@ pub struct Scan {
 #[derive(Debug)]
 struct PartialPayload {
     frame: ScannedFrame,
-    hasher: crc32fast::Hasher,
+    /// Covers the segment id and the payload so far.
+    crc: u32,
     remaining: u64,
 }
 
@@ -79,6 +80,11 @@ impl Scan {
         };
         scan.check_limit();
         scan
+    }
+
+    /// Reads this many bytes at a time, which must hold a header.
+    pub(crate) fn set_window(&mut self, bytes: usize) {
+        self.window = bytes;
     }
 
     /// Continues a scan that stopped at corruption from the next valid header. If there is none, the scan
@@ -103,6 +109,12 @@ impl Scan {
         self.stop.is_none().then_some((self.read_at, remaining.min(self.window)))
     }
 
+    /// The bytes of the current payload with which the next read starts.
+    #[must_use]
+    pub fn payload_left(&self) -> usize {
+        self.payload.as_ref().map_or(0, |payload| usize::try_from(payload.remaining).unwrap_or(usize::MAX))
+    }
+
     /// The offset the next frame must begin with.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
@@ -123,7 +135,8 @@ impl Scan {
 
     /// Consumes the result of the last read, which may be short only at the end of the file. Calls `visit`
     /// for each completed frame, and stops if it returns `false`.
-    pub fn feed(&mut self, mut data: Bytes, visit: &mut impl FnMut(&ScannedFrame) -> bool) {
+    pub fn feed(&mut self, data: impl Into<Window>, visit: &mut impl FnMut(&ScannedFrame) -> bool) {
+        let mut data = data.into();
         if let Some((damage, search)) = self.resync.as_deref_mut() {
             if let Some(Entry { position, offset, .. }) = search.feed(&data) {
                 (self.at, self.read_at, self.next, self.resync) = (position, position, offset, None);
@@ -149,7 +162,7 @@ impl Scan {
     }
 
     /// Consumes a header from the front of `data`. Returns `false` if it is incomplete or invalid.
-    fn consume_header(&mut self, data: &mut Bytes) -> bool {
+    fn consume_header(&mut self, data: &mut Window) -> bool {
         // A header that spans two windows is reread from its first byte.
         let Some(bytes) = data.first_chunk::<HEADER_BYTES>() else { return false };
         match Header::decode(bytes, self.identity) {
@@ -160,28 +173,28 @@ impl Scan {
                 self.stop_at_damage(DamageClass::Truncated)
             }
             Ok((header, durable_before)) => {
-                let _ = data.split_to(HEADER_BYTES);
+                data.advance(HEADER_BYTES);
                 self.read_at += HEADER_BYTES as u64;
                 let frame = ScannedFrame { position: self.at, header, durable_before };
                 let remaining = u64::from(header.payload_len);
-                self.payload = Some(PartialPayload { frame, hasher: self.identity.seed.hasher(), remaining });
+                self.payload = Some(PartialPayload { frame, crc: self.identity.seed.0, remaining });
             }
         }
         self.stop.is_none()
     }
 
     /// Consumes payload bytes from `data`. Returns `false` if the payload is incomplete or corrupt.
-    fn consume_payload(&mut self, data: &mut Bytes, visit: &mut impl FnMut(&ScannedFrame) -> bool) -> bool {
+    fn consume_payload(&mut self, data: &mut Window, visit: &mut impl FnMut(&ScannedFrame) -> bool) -> bool {
         let payload = self.payload.as_mut().expect("called while a payload is being read");
         let take = usize::try_from(payload.remaining).unwrap_or(usize::MAX).min(data.len());
-        payload.hasher.update(&data.split_to(take));
+        payload.crc = data.take(take, payload.crc).1;
         payload.remaining -= take as u64;
         self.read_at += take as u64;
         if payload.remaining > 0 {
             return false;
         }
         let payload = self.payload.take().expect("checked above");
-        if payload.hasher.finalize() != payload.frame.header.payload_crc {
+        if payload.crc != payload.frame.header.payload_crc {
             self.stop_at_damage(DamageClass::Payload);
             return false;
         }

@@ -46,15 +46,18 @@ pub struct Config {
     pub prealloc_file_bytes: u64,
     /// Bytes of a preallocated file written per job.
     pub prealloc_chunk_bytes: u64,
-    /// Size of each of the two journal files. 0 disables the journal.
+    /// Initial size of each of the two journal files. 0 disables the journal.
     pub journal_bytes: u64,
+    /// With many busy replicas, the journal files grow to at most this multiple of `journal_bytes`.
+    pub journal_growth_max: u64,
     /// The journal is used only when at least this many replicas are waiting for a flush.
     pub journal_replicas_min: usize,
     /// A replica with more than this to write bypasses the journal and gets its own write and fsync.
     pub journal_write_bytes_max: u64,
     /// Minimum size of each of the two state log files.
     pub state_log_bytes_min: u64,
-    /// Release 0.2.0, which ignores the state log, may have used the directory last.
+    /// Release 0.2.0, which ignores the state log, may have used the directory last and may use it next. Replies
+    /// then wait for `copy.meta` and the creation marker, and a shutdown checkpoints every `copy.meta`.
     pub allows_rollback: bool,
 }
 
@@ -79,6 +82,7 @@ impl Default for Config {
             prealloc_file_bytes: limits::SEGMENT_BYTES_DEFAULT,
             prealloc_chunk_bytes: limits::PREALLOC_CHUNK_BYTES,
             journal_bytes: limits::JOURNAL_BYTES,
+            journal_growth_max: 1,
             journal_replicas_min: limits::JOURNAL_REPLICAS_MIN,
             journal_write_bytes_max: limits::JOURNAL_WRITE_BYTES_MAX,
             state_log_bytes_min: limits::STATE_LOG_BYTES_MIN,

@@ -10,17 +10,21 @@
 //! A replica with a lot to write gets its own write and fsync. Many replicas with small writes share the
 //! journal.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
 use types::SegmentId;
 
 use super::Store;
 use super::journal::{Journal, JournalRecord, State};
+use super::replica::Replica;
 use super::shared_state::{JobOwner, SharedState};
 use crate::disk::{self, Output, Step};
 use crate::format::journal::HEADER_BYTES;
 
 /// One flush group may use at most `open_replicas_max / OPEN_FILES_DIVISOR` files.
 const OPEN_FILES_DIVISOR: usize = 4;
-/// Replicas written back from the journal to their log files with each flush group.
+/// Overdue replicas are written back at least this many at a time, because their fsyncs overlap.
 const WRITE_BACKS_PER_FLUSH: usize = 8;
 /// Replicas written back per tick when no flush is in flight.
 const WRITE_BACKS_WHEN_IDLE: usize = 64;
@@ -34,12 +38,18 @@ impl Store {
         while self.shared.inflight.has_capacity() && !self.shared.dirty.is_empty() {
             let waiting = self.shared.take_dirty();
             let flush_group = self.shared.inflight.begin();
+            self.shared.journal.is_in_demand =
+                self.shared.journal.is_usable() && waiting.len() >= self.shared.config.journal_replicas_min;
             let (small, mut large) = self.partition_by_size(waiting);
-            let journaled = self.select_for_journal(small, &mut large);
+            let mut journaled = self.select_for_journal(small, &mut large);
+            if large.is_empty() && journaled.is_empty() {
+                break;
+            }
             self.flush_to_files(flush_group, large);
             if !journaled.is_empty() {
+                let write_backs = self.select_write_backs(&mut journaled);
                 self.flush_to_journal(flush_group, journaled);
-                for segment in self.shared.journal.overdue(WRITE_BACKS_PER_FLUSH) {
+                for segment in write_backs {
                     self.write_back_replica(flush_group, segment);
                 }
             }
@@ -64,16 +74,18 @@ impl Store {
         }
         rotate(&mut small, self.shared.journaled_last);
         let mut capacity = self.shared.journal.capacity();
-        let unsent =
-            |segment: &SegmentId| self.replicas.get(segment).map_or(0, |replica| replica.unsent_bytes());
         let fits = small.iter().take_while(|segment| {
-            let record_bytes = unsent(segment) + HEADER_BYTES as u64;
+            let record_bytes = self.unjournaled_bytes(**segment) + HEADER_BYTES as u64;
             let fits = record_bytes <= capacity;
             capacity = capacity.saturating_sub(record_bytes);
             fits
         });
         let fit_count = fits.count();
-        if small.len() < replicas_min || fit_count < replicas_min {
+        if fit_count < small.len() && small.len() >= replicas_min && self.shared.journal.is_about_to_rotate()
+        {
+            // Waiting for that one fsync is cheaper than an fsync for each replica.
+            self.shared.dirty.extend(small.drain(..));
+        } else if fit_count < replicas_min {
             large.append(&mut small);
         } else if fit_count < small.len() {
             self.shared.dirty.extend(small.split_off(fit_count));
@@ -82,10 +94,48 @@ impl Store {
         small
     }
 
+    /// Selects the overdue replicas to write back with this journal write. It prefers those with the most new
+    /// bytes, and takes them out of `journaled`: the write-back makes these bytes durable too.
+    fn select_write_backs(&self, journaled: &mut Vec<SegmentId>) -> BTreeSet<SegmentId> {
+        let journal = &self.shared.journal;
+        if journal.overdue().is_empty() {
+            return BTreeSet::new();
+        }
+        let bytes =
+            journaled.iter().map(|segment| self.unjournaled_bytes(*segment) + HEADER_BYTES as u64).sum();
+        let limit = journal.write_backs_due(bytes).min(self.files_per_group()).max(WRITE_BACKS_PER_FLUSH);
+        let due = |segment: &SegmentId| {
+            let replica = self.replicas.get(segment)?;
+            replica
+                .needs_write_back(journal.inactive_file())
+                .then(|| (Reverse(replica.unsent_bytes()), *segment))
+        };
+        let mut largest: Vec<_> =
+            journaled.iter().filter(|segment| journal.overdue().contains(segment)).filter_map(due).collect();
+        largest.sort_unstable();
+        let mut selected: BTreeSet<_> = largest.into_iter().take(limit).map(|(_, segment)| segment).collect();
+        journaled.retain(|segment| !selected.contains(segment));
+        let mut others = journal.overdue().iter().filter_map(due);
+        while selected.len() < limit
+            && let Some((_, segment)) = others.next()
+        {
+            selected.insert(segment);
+        }
+        selected
+    }
+
+    fn unjournaled_bytes(&self, segment: SegmentId) -> u64 {
+        self.replicas.get(&segment).map_or(0, Replica::unjournaled_bytes)
+    }
+
+    fn files_per_group(&self) -> usize {
+        (self.shared.config.open_replicas_max / OPEN_FILES_DIVISOR).max(1)
+    }
+
     /// Flushes as many replicas to their log files as one flush group allows. The rest go first in the next
     /// group, so thousands of busy replicas neither exhaust file descriptors nor starve.
     fn flush_to_files(&mut self, flush_group: u64, mut segments: Vec<SegmentId>) {
-        let limit = (self.shared.config.open_replicas_max / OPEN_FILES_DIVISOR).max(1);
+        let limit = self.files_per_group();
         let unsent =
             |segment: &SegmentId| self.replicas.get(segment).map_or(0, |replica| replica.unsent_bytes());
         let mut budget = self.shared.config.flush_bytes.max(1);
@@ -110,8 +160,9 @@ impl Store {
         let journal_sequence = self.shared.journal.current_sequence();
         let is_small = |segment: &SegmentId| {
             self.replicas.get(segment).is_some_and(|replica| {
-                let bytes = replica.unsent_bytes();
-                bytes > 0 && bytes <= limit && replica.may_journal(&self.shared, journal_sequence)
+                replica.unsent_bytes() > 0
+                    && replica.unjournaled_bytes() <= limit
+                    && replica.may_journal(&self.shared, journal_sequence)
             })
         };
         waiting.into_iter().partition(is_small)
@@ -158,9 +209,12 @@ impl Store {
         for segment in small {
             let Some(replica) = self.replicas.get_mut(&segment) else { continue };
             let nonce = replica.nonce();
-            if let Some((position, boundary, data)) = replica.take_unsent() {
+            if let Some((position, boundary, data)) = replica.take_unjournaled() {
                 records.push(JournalRecord { segment, nonce, position, boundary, data });
             }
+        }
+        if records.is_empty() {
+            return;
         }
         let salt = self.shared.new_salt();
         let (steps, journal_end, file_index) = self.shared.journal.write(&records, salt);
@@ -172,6 +226,9 @@ impl Store {
         let covered = records.iter().map(|record| (record.segment, record.boundary)).collect();
         self.shared.inflight.add_job(flush_group);
         self.shared.submit(JobOwner::Journal { flush_group, journal_end, covered }, steps);
+        if let Some((len, steps)) = self.shared.journal.growth(&self.shared.config) {
+            self.shared.submit(JobOwner::GrowJournal(len), steps);
+        }
     }
 
     pub(super) fn on_journal_write_completed(

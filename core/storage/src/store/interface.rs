@@ -51,7 +51,7 @@ pub trait SegmentStore: Any + Debug + Send {
     fn complete(&mut self, _now: Instant, _completion: Completion, _out: &mut Vec<Action>) {}
 
     /// Submits the appends buffered since the last call. The driver must call this after each event batch, so
-    /// that the batch's appends share an fsync. Appends may make no progress until it does.
+    /// that the batch's appends share an fsync. Requests may make no progress until it does.
     fn flush(&mut self, _now: Instant, _out: &mut Vec<Action>) {}
 
     /// The deadline for calling [`flush`](Self::flush) if no event arrives.
@@ -65,9 +65,10 @@ pub trait SegmentStore: Any + Debug + Send {
     /// Records where each replica ends, so that the next start can tell corruption from a torn write. Later
     /// appends are recorded by the [`flush`](Self::flush) that follows their reply. The driver must run the
     /// submitted jobs, but need not report their completions.
-    ///
-    /// With `allows_rollback`, the ends are also recorded where release 0.2.0 finds them.
-    fn checkpoint_for_shutdown(&mut self, _allows_rollback: bool, _out: &mut Vec<Action>) {}
+    fn checkpoint_for_shutdown(&mut self, _out: &mut Vec<Action>) {}
+
+    /// Clears [`Config::allows_rollback`](super::Config::allows_rollback), once the directory has format 3.
+    fn end_rollback(&mut self) {}
 
     /// Segments whose replica was created here but has disappeared without a `Delete` request.
     fn missing_replicas(&self) -> Box<dyn Iterator<Item = SegmentId> + '_> {

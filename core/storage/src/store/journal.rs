@@ -6,6 +6,9 @@
 //!
 //! A journal file is reused, as a new generation, once all its frames have been written back and fsynced.
 //! While neither file has space, appends go directly to the log files.
+//!
+//! Each generation costs each of its replicas one write-back: an fsync, a rewritten block and file-system
+//! metadata. The files therefore grow when many replicas fill them.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +17,14 @@ use types::SegmentId;
 
 use super::Config;
 use super::replica::FrameBoundary;
-use crate::disk::{FileId, Name, Path, Step};
+use crate::disk::{self, FileId, Name, Path, Step};
 use crate::format::batch::Nonce;
 use crate::format::journal::{
     FileHeader, HEADER_BYTES, Header, JournalPosition, RECORDS_AT, SECOND_HEADER_AT,
 };
+
+/// The journal grows until a generation has this much room for each of its replicas.
+const BYTES_PER_REPLICA: u64 = 256 * 1024;
 
 /// One replica's frames to be journaled.
 #[derive(Debug)]
@@ -28,6 +34,12 @@ pub(super) struct JournalRecord {
     pub(super) position: u64,
     pub(super) boundary: FrameBoundary,
     pub(super) data: Vec<Bytes>,
+}
+
+impl JournalRecord {
+    fn payload_len(&self) -> u64 {
+        self.boundary.position - self.position
+    }
 }
 
 /// Whether the journal can be used.
@@ -56,6 +68,8 @@ struct JournalFile {
 pub(crate) struct Journal {
     pub(super) state: State,
     bytes_max: u64,
+    /// The size that the last full generation called for, until [`growth`](Self::growth) takes it.
+    bytes_wanted: u64,
     block_bytes: u64,
     slots: [JournalFile; 2],
     current: usize,
@@ -65,6 +79,8 @@ pub(crate) struct Journal {
     durable: JournalPosition,
     /// Journal writes since the store's last tick.
     pub(super) recent_writes: usize,
+    /// The last flush group had enough replicas for the journal, so their next appends will probably use it.
+    pub(super) is_in_demand: bool,
 }
 
 impl Journal {
@@ -73,6 +89,7 @@ impl Journal {
         Self {
             state: if bytes_max == 0 { State::Unusable } else { State::Absent },
             bytes_max,
+            bytes_wanted: 0,
             block_bytes: config.block_bytes,
             slots: Default::default(),
             current: 1,
@@ -80,6 +97,7 @@ impl Journal {
             next_sequence: 1,
             durable: JournalPosition::default(),
             recent_writes: 0,
+            is_in_demand: false,
         }
     }
 
@@ -126,21 +144,40 @@ impl Journal {
         steps
     }
 
+    /// The new length and the steps that grow both files, at most once per generation. The length needs no
+    /// fsync of its own, because every journal write has one.
+    pub(super) fn growth(&mut self, config: &Config) -> Option<(u64, Vec<Step>)> {
+        let len =
+            std::mem::take(&mut self.bytes_wanted).min(config.journal_bytes * config.journal_growth_max);
+        let files = self.slots.iter().filter_map(|slot| slot.file);
+        (len > self.bytes_max).then(|| (len, files.map(|file| Step::Allocate { file, len }).collect()))
+    }
+
+    /// After a failure, the journal continues at its old size.
+    pub(super) fn on_grown(&mut self, len: Result<u64, disk::Error>) {
+        self.bytes_max = self.bytes_max.max(len.unwrap_or(0));
+    }
+
     /// Bytes of records, headers included, that can be journaled now.
     pub(super) fn capacity(&self) -> u64 {
         if self.state != State::Ready {
             return 0;
         }
-        let other = &self.slots[1 - self.current];
-        let in_current = self.bytes_max.saturating_sub(self.at);
-        let free = other.dependents.is_empty();
         // The next generation's header declares this one fully fsynced, so no write may still be in flight.
-        let submitted = self.slots[self.current]
-            .file_header
-            .map(|file_header| JournalPosition { sequence: file_header.sequence, at: self.at });
-        let all_synced = submitted.is_none_or(|submitted| self.durable == submitted);
-        let in_next = if free && all_synced { self.bytes_max.saturating_sub(RECORDS_AT) } else { 0 };
-        in_current.max(in_next)
+        let may_rotate = self.overdue().is_empty() && self.is_synced();
+        self.bytes_max.saturating_sub(if may_rotate { RECORDS_AT } else { self.at })
+    }
+
+    /// Whether only a journal write in flight keeps the next generation from starting.
+    pub(super) fn is_about_to_rotate(&self) -> bool {
+        self.state == State::Ready && self.overdue().is_empty() && !self.is_synced()
+    }
+
+    fn is_synced(&self) -> bool {
+        let file_header = self.slots[self.current].file_header;
+        file_header.is_none_or(|FileHeader { sequence, .. }| {
+            self.durable == JournalPosition { sequence, at: self.at }
+        })
     }
 
     /// Returns the steps that write and fsync the records, their end position, and the index of the file
@@ -150,7 +187,7 @@ impl Journal {
         records: &[JournalRecord],
         salt: u64,
     ) -> (Vec<Step>, JournalPosition, usize) {
-        let bytes: u64 = records.iter().map(|record| HEADER_BYTES as u64 + payload_len(record)).sum();
+        let bytes: u64 = records.iter().map(|record| HEADER_BYTES as u64 + record.payload_len()).sum();
         let mut steps = Vec::with_capacity(8);
         if self.at.checked_add(bytes).is_none_or(|end| end > self.bytes_max) {
             self.rotate(&mut steps, salt);
@@ -158,10 +195,10 @@ impl Journal {
         let slot = &mut self.slots[self.current];
         let (file, file_header) =
             (slot.file.expect("a ready journal has its files"), slot.file_header.expect("in use"));
-        let mut data = Vec::with_capacity(records.len() * 3);
+        let mut data = Vec::with_capacity(records.len() * 2);
         let mut at = self.at;
         for record in records {
-            let len = payload_len(record);
+            let len = record.payload_len();
             let header = Header {
                 payload_len: u32::try_from(len).expect("records are far smaller than the journal"),
                 segment: record.segment,
@@ -171,7 +208,7 @@ impl Journal {
             };
             // `segments_in` relies on the header being a slice of its own.
             data.push(header.encode(file_header, at, &record.data));
-            data.extend(record.data.iter().cloned());
+            data.extend_from_slice(&record.data);
             at += HEADER_BYTES as u64 + len;
             slot.dependents.insert(record.segment);
         }
@@ -190,6 +227,7 @@ impl Journal {
     /// intact.
     fn rotate(&mut self, steps: &mut Vec<Step>, salt: u64) {
         self.current = 1 - self.current;
+        self.bytes_wanted = self.overdue().len() as u64 * BYTES_PER_REPLICA;
         let previous_end = if self.at == u64::MAX { 0 } else { self.at };
         let file_header = FileHeader { sequence: self.next_sequence, salt, previous_end };
         self.next_sequence += 1;
@@ -239,17 +277,25 @@ impl Journal {
         }
     }
 
+    /// The index of the file that the next generation will use.
+    pub(super) fn inactive_file(&self) -> usize {
+        1 - self.current
+    }
+
     /// Replicas to write back first: those that prevent reuse of the inactive file.
-    pub(super) fn overdue(&self, limit: usize) -> Vec<SegmentId> {
-        self.slots[1 - self.current].dependents.iter().take(limit).copied().collect()
+    pub(super) fn overdue(&self) -> &BTreeSet<SegmentId> {
+        &self.slots[self.inactive_file()].dependents
+    }
+
+    /// The write-backs that a journal write of `bytes` must start, so that the inactive file is free well
+    /// before the active one is full.
+    pub(super) fn write_backs_due(&self, bytes: u64) -> usize {
+        let room = self.bytes_max.saturating_sub(self.at).max(1);
+        usize::try_from(self.overdue().len() as u64 * 2 * bytes / room).unwrap_or(usize::MAX)
     }
 
     /// Up to `limit` replicas that still depend on either file.
     pub(super) fn dependents(&self, limit: usize) -> Vec<SegmentId> {
         self.slots.iter().flat_map(|slot| &slot.dependents).take(limit).copied().collect()
     }
-}
-
-fn payload_len(record: &JournalRecord) -> u64 {
-    record.data.iter().map(|slice| slice.len() as u64).sum()
 }

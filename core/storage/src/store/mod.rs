@@ -77,9 +77,7 @@ impl SegmentStore for Store {
                 self.shared.pacer.on_flushed(&self.shared.config, now);
             }
         }
-        if self.shared.actions.len() > submitted || self.shared.state_log.is_stopping {
-            self.shared.write_state_if_due();
-        }
+        self.shared.write_state_if_due(self.shared.actions.len() > submitted);
         out.append(&mut self.shared.actions);
     }
 
@@ -109,11 +107,19 @@ impl SegmentStore for Store {
                 self.on_journal_write_completed(journal_end, covered, result);
             }
             Some(JobOwner::CreateJournal(files)) => self.on_journal_created(files, result),
+            Some(JobOwner::GrowJournal(len)) => self.shared.journal.on_grown(result.map(|_| len)),
             Some(JobOwner::ReclaimRecycled(name, chunk)) => {
                 self.shared.on_recycled_reclaimed(name, chunk, result.is_err())
             }
-            Some(JobOwner::StateLog(write)) => self.shared.on_state_written(&write, result),
-            Some(JobOwner::Checkpoint) => self.on_checkpoint_completed(),
+            Some(JobOwner::StateLog(write)) => {
+                for segment in self.shared.on_state_written(write, &result) {
+                    self.with_replica(segment, |replica, shared| {
+                        replica.on_task_completed(shared, result.clone())
+                    });
+                }
+                self.announce_startup();
+            }
+            Some(JobOwner::Checkpoint(meta)) => self.on_checkpoint_completed(*meta, &result),
             Some(JobOwner::Preallocate(chunk)) => self.on_prealloc_completed(chunk, result),
             Some(JobOwner::Read(segment, op)) => {
                 self.with_replica(segment, |replica, shared| replica.on_read_completed(shared, op, result))
@@ -137,9 +143,7 @@ impl SegmentStore for Store {
 
     fn tick(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.shared.now = now;
-        if self.shared.inflight.is_empty() {
-            self.shared.write_state_if_due();
-        }
+        self.shared.write_state_if_due(self.shared.inflight.is_empty());
         self.checkpoint_idle();
         self.write_back();
         self.retry_meta_reads();
@@ -163,15 +167,14 @@ impl SegmentStore for Store {
 
     fn missing_replicas(&self) -> Box<dyn Iterator<Item = SegmentId> + '_> {
         let markers = &self.shared.markers;
-        let unmarked =
-            self.shared.state_log.checkpoints().keys().filter(|segment| !markers.contains(segment));
+        let unmarked = self.shared.state_log.entries().keys().filter(|segment| !markers.contains(segment));
         Box::new(
             markers.iter().chain(unmarked).copied().filter(|segment| !self.replicas.contains_key(segment)),
         )
     }
 
     fn is_missing(&self, segment: SegmentId) -> bool {
-        let has_entry = self.shared.state_log.checkpoints().contains_key(&segment);
+        let has_entry = self.shared.state_log.entries().contains_key(&segment);
         (has_entry || self.shared.markers.contains(&segment)) && !self.replicas.contains_key(&segment)
     }
 
@@ -191,11 +194,13 @@ impl SegmentStore for Store {
         self.finish_step(out);
     }
 
-    fn checkpoint_for_shutdown(&mut self, allows_rollback: bool, out: &mut Vec<Action>) {
+    fn end_rollback(&mut self) {
+        self.shared.config.allows_rollback = false;
+    }
+
+    fn checkpoint_for_shutdown(&mut self, out: &mut Vec<Action>) {
         self.shared.write_state_for_shutdown();
-        if allows_rollback || self.shared.state_log.is_failing() {
-            self.checkpoint_now();
-        }
+        self.checkpoint_now();
         self.finish_step(out);
     }
 

@@ -20,7 +20,7 @@ use crate::format::batch::Nonce;
 use crate::format::journal::{
     FILE_HEADER_BYTES, FileHeader, HEADER_BYTES, Header, MAGIC, RECORDS_AT, SECOND_HEADER_AT,
 };
-use crate::format::state_log::Checkpoints;
+use crate::format::state_log::{Entries, Entry};
 
 /// The journal's contents for one incarnation of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,7 +64,7 @@ struct ScannedFile {
 
 impl JournalContents {
     /// Parses both files.
-    pub(crate) fn read(files: [Bytes; 2], checkpoints: &Checkpoints) -> Self {
+    pub(crate) fn read(files: [Bytes; 2], entries: &Entries) -> Self {
         let mut contents = Self::default();
         let mut scanned: Vec<ScannedFile> = Vec::new();
         let mut headers_lost = false;
@@ -98,13 +98,13 @@ impl JournalContents {
         }
         for file in scanned {
             contents.sequence = contents.sequence.max(file.file_header.sequence);
-            contents.add_file(file, synced.pop().unwrap_or(0), checkpoints);
+            contents.add_file(file, synced.pop().unwrap_or(0), entries);
         }
         contents
     }
 
     /// Adds the records of a file that is known to have been fsynced below `synced`.
-    fn add_file(&mut self, file: ScannedFile, synced: u64, checkpoints: &Checkpoints) {
+    fn add_file(&mut self, file: ScannedFile, synced: u64, entries: &Entries) {
         let is_corruption = |at: u64| at < synced;
         let mut torn_at =
             file.gaps.iter().copied().filter(|at| !is_corruption(*at)).min().unwrap_or(u64::MAX);
@@ -116,7 +116,8 @@ impl JournalContents {
             if payload.is_none() && !is_corruption(at) {
                 torn_at = torn_at.min(at);
             }
-            let checkpoint = checkpoints.get(&header.segment).filter(|it| it.nonce == header.nonce);
+            let checkpoint =
+                entries.get(&header.segment).map(Entry::checkpoint).filter(|it| it.nonce == header.nonce);
             if at >= torn_at && checkpoint.is_none_or(|it| header.position >= it.position) {
                 self.torn.entry(header.segment).or_insert((header.position, 0)).1 += len;
                 continue;

@@ -269,7 +269,8 @@ pub enum Action {
 pub enum LogEvent {
     /// One state log file was corrupt or missing. It is rewritten from the other, and nothing is lost.
     StateLogDegraded,
-    /// Both state log files are corrupt or missing, so corruption in a replica's last flush may go unnoticed.
+    /// Both state log files are corrupt or missing. Unsealed replicas are fenced in case they were before, and
+    /// corruption in a replica's last flush may go unnoticed.
     StateLogLost,
     /// A write to the state log failed. Failed retries are not logged.
     StateLogFailed { detail: String },

@@ -18,6 +18,7 @@ use super::{Action, Config, LogEvent, Reply, RequestId};
 use crate::disk::{FileId, Job, JobId, Name, Path, Step};
 use crate::format::batch::Nonce;
 use crate::format::journal::JournalPosition;
+use crate::format::meta::Meta;
 use crate::segment::layout;
 
 /// Maximum files closed at once for replicas that are waiting to open theirs.
@@ -34,14 +35,16 @@ pub(super) enum JobOwner {
     Journal { flush_group: u64, journal_end: JournalPosition, covered: Vec<(SegmentId, FrameBoundary)> },
     /// Creation of the journal files.
     CreateJournal([FileId; 2]),
+    /// Growth of both journal files to this length.
+    GrowJournal(u64),
     /// Cleanup after a failed replica creation.
     CreateRollback(SegmentId),
     /// Truncation or removal of an expired recycled file.
     ReclaimRecycled(Name, ReclaimChunk),
     /// A write to the state log.
     StateLog(StateWrite),
-    /// A checkpoint in an idle replica's `copy.meta`.
-    Checkpoint,
+    /// A background write of this `copy.meta`.
+    Checkpoint(Box<Meta>),
     /// A preallocation write.
     Preallocate(PreallocChunk),
     /// A read of a replica's log.
@@ -69,7 +72,7 @@ pub(super) struct SharedState {
     pub(super) half_created: BTreeMap<SegmentId, Offset>,
     /// Segments with a creation marker, including those whose replica is missing.
     pub(super) markers: BTreeSet<SegmentId>,
-    /// The subset of `markers` whose replica is sealed.
+    /// Segments with a marker or a state log entry whose `copy.meta` is sealed.
     pub(super) sealed_markers: BTreeSet<SegmentId>,
     /// Open files by last use.
     open_lru: BTreeMap<u64, SegmentId>,
@@ -161,10 +164,13 @@ impl SharedState {
         self.actions.push(Action::Disk(Job { id, steps }));
     }
 
-    /// Records that a replica is sealed. Its marker stays until it is released, because so far only the
-    /// replica knows where the segment ends.
+    /// Records that a replica is sealed. Its marker and entry stay until it is released, because so far only
+    /// the replica knows where the segment ends.
     pub(super) fn on_sealed(&mut self, segment: SegmentId) {
-        self.sealed_markers.extend(self.markers.get(&segment));
+        let is_tracked = self.markers.contains(&segment) || self.state_log.get(segment).is_some();
+        if is_tracked && !self.is_meta_deferred(segment) {
+            self.sealed_markers.insert(segment);
+        }
     }
 
     /// Removes the creation marker of a released or deleted replica.

@@ -1,15 +1,16 @@
-//! The state log: records how far each replica is durable, with one disk job for all replicas.
+//! The state log: records creations, fences, seals and checkpoints, with one disk job for all replicas.
 //!
-//! Recovery needs that to tell corruption in a replica's last flush from a torn write. An entry also proves
-//! that its replica had records, so it stays until the replica is deleted or the metadata has its seal.
+//! A checkpoint lets recovery tell corruption in a replica's last flush from a torn write, and no request
+//! waits for it. The other changes are acknowledged once both files have them. An entry also proves that its
+//! replica existed, so it stays until the replica is deleted, or `copy.meta` and the metadata have its seal.
 //!
 //! - Changes are appended to both files. When those are full, a snapshot starts a new generation in place,
 //!   in one file after the other. Neither needs free space, unless the number of entries has grown.
 //! - The first write of a process, and the first after a failure, is a snapshot. So nothing is ever appended
 //!   behind a torn or failed write.
-//! - No request waits for a write. A failure is logged and retried, and the entries stay in memory.
+//! - A failure is logged and retried, and the entries stay in memory. Meanwhile replicas use `copy.meta`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use types::{Instant, SegmentId, limits};
@@ -17,33 +18,41 @@ use types::{Instant, SegmentId, limits};
 use super::LogEvent;
 use super::shared_state::{JobOwner, SharedState};
 use crate::disk::{self, FileId, Name, Output, Path, Step};
-use crate::format::state_log::{self, Checkpoint, Checkpoints, Contents, FILES, RECORD_BYTES, Record};
+use crate::format::state_log::{self, Contents, Entries, Entry, FILES, MetaFile, RECORD_BYTES, Record};
 
 /// The files have room for this many snapshots, so that few writes are snapshots.
-const SNAPSHOTS_PER_FILE: u64 = 8;
+const SNAPSHOTS_PER_FILE: u64 = 6;
+/// Generations advance by a random step below this. A file that startup could not read may hold a later one,
+/// and two snapshots with the same number could add up to a complete but wrong one.
+const GENERATION_STEP_MAX: u64 = 1 << 24;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const RECORD: u64 = RECORD_BYTES as u64;
 
 #[derive(Debug, Default)]
 pub(super) struct StateLog {
-    checkpoints: Checkpoints,
+    entries: Entries,
     /// Segments whose entry has changed since the last write was submitted.
     changed: BTreeSet<SegmentId>,
+    /// Replicas whose task waits for the next write.
+    waiters: Vec<SegmentId>,
+    /// The last generation in which each forgotten entry appears, until the files no longer hold that.
+    forgotten: BTreeMap<SegmentId, u64>,
     /// When the next write is due, if one is needed.
     due: Option<Instant>,
     files: Option<[FileId; 2]>,
     /// The index of the file that is written first. The other one is complete.
     worse: usize,
-    /// Bytes that are allocated in both files.
-    file_bytes: u64,
+    /// Records that both files have room for.
+    capacity: u64,
     generation: u64,
     /// Records submitted in this generation; 0 if the next write must start a new one.
     submitted: u64,
-    /// Records of this generation that are durable in both files.
-    synced: u64,
+    in_flight: usize,
     is_failing: bool,
+    /// The entries lack no fence. Until then, a write would erase the evidence that the log was damaged.
+    pub(super) is_complete: bool,
     /// The process may exit after any event batch, and handles no completion after that.
-    pub(super) is_stopping: bool,
+    is_stopping: bool,
 }
 
 /// A write in flight.
@@ -51,11 +60,11 @@ pub(super) struct StateLog {
 pub(super) struct StateWrite {
     files: [FileId; 2],
     generation: u64,
-    records: u64,
+    waiters: Vec<SegmentId>,
     /// For a snapshot, the first step that changes the second file.
     second_file_step: Option<usize>,
-    /// What is certain to be allocated if the write fails.
-    file_bytes: u64,
+    /// The capacity that is certain if the write fails.
+    capacity: u64,
 }
 
 pub(super) fn path(file_index: usize) -> Path {
@@ -65,27 +74,53 @@ pub(super) fn path(file_index: usize) -> Path {
 impl StateLog {
     /// Continues from what startup has read.
     pub(super) fn resume(&mut self, contents: Contents, files: Option<[FileId; 2]>, file_bytes: u64) {
-        let Contents { checkpoints, generation, worse, health: _ } = contents;
-        let is_stopping = self.is_stopping;
-        *self = Self { checkpoints, files, worse, file_bytes, generation, is_stopping, ..Self::default() };
+        (self.entries, self.generation, self.worse) = (contents.entries, contents.generation, contents.worse);
+        (self.files, self.capacity) = (files, file_bytes / RECORD);
+        self.is_complete = contents.health.is_complete();
     }
 
-    pub(super) fn checkpoints(&self) -> &Checkpoints {
-        &self.checkpoints
+    pub(super) fn entries(&self) -> &Entries {
+        &self.entries
+    }
+
+    pub(super) fn get(&self, segment: SegmentId) -> Option<Entry> {
+        self.entries.get(&segment).copied()
+    }
+
+    pub(super) fn meta_file(&self, segment: SegmentId) -> MetaFile {
+        self.entries.get(&segment).map_or(MetaFile::Current, |entry| entry.meta_file)
+    }
+
+    /// Whether the files may hold an entry for the segment, if only one that damage could bring back.
+    pub(super) fn may_mention(&self, segment: SegmentId) -> bool {
+        self.is_failing || self.entries.contains_key(&segment) || self.forgotten.contains_key(&segment)
     }
 
     pub(super) fn is_failing(&self) -> bool {
         self.is_failing
     }
 
-    pub(super) fn record(&mut self, now: Instant, segment: SegmentId, checkpoint: Checkpoint) {
-        if self.checkpoints.insert(segment, checkpoint) != Some(checkpoint) {
-            self.on_changed(now, segment);
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight == 0
+    }
+
+    /// Queues the entry for a later write.
+    pub(super) fn record(&mut self, now: Instant, entry: Entry) {
+        if self.entries.insert(entry.meta.segment, entry) != Some(entry) {
+            self.on_changed(now, entry.meta.segment);
         }
     }
 
+    /// Writes the entry with the next group commit, whose result goes to the replica's task.
+    pub(super) fn commit(&mut self, entry: Entry) {
+        self.entries.insert(entry.meta.segment, entry);
+        self.changed.insert(entry.meta.segment);
+        self.waiters.push(entry.meta.segment);
+    }
+
     pub(super) fn forget(&mut self, now: Instant, segment: SegmentId) {
-        if self.checkpoints.remove(&segment).is_some() {
+        if self.entries.remove(&segment).is_some() {
+            self.forgotten.insert(segment, self.generation);
             self.on_changed(now, segment);
         }
     }
@@ -96,52 +131,52 @@ impl StateLog {
     }
 
     fn append_steps(&mut self, files: [FileId; 2], steps: &mut Vec<Step>) {
-        let changes = self.changed.iter().map(|segment| match self.checkpoints.get(segment) {
-            Some(checkpoint) => Record::Checkpoint(*segment, *checkpoint),
-            None => Record::Forget(*segment),
-        });
-        let records = std::iter::once(Record::Mark { synced: self.synced }).chain(changes);
-        steps.extend(self.write_steps(files, records));
-        steps.extend(files.map(Step::Sync));
-        self.submitted += 1 + self.changed.len() as u64;
-    }
-
-    fn write_steps(&self, files: [FileId; 2], records: impl IntoIterator<Item = Record>) -> [Step; 2] {
+        let records = self.changed.iter().map(|id| self.get(*id).map_or(Record::Forget(*id), Record::Entry));
         let bytes = state_log::encode(self.generation, self.submitted, records);
-        files.map(|file| Step::Write { file, at: self.submitted * RECORD, data: vec![bytes.clone()] })
+        steps.extend(files.map(|file| Step::Write {
+            file,
+            at: self.submitted * RECORD,
+            data: vec![bytes.clone()],
+        }));
+        steps.extend(files.map(Step::Sync));
+        self.submitted += self.changed.len() as u64;
     }
 
     /// Returns the index of the first step that changes the second file.
     fn snapshot_steps(&mut self, files: [FileId; 2], bytes_min: u64, steps: &mut Vec<Step>) -> usize {
-        self.generation = self.generation.saturating_add(1);
-        (self.submitted, self.synced) = (1 + self.checkpoints.len() as u64, 0);
-        let (allocated, needed) = (self.file_bytes, (self.submitted + 1) * RECORD);
+        self.submitted = 1 + self.entries.len() as u64;
         // The volume may be full, so a retry asks for no spare room.
-        let len = if self.is_failing || self.is_stopping {
-            allocated.max(needed)
+        self.capacity = if self.is_failing || self.is_stopping {
+            self.capacity.max(self.submitted)
         } else {
-            (needed * SNAPSHOTS_PER_FILE).max(bytes_min)
+            (self.submitted * SNAPSHOTS_PER_FILE).max(bytes_min / RECORD)
         };
-        self.file_bytes = len;
-        let bytes = state_log::snapshot(self.generation, len, &self.checkpoints);
+        // If a write in flight fails in the second file, this step keeps the job away from the first.
+        steps.extend((self.in_flight > 0).then_some(Step::Sync(files[1])));
+        let bytes = state_log::snapshot(self.generation, &self.entries, self.capacity - self.submitted);
         let mut start = 0;
         for file in files {
             start = steps.len();
-            let at = allocated.max(bytes.len() as u64);
             steps.push(Step::Write { file, at: 0, data: vec![bytes.clone()] });
-            steps.extend((at < len).then(|| Step::Zero { file, at, len: len - at }));
-            steps.extend([Step::Truncate { file, len }, Step::Sync(file)]);
+            steps.extend([Step::Truncate { file, len: bytes.len() as u64 }, Step::Sync(file)]);
         }
         start
     }
 }
 
 impl SharedState {
-    /// Call this right after submitting a flush, whose fsyncs then run in parallel with the state log's, or
-    /// while no flush is in flight.
-    pub(super) fn write_state_if_due(&mut self) {
+    /// Whether a creation, fence or seal may be acknowledged before `copy.meta` has it.
+    pub(super) fn may_defer_meta(&self) -> bool {
+        !self.config.allows_rollback && !self.state_log.is_failing
+    }
+
+    /// Starts a write that requests wait for, unless one is in flight: they then share the next. Checkpoints
+    /// alone are written only if that `delays_no_flush`, because one has just been submitted or none is running.
+    pub(super) fn write_state_if_due(&mut self, delays_no_flush: bool) {
         let log = &self.state_log;
-        if log.due.is_some_and(|due| due <= self.now || (log.is_stopping && !log.changed.is_empty())) {
+        let is_due =
+            !log.waiters.is_empty() || (delays_no_flush && log.due.is_some_and(|due| due <= self.now));
+        if (is_due && log.is_idle()) || (log.is_stopping && !log.changed.is_empty()) {
             self.write_state();
         }
     }
@@ -156,31 +191,30 @@ impl SharedState {
     /// Submits all changes, and those of every further event batch as it ends.
     pub(super) fn write_state_for_shutdown(&mut self) {
         self.state_log.is_stopping = true;
-        if self.state_log.due.is_some() || self.state_log.submitted > 0 {
+        if self.state_log.due.is_some() {
             self.write_state();
         }
     }
 
     pub(super) fn write_state(&mut self) {
-        let mut steps = Vec::new();
+        if !self.state_log.is_complete {
+            return;
+        }
+        let (mut steps, salt) = (Vec::new(), self.new_salt());
         let files = self.state_log.files.unwrap_or_else(|| self.open_state_files(&mut steps));
         let log = &mut self.state_log;
-        let (ordered, allocated) = ([files[log.worse], files[1 - log.worse]], log.file_bytes);
+        let (ordered, capacity) = ([files[log.worse], files[1 - log.worse]], log.capacity);
         let mut second_file_step = None;
-        // There is a mark before the changes, and room for one after them.
-        if log.submitted > 0 && (log.submitted + log.changed.len() as u64 + 2) * RECORD <= allocated {
+        if log.submitted > 0 && log.submitted + log.changed.len() as u64 <= capacity {
             log.append_steps(ordered, &mut steps);
         } else {
+            log.generation = log.generation.saturating_add(1 + salt % GENERATION_STEP_MAX);
             second_file_step = Some(log.snapshot_steps(ordered, self.config.state_log_bytes_min, &mut steps));
         }
-        if second_file_step.is_some() || log.is_stopping {
-            // Damage to these records is then reported even if no write follows. One that does replaces this.
-            steps.extend(log.write_steps(ordered, [Record::Mark { synced: log.submitted }]));
-        }
         (log.changed, log.due) = (BTreeSet::new(), None);
-        let (generation, records, file_bytes) =
-            (log.generation, log.submitted, allocated.min(log.file_bytes));
-        let write = StateWrite { files, generation, records, second_file_step, file_bytes };
+        log.in_flight += 1;
+        let (waiters, capacity) = (std::mem::take(&mut log.waiters), capacity.min(log.capacity));
+        let write = StateWrite { files, generation: log.generation, waiters, second_file_step, capacity };
         self.submit(JobOwner::StateLog(write), steps);
     }
 
@@ -196,30 +230,42 @@ impl SharedState {
         *self.state_log.files.insert(files)
     }
 
-    pub(super) fn on_state_written(&mut self, write: &StateWrite, result: Result<Output, disk::Error>) {
+    /// Returns the replicas for which `result` is final.
+    pub(super) fn on_state_written(
+        &mut self,
+        write: StateWrite,
+        result: &Result<Output, disk::Error>,
+    ) -> Vec<SegmentId> {
         let log = &mut self.state_log;
-        // An earlier write on these handles has failed, and its retry covers this one.
+        log.in_flight -= 1;
+        // An earlier write on these handles has failed, so this one proves nothing.
         if log.files != Some(write.files) {
-            return;
+            log.changed.extend(&write.waiters);
+            log.waiters.extend(write.waiters);
+            return Vec::new();
         }
         let was_failing = std::mem::replace(&mut log.is_failing, result.is_err());
         let Err(error) = result else {
-            if write.generation == log.generation {
-                log.synced = write.records;
+            if write.second_file_step.is_some() {
+                log.forgotten.retain(|_, generation| *generation >= write.generation);
             }
-            return;
+            return write.waiters;
         };
         if write.second_file_step.is_some_and(|step| step <= error.step) {
             log.worse = 1 - log.worse;
         }
-        (log.files, log.submitted, log.file_bytes) = (None, 0, write.file_bytes);
+        (log.files, log.submitted, log.capacity) = (None, 0, write.capacity);
+        // The log counts as failing until a snapshot has replaced those entries.
+        log.forgotten.clear();
         log.due = Some(self.now.plus(RETRY_AFTER));
         self.submit(JobOwner::BestEffort, write.files.map(Step::Close).into());
         if was_failing {
-            return;
+            return write.waiters;
         }
         self.log_event(LogEvent::StateLogFailed { detail: error.to_string() });
         // This succeeds if a file was removed, or if only the spare room did not fit.
+        self.state_log.waiters.extend(write.waiters);
         self.write_state();
+        Vec::new()
     }
 }

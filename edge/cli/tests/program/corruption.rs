@@ -75,6 +75,7 @@ pub(crate) fn write_segment(fixture: &Fixture, values: &[&str]) {
         assert!(raw.reply().ok);
     }
     drop(raw);
+    crate::state_log::wait_for_meta_files(fixture);
     assert!(broker.stop().success());
 }
 

@@ -147,6 +147,7 @@ fn removed_segment_directory_stops_acknowledgements_into_it() {
         let (broker, mut load) = (start_with_topics(&fixture), Load::default());
         let mut client = connect(&fixture);
         assert_eq!(load.produce(&mut client, 1), 1);
+        crate::state_log::wait_for_meta_files(&fixture);
         let replica = find(&fixture.log_dir(), |dir| dir.join("copy.meta").exists());
         load.wait_journaled(&fixture);
         // A checkpoint may add a file during the removal.

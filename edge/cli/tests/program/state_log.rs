@@ -4,12 +4,22 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::process::Output;
 
+use storage::format::state_log::{Contents, FILES, MetaFile};
+
 use crate::process::{Fixture, wait_for};
 use crate::shell::{assert_ok, text};
 
 fn run(fixture: &Fixture, command: &str) -> Output {
     let mut command = fixture.command(&command.split(' ').collect::<Vec<_>>());
     command.current_dir(&fixture.dir).env("MALACHI_PORT", fixture.port.to_string()).output().unwrap()
+}
+
+/// Waits until every replica's `copy.meta` has what the state log has.
+pub(crate) fn wait_for_meta_files(fixture: &Fixture) {
+    wait_for("copy.meta to be written", || {
+        let log = Contents::read(&FILES.map(|name| fs::read(fixture.log_dir().join(name)).unwrap().into()));
+        log.health.is_complete() && log.entries.values().all(|entry| entry.meta_file == MetaFile::Current)
+    });
 }
 
 fn fill(fixture: &Fixture, ranges: usize) {
@@ -22,7 +32,7 @@ fn fill(fixture: &Fixture, ranges: usize) {
 /// The id and the replica directory of the last range.
 fn last_replica(fixture: &Fixture) -> (u64, String) {
     let dirs = fs::read_dir(fixture.log_dir()).unwrap().flatten();
-    let replicas = dirs.filter(|dir| dir.path().join("copy.meta").exists());
+    let replicas = dirs.filter(|dir| dir.path().join(format!("{:020}.log", 0)).exists());
     let names = replicas.map(|dir| dir.file_name().into_string().unwrap());
     names.map(|name| (name.split('-').nth(1).unwrap()[1..].parse().unwrap(), name)).max().unwrap()
 }
@@ -55,7 +65,7 @@ fn flipped_bit_after_a_clean_stop_of_1024_ranges_is_reported() {
 }
 
 #[test]
-fn replica_removed_with_its_marker_is_reported() {
+fn removed_replica_is_reported() {
     let fixture = Fixture::new();
     let mut broker = fixture.start();
     broker.allow_log("cannot write the state log");
@@ -69,8 +79,24 @@ fn replica_removed_with_its_marker_is_reported() {
     });
     broker.kill();
     let (range, name) = last_replica(&fixture);
-    for name in [format!("made-{name}"), name] {
-        fs::remove_dir_all(fixture.log_dir().join(name)).unwrap();
-    }
+    fs::remove_dir_all(fixture.log_dir().join(name)).unwrap();
     assert_loss_is_reported(&fixture, range, "lost");
+}
+
+#[test]
+fn replicas_without_copy_meta_are_read_offline_and_survive_the_loss_of_the_log() {
+    let fixture = Fixture::new();
+    let broker = fixture.start();
+    fill(&fixture, 256);
+    broker.kill();
+    let mut dirs = fs::read_dir(fixture.log_dir()).unwrap().flatten().map(|dir| dir.path());
+    assert!(dirs.any(|dir| dir.join(format!("{:020}.log", 0)).exists() && !dir.join("copy.meta").exists()));
+    assert_ok(&run(&fixture, "data verify"));
+    for file in ["a", "b"] {
+        fs::remove_file(fixture.log_dir().join(format!("malachi.state-{file}"))).unwrap();
+    }
+    let mut broker = fixture.start();
+    broker.allow_log("malachi_server");
+    assert_ok(&run(&fixture, "produce t --file input --format kv"));
+    assert_eq!(text(&run(&fixture, "consume t").stdout).matches("record-").count(), 2 * 2560);
 }

@@ -114,6 +114,7 @@ fn deleted_replica_files_are_detected_and_rebuilt() {
     let is_complete =
         || admin(fixture, "segment verify t").is_ok_and(|output| output.matches("\tcomplete\t").count() == 3);
     wait_for("three complete replicas", is_complete);
+    crate::state_log::wait_for_meta_files(fixture);
     let dirs = std::fs::read_dir(fixture.log_dir()).unwrap().map(|entry| entry.unwrap().path());
     let replica = dirs.into_iter().find(|dir| dir.join("copy.meta").exists()).unwrap();
 

@@ -4,8 +4,8 @@
 //! - Whenever a call returns, each completed record is counted as `stored`, `unknown` or `refused`.
 //! - The broker applies one connection's produce requests to a topic in order, so without errors records are
 //!   stored in send order.
-//! - After an error, nothing new is sent until all in-flight requests complete. Retries are then sent one at
-//!   a time, in order.
+//! - After an error, nothing new is sent until all in-flight requests complete. Retries are then sent in
+//!   order: one at a time until one succeeds, and from then on, with idempotence, one per range at a time.
 //! - Each request names its predecessor in the same range, and the broker rejects it if the predecessor is
 //!   missing. Without idempotence, later requests can be stored before a failed one;
 //!   [`Progress::reordered`] counts them.
@@ -15,19 +15,21 @@
 //! - Records go directly to their range's primary if it is known and reachable, and otherwise to the
 //!   bootstrap broker. A key's route changes only when nothing is in flight.
 
+mod accumulator;
 mod delivery;
 mod encoding;
 mod partitioner;
 mod progress;
 mod sequencer;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use types::{Instant, limits};
 use wire::{Payload, Reason, Request};
 
+pub use self::accumulator::Accumulator;
 use self::delivery::{Delivery, Failed, with_outcome};
 pub use self::encoding::Encoding;
 pub use self::partitioner::Partitioner;
@@ -83,9 +85,11 @@ pub struct Pipeline<R> {
     in_flight: VecDeque<Delivery<R>>,
     /// Requests that await their retry, oldest first.
     failed: VecDeque<Failed<R>>,
-    /// The one request that is queued or in flight is a retry.
+    /// The requests that are queued or in flight are retries.
     is_retrying: bool,
-    /// The application has been told of that retry.
+    /// How many of this round of retries are back at the front of `failed`.
+    failed_again: usize,
+    /// The application has been told of a retry.
     is_reported: bool,
     backoff: Backoff,
     tracker: ProgressTracker,
@@ -114,6 +118,7 @@ impl<R> Pipeline<R> {
             in_flight: VecDeque::new(),
             failed: VecDeque::new(),
             is_retrying: false,
+            failed_again: 0,
             is_reported: false,
             backoff: Backoff::new(seed),
             tracker: ProgressTracker::default(),
@@ -179,6 +184,11 @@ impl<R> Pipeline<R> {
             Some(routes) => routes.split(batch, receipts),
             None => vec![SubBatch { broker_index: BOOTSTRAP, range: Some(0), batch, receipts }],
         };
+        self.push_split(sub_batches, now);
+    }
+
+    /// Queues the requests of one batch, which must be split by the current routes.
+    fn push_split(&mut self, sub_batches: Vec<SubBatch<R>>, now: Instant) {
         let batch_id = self.tracker.register_batch(sub_batches.len());
         for SubBatch { broker_index, range, batch, receipts } in sub_batches {
             self.tracker.dispatched += u64::from(batch.count());
@@ -267,20 +277,17 @@ impl<R> Pipeline<R> {
     /// Takes the result of the oldest [`Action::Send`] that has had none.
     pub fn on_response(&mut self, response: Result<Payload, Error>, now: Instant) {
         let delivery = self.in_flight.pop_front().expect("a request is in flight");
-        let was_retry = std::mem::take(&mut self.is_retrying);
         match response.and_then(stored_count) {
-            Ok(count) if was_retry => {
+            Ok(count) if self.is_retrying => {
                 self.backoff.reset();
                 if std::mem::take(&mut self.is_reported) {
                     self.actions.push_back(Action::Report(ProducerEvent::Recovered));
                 }
                 self.complete(delivery, count, false);
-                // One successful retry shows that the fault has cleared, so the rest need no delay.
-                self.retry_oldest(false, now);
             }
-            Err(error) if was_retry => {
-                self.failed.push_front(delivery.fail(error));
-                self.retry_oldest(true, now);
+            Err(error) if self.is_retrying => {
+                self.failed.insert(self.failed_again, delivery.fail(error));
+                self.failed_again += 1;
             }
             Ok(count) => {
                 let overtook = self.failed.iter().any(|failed| failed.delivery.range == delivery.range);
@@ -288,8 +295,18 @@ impl<R> Pipeline<R> {
             }
             Err(error) => self.failed.push_back(delivery.fail(error)),
         }
-        if !was_retry && self.in_flight.is_empty() && !self.failed.is_empty() {
-            self.start_retries(now);
+        if !self.in_flight.is_empty() {
+            return;
+        }
+        match (std::mem::take(&mut self.is_retrying), std::mem::take(&mut self.failed_again)) {
+            _ if self.failed.is_empty() => {}
+            (false, _) => self.start_retries(now),
+            // A successful retry shows that the fault has cleared, so the rest need no delay.
+            (true, 0) => {
+                self.retry_oldest(false, now);
+                self.retry_other_ranges(now);
+            }
+            (true, _) => self.retry_oldest(true, now),
         }
     }
 
@@ -346,6 +363,23 @@ impl<R> Pipeline<R> {
         self.is_retrying = true;
     }
 
+    /// Adds the following requests to the queued retry, up to the first that shares a range with another.
+    /// Otherwise the ranges of a lost broker would open their next segments one after the other.
+    ///
+    /// A request that needs a new sequence number goes alone, because it would declare the queued ones resolved.
+    fn retry_other_ranges(&mut self, now: Instant) {
+        let Some(first) = self.queued.front().filter(|first| first.sequence.is_some()) else { return };
+        let mut ranges = BTreeSet::from([first.range]);
+        let can_join = |failed: &&Failed<R>| {
+            failed.delivery.sequence.is_some()
+                && failed.error.reason() != Some(Reason::ProducerForgotten)
+                && failed.retry_delay(&mut self.backoff.clone(), now).is_some()
+                && ranges.insert(failed.delivery.range)
+        };
+        let count = self.failed.iter().take_while(can_join).count();
+        self.queued.extend(self.failed.drain(..count).map(|failed| failed.delivery));
+    }
+
     fn give_up(&mut self, error: Error) {
         let progress = &mut self.tracker.progress;
         for failed in self.failed.drain(..) {
@@ -364,5 +398,51 @@ impl<R> Pipeline<R> {
         self.error.get_or_insert(Error::Closed);
         let progress = &mut self.tracker.progress;
         progress.unknown = self.tracker.dispatched.saturating_sub(progress.stored + progress.refused);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::record::Record;
+
+    use super::*;
+
+    /// Answers everything that the pipeline sends without waiting, and returns its receipts.
+    fn round(pipeline: &mut Pipeline<usize>, failing: &[usize]) -> Vec<usize> {
+        while let Some(action) = pipeline.poll(Instant(0)) {
+            if let Action::RequestId(_) = action {
+                pipeline.on_producer_id(Ok(Payload::Producer { id: 1, now_ms: 1 }), Instant(0));
+            }
+        }
+        let sent: Vec<_> = pipeline.in_flight.iter().map(|it| it.receipts[0]).collect();
+        for receipt in &sent {
+            let response =
+                if failing.contains(receipt) { Err(Error::TimedOut) } else { Ok(Payload::Stored(1)) };
+            pipeline.on_response(response, Instant(0));
+        }
+        sent
+    }
+
+    #[test]
+    fn ranges_are_retried_concurrently_and_each_in_order() {
+        let encoding =
+            Encoding { idempotent: true, compression: types::Compression::None, frame_bytes_max: 1 << 20 };
+        let pipeline = &mut Pipeline::new("t".into(), encoding, 8, Duration::from_secs(60), 0);
+        let all: Vec<_> = (0..8).collect();
+        for &number in &all {
+            let mut batch = Batch::default();
+            batch.push(&Record { key: None, value: "v".into(), timestamp: 0, headers: Vec::new() });
+            let (range, receipts) = (Some(number % 4), vec![number]);
+            pipeline
+                .push_split(vec![SubBatch { broker_index: BOOTSTRAP, range, batch, receipts }], Instant(0));
+        }
+        assert_eq!(round(pipeline, &all), all);
+        assert_eq!(round(pipeline, &[0]), [0]);
+        assert_eq!(round(pipeline, &[]), [0]);
+        assert_eq!(round(pipeline, &[1, 3]), [1, 2, 3, 4]);
+        assert_eq!(round(pipeline, &[]), [1]);
+        assert_eq!(round(pipeline, &[]), [3, 5, 6]);
+        assert_eq!(round(pipeline, &[]), [7]);
+        assert!(pipeline.is_idle() && pipeline.progress().stored == 8);
     }
 }

@@ -7,6 +7,7 @@
 //! - Sub-batches preserve the record order of their batch.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use types::keyspace::{KeyHash, Keyspace};
 use types::record::RecordScanner;
@@ -19,8 +20,9 @@ use crate::Batch;
 pub struct Partitioner {
     keyspace: Keyspace,
     hash: KeyHash,
-    /// The exclusive end token and broker index of each range. Together they cover the keyspace.
-    ranges: Vec<(u64, usize)>,
+    /// The exclusive end token and broker index of each range. Together they cover the keyspace. Shared, so
+    /// that cloning and comparing a snapshot is cheap.
+    ranges: Arc<Vec<(u64, usize)>>,
     /// The broker that owns the most tokens. It receives keyless records, which any broker can place.
     keyless_broker: usize,
 }
@@ -60,7 +62,7 @@ impl Partitioner {
         let keyless_broker = (0..tokens_per_broker.len())
             .max_by_key(|broker_index| tokens_per_broker[*broker_index])
             .unwrap_or(0);
-        Some(Self { keyspace, hash, ranges, keyless_broker })
+        Some(Self { keyspace, hash, ranges: Arc::new(ranges), keyless_broker })
     }
 
     /// Hashes a key to its token in the keyspace.
@@ -81,7 +83,7 @@ impl Partitioner {
         Some(self.ranges.partition_point(|(end, _)| *end <= position))
     }
 
-    fn broker_for(&self, range: Option<usize>) -> usize {
+    pub(super) fn broker_for(&self, range: Option<usize>) -> usize {
         range
             .and_then(|index| self.ranges.get(index))
             .map_or(self.keyless_broker, |(_, broker_index)| *broker_index)

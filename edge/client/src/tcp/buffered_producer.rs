@@ -1,7 +1,8 @@
 //! Batches single records without a linger timer.
 //!
-//! A batch is sent as soon as nothing is in flight, or when it is full. The next batch accumulates while a
-//! response is pending, so a lone record is sent immediately and batches grow with load.
+//! Each range has a batch. All are sent as soon as nothing is in flight, or when the [`Accumulator`] is full.
+//! More accumulate while a response is pending, so a lone record is sent immediately and batches grow with
+//! load.
 //!
 //! Invariants:
 //! - Records are stored in submission order, to the extent that [`Producer`] preserves it.
@@ -11,9 +12,10 @@
 use tokio::sync::{mpsc, oneshot};
 use types::record::Record;
 
-use super::producer::Receipts;
+use super::producer::ReceiptSender;
 use super::{Client, Producer};
-use crate::{Batch, Error};
+use crate::Error;
+use crate::producer::Accumulator;
 
 /// Queued records before `send` applies backpressure.
 const QUEUE_CAPACITY: usize = 1024;
@@ -21,10 +23,10 @@ const QUEUE_CAPACITY: usize = 1024;
 /// Batching settings for a [`BufferedProducer`].
 #[derive(Clone, Copy, Debug)]
 pub struct BufferOptions {
-    /// Maximum batch size in bytes, capped at the frame limit. A larger record is sent alone. Default: 256
-    /// KiB.
+    /// Maximum size of one range's batch in bytes, capped at the frame limit. A larger record is sent alone.
+    /// The batches of all ranges form a round, of at most 32 times this size. Default: 256 KiB.
     pub batch_bytes: usize,
-    /// Maximum batches in flight, at least 1. While one is in flight, only full batches are sent. Default: 4.
+    /// Maximum rounds in flight, at least 1. While one is in flight, only full rounds are sent. Default: 4.
     pub in_flight_max: usize,
 }
 
@@ -69,8 +71,7 @@ impl BufferedProducer {
         let task = Task {
             producer,
             commands: receiver,
-            batch_bytes: options.batch_bytes.clamp(1, capacity.max(1)),
-            pending: PendingBatch::default(),
+            pending: Accumulator::new(options.batch_bytes.clamp(1, capacity.max(1))),
             overflow: None,
             flushes: Vec::new(),
         };
@@ -98,17 +99,10 @@ impl BufferedProducer {
     }
 }
 
-#[derive(Default)]
-struct PendingBatch {
-    batch: Batch,
-    receipts: Receipts,
-}
-
 struct Task {
     producer: Producer,
     commands: mpsc::Receiver<Command>,
-    batch_bytes: usize,
-    pending: PendingBatch,
+    pending: Accumulator<ReceiptSender>,
     /// A record that did not fit in the pending batch.
     overflow: Option<(Record, oneshot::Sender<Result<(), Error>>)>,
     /// Callers waiting in `flush`.
@@ -126,11 +120,10 @@ impl Task {
     async fn serve(&mut self) -> Result<(), Error> {
         let mut open = true;
         loop {
-            let full = self.is_full();
+            let full = self.pending.is_full();
             let should_send = self.producer.is_idle() || (full && self.producer.has_capacity());
-            if should_send && !self.pending.batch.is_empty() {
-                let PendingBatch { batch, receipts } = std::mem::take(&mut self.pending);
-                self.producer.dispatch(batch, receipts).await;
+            if should_send && !self.pending.is_empty() {
+                self.producer.dispatch(&mut self.pending).await;
                 if let Some((record, receipt)) = self.overflow.take() {
                     self.append(record, receipt);
                 }
@@ -149,13 +142,12 @@ impl Task {
                     None => open = false,
                     Some(command) => self.drain_commands(command),
                 },
-                () = self.producer.wait_for_oldest() => self.producer.complete_oldest().await?,
+                () = self.producer.wait_for_oldest() => {
+                    self.producer.complete_oldest().await?;
+                    self.pending.on_progress(&self.producer.pipeline, self.producer.clock.now());
+                }
             }
         }
-    }
-
-    fn is_full(&self) -> bool {
-        self.overflow.is_some() || self.pending.batch.bytes() >= self.batch_bytes
     }
 
     /// Handles `command` and any others already queued, so that their records share a batch.
@@ -166,7 +158,7 @@ impl Task {
                 Command::Append(record, receipt) => self.append(record, receipt),
                 Command::Flush(flush) => self.flushes.push(flush),
             }
-            if self.is_full() || !self.flushes.is_empty() {
+            if self.pending.is_full() || !self.flushes.is_empty() {
                 return;
             }
             command = self.commands.try_recv().ok();
@@ -174,19 +166,15 @@ impl Task {
     }
 
     fn append(&mut self, record: Record, receipt: oneshot::Sender<Result<(), Error>>) {
-        let (batch, receipts) = (&mut self.pending.batch, &mut self.pending.receipts);
-        if !batch.is_empty() && batch.bytes() + record.encoded_len() > self.batch_bytes {
+        if let Err(receipt) = self.pending.push(&self.producer.pipeline, &record, receipt) {
             self.overflow = Some((record, receipt));
-            return;
         }
-        batch.push(&record);
-        receipts.push(receipt);
     }
 
     /// Fails all unsent records and every record queued from now on.
     async fn fail_all(mut self, error: &Error) {
         let not_sent = Error::NotSent(error.clone().into());
-        let unsent = self.pending.receipts.into_iter().chain(self.overflow.map(|(_, receipt)| receipt));
+        let unsent = self.pending.into_receipts().chain(self.overflow.map(|(_, receipt)| receipt));
         // The caller may have dropped the receipt.
         unsent.for_each(|receipt| drop(receipt.send(Err(not_sent.clone()))));
         self.flushes.into_iter().for_each(|flush| drop(flush.send(Err(error.clone()))));

@@ -14,7 +14,7 @@ use super::clock::Clock;
 use super::connection::{PendingResponse, Session};
 use super::routes::{RouteTable, TopicRoutes};
 use crate::link::into_payload;
-use crate::producer::{Action, BOOTSTRAP, Encoding, Pipeline, Progress};
+use crate::producer::{Accumulator, Action, BOOTSTRAP, Encoding, Pipeline, Progress};
 use crate::{Batch, Error, ProducerEvent};
 
 /// How often to check for a route change while waiting for a response.
@@ -29,15 +29,15 @@ pub struct Producer {
     route_table: Option<Arc<RouteTable>>,
     /// The latest known routes, which may be newer than `route_table`.
     routes: Arc<TopicRoutes>,
-    pipeline: Pipeline<oneshot::Sender<Result<(), Error>>>,
+    pub(super) pipeline: Pipeline<ReceiptSender>,
     /// One for each request in flight, oldest first.
     responses: VecDeque<ResponseState>,
-    clock: Clock,
+    pub(super) clock: Clock,
     on_event: Box<dyn FnMut(&ProducerEvent) + Send>,
 }
 
-/// Result channels for a batch: one per record, or empty.
-pub(super) type Receipts = Vec<oneshot::Sender<Result<(), Error>>>;
+/// The result channel of one record.
+pub(super) type ReceiptSender = oneshot::Sender<Result<(), Error>>;
 
 struct BrokerConnection {
     client: Client,
@@ -125,7 +125,9 @@ impl Producer {
     /// [`progress`](Self::progress) is final.
     pub async fn send(&mut self, batch: Batch) -> Result<(), Error> {
         self.ready().await?;
-        self.dispatch(batch, Receipts::new()).await;
+        self.update_routes();
+        self.pipeline.push(batch, Vec::new(), self.clock.now());
+        self.perform_actions().await;
         Ok(())
     }
 
@@ -159,14 +161,18 @@ impl Producer {
         self.pipeline.is_idle()
     }
 
-    /// Splits a batch by range and sends it, ignoring the in-flight limit.
-    pub(super) async fn dispatch(&mut self, batch: Batch, receipts: Receipts) {
+    /// Sends accumulated records, ignoring the in-flight limit.
+    pub(super) async fn dispatch(&mut self, records: &mut Accumulator<ReceiptSender>) {
+        self.update_routes();
+        records.send(&mut self.pipeline, self.clock.now());
+        self.perform_actions().await;
+    }
+
+    fn update_routes(&mut self) {
         self.client.refresh_routes_if_due(&self.routes);
         if self.is_idle() && self.routes.differs_from(self.route_table.as_ref()) {
             self.adopt_routes();
         }
-        self.pipeline.push(batch, receipts, self.clock.now());
-        self.perform_actions().await;
     }
 
     /// Switches to the latest known routes. Nothing may be in flight.

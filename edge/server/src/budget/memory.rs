@@ -49,6 +49,9 @@ impl MemoryLimit {
     pub(crate) fn apply_to(self, node: &mut broker::Config) {
         node.position_bytes_max = self.0 / 16;
         node.store.tail_cache_bytes = limits::TAIL_CACHE_BYTES_DEFAULT.min(self.0 / 32);
+        // Journaled frames stay in memory until they are written back.
+        node.store.journal_growth_max =
+            (self.0 as u64 / 64 / limits::JOURNAL_BYTES).clamp(1, limits::JOURNAL_GROWTH_MAX);
         let budget = &mut node.budget;
         budget.reply_bytes = (self.0 / 8).min(512 * MIB);
         budget.read_cache_bytes = budget.read_cache_bytes.min(self.0 / 64);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use rustix::fs::Advice;
+use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::Errno;
 use storage::disk::scheduler::{LastBlock, WriteCall};
 use storage::disk::{ErrorKind, Path};
@@ -127,6 +127,27 @@ impl OpenFile {
         let result = rustix::fs::fdatasync(&self.fd);
         counters.record_sync(started.elapsed());
         result.map_err(|errno| failure::from_errno(format_args!("fsync of {}", self.path), errno))
+    }
+
+    /// Grows the file from its length `at` to `end`. Writes zeros if the file system lacks `fallocate`.
+    pub(super) fn allocate(&self, mut at: u64, end: u64) -> Result<(), Failure> {
+        while at < end {
+            let zeros = &ZEROS[..(end - at).min(ZEROS.len() as u64) as usize];
+            let added = match rustix::fs::fallocate(&self.fd, FallocateFlags::empty(), at, end - at) {
+                Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
+                    rustix::io::pwrite(&self.fd, zeros, at).map(|bytes| bytes as u64)
+                }
+                result => result.map(|()| end - at),
+            };
+            let failed = |errno| failure::from_errno(format_args!("{} at {at}", self.path), errno);
+            match added {
+                Ok(0) => return Err(failed(Errno::IO)),
+                Ok(bytes) => at += bytes,
+                Err(Errno::INTR) => {}
+                Err(errno) => return Err(failed(errno)),
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn truncate(&self, len: u64) -> Result<(), Failure> {

@@ -6,7 +6,6 @@
 use std::cell::Cell;
 
 use storage::disk::ErrorKind;
-use storage::segment::layout;
 
 use super::failure::Failure;
 use super::file::OpenFile;
@@ -29,9 +28,9 @@ impl Headroom {
         Self { bytes, ..Self::default() }
     }
 
-    /// Fails with `ErrorKind::Full` if writing `[at, at + len)` would grow a segment log into the reserve.
+    /// Fails with `ErrorKind::Full` if writing `[at, at + len)` would grow the file into the reserve.
     pub(super) fn admit(&self, file: &OpenFile, at: u64, len: u64) -> Result<(), Failure> {
-        if self.bytes == 0 || !layout::is_log(file.path.name.as_str()) {
+        if self.bytes == 0 {
             return Ok(());
         }
         if len > self.budget.get() {

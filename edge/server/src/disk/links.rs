@@ -92,6 +92,8 @@ pub(super) struct Link {
     inode: Inode,
     checked_at: Mutex<Option<Instant>>,
     is_released: AtomicBool,
+    /// A segment log's `copy.meta` has been written or seen. Until then, the state log stands in for it.
+    has_meta: AtomicBool,
 }
 
 /// The links of one data directory.
@@ -117,8 +119,9 @@ impl Links {
             *lock(&known.checked_at) = None;
             return Some(known.clone());
         }
-        let (checked_at, is_released) = Default::default();
-        let link = Arc::new(Link { key: key.clone(), path: path.clone(), inode, checked_at, is_released });
+        let (checked_at, is_released, has_meta) = Default::default();
+        let link =
+            Arc::new(Link { key: key.clone(), path: path.clone(), inode, checked_at, is_released, has_meta });
         links.insert(key, link.clone());
         Some(link)
     }
@@ -130,6 +133,16 @@ impl Links {
         if let Some(link) = links.get(&key).filter(|link| link.path == *path) {
             link.is_released.store(true, Ordering::SeqCst);
             links.remove(&key);
+        }
+    }
+
+    /// Call this after the broker has renamed a file to `path`.
+    pub(super) fn on_renamed(&self, path: &Path) {
+        if path.name.as_str() == layout::META
+            && let Some(segment) = path.dir.as_ref().and_then(|dir| layout::parse_dir(dir.as_str()))
+            && let Some(link) = lock(&self.links).get(&Key::SegmentLog(segment))
+        {
+            link.has_meta.store(true, Ordering::SeqCst);
         }
     }
 
@@ -167,7 +180,12 @@ impl Links {
         let mut result = link.inode.check_at(&path);
         if result.is_ok() && matches!(link.key, Key::SegmentLog(_)) {
             // Recovery cannot decode a log without the nonce in this file.
-            result = Inode::at(&path.with_file_name(layout::META)).map(|_| ());
+            let is_expected = link.has_meta.load(Ordering::SeqCst);
+            match Inode::at(&path.with_file_name(layout::META)) {
+                Ok(_) => link.has_meta.store(true, Ordering::SeqCst),
+                Err(failure) if is_expected => result = Err(failure),
+                Err(_) => {}
+            }
         }
         // Read the flag after the lookup, because another disk thread may be removing the file right now.
         if !link.is_released.load(Ordering::SeqCst) {

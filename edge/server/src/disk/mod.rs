@@ -200,10 +200,15 @@ impl RealDisk {
                     job.step(&mut volume);
                 }
                 let completion = job.into_completion();
-                if let Ok(Output::Data(data)) = &completion.result {
+                let read_bytes = match &completion.result {
+                    Ok(Output::Data(data)) => Some(data.len()),
+                    Ok(Output::Frames(window)) => Some(window.len()),
+                    _ => None,
+                };
+                if let Some(bytes) = read_bytes {
                     let (written, now) = (volume.shared.counters.written_bytes(), Instant::now());
                     // Pause before completing, or another thread would take the consumer's next read at once.
-                    std::thread::sleep(pacer.pause(data.len(), now - started, written, now));
+                    std::thread::sleep(pacer.pause(bytes, now - started, written, now));
                 }
                 on_complete(completion);
             }

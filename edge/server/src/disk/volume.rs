@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 use storage::disk::scheduler::{FileSystem, LastBlock, WriteCall};
 use storage::disk::{Dir, Entry, ErrorKind, FileId, Name, Output, Path, Step};
+use storage::segment::layout;
 use types::limits::READ_WINDOW_BYTES;
 
 use super::counters::Counters;
@@ -132,9 +133,11 @@ impl FileSystem for Volume {
         let (shared, done) = (&self.shared, |()| Output::Done);
         match step {
             Step::Write { .. } | Step::Zero { .. } => unreachable!("the scheduler calls write"),
+            Step::Allocate { file, len } => self.allocate(*file, *len).map(done),
             Step::Truncate { file, len } => shared.file(*file)?.truncate(*len).map(done),
             Step::Sync(file) => shared.file(*file)?.sync(&shared.counters).map(done),
             Step::SyncDir(dir) => shared.dirs.sync(dir, &shared.counters).map(done),
+            Step::ReadFrames { .. } => unreachable!("the scheduler makes it a plain read"),
             Step::Read { file, at, len } => shared.read(*file, *at, *len).map(Output::Data),
             Step::List(dir) => shared.list(dir).map(Output::Entries),
             Step::Close(file) => {
@@ -145,7 +148,7 @@ impl FileSystem for Volume {
             Step::Create { file, path } => self.create(*file, path),
             Step::CreateDir(name) => self.create_dir(name),
             Step::RemoveDir(name) => self.remove_dir(name),
-            Step::Rename { from, to } => self.rename(from, to),
+            Step::Rename { from, to } => self.rename(from, to).inspect(|_| self.shared.links.on_renamed(to)),
             Step::Remove(path) => self.remove(path),
         }
     }
@@ -154,7 +157,10 @@ impl FileSystem for Volume {
         let file = self.shared.file(file)?;
         data.map_or(Ok(()), |data| self.shared.check_reachable(&file, data))?;
         file.check_extent(at, len)?;
-        self.headroom.admit(&file, at, len)
+        if layout::is_log(file.path.name.as_str()) {
+            self.headroom.admit(&file, at, len)?;
+        }
+        Ok(())
     }
 
     fn write(&mut self, call: WriteCall<'_>) -> Result<u64, Failure> {
@@ -186,6 +192,17 @@ impl FileSystem for Volume {
 impl Volume {
     pub(super) fn new(shared: Arc<Shared>, headroom_bytes: u64) -> Self {
         Self { headroom: Headroom::new(headroom_bytes), shared }
+    }
+
+    fn allocate(&self, file: FileId, len: u64) -> Result<(), Failure> {
+        let file = self.shared.file(file)?;
+        file.check_extent(len, 0)?;
+        let at = file.length()?;
+        if at >= len {
+            return Ok(());
+        }
+        self.headroom.admit(&file, at, len - at)?;
+        file.allocate(at, len)
     }
 
     /// Runs a system call on a name in a directory.

@@ -73,7 +73,15 @@ mod tests {
 
     fn produce(bytes: usize) -> Event {
         let (records, compression) = (vec![0; bytes].into(), types::Compression::None);
-        let produce = Produce { topic: None, records, compression, count: 1, crc: 0, sequence: None };
+        let produce = Produce {
+            topic: None,
+            records,
+            compression,
+            count: 1,
+            crc: 0,
+            sequence: None,
+            partitioned: None,
+        };
         let session = Session { user: "u".into(), revision: 0, uses_role: false };
         let id = RequestId { connection: ConnectionId(1), number: 0 };
         Event::Request { id, session, request: Request::Produce(produce) }

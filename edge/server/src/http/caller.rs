@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use broker::payload::Routes;
 use broker::{Dispatch, Event, NewPassword, Reply, Request, Role, Session, UserInfo};
 use connection::Produced;
 use tokio::time::Instant;
@@ -32,6 +33,8 @@ pub(super) struct Caller {
     role_min: Option<Role>,
     /// Kept between requests, but dropped with a cancelled one so that the core abandons it.
     core_client: Option<CoreClient>,
+    /// From the latest [`check_produce`](Self::check_produce).
+    routes: Routes,
 }
 
 /// Extracts a caller whose role is ignored, for their own account and the routes that topic ACLs protect.
@@ -75,6 +78,7 @@ impl Caller {
             session,
             role_min,
             core_client: None,
+            routes: Routes::default(),
         })
     }
 
@@ -138,13 +142,13 @@ impl Caller {
     }
 
     /// Executes a core request. `operation` names it in the metrics and the audit log.
-    pub(super) async fn send(&mut self, operation: ApiKey, request: Request) -> Result<Reply, ApiError> {
+    pub(super) async fn send(&mut self, operation: ApiKey, mut request: Request) -> Result<Reply, ApiError> {
         let started_at = Instant::now();
         let mut produced = None;
-        if let Request::Produce(produce) = &request {
+        if let Request::Produce(produce) = &mut request {
             self.check_produce_rate(operation)?;
             self.budget.throttle_produce(produce.records.len()).await;
-            produced = Some(Produced::uncompressed(produce));
+            produced = Some(Produced::prepare(produce, &self.routes)?);
         }
         self.shared.metrics.record_request(operation);
         let reply = match Change::from_request(&request) {
@@ -194,6 +198,9 @@ impl Caller {
     pub(super) async fn check_produce(&mut self, topic: &str, bytes: usize) -> Result<(), ApiError> {
         let check = Request::CheckProduce { topic: Some(topic.to_owned().into()) };
         let reply = self.send_cancellable(check).await;
+        if let Ok(Reply::Routes(routes)) = &reply {
+            self.routes = routes.clone();
+        }
         let Ok(Reply::Failed(reason @ (Reason::PermissionDenied | Reason::StalePermissions))) = reply else {
             return Ok(());
         };

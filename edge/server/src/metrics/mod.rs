@@ -363,7 +363,7 @@ impl Metrics {
 
     /// Counts records delivered to a consumer.
     pub(crate) fn record_consumed(&self, fetched: &broker::Fetched) {
-        let bytes: usize = fetched.slices.iter().map(|slice| slice.records.len()).sum();
+        let bytes: usize = fetched.slices.iter().map(|slice| slice.batch.cut_len()).sum();
         self.records_consumed.inc_by(u64::from(fetched.count));
         self.bytes_consumed.inc_by(bytes as u64);
         // An empty reply may name a topic that does not exist, which must not take a label.

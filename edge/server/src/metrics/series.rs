@@ -105,7 +105,7 @@ const STORE: &[Series] = &[
     ("malachi_store_journal_replicas", "Segment replicas with data that is only in the journal, counted once per journal file", |s| count(s.gauges.store.journal_replicas)),
     ("malachi_store_journal_usable", "1 if the journal is available, so that small appends to many segments can share one fsync; \
          otherwise 0", |s| u64::from(s.gauges.store.journal_usable)),
-    ("malachi_store_state_log_failing", "1 while checkpoints cannot be written to the state log; otherwise 0", |s| u64::from(s.gauges.store.state_log_failing)),
+    ("malachi_store_state_log_failing", "1 while the state log cannot be written; otherwise 0", |s| u64::from(s.gauges.store.state_log_failing)),
     ("malachi_store_recycled_files", "Log files of deleted replicas kept for reuse", |s| count(s.gauges.store.recycled_files)),
     ("malachi_store_preallocated_files", "Preallocated, zero-filled log files ready for use", |s| count(s.gauges.store.preallocated_files)),
 ];

@@ -98,7 +98,7 @@ fn set_aside(log_dir: &Path, backup: &Path, names: &str) -> io::Result<()> {
     }
     copy(&log_dir.join(boot::MARKER), &backup.join(boot::MARKER))?;
     ignore_not_found(copy(&log_dir.join(NODE_FILE), &backup.join(NODE_FILE)))?;
-    move_checkpoints(log_dir, backup, names)?;
+    move_entries(log_dir, backup, names)?;
     sync(&backup.join(JOURNAL))?;
     sync(log_dir)?;
     names.lines().try_for_each(|name| ignore_not_found(fs::rename(log_dir.join(name), backup.join(name))))?;
@@ -107,15 +107,17 @@ fn set_aside(log_dir: &Path, backup: &Path, names: &str) -> io::Result<()> {
 
 /// Moves the named replicas' entries to a state log in `backup`. The broker would otherwise take those
 /// replicas for lost.
-fn move_checkpoints(log_dir: &Path, backup: &Path, names: &str) -> io::Result<()> {
+fn move_entries(log_dir: &Path, backup: &Path, names: &str) -> io::Result<()> {
     let [mut kept, mut moved] = [log_dir, backup].map(super::read_state_log);
     for segment in
         names.lines().filter_map(|name| layout::parse_dir(name).or_else(|| layout::parse_marker(name)))
     {
-        moved.checkpoints.extend(kept.checkpoints.remove_entry(&segment));
+        moved.entries.extend(kept.entries.remove_entry(&segment));
     }
-    for (dir, contents) in [(backup, moved), (log_dir, kept)] {
-        let bytes = state_log::snapshot(contents.generation.saturating_add(1), 0, &contents.checkpoints);
+    // Only the broker may repair a log that has lost records, because it must fence the replicas too.
+    let kept = kept.health.is_complete().then_some((log_dir, kept));
+    for (dir, contents) in [(backup, moved)].into_iter().chain(kept) {
+        let bytes = state_log::snapshot(contents.generation.saturating_add(1), &contents.entries, 0);
         for name in state_log::FILES {
             let temp = dir.join(format!("{name}.tmp"));
             ignore_not_found(fs::remove_file(&temp))?;

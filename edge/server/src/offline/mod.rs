@@ -13,7 +13,9 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use broker::metadata::salvage::Catalog;
+use broker::metadata::salvage::SalvagedCatalog;
+use storage::format::batch::{HEADER_BYTES, Header};
+use storage::format::meta::Meta;
 use storage::format::state_log::{self, Health};
 use storage::raft_log::SalvagedLog;
 use storage::salvage::Journal;
@@ -37,7 +39,7 @@ pub struct NodeData {
     log_dir: PathBuf,
     /// The names in the log directory.
     entries: BTreeSet<String>,
-    catalog: Catalog,
+    catalog: SalvagedCatalog,
     journal: Journal,
     journal_unreadable: bool,
     _locks: [Option<File>; 2],
@@ -64,15 +66,14 @@ impl NodeData {
         let entries: BTreeSet<String> = files::list(log_dir)?.into_iter().collect();
         let mut problems = Vec::new();
         let state = read_state_log(log_dir);
-        let journal = Journal::parse(state.checkpoints, |path| {
-            files::load(log_dir.join(path.to_string()), &mut problems)
-        });
+        let journal =
+            Journal::parse(state.entries, |path| files::load(log_dir.join(path.to_string()), &mut problems));
         let journal_unreadable = !problems.is_empty();
         if journal.has_unknown_loss() {
             problems.push("the journal is corrupt; unsealed replicas may lack their last records".to_owned());
         }
         match state.health {
-            Health::Intact | Health::Torn => {}
+            Health::Intact => {}
             // Release 0.2.0 has no state log, and a partial copy of a directory needs none.
             Health::Absent if !state_log::FILES.iter().any(|name| entries.contains(*name)) => {}
             Health::Degraded => {
@@ -80,7 +81,7 @@ impl NodeData {
                     .push("one state log file is damaged, which the broker repairs at startup".to_owned());
             }
             Health::Lost | Health::Absent => problems.push(
-                "the state log is corrupt; damage to a replica's last write may pass for a torn write"
+                "the state log is corrupt; recent seals may be unknown, and damage may pass for a torn write"
                     .to_owned(),
             ),
         }
@@ -103,8 +104,9 @@ impl NodeData {
         }
         let names =
             files::list(raft_dir).map_err(|error| problems.push(error.to_string())).unwrap_or_default();
-        let catalog =
-            Catalog::new(SalvagedLog::parse(names, |name| files::load(raft_dir.join(name), &mut problems)));
+        let catalog = SalvagedCatalog::new(SalvagedLog::parse(names, |name| {
+            files::load(raft_dir.join(name), &mut problems)
+        }));
         problems.extend_from_slice(&catalog.corrections);
         problems.extend_from_slice(&catalog.problems);
         // In a cluster, a node's metadata may lag behind its replicas without any fault.
@@ -115,6 +117,24 @@ impl NodeData {
         }
         let log_dir = log_dir.to_owned();
         Ok(Self { node, problems, log_dir, entries, catalog, journal, journal_unreadable, _locks })
+    }
+
+    /// A replica's state: the `decoded` contents of its `copy.meta`, with what only the state log has.
+    fn current_meta(&self, id: SegmentId, decoded: Option<Meta>) -> Option<Meta> {
+        let Some(entry) = self.journal.entries().get(&id) else { return decoded };
+        decoded
+            .map(|meta| entry.apply_to(meta))
+            .or_else(|| entry.unwritten_meta().filter(|it| self.is_own(it)))
+    }
+
+    /// Whether a directory without `copy.meta` holds this replica. An operator may have put another node's there.
+    fn is_own(&self, meta: &Meta) -> bool {
+        let path = |path: storage::disk::Path| self.log_dir.join(path.to_string());
+        let mut first = [0; HEADER_BYTES];
+        files::Source::open(path(layout::log(meta.segment, meta.base))).read(0, &mut first);
+        path(layout::log(meta.segment, meta.base)).exists()
+            && !path(layout::meta(meta.segment)).exists()
+            && (first == [0; HEADER_BYTES] || Header::decode(&first, meta.identity()).is_ok())
     }
 
     /// Reports on every topic.
@@ -132,7 +152,8 @@ impl NodeData {
         let local = self
             .entries
             .iter()
-            .filter_map(|name| layout::parse_dir(name).or_else(|| layout::parse_marker(name)));
+            .filter_map(|name| layout::parse_dir(name).or_else(|| layout::parse_marker(name)))
+            .chain(self.journal.entries().keys().copied());
         for id in local.filter(|id| !catalog.is_deleted(*id)).chain(catalog.segments.keys().copied()) {
             segments.entry(id.range.topic).or_default().insert(id);
         }

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use storage::format::meta::{Meta, Undecodable};
+use storage::format::state_log::{Entries, Entry};
 use storage::salvage;
 use storage::segment::layout;
 use types::SegmentId;
@@ -20,9 +21,11 @@ const READERS: usize = 16;
 pub(crate) fn rebuild_lost_metas(log_dir: &Path, raft_dir: &Path) {
     let names = files::list(log_dir).unwrap_or_default();
     let all = Vec::from_iter(names.iter().filter_map(|name| layout::parse_dir(name)));
+    let entries = &super::read_state_log(log_dir).entries;
     let lost: Vec<SegmentId> = std::thread::scope(|scope| {
         let readers = Vec::from_iter(all.chunks(all.len().div_ceil(READERS).max(64)).map(|ids| {
-            let find = move || Vec::from_iter(ids.iter().copied().filter(|id| has_lost_meta(log_dir, *id)));
+            let find =
+                move || Vec::from_iter(ids.iter().copied().filter(|id| has_lost_meta(log_dir, entries, *id)));
             (std::thread::Builder::new().spawn_scoped(scope, find).ok(), find)
         }));
         readers
@@ -44,7 +47,7 @@ pub(crate) fn rebuild_lost_metas(log_dir: &Path, raft_dir: &Path) {
 }
 
 /// The store retries a failed read, and removes what an interrupted creation or deletion has left.
-fn has_lost_meta(log_dir: &Path, id: SegmentId) -> bool {
+fn has_lost_meta(log_dir: &Path, entries: &Entries, id: SegmentId) -> bool {
     let dir = log_dir.join(id.to_string());
     let has_frames =
         |name: &String| layout::is_log(name) && dir.join(name).metadata().is_ok_and(|it| it.len() > 0);
@@ -53,6 +56,7 @@ fn has_lost_meta(log_dir: &Path, id: SegmentId) -> bool {
         Ok(_) => Meta::decode_correcting(&bytes.into()) == Err(Undecodable::Damaged),
         Err(error) => {
             error.kind() == io::ErrorKind::NotFound
+                && entries.get(&id).and_then(Entry::unwritten_meta).is_none()
                 && files::list(&dir).is_ok_and(|it| it.iter().any(has_frames))
         }
     }
@@ -74,10 +78,15 @@ fn rebuild(data: &NodeData, name: &str) -> io::Result<bool> {
         Err(error @ Undecodable::NewerVersion(_)) => return Err(refuse(&error.to_string())),
         Ok(_) | Err(Undecodable::Damaged) => {}
     }
+    if data.current_meta(id, None).is_some() {
+        return Err(refuse("the state log describes the replica, and the broker will write the file"));
+    }
     let listed = data.catalog.segments.get(&id);
     let base = data.base_from_log_name(id).or(listed.map(|listed| listed.start));
     let base = base.ok_or_else(|| refuse("it has no records; move its directory away"))?;
     let seal = listed.and_then(|listed| Some((listed.end()?, listed.sealed_bytes())));
+    let logged = data.journal.entries().get(&id).map(|entry| entry.meta).filter(|it| it.sealed_at.is_some());
+    let seal = seal.or(logged.map(|meta| (meta.durable_end, meta.durable_position)));
     let log_path = path(layout::log(id, base));
     // The new checkpoint vouches for what is read now.
     File::open(&log_path)

@@ -77,7 +77,10 @@ impl Recovery {
             let segment = layout::parse_dir(name).or_else(|| layout::parse_marker(name));
             segment.is_some_and(|segment| !self.recovered.segments.contains(&segment))
         };
-        let unknown: Vec<&str> = self.data.entries.iter().map(String::as_str).filter(is_unknown).collect();
+        // A missing replica has only its entry in the state log.
+        let logged = Vec::from_iter(self.data.journal.entries().keys().map(ToString::to_string));
+        let unknown: Vec<&str> =
+            self.data.entries.iter().chain(&logged).map(String::as_str).filter(is_unknown).collect();
         install::stage(&self.raft_dir, &self.recovered.files, &unknown)?;
         install::finish(&self.data.log_dir, &self.raft_dir)
     }

@@ -152,7 +152,7 @@ impl NodeData {
         if let Some((_, true)) = decoded {
             problems.push("copy.meta has a flipped bit, which the broker corrects at startup".to_owned());
         }
-        let meta = decoded.map(|(meta, _)| meta);
+        let meta = self.current_meta(id, decoded.map(|(meta, _)| meta));
         let base = match meta {
             Some(meta) if meta.deleting && listed.is_none() => return None,
             Some(meta) => (!meta.deleting).then_some(meta.base),
@@ -196,8 +196,7 @@ impl NodeData {
     /// Ignores an empty log, which an interrupted creation leaves behind.
     pub(super) fn base_from_log_name(&self, id: SegmentId) -> Option<Offset> {
         let names = files::list(&self.log_dir.join(layout::dir(id).as_str())).ok()?;
-        let name = names.iter().find(|name| layout::is_log(name))?;
-        let base = Offset(name.split_once('.')?.0.parse().ok()?);
+        let base = names.iter().find_map(|name| layout::parse_log(name))?;
         (self.open_log(id, base).len > 0).then_some(base)
     }
 
@@ -294,7 +293,7 @@ impl NodeData {
         if replica.is_none() && sealed_end.is_none() {
             let exists = |name: storage::disk::Name| self.entries.contains(name.as_str());
             if !report.problems.is_empty()
-                || (is_assigned && self.journal.checkpoints().contains_key(&report.id))
+                || (is_assigned && self.journal.entries().contains_key(&report.id))
                 || (exists(layout::marker(report.id)) && !exists(layout::dir(report.id)))
             {
                 report.add_gap(Cause::Missing, reached, *successor_start);

@@ -205,9 +205,6 @@ impl Driver<'_> {
     /// Runs `job`, and then continues like [`dispatch`](Self::dispatch).
     async fn run_job(&mut self, job: Job) -> bool {
         if job.is_large() {
-            // The permit bounds the memory of the decompressed batches.
-            let permit = &self.shared.large_decompress_permit;
-            let _permit = if job.decompresses() { permit.acquire().await.ok() } else { None };
             self.connection.on_job_done(Box::pin(self.user.compute(|| job.run())).await);
             return self.dispatch(false);
         }

@@ -53,8 +53,6 @@ pub(crate) struct Shared {
     pub(crate) budgets: Arc<crate::budget::Budgets>,
     /// Limits concurrent decompression to one per connection thread.
     pub(crate) decompress_permits: tokio::sync::Semaphore,
-    /// Large batches queue separately, so that ordinary ones never wait behind them.
-    pub(crate) large_decompress_permit: tokio::sync::Semaphore,
     /// `None` serves plaintext.
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) readiness: Readiness,

@@ -24,7 +24,6 @@ use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider, Span};
 use peer::Message;
 use peer::message::primary::{Outcome, TraceParent};
 use types::{NodeId, RangeId};
-use wire::Reason;
 
 pub(crate) use self::export::{Settings, start};
 use crate::cluster::PeerRouter;
@@ -168,8 +167,12 @@ impl Traces {
                 spans.push(span.start_with_context(&self.tracer, &parent));
             }
             TraceEvent::Committed { requester, range, error } => {
-                end(self.open.get_mut(&requester)?.ranges.remove(&range)?, error.map(Reason::as_str));
+                end(
+                    self.open.get_mut(&requester)?.ranges.remove(&range)?,
+                    error.map(|cause| cause.reason().as_str()),
+                );
             }
+            TraceEvent::Stored { .. } => {}
             TraceEvent::Repaired { segment, records, bytes, elapsed, failure } => {
                 let span = builder("malachi.scrub.repair", segment.range, records, bytes);
                 let mut span = span.with_start_time(SystemTime::now() - elapsed).start(&self.tracer);
@@ -212,7 +215,7 @@ impl Traces {
             Action::SendResponse { to, call, message: Message::AppendReply(reply) } => {
                 for (index, outcome) in (0..).zip(&reply.0) {
                     let error = match outcome {
-                        Outcome::Stored { .. } => None,
+                        Outcome::Stored { .. } | Outcome::StoredAt { .. } => None,
                         Outcome::NotStored(_) => Some("not_stored"),
                         Outcome::Unknown(_) => Some("outcome_unknown"),
                     };
@@ -270,7 +273,7 @@ fn topic(name: Option<&[u8]>) -> KeyValue {
 }
 
 fn fetched_sizes(fetched: &Fetched) -> [KeyValue; 2] {
-    sizes(fetched.count.into(), fetched.slices.iter().map(|slice| slice.records.len() as u64).sum())
+    sizes(fetched.count.into(), fetched.slices.iter().map(|slice| slice.batch.stored_len() as u64).sum())
 }
 
 fn sizes(records: u64, bytes: u64) -> [KeyValue; 2] {

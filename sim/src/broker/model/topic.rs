@@ -25,6 +25,8 @@ pub(in super::super) struct Topic {
     pub(in super::super) sealed: bool,
     /// A seal request has an unknown outcome.
     pub(in super::super) maybe_sealed: bool,
+    /// The first step of a deletion has sealed the topic. The node must finish it, also after a crash.
+    pub(in super::super) deleting: bool,
     pub(in super::super) deleted: bool,
     pub(in super::super) maybe_deleted: bool,
     pub(in super::super) groups: BTreeMap<Bytes, Group>,
@@ -43,6 +45,7 @@ impl Topic {
             ranges: Ranges::new(size),
             sealed: false,
             maybe_sealed: false,
+            deleting: false,
             deleted: false,
             maybe_deleted: false,
             groups: BTreeMap::new(),

@@ -131,6 +131,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
             world.expect_reply(id, reply, topic.is_some() && op.group_is_valid() && !invalid_cursor)
         }
         Reply::Failed(Reason::InvalidGroup) => world.expect_reply(id, reply, !op.group_is_valid()),
+        Reply::Failed(Reason::Unavailable) if world.raced_with_deletion(id) => Ok(()),
         Reply::Failed(Reason::NoSuchTopic) => {
             world.expect_reply(id, reply, world.is_topic_missing(id) && op.group_is_valid())
         }

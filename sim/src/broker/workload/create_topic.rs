@@ -58,6 +58,9 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
             let exists = name.current.is_some();
             world.expect_reply(id, reply, exists)
         }
+        Reply::Failed(Reason::TopicDeleting) => {
+            world.expect_reply(id, reply, world.model.current(index).is_some_and(|topic| topic.deleting))
+        }
         Reply::Failed(reason) => {
             if reason.effect() == Effect::Unknown {
                 name.unknown_creates.push(bits);

@@ -82,7 +82,8 @@ pub(in super::super) fn check_summary(
     let groups_min = topic.groups.values().filter(|group| group.committed).count();
     let groups_max =
         topic.groups.values().filter(|group| group.maybe_committed || !group.is_certain()).count();
-    let is_valid = (summary.state == TopicState::Sealed) == topic.sealed
+    let is_valid = (summary.state != TopicState::Active) == topic.sealed
+        && (summary.state == TopicState::Deleting) == topic.deleting
         && summary.keyspace_bits == topic.bits
         && u64::from(summary.ranges) == topic.ranges.len()
         && summary.active_ranges as usize == active

@@ -255,6 +255,8 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
             };
             world.expect_reply(id, reply, invalid_cursor)
         }
+        // The end of a deleted topic must not pass for the end of its successor.
+        Reply::Failed(Reason::Unavailable) if world.raced_with_deletion(id) => Ok(()),
         Reply::Failed(reason) => world.expect_reply(id, reply, world.is_expected_failure(*reason)),
         Reply::Fetched(fetched) => {
             world.expect_reply(id, reply, !matches!(cursor_kind, Some(CursorKind::Garbage)))?;

@@ -42,8 +42,13 @@ fn sample(world: &mut World, client: usize) -> BytesMut {
             let record = produce::sample(world, 0, 0, None);
             let mut batch = ProduceBatch::from_produce(Produce::new(b"a", &[record]));
             if shape == 5 && world.clients[client].has_permission(broker::Operation::Produce) {
-                // The records are not compressed.
+                // Either the records are not compressed, or what is compressed is not a record.
                 batch.flags = 1;
+                if world.rng.random_bool(0.7) {
+                    batch.records =
+                        compression::compress(types::Compression::Lz4, &[7; 100]).expect("it shrinks");
+                    batch.crc = crc32fast::hash(&batch.records);
+                }
             } else {
                 batch.crc ^= 1;
             }

@@ -50,11 +50,19 @@ pub(in super::super) fn check(
     let (mut records, mut times) = (Vec::new(), Vec::new());
     for slice in &fetched.slices {
         let before = records.len();
-        produce::split_to(&slice.records, &mut records);
-        times.resize(records.len(), slice.append_time.0);
-        ensure(records.len() - before == slice.count as usize && slice.count > 0, "REPLY", || {
-            format!("{caller}: {} records in a slice that declares {}", records.len() - before, slice.count)
-        })?;
+        produce::split_to(&slice.batch.decompressed().expect("stored records decode"), &mut records);
+        times.resize(records.len(), slice.batch.append_time.0);
+        ensure(
+            records.len() - before == slice.batch.count as usize && slice.batch.count > 0,
+            "REPLY",
+            || {
+                format!(
+                    "{caller}: {} records in a slice that declares {}",
+                    records.len() - before,
+                    slice.batch.count
+                )
+            },
+        )?;
     }
     let count = records.len();
     ensure(count == fetched.count as usize && count <= context.max as usize, "REPLY", || {

@@ -166,8 +166,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
                 world.model.segments.on_acked(range, count);
             }
             world.summary.acknowledged += u64::from(op.count);
-            world.summary.unblocked_produces +=
-                u64::from(is_blocked(world, index, batch, &op.routes) == Some(false));
+            world.summary.unblocked_produces += u64::from(has_blocked_replica(world, index));
             Ok(())
         }
         Reply::Failed(reason) => {
@@ -177,25 +176,18 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
             }
             let allowed = match reason {
                 Reason::NoSuchTopic => deleted || world.is_in_flight(index, TopicOp::Delete),
+                Reason::TopicDeleting => world.is_in_flight(index, TopicOp::Delete),
+                // The deletion overtook the append.
+                Reason::Unavailable if deleted || world.is_in_flight(index, TopicOp::Delete) => true,
                 Reason::Unroutable | Reason::Sealed => sealed || world.is_in_flight(index, TopicOp::Seal),
                 Reason::Storage | Reason::StorageFull if !world.is_expected_failure(Reason::Storage) => {
-                    let blocked = op.batch.and_then(|batch| is_blocked(world, index, batch, &op.routes));
-                    ensure(blocked != Some(false), "INV-52", || {
-                        format!(
-                            "{} was refused although it does not depend on the blocked range",
-                            world.calls[id]
-                        )
+                    ensure(!has_blocked_replica(world, index), "INV-52", || {
+                        format!("{} was refused because a replica cannot be sealed", world.calls[id])
                     })?;
-                    blocked.is_some()
+                    false
                 }
                 // A blocked segment directory fails with "no space".
-                Reason::StorageFull
-                    if op
-                        .batch
-                        .is_some_and(|batch| is_blocked(world, index, batch, &op.routes).is_some()) =>
-                {
-                    true
-                }
+                Reason::StorageFull if has_blocked_replica(world, index) => true,
                 other => world.is_expected_failure(*other),
             };
             world.expect_reply(id, reply, allowed)
@@ -204,18 +196,7 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     }
 }
 
-/// Whether a request may depend on the range whose seal is blocked. Returns `None` if its topic has no such
-/// range.
-fn is_blocked(world: &World, index: usize, batch: usize, routes: &BTreeMap<u64, u64>) -> Option<bool> {
-    let topic = &world.model.topics[index];
-    let blocked = world.fault_schedule.blocked_range.filter(|blocked| blocked.topic == topic.id)?.seq.0;
-    // A keyless record may go to any range.
-    let routed: u64 = routes.values().sum();
-    let has_keyless = routed < topic.log.batches[batch].records.len() as u64;
-    let mut blocked_ranges = topic.ranges.descendants(blocked);
-    blocked_ranges.insert(blocked);
-    let reaches_blocked = |range: &u64| {
-        blocked_ranges.contains(range) || !topic.ranges.descendants(*range).is_disjoint(&blocked_ranges)
-    };
-    Some(has_keyless || routes.keys().any(reaches_blocked))
+/// Whether the topic has a replica that cannot be sealed. Its segment's seal does not wait for it.
+fn has_blocked_replica(world: &World, index: usize) -> bool {
+    world.fault_schedule.blocked_range.is_some_and(|blocked| blocked.topic == world.model.topics[index].id)
 }

@@ -40,10 +40,19 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
                 TopicOp::Seal => {
                     world.model.topics[index].sealed || world.is_in_flight(index, TopicOp::Delete)
                 }
-                TopicOp::Delete => world.model.topics[index].deleted,
+                // The log event of the removal follows in the same step.
+                TopicOp::Delete => {
+                    let topic = &world.model.topics[index];
+                    topic.deleting
+                        && world
+                            .process
+                            .as_ref()
+                            .is_some_and(|it| it.node.lookup_topic_name(topic.id).is_none())
+                }
             });
             world.expect_reply(id, reply, applied)
         }
+        Reply::Failed(Reason::Unavailable) if world.raced_with_deletion(id) => Ok(()),
         Reply::Failed(Reason::NoSuchTopic) => world.expect_reply(id, reply, world.is_topic_missing(id)),
         Reply::Failed(reason) => {
             if let Some(topic) = topic
@@ -55,13 +64,20 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
                     TopicOp::Delete => topic.maybe_deleted = true,
                 }
             }
-            world.expect_reply(id, reply, world.is_expected_failure(*reason))
+            // The removal has timed out.
+            let is_stuck =
+                *reason == Reason::TopicDeleting && topic.is_some_and(|it| world.model.topics[it].deleting);
+            world.expect_reply(
+                id,
+                reply,
+                world.is_expected_failure(if is_stuck { Reason::Timeout } else { *reason }),
+            )
         }
         _ => world.expect_reply(id, reply, false),
     }
 }
 
-/// Handles the log event for a topic seal or deletion, which precedes the reply.
+/// Handles the log event for a topic seal or removal.
 pub(in super::super) fn on_log_event(world: &mut World, topic: &str, op: TopicOp) -> Result<(), Violation> {
     let Some(name) = world.model.index_of(topic.as_bytes()) else { return Ok(()) };
     let current = world.model.names[name].current;
@@ -78,12 +94,20 @@ pub(in super::super) fn on_log_event(world: &mut World, topic: &str, op: TopicOp
     Ok(())
 }
 
+pub(in super::super) fn on_deleting(world: &mut World, topic: &str) -> Result<(), Violation> {
+    if let Some(index) = world.model.index_of(topic.as_bytes()).and_then(|it| world.model.names[it].current) {
+        world.model.topics[index].deleting = true;
+    }
+    on_log_event(world, topic, TopicOp::Seal)
+}
+
 impl World {
     /// Whether `op` is in flight for the topic, and so may be committed but not yet reported.
     pub(in super::super) fn is_in_flight(&self, topic: usize, op: TopicOp) -> bool {
-        self.in_flight.values().any(|call| {
-            let call = &self.calls[*call];
-            call.topic == Some(topic) && matches!(call.op, Op::SealOrDelete(requested) if requested == op)
-        })
+        op == TopicOp::Delete && self.model.topics[topic].deleting
+            || self.in_flight.values().any(|call| {
+                let call = &self.calls[*call];
+                call.topic == Some(topic) && matches!(call.op, Op::SealOrDelete(requested) if requested == op)
+            })
     }
 }

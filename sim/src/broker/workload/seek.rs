@@ -63,7 +63,8 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
         (Reply::Failed(Reason::NoSuchTopic), _) => world.expect_reply(id, reply, world.is_topic_missing(id)),
         (Reply::Failed(reason), Some(topic)) => {
             // The topic may have been deleted during the seek.
-            let is_deleted = *reason == Reason::Storage && world.model.topics[topic].deleted;
+            let is_deleted =
+                matches!(reason, Reason::Storage | Reason::Unavailable) && world.model.topics[topic].deleted;
             world.expect_reply(id, reply, is_deleted || world.is_expected_failure(*reason))
         }
         (_, _) => world.expect_reply(id, reply, false),

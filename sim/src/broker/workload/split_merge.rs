@@ -84,7 +84,9 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
             world.block_seal(&parents);
             Ok(())
         }
-        Reply::Failed(Reason::NoSuchTopic | Reason::NoSuchRange) if topic.deleted => Ok(()),
+        Reply::Failed(Reason::NoSuchTopic | Reason::NoSuchRange | Reason::Unavailable) if topic.deleted => {
+            Ok(())
+        }
         Reply::Failed(
             reason @ (Reason::NoSuchRange | Reason::Sealed | Reason::CannotSplit | Reason::NotBuddies),
         ) => {

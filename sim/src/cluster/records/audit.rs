@@ -1,6 +1,7 @@
 //! Verifies durability claims directly against the disks.
 //!
 //! - INV-1, INV-2: an acknowledged record is on enough disks to survive a total power loss.
+//! - OFFSET: the offsets that an append returns hold its records.
 //! - INV-8, INV-9: replicas have no gaps and hold identical batches where they overlap.
 //! - INV-19, INV-29: see [`super::segment_history`].
 //! - INV-15: a segment's end is chosen from fenced replicas, or by a primary that sealed its own.
@@ -12,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use broker::api::append::StoredBatch;
 use metadata::vnode::{Segment, Vnode};
 use rand::Rng;
 use storage::store::State;
@@ -115,6 +117,12 @@ impl World {
                 has_quorum || self.records.model.is_dropped(record),
                 || format!("{found:?}"),
             )?;
+        }
+        if !(0..count).any(|index| self.records.model.is_dropped((request, index))) {
+            let stored = batches_of(&disks, request);
+            ensure(self.records.returned.iter().all(|batch| stored.contains(batch)), "OFFSET", || {
+                format!("produce {request} returned {:?}, but is in {stored:?}", self.records.returned)
+            })?;
         }
         self.summary.audits += 1;
         Ok(())
@@ -365,6 +373,22 @@ fn record_locations(
         }
     }
     all
+}
+
+/// The batches on any disk that hold records of `request`, and no others.
+fn batches_of(disks: &DiskImages, request: u64) -> Vec<StoredBatch> {
+    let mut found = Vec::new();
+    for (segment, image) in disks.values().flatten() {
+        for header in image.batches.iter().map(|batch| batch.header) {
+            let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
+            let first = base.since(image.extent.base) as usize;
+            let ids = image.record_ids.get(first..first + count as usize);
+            if ids.is_some_and(|ids| ids.iter().all(|id| id.0 == request)) {
+                found.push(StoredBatch { range: segment.range.seq, base, count, time });
+            }
+        }
+    }
+    found
 }
 
 /// Checks that replicas have no gaps and agree with each other.

@@ -8,6 +8,7 @@ use broker::test_hooks::TestHooks;
 use metadata::vnode::Segment;
 use rand::Rng;
 use storage::disk::ErrorKind;
+use storage::format::state_log;
 use storage::segment::layout;
 use storage::store::{Extent, State, Status};
 use types::quorum::seal_count;
@@ -49,6 +50,10 @@ impl World {
                     self.break_data_disk(other, kind);
                 }
             }
+            return Ok(());
+        }
+        if self.records.rng.random_bool(0.2) {
+            self.damage_state_log(id);
             return Ok(());
         }
         if self.records.loss.destroys_segments {
@@ -107,6 +112,28 @@ impl World {
                 SimEvent::Restart((id, boot_id))
             },
         );
+    }
+
+    /// Cuts a node's power and damages its state log. No replica may be lost, so both files are damaged only
+    /// if `copy.meta` describes every replica, although it may lack fences and seals.
+    fn damage_state_log(&mut self, id: NodeId) {
+        self.stop_process(id, true);
+        self.clear_disk_faults(id);
+        let has_damage = self.records.damaged.iter().any(|(node, _)| *node == id);
+        let (rng, node) = (&mut self.records.rng, self.nodes.get_mut(&id).expect("the node was running"));
+        let disk = &mut node.disks[0];
+        let names = disk.list(Layer::Durable);
+        let mut segments = names.keys().filter_map(|name| layout::parse_dir(name));
+        let is_described = segments.all(|segment| names.contains_key(&layout::meta(segment).to_string()));
+        let [a, b] = state_log::FILES.map(|path| disk.bytes(path, Layer::Durable));
+        let paths = match rng.random_range(0..4) {
+            file @ 0..=1 if a == b => &state_log::FILES[file..=file],
+            _ if is_described && !has_damage => &state_log::FILES[..],
+            _ => &[],
+        };
+        let damage = disk.damage_alike(paths, 4000, rng);
+        self.clock.log(|| format!("node {id}: {damage}"));
+        self.clock.schedule_in(rng.random_range(0..3_000_000), SimEvent::Boot(id));
     }
 
     /// Stops a node, damages one expendable replica and schedules a restart.

@@ -144,6 +144,8 @@ pub(super) struct Records {
     damaged: BTreeSet<(NodeId, SegmentId)>,
     /// The subset of `damaged` that a repair had just verified and may still rely on.
     damaged_after_verify: BTreeSet<(NodeId, SegmentId)>,
+    /// The batches that an append returned, while its acknowledgement is being checked.
+    pub(super) returned: Vec<broker::api::append::StoredBatch>,
     /// When verification of each replica was last requested.
     pub(super) verified_at: BTreeMap<(NodeId, SegmentId), u64>,
     /// Replicas that had a write error, and so may be deleted and rebuilt.
@@ -181,6 +183,7 @@ impl Default for Records {
             history: SegmentHistory::default(),
             damaged: BTreeSet::new(),
             damaged_after_verify: BTreeSet::new(),
+            returned: Vec::new(),
             verified_at: BTreeMap::new(),
             write_failed: BTreeSet::new(),
             complete: BTreeMap::new(),

@@ -3,12 +3,16 @@
 //! A plain producer hands its requests straight to a node, and stays there while it has any in flight, so
 //! they arrive in order. It never retries, and an unanswered request has an unknown outcome.
 
+use std::sync::Arc;
+
+use broker::payload::RouteTable;
+use broker::test_hooks::TestHooks;
 use broker::{Produce, Reply, Request};
 use bytes::{Bytes, BytesMut};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use types::record::{Header, Record};
-use types::{Compression, NodeId};
+use types::{Compression, NodeId, TopicName};
 use wire::{Effect, Payload, Reason};
 
 use super::model::value_of;
@@ -27,6 +31,8 @@ pub(super) struct Producer {
     pub(super) window: usize,
     pub(super) in_flight: usize,
     node: Option<NodeId>,
+    /// Kept much longer than a connection would, and even across nodes, so that it is often stale.
+    routes: Option<Arc<RouteTable>>,
     /// Maximum number of records per request.
     batch_max: u32,
     /// The last reply, for failure messages.
@@ -42,6 +48,7 @@ impl Producer {
             window: [1, 1, 3, 8][rng.random_range(0..4)],
             in_flight: 0,
             node: None,
+            routes: None,
             batch_max: [1, 3, 10][rng.random_range(0..3)],
             last_reply: String::new(),
         }
@@ -135,7 +142,14 @@ impl World {
         };
         let crc = crc32fast::hash(&records);
         let topic = Some(bytes(&self.records.topics[topic]));
-        let produce = Produce { topic, records, compression, count, crc, sequence: None };
+        let mut produce =
+            Produce { topic, records, compression, count, crc, sequence: None, partitioned: None };
+        if request.is_multiple_of(11) {
+            self.records.producers[client].routes = self.route_table(id, produce.topic.as_deref());
+        }
+        if let Some(table) = &self.records.producers[client].routes {
+            produce.prepare(&table.share()).expect("the records are valid");
+        }
         self.records.producers[client].on_send(id);
         self.send_record_request(
             id,
@@ -143,6 +157,13 @@ impl World {
             0,
             Request::Produce(produce),
         )
+    }
+
+    /// A topic's routes according to the Raft replicas on a node.
+    fn route_table(&self, id: NodeId, topic: Option<&[u8]>) -> Option<Arc<RouteTable>> {
+        let (node, name) = (&self.nodes.get(&id)?.process.as_ref()?.node, TopicName::new(topic?).ok()?);
+        let mut vnodes = self.groups_of(id).into_iter().filter_map(|group| node.vnode_metadata(group));
+        vnodes.find_map(|vnode| RouteTable::of_topic(vnode, vnode.topic_by_name(&name)?.0)).map(Arc::new)
     }
 
     /// Records the outcome of a non-idempotent produce request.

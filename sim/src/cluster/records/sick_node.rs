@@ -156,6 +156,7 @@ impl World {
             crc: crc32fast::hash(&encoded),
             records: encoded.freeze(),
             sequence: None,
+            partitioned: None,
         };
         self.records.model.send(request, topic, records, false, true);
         self.records.producers[0].on_send(via);

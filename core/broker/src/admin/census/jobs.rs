@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use types::{Codec, FenceToken, NodeId, RaftIndex, TokenRange, VnodeId};
+use types::{Codec, FenceToken, NodeId, RaftIndex, TokenRange, VnodeId, limits};
 
 use super::question::{Findings, Progress, Question};
+use crate::admin::respond;
 use crate::api::event::CallId;
 use crate::context::Context;
 use crate::metadata::CLUSTER;
@@ -40,23 +41,16 @@ pub(super) struct Coverage {
     pub(super) fence: Option<FenceToken>,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Requester {
-    Local(u64),
-    Peer(NodeId, CallId),
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
     awaiting_barrier: BTreeMap<u64, Job>,
     next_barrier: u64,
     running: VecDeque<Job>,
-    pub(super) finished: VecDeque<(Requester, Response)>,
 }
 
 #[derive(Debug)]
 struct Job {
-    requester: Requester,
+    requester: (NodeId, CallId),
     /// Lists the vnodes that remain.
     request: Request,
     current: Option<(Coverage, Progress)>,
@@ -64,12 +58,12 @@ struct Job {
 }
 
 impl Jobs {
-    pub(super) fn start(&mut self, ctx: &mut Context, requester: Requester, mut request: Request) {
+    pub(super) fn start(&mut self, ctx: &mut Context, requester: (NodeId, CallId), mut request: Request) {
         let has_room = self.awaiting_barrier.len() + self.running.len() < JOBS_MAX;
         let is_behind =
             request.question.reads_cluster_state() && ctx.meta.cluster().applied() < request.cluster_index;
-        let needs_barrier = is_behind || request.needs_barrier && ctx.meta.may_be_stale();
-        let is_cut_off = |vnode| needs_barrier && ctx.meta.is_cut_off_from(vnode);
+        let needs_barrier = is_behind || request.needs_barrier;
+        let is_cut_off = |vnode| needs_barrier && ctx.raft.is_cut_off_from(vnode);
         request.vnodes.retain(|vnode| has_room && can_answer(ctx, *vnode) && !is_cut_off(*vnode));
         let job = Job { requester, request, current: None, response: Response::default() };
         if !needs_barrier || job.request.vnodes.is_empty() {
@@ -77,7 +71,7 @@ impl Jobs {
         }
         self.next_barrier += 1;
         let groups = job.request.vnodes.iter().copied().chain(is_behind.then_some(CLUSTER));
-        ctx.meta.start_read_barrier(&mut ctx.rt, Barrier::Census(self.next_barrier), groups);
+        ctx.barriers.start(&mut ctx.rt, Barrier::Census(self.next_barrier), groups);
         self.awaiting_barrier.insert(self.next_barrier, job);
     }
 
@@ -96,7 +90,9 @@ impl Jobs {
 
     fn run(&mut self, ctx: &mut Context, mut job: Job) {
         if job.step(ctx) {
-            self.finished.push_back((job.requester, job.response));
+            let ((node, call), body) = (job.requester, job.response.to_bytes());
+            let fits = body.len() <= limits::RAFT_MESSAGE_BYTES_MAX || node == ctx.rt.config.node;
+            respond(ctx, node, call, fits.then_some(body));
         } else {
             self.running.push_back(job);
         }

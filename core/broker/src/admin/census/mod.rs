@@ -1,7 +1,8 @@
 //! Asks vnodes a question and merges the answers, because no node has the metadata of all topics.
 //!
 //! This node answers for the vnodes whose full state it has. For each other vnode it asks the leader, and
-//! then the other members in turn. A peer gets one request for all its vnodes.
+//! then the other members in turn. A node gets one request for all its vnodes, and may answer for some of them.
+//! `call_leader` would need a request and a page of results per vnode.
 //!
 //! A census of the ring is complete if the answers' token ranges cover it. A ring change leaves a gap, and a
 //! topic that moves between two answers is in neither. A topic moves at most once per fence token, so two
@@ -22,9 +23,9 @@ use wire::Reason;
 use super::{forward, respond};
 use crate::api::event::CallId;
 use crate::context::Context;
-use crate::metadata::cover_all;
+use crate::metadata::{Catalog, cover_all};
 use crate::runtime::tags::admin::AdminRpc;
-use jobs::{Coverage, Jobs, Request, Requester, Response, can_answer};
+use jobs::{Coverage, Jobs, Request, Response, can_answer};
 
 pub(super) use question::{Findings, Question};
 
@@ -123,16 +124,7 @@ impl<W> Census<W> {
         self.advance(ctx, self.next_query, query);
     }
 
-    pub(super) fn next_finished(&mut self, ctx: &mut Context) -> Option<(W, Tally)> {
-        while let Some((requester, response)) = self.jobs.finished.pop_front() {
-            match requester {
-                Requester::Local(id) => self.on_response(ctx, id, ctx.rt.config.node, Some(response)),
-                Requester::Peer(node, call) => {
-                    let fits = response.encoded_len() <= types::limits::RAFT_MESSAGE_BYTES_MAX;
-                    respond(ctx, node, call, fits.then(|| response.to_bytes()));
-                }
-            }
-        }
+    pub(super) fn next_finished(&mut self) -> Option<(W, Tally)> {
         self.finished.pop_front()
     }
 
@@ -140,9 +132,9 @@ impl<W> Census<W> {
         self.queries.retain(|_, query| !is_gone(&query.waiter));
     }
 
-    pub(super) fn answer_peer(&mut self, ctx: &mut Context, node: NodeId, call: CallId, body: Bytes) {
+    pub(super) fn answer(&mut self, ctx: &mut Context, node: NodeId, call: CallId, body: Bytes) {
         match <(u8, Request)>::from_bytes(body) {
-            Ok((_, request)) => self.jobs.start(ctx, Requester::Peer(node, call), request),
+            Ok((_, request)) => self.jobs.start(ctx, (node, call), request),
             Err(_) => respond(ctx, node, call, None),
         }
     }
@@ -156,10 +148,7 @@ impl<W> Census<W> {
     }
 
     pub(super) fn on_reply(&mut self, ctx: &mut Context, id: u64, from: NodeId, body: Option<Bytes>) {
-        self.on_response(ctx, id, from, body.and_then(|body| Response::from_bytes(body).ok()));
-    }
-
-    fn on_response(&mut self, ctx: &mut Context, id: u64, from: NodeId, response: Option<Response>) {
+        let response = body.and_then(|body| Response::from_bytes(body).ok());
         let Some(mut query) = self.queries.remove(&id) else { return };
         let round = &mut query.round;
         round.in_flight -= 1;
@@ -190,8 +179,8 @@ impl<W> Census<W> {
             |node| query.barriers == Barriers::All || query.barriers == Barriers::Peers && node != local;
         let mut by_node: BTreeMap<NodeId, BTreeSet<VnodeId>> = BTreeMap::new();
         for (vnode, nodes) in &mut query.round.missing {
-            nodes.retain(|node| *node == local || ctx.meta.is_connected(*node));
-            if let Some(node) = nodes.pop().filter(|it| !needs_barrier(*it) || !ctx.meta.lacks_quorum(*vnode))
+            nodes.retain(|node| *node == local || ctx.raft.is_connected(*node));
+            if let Some(node) = nodes.pop().filter(|it| !needs_barrier(*it) || !ctx.raft.lacks_quorum(*vnode))
             {
                 by_node.entry(node).or_default().insert(*vnode);
             }
@@ -202,18 +191,14 @@ impl<W> Census<W> {
         for (node, vnodes) in by_node {
             let (question, cluster_index) = (query.question.clone(), ctx.meta.cluster().applied());
             let request = Request { question, vnodes, needs_barrier: needs_barrier(node), cluster_index };
-            if node == local {
-                self.jobs.start(ctx, Requester::Local(id), request);
-            } else {
-                ctx.rt.call(node, AdminRpc::Census(id), forward((TAG, request).to_bytes()), timeout);
-            }
+            ctx.rt.call(node, AdminRpc::Census(id), forward((TAG, request).to_bytes()), timeout);
         }
         query.round.in_flight > 0
     }
 
     fn finish(&mut self, ctx: &mut Context, query: Query<W>, failure: Option<Reason>) {
         let (mut found, missing) = (query.round.answers.found, query.round.missing.into_keys().collect());
-        ctx.meta.record_summaries(std::mem::take(&mut found.summaries));
+        ctx.summaries.record(&ctx.meta, ctx.rt.now, std::mem::take(&mut found.summaries));
         self.finished.push_back((query.waiter, Tally { found, failure, missing }));
     }
 }
@@ -227,7 +212,7 @@ impl<W> Query<W> {
         if is_complete {
             return Some(Ok(()));
         }
-        if !is_answered && (!self.is_of_ring || round.ring == RingState::of(ctx)) {
+        if !is_answered && (!self.is_of_ring || round.ring == RingState::of(&ctx.meta)) {
             return Some(Err(Reason::Unavailable));
         }
         if let Some(previous) = self.previous.take().filter(|it| is_answered && it.pairs_with(round)) {
@@ -249,7 +234,7 @@ impl<W> Query<W> {
 impl Round {
     fn new(ctx: &Context, vnodes: Vec<VnodeId>) -> Self {
         let missing = vnodes.into_iter().map(|vnode| (vnode, sources(ctx, vnode))).collect();
-        Self { ring: RingState::of(ctx), missing, in_flight: 0, answers: Response::default() }
+        Self { ring: RingState::of(&ctx.meta), missing, in_flight: 0, answers: Response::default() }
     }
 
     /// Whether both rounds saw the same stage of a ring change that this node knows of.
@@ -262,8 +247,8 @@ impl Round {
 }
 
 impl RingState {
-    fn of(ctx: &Context) -> Self {
-        let (ring, fence) = (ctx.meta.cluster().topology(), ctx.meta.cluster().lease().fence);
+    fn of(meta: &Catalog) -> Self {
+        let (ring, fence) = (meta.cluster().topology(), meta.cluster().lease().fence);
         Self {
             version: ring.map(|ring| ring.version),
             changing_under: ring.and_then(|ring| ring.pending.as_ref()).map(|_| fence),
@@ -273,9 +258,9 @@ impl RingState {
 
 /// The nodes that may answer for `vnode`, with the best last.
 pub(super) fn sources(ctx: &Context, vnode: VnodeId) -> Vec<NodeId> {
-    let (local, leader) = (ctx.rt.config.node, ctx.meta.leader(vnode));
+    let (local, leader) = (ctx.rt.config.node, ctx.raft.leader(vnode));
     let mut nodes: Vec<NodeId> = ctx.meta.placement(vnode).into_iter().rev().chain(leader).collect();
-    nodes.retain(|node| *node != local && ctx.meta.is_connected(*node));
+    nodes.retain(|node| *node != local && ctx.raft.is_connected(*node));
     nodes.sort_by_key(|node| (ctx.rt.liveness.is_usable(*node), Some(*node) == leader));
     nodes.dedup();
     nodes.extend(can_answer(ctx, vnode).then_some(local));

@@ -34,10 +34,11 @@ pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
         };
         Some(format!("{records} from offset {end}, after segment {seq}: not on any surviving replica"))
     });
-    let damaged =
-        view.reader.corrupt_spans(view.ctx, id).filter(|(.., to)| *to > from).map(|(segment, from, to)| {
+    let damaged = view.reader.corrupt_spans(&view.ctx.meta, id).filter(|(.., to)| *to > from).map(
+        |(segment, from, to)| {
             ("damaged", format!("offsets {from} to {to}, in segment {}: no intact replica", segment.seq.0))
-        });
+        },
+    );
     lost.map(|text| ("lost", text)).take(GAPS_MAX).chain(damaged.take(GAPS_MAX)).collect()
 }
 

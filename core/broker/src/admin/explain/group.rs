@@ -11,7 +11,7 @@ use super::cause::{Cause, Facts};
 use super::gaps::cause_of_stopped_reads;
 use super::view::View;
 use crate::groups::{GroupKey, MemberStatus, StreamInfo};
-use crate::read::PollInfo;
+use crate::native::fetch::PollInfo;
 
 /// Maximum number of items listed for each kind of fact.
 const NAMED_MAX: usize = 64;
@@ -30,7 +30,7 @@ pub(super) fn explain_group(
     past_end: Option<SpanPosition>,
 ) -> Explanation {
     let generation = view.groups.coordinator().generation(key).0;
-    let members = view.groups.coordinator().member_statuses(view.ctx, key);
+    let members = view.groups.coordinator().member_statuses(view.ctx.rt.now, key);
     let mut facts: Facts =
         vec![("generation", generation.to_string()), ("members", members.len().to_string())];
     // Without the positions, `lag` says nothing.
@@ -43,7 +43,7 @@ pub(super) fn explain_group(
         members.iter().flat_map(describe_assignment).take(NAMED_MAX).map(|text| ("assignment", text)),
     );
     let topic = view.ctx.meta.topic_name(key.topic).unwrap_or_default();
-    let polls = view.reader.polls_of(&topic, &key.group).take(NAMED_MAX);
+    let polls = view.groups.polls_of(view.reader, &topic, key).take(NAMED_MAX);
     facts.extend(polls.map(|poll| ("pending_fetch", describe_poll(&poll, view.ctx.rt.now))));
     let streams: Vec<StreamInfo> = view.groups.streams_of(key).take(NAMED_MAX).collect();
     facts.extend(streams.iter().map(|stream| ("stream", describe_stream(view, stream))));
@@ -59,7 +59,7 @@ pub(super) fn explain_group(
     }));
     for position in state.positions(key.topic, &key.group).iter().take(NAMED_MAX) {
         let id = RangeId { topic: key.topic, seq: position.range };
-        let end = view.reader.readable_end(view.ctx, view.writer, id);
+        let end = view.reader.bounds(view.ctx, view.writer, id).committed;
         facts.push((
             "position",
             format!("range {}: committed offset {}, end offset {}", position.range.0, position.next.0, end.0),
@@ -93,7 +93,7 @@ pub(super) fn explain_group(
         );
         let next = "move the group back to the time of its last processed record with `malachi group reset`";
         Cause::stalled("position_beyond_end", text, next)
-    } else if let Some(left) = view.groups.coordinator().rebalance_delay_remaining(view.ctx, key) {
+    } else if let Some(left) = view.groups.coordinator().rebalance_delay_remaining(view.ctx.rt.now, key) {
         let text = format!(
             "{local_name} has just become the group's coordinator and is waiting for members to rejoin"
         );
@@ -175,7 +175,7 @@ fn cause_of_gap(view: &View<'_>, key: &GroupKey) -> Option<Cause> {
 fn cause_of_no_coordinator(view: &View<'_>, key: &GroupKey) -> Option<Cause> {
     let leaderless = || Some(view.leaderless_cause(view.leaderless_vnode(key.topic)?));
     view.vnode_quorum_cause(key.topic).or_else(leaderless).or_else(|| {
-        let vnode = view.ctx.meta.owner_of(key.topic).filter(|vnode| !view.ctx.meta.leads(*vnode))?;
+        let vnode = view.ctx.meta.owner_of(key.topic).filter(|vnode| !view.ctx.raft.leads(*vnode))?;
         let local = view.local_name();
         let text = format!("{local} has no report from the group's coordinator, the leader of vnode {vnode}");
         let next = format!("retry, or ask one of {}", view.node_names(view.ctx.meta.placement(vnode)));

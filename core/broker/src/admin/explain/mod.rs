@@ -31,9 +31,8 @@ use super::census::Tally;
 use super::segments::Inspections;
 use super::{Deps, Outcome, PENDING, finish, forward, group_key, ready, resolve_topic, respond};
 use crate::api::event::{CallId, ConnectionId, RequestId};
-use crate::context::Context;
 use crate::groups::GroupKey;
-use crate::metadata::group_name;
+use crate::metadata::{Catalog, group_name};
 use crate::runtime::tags::admin::AdminRpc;
 use crate::runtime::tags::groups::LagRequester;
 use view::View;
@@ -150,14 +149,14 @@ impl Explainer {
     fn remote_responder(&self, deps: &mut Deps<'_>, subject: &Subject) -> Result<Option<NodeId>, Reason> {
         let responder = match subject {
             Subject::Range { topic, range } => {
-                let id = resolve_range(deps.ctx, topic, *range)?;
+                let id = resolve_range(&deps.ctx.meta, topic, *range)?;
                 range::range_responder(&self.view(deps), id)
             }
             Subject::Node { node } if deps.ctx.meta.cluster().node(*node).is_some() => Some(*node),
             Subject::Node { .. } => return Err(Reason::NoSuchNode),
             // The leader of the topic's vnode is the group's coordinator.
             Subject::Group { topic, .. } => {
-                let topic = resolve_topic(deps.ctx, topic)?;
+                let topic = resolve_topic(&deps.ctx.meta, topic)?;
                 self.view(deps).topic_leader(topic)
             }
         };
@@ -169,12 +168,11 @@ impl Explainer {
             return Ok(explanation);
         }
         match subject {
-            Subject::Range { topic, range } => {
-                resolve_range(deps.ctx, topic, *range).map(|id| range::explain_range(&self.view(deps), id))
-            }
+            Subject::Range { topic, range } => resolve_range(&deps.ctx.meta, topic, *range)
+                .map(|id| range::explain_range(&self.view(deps), id)),
             Subject::Node { node } => node::explain_node(&self.view(deps), *node).ok_or(Reason::NoSuchNode),
             Subject::Group { topic, group } => {
-                let key = group_key(resolve_topic(deps.ctx, topic)?, group)?;
+                let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
                 let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, &key);
                 Ok(group::explain_group(&self.view(deps), &key, &lag, None))
             }
@@ -199,7 +197,7 @@ impl Explainer {
         let Subject::Range { topic, range } = subject else {
             return ready(Payload::Explanation(Box::new(explanation)));
         };
-        let range = resolve_range(deps.ctx, topic, *range)?;
+        let range = resolve_range(&deps.ctx.meta, topic, *range)?;
         let view = self.view(deps);
         // The vnode leader answered for a primary that it reaches and this node does not.
         if explanation.cause == range::PRIMARY_NOT_RESPONDING
@@ -219,13 +217,13 @@ impl Explainer {
 
 /// [`Explainer::on_lag_measured`] continues.
 fn measure_lag(deps: &mut Deps<'_>, topic: &Str, group: &Str, requester: LagRequester) -> Result<(), Reason> {
-    let key = group_key(resolve_topic(deps.ctx, topic)?, group)?;
+    let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
     deps.with_groups(|groups, deps| groups.measure_lag(deps, key, requester))
 }
 
-fn resolve_range(ctx: &mut Context, topic: &Str, range: u64) -> Result<RangeId, Reason> {
-    let id = RangeId { topic: resolve_topic(ctx, topic)?, seq: RangeSeq(range) };
-    ctx.meta.state_for(id.topic).range(id).map(|_| id).ok_or(Reason::NoSuchRange)
+fn resolve_range(meta: &Catalog, topic: &Str, range: u64) -> Result<RangeId, Reason> {
+    let id = RangeId { topic: resolve_topic(meta, topic)?, seq: RangeSeq(range) };
+    meta.state_for(id.topic).range(id).map(|_| id).ok_or(Reason::NoSuchRange)
 }
 
 /// Names the first few of `groups` and counts the rest.

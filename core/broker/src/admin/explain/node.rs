@@ -15,7 +15,7 @@ use crate::admin::census::Tally;
 use crate::admin::cluster::{node_usage, vnode_memberships};
 use crate::context::Context;
 use crate::control::{Registration, registration};
-use crate::metadata::group_name;
+use crate::metadata::{group_name, nodes};
 use crate::runtime::liveness::Health;
 use crate::write::WriterState;
 use crate::write::placement::eligible_nodes;
@@ -54,7 +54,8 @@ pub(super) fn explain_node(view: &View<'_>, node: NodeId) -> Option<Explanation>
     };
     facts.push(("state", state.to_owned()));
     facts.push(("health", format!("{health:?}").to_lowercase()));
-    let (replicas, _) = view.ctx.meta.node_totals(|_| true).remove(&node).unwrap_or_default();
+    let (replicas, _) =
+        view.ctx.summaries.node_totals(&view.ctx.meta, |_| true).remove(&node).unwrap_or_default();
     facts.push(("replicas", replicas.to_string()));
     let vnodes = vnode_memberships(view.ctx).remove(&node).unwrap_or_default().len() as u64;
     facts.push(("vnodes", vnodes.to_string()));
@@ -62,7 +63,7 @@ pub(super) fn explain_node(view: &View<'_>, node: NodeId) -> Option<Explanation>
     facts.push((
         "accepts_new_segments",
         if is_eligible
-            && !view.ctx.meta.is_full(&view.ctx.rt, node)
+            && !nodes::is_full(&view.ctx.rt, node)
             && view.health.fault_of(node).is_none()
             && !view.is_view_stale()
         {
@@ -147,7 +148,7 @@ fn cause_of_node(
             "check the disk that holds the Raft directory, then restart the node",
         );
     }
-    if view.ctx.meta.has_no_usable_vnode() {
+    if view.ctx.raft.has_no_usable_vnode(&view.ctx.meta) {
         let mut text = "the node reaches a quorum of no vnode".to_owned();
         if !raft.lost.is_empty() {
             text += &format!(", and its Raft data is corrupt or missing for {}", join_names(&raft.lost));
@@ -185,6 +186,12 @@ fn cause_of_node(
             "check the node's disk; a replica is rebuilt only if other nodes have its records, which \
              `malachi segment verify TOPIC` shows",
         );
+    }
+    if let unavailable @ 1.. = view.maintenance.repair().unavailable() {
+        let text =
+            format!("{unavailable} segments could not be failed over, so their ranges accept no writes");
+        let next = "the node keeps trying; `malachi explain topic` shows what the ranges wait for";
+        return Cause::waiting("segments_unavailable", text, next);
     }
     if state == NodeState::Joining {
         return Cause::waiting(
@@ -265,11 +272,8 @@ fn cause_of_silent_peer(view: &View<'_>, node: NodeId, health: Health, replicas:
 
 fn cause_of_dead(view: &View<'_>, node: NodeId, replicas: u64) -> Cause {
     let text = format!("the node has been declared dead and holds {replicas} replicas");
-    let with_space = view
-        .ctx
-        .meta
-        .reachable_active_nodes(&view.ctx.rt)
-        .filter(|node| !view.ctx.meta.is_full(&view.ctx.rt, *node))
+    let with_space = nodes::reachable_active_nodes(&view.ctx.rt, &view.ctx.meta)
+        .filter(|node| !nodes::is_full(&view.ctx.rt, *node))
         .count();
     let next = if with_space < view.ctx.rt.config.segment_replicas {
         "restart or replace the node; too few nodes with space remain to restore its replicas".to_owned()
@@ -286,7 +290,7 @@ fn cause_of_dead(view: &View<'_>, node: NodeId, replicas: u64) -> Cause {
 
 fn raft_replica_issues(view: &View<'_>) -> RaftReplicaIssues {
     let mut replicas = RaftReplicaIssues::default();
-    for (group, state) in view.ctx.meta.local_groups() {
+    for (group, state) in view.ctx.raft.local_groups() {
         let name = || group_name(group);
         match state {
             None => replicas.lost.push(name()),
@@ -331,7 +335,7 @@ fn local_failures(view: &View<'_>, facts: &mut Facts) -> LocalFailures {
         let Some(space) = space else { continue };
         facts.extend([(total, space.total_bytes.to_string()), (free, space.free_bytes.to_string())]);
     }
-    facts.push(("vnodes_led", view.ctx.meta.led_groups().count().to_string()));
+    facts.push(("vnodes_led", view.ctx.raft.led_groups().count().to_string()));
     let vnodes =
         view.ctx.meta.cluster().topology().into_iter().flat_map(|topology| topology.placements.keys());
     let lost = raft_group_names(vnodes.copied().filter(|vnode| view.lost_majority_cause(*vnode).is_some()));

@@ -22,6 +22,7 @@ use super::view::View;
 use crate::admin::segments::describe_failure;
 use crate::api::maintenance_config::SplitLimit;
 use crate::maintenance::{SealProgress, SplitStatus, auto_split_status};
+use crate::metadata::{nodes, placement_rules};
 use crate::write::placement::{lacks_domains, preferred_primary};
 use crate::write::{InFlightAppend, OpenSegment, PrimaryLocation, ReplicaSet, SealStep, Sealer, WriterState};
 
@@ -54,7 +55,10 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
 }
 
 fn cause_of_unmet_placement(view: &View<'_>, id: RangeId) -> Option<Cause> {
-    let warnings = view.ctx.meta.placement_warnings(&view.ctx.meta.policy_of(id.topic));
+    let warnings = placement_rules::placement_warnings(
+        &view.ctx.meta,
+        &placement_rules::policy_of(&view.ctx.meta, id.topic),
+    );
     let text = format!("the topic's placement cannot be met: {}", warnings.join("; "));
     let next = "add matching nodes, or change the topic or its policy; see `malachi policy get`";
     (!warnings.is_empty()).then(|| match lacks_domains(view.ctx, id.topic) {
@@ -69,11 +73,8 @@ fn cause_beyond_range(view: &View<'_>, id: RangeId) -> Option<Cause> {
     let primary = view.active_primary(id).or_else(|| is_active.then(|| preferred_primary(view.ctx, id)))?;
     let sick = sickness(view, primary).filter(|_| view.is_up(primary));
     sick.or_else(|| view.vnode_quorum_cause(id.topic)).or_else(|| {
-        let full = view
-            .ctx
-            .meta
-            .is_cluster_full(&view.ctx.rt)
-            .then(|| view.node_names(view.ctx.meta.full_nodes(&view.ctx.rt)))?;
+        let full = nodes::is_cluster_full(&view.ctx.rt, &view.ctx.meta)
+            .then(|| view.node_names(nodes::full_nodes(&view.ctx.rt, &view.ctx.meta)))?;
         Some(Cause::stalled("full", format!("the cluster is full: no space on {full}"), FREE_SPACE))
     })
 }
@@ -106,6 +107,9 @@ fn cause_of_range(view: &View<'_>, id: RangeId) -> Cause {
         }
     }
     let writer = view.writer.range(id);
+    // Without followers, every wait is for the local disk, and advice about quorums would mislead.
+    let replica_set =
+        writer.and_then(|it| it.replica_set.as_deref()).filter(|set| set.primary.has_followers());
     match writer.map(|range| &range.state) {
         None | Some(WriterState::Idle) => match active {
             Some((segment, entry)) => cause_of_remote_primary(view, segment, entry.replicas.first().copied()),
@@ -122,12 +126,8 @@ fn cause_of_range(view: &View<'_>, id: RangeId) -> Cause {
             let create_failed = || cause_of_failed_create(view, *segment, *retry_at <= view.ctx.rt.now);
             local_disk_cause(view).unwrap_or_else(create_failed)
         }
-        Some(WriterState::Creating { segment, .. }) => {
-            cause_of_creating(view, *segment, writer.and_then(|range| range.replica_set.as_deref()))
-        }
-        Some(WriterState::Open(open)) => {
-            cause_of_open(view, id, open, writer.and_then(|range| range.replica_set.as_deref()))
-        }
+        Some(WriterState::Creating { segment, .. }) => cause_of_creating(view, *segment, replica_set),
+        Some(WriterState::Open(open)) => cause_of_open(view, id, open, replica_set),
         Some(WriterState::Stale { .. }) => {
             let text = format!(
                 "the last segment was left open when {} restarted and is queued for sealing",
@@ -140,7 +140,6 @@ fn cause_of_range(view: &View<'_>, id: RangeId) -> Cause {
             )
         }
         Some(WriterState::Sealing(seal)) => {
-            let replica_set = writer.and_then(|range| range.replica_set.as_deref());
             let since = replica_set.map(|replica_set| view.ctx.rt.now.since(replica_set.since));
             cause_of_sealing(view, id, seal, replica_set).since(since)
         }
@@ -155,8 +154,11 @@ fn cause_of_idle(view: &View<'_>, id: RangeId) -> Cause {
             cause_of_metadata_wait(view, id.topic, "registering", "registering the next segment")
         }
         PrimaryLocation::Local | PrimaryLocation::Remote(_)
-            if view.ctx.meta.reachable_active_nodes(&view.ctx.rt).count()
-                < view.ctx.meta.replicas_min(view.ctx.meta.replication_factor(id.topic)) =>
+            if nodes::reachable_active_nodes(&view.ctx.rt, &view.ctx.meta).count()
+                < placement_rules::replicas_min(
+                    &view.ctx.meta,
+                    placement_rules::replication_factor(&view.ctx.meta, id.topic),
+                ) =>
         {
             let text = "too few nodes can accept a new segment: the others are unreachable or draining";
             Cause::stalled(
@@ -297,8 +299,8 @@ fn cause_of_failed_create(view: &View<'_>, segment: SegmentId, due: bool) -> Cau
 
 fn cause_of_creating(view: &View<'_>, segment: SegmentId, replica_set: Option<&ReplicaSet>) -> Cause {
     let Some(replica_set) = replica_set else {
-        let text = format!("the local replica of segment {} is being created", segment.seq.0);
-        return Cause::waiting("creating_replicas", text, "writes resume once it exists");
+        let text = format!("segment {} waits for its turn, because many are being created", segment.seq.0);
+        return Cause::waiting("creating_replicas", text, "writes resume once its replicas exist");
     };
     let replicas = replica_set.replicas();
     let missing: Vec<NodeId> = replicas_behind(replica_set, None);
@@ -403,7 +405,7 @@ fn cause_of_slow_disk(view: &View<'_>, append: &InFlightAppend) -> Cause {
 
 fn cause_of_no_quorum(view: &View<'_>, append: &InFlightAppend, replica_set: &ReplicaSet) -> Cause {
     let total = replica_set.replicas().len();
-    let missing = replicas_behind(replica_set, Some(append.end));
+    let missing = replicas_behind(replica_set, Some(append.batch.end()));
     let (have, needed) = (total - missing.len(), quorum::ack_count(total));
     let text = format!(
         "{have} of {total} replicas have stored the oldest append, but {needed} are required; \
@@ -431,7 +433,7 @@ fn cause_of_sealing(view: &View<'_>, id: RangeId, seal: &Sealer, replica_set: Op
     match seal.step {
         SealStep::Draining { .. } => match (seal.in_flight.front(), replica_set) {
             (Some(append), Some(replica_set)) => {
-                let missing = view.node_names(replicas_behind(replica_set, Some(append.end)));
+                let missing = view.node_names(replicas_behind(replica_set, Some(append.batch.end())));
                 let text = format!(
                     "the segment is rolling; {} in-flight appends are waiting for {missing}",
                     seal.in_flight.len()
@@ -570,7 +572,7 @@ pub(super) fn range_responder(view: &View<'_>, id: RangeId) -> Option<NodeId> {
         return None;
     }
     let leader = view.ctx.meta.owner_of(id.topic).and_then(|vnode| {
-        let leader = view.ctx.meta.leader(vnode);
+        let leader = view.ctx.raft.leader(vnode);
         leader.or_else(|| reachable_vnode_member(view, vnode))
     });
     let active = view.ctx.meta.state_for(id.topic).active_segment(id);
@@ -587,7 +589,7 @@ pub(super) fn range_responder(view: &View<'_>, id: RangeId) -> Option<NodeId> {
 
 /// A connected member of the vnode's Raft group, unless this node is a member itself.
 fn reachable_vnode_member(view: &View<'_>, vnode: VnodeId) -> Option<NodeId> {
-    let topology = view.ctx.meta.cluster().topology().filter(|_| view.ctx.meta.group(vnode).is_none())?;
+    let topology = view.ctx.meta.cluster().topology().filter(|_| view.ctx.raft.group(vnode).is_none())?;
     let members = topology.placements.get(&vnode)?;
     members.iter().copied().find(|node| view.is_up(*node))
 }

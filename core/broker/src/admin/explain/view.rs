@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::groups::Groups;
 use crate::health::Health;
 use crate::maintenance::Maintenance;
-use crate::metadata::{CLUSTER, group_name};
+use crate::metadata::{CLUSTER, group_name, nodes};
 use crate::read::Reader;
 use crate::runtime::Runtime;
 use crate::write::Writer;
@@ -95,17 +95,17 @@ impl View<'_> {
                 self.node_name(local)
             );
             facts.insert(0, ("view", text));
-            let age = self.ctx.meta.cluster_metadata_age(self.ctx.rt.now).as_secs();
+            let age = self.ctx.barriers.cluster_metadata_age(self.ctx.rt.now).as_secs();
             let (name, max) = (self.node_name(local), self.ctx.rt.config.permissions_age_max.as_secs());
             let text = format!(
                 "{name} confirmed users and grants {age} s ago, and refuses new logins after {max} s"
             );
             facts.insert(1, ("logins", text));
         }
-        if self.ctx.meta.full_nodes(&self.ctx.rt).next().is_some() {
+        if nodes::full_nodes(&self.ctx.rt, &self.ctx.meta).next().is_some() {
             facts.push((
                 "full",
-                format!("no space on {}", self.node_names(self.ctx.meta.full_nodes(&self.ctx.rt))),
+                format!("no space on {}", self.node_names(nodes::full_nodes(&self.ctx.rt, &self.ctx.meta))),
             ));
         }
         facts.extend(self.describe_foreign(local).map(|text| ("foreign_cluster", text)));
@@ -126,7 +126,7 @@ impl View<'_> {
     pub(super) fn is_view_stale(&self) -> bool {
         let hears_leader = |node| self.health.heartbeat(node).is_some_and(|heartbeat| !heartbeat.leaderless);
         self.other_nodes().next().is_some()
-            && !self.ctx.meta.has_cluster_leader()
+            && !self.ctx.raft.has_cluster_leader()
             && !self.other_nodes().any(|node| self.is_up(node) && hears_leader(node))
     }
 
@@ -172,9 +172,9 @@ impl View<'_> {
 
     /// Explains why the topic's vnode cannot commit, whatever leader this node remembers.
     pub(super) fn vnode_quorum_cause(&self, topic: TopicId) -> Option<Cause> {
-        let (meta, vnode) = (&self.ctx.meta, self.ctx.meta.owner_of(topic)?);
+        let vnode = self.ctx.meta.owner_of(topic)?;
         // A non-member knows only the placement, which moves on from dead nodes even if the voters cannot.
-        let has_failed_probe = !meta.hosts_group(vnode) && meta.lacks_quorum(vnode);
+        let has_failed_probe = !self.ctx.raft.hosts_group(vnode) && self.ctx.raft.lacks_quorum(vnode);
         let cause = self
             .lost_majority_cause(vnode)
             .or_else(|| has_failed_probe.then(|| self.leaderless_cause(vnode)))?;
@@ -186,7 +186,9 @@ impl View<'_> {
         let (Subject::Range { topic, .. } | Subject::Group { topic, .. }) = subject else { return None };
         let (meta, name) = (&self.ctx.meta, TopicName::new(topic.as_deref()?).ok()?);
         let vnode = meta.vnode_for_name(&name);
-        if meta.is_name_loaded(&name) && (!meta.lacks_quorum(vnode) || meta.topic_by_name(&name).is_some()) {
+        if meta.is_name_loaded(&name)
+            && (!self.ctx.raft.lacks_quorum(vnode) || meta.topic_by_name(&name).is_some())
+        {
             return None;
         }
         let cause = self.cut_off_cause().or_else(|| self.lost_majority_cause(vnode));
@@ -195,7 +197,7 @@ impl View<'_> {
 
     /// Explains a Raft group of which too few voters are usable to elect a leader.
     pub(super) fn lost_majority_cause(&self, group: VnodeId) -> Option<Cause> {
-        let voters: Vec<NodeId> = match self.ctx.meta.group(group) {
+        let voters: Vec<NodeId> = match self.ctx.raft.group(group) {
             Some(replica) if replica.has_recent_leader() => return None,
             Some(replica) => replica.members().voters().map(|member| member.node).collect(),
             None => self.ctx.meta.placement(group),
@@ -298,14 +300,15 @@ impl View<'_> {
     }
 
     pub(super) fn topic_leader(&self, topic: TopicId) -> Option<NodeId> {
-        self.ctx.meta.owner_of(topic).and_then(|vnode| self.ctx.meta.leader(vnode))
+        self.ctx.meta.owner_of(topic).and_then(|vnode| self.ctx.raft.leader(vnode))
     }
 
     /// The topic's vnode, if its local replica has no leader. A node without a replica may simply not know
     /// it.
     pub(super) fn leaderless_vnode(&self, topic: TopicId) -> Option<VnodeId> {
         let meta = &self.ctx.meta;
-        meta.owner_of(topic).filter(|vnode| meta.group(*vnode).is_some() && meta.leader(*vnode).is_none())
+        meta.owner_of(topic)
+            .filter(|vnode| self.ctx.raft.group(*vnode).is_some() && self.ctx.raft.leader(*vnode).is_none())
     }
 
     pub(super) fn is_up(&self, node: NodeId) -> bool {

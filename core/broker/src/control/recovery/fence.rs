@@ -13,6 +13,7 @@ use super::Recovery;
 use crate::api::action::{Action, StopReason};
 use crate::api::event::PeerEvent;
 use crate::context::Context;
+use crate::metadata::forced;
 
 /// Both sets describe current connections.
 #[derive(Debug, Default)]
@@ -35,7 +36,10 @@ impl Recovery {
         }
         match event {
             PeerEvent::Down | PeerEvent::RpcFailed { .. } | PeerEvent::StatusChanged { .. } => Some(event),
-            _ if cluster.is_node_removed(node) && !members.contains(&node) && ctx.meta.was_forced() => {
+            _ if cluster.is_node_removed(node)
+                && !members.contains(&node)
+                && forced::was_forced(&ctx.meta) =>
+            {
                 expelled.insert(node).then(|| {
                     ctx.rt.out.push(Action::Send { to: node, message: Message::Expelled });
                     PeerEvent::Down

@@ -24,7 +24,7 @@ use types::{Instant, NodeId, VnodeId};
 
 use crate::api::event::RpcId;
 use crate::context::Context;
-use crate::metadata::{CLUSTER, group_name};
+use crate::metadata::{CLUSTER, Catalog, group_name};
 use crate::runtime::tags::ClusterProposal;
 use crate::runtime::tags::control::RecoveryTimer;
 use plan::Plan;
@@ -134,7 +134,7 @@ impl Job {
         self.round = None;
         let reports = reports.map_err(Halt::Waiting)?;
         if let Some(plan) = &self.plan {
-            return check_followed(ctx, plan, &reports).map(|()| plan.summary.clone());
+            return check_followed(&ctx.meta, plan, &reports).map(|()| plan.summary.clone());
         }
         let plan = Plan::new(ctx, &self.request.lost, &reports, &mut self.wanted)?;
         if self.request.dry_run {
@@ -148,7 +148,7 @@ impl Job {
 
 /// Takes the plan's next step. The removal comes first, because the fence depends on it.
 fn apply(ctx: &mut Context, plan: &Plan) -> Result<(), Halt> {
-    if let Some(node) = plan.gone.iter().find(|node| ctx.meta.is_connected(**node)) {
+    if let Some(node) = plan.gone.iter().find(|node| ctx.raft.is_connected(**node)) {
         return Err(Halt::Refused(format!("{} has returned", plan::name_of(ctx.meta.cluster(), *node))));
     }
     let registered = plan.gone.iter().copied().find(|node| ctx.meta.cluster().node(*node).is_some());
@@ -165,18 +165,18 @@ fn apply(ctx: &mut Context, plan: &Plan) -> Result<(), Halt> {
             continue;
         }
         let may_force = *group == CLUSTER || registered.is_none();
-        if !(may_force && ctx.meta.force(&mut ctx.rt, *group, *mark, state)) {
+        if !(may_force && ctx.dispatcher().force(*group, *mark, state)) {
             result = Err(Halt::Waiting(format!("this node could not store {}", group_name(*group))));
         }
     }
     result
 }
 
-fn check_followed(ctx: &Context, plan: &Plan, reports: &Reports) -> Result<(), Halt> {
-    for (node, report) in reports.iter().filter(|(node, _)| ctx.meta.cluster().node(**node).is_some()) {
-        for (group, (mark, _)) in plan.groups.iter().filter(|(group, _)| !ctx.meta.is_removed(**group)) {
+fn check_followed(meta: &Catalog, plan: &Plan, reports: &Reports) -> Result<(), Halt> {
+    for (node, report) in reports.iter().filter(|(node, _)| meta.cluster().node(**node).is_some()) {
+        for (group, (mark, _)) in plan.groups.iter().filter(|(group, _)| !meta.is_removed(**group)) {
             if !report.groups.get(group).is_some_and(|it| it.is_available && it.applied >= mark.index) {
-                let name = plan::name_of(ctx.meta.cluster(), *node);
+                let name = plan::name_of(meta.cluster(), *node);
                 return Err(Halt::Waiting(format!("{name} has not loaded {} yet", group_name(*group))));
             }
         }

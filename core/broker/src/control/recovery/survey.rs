@@ -14,8 +14,8 @@ use super::Recovery;
 use super::plan::name_of;
 use crate::api::event::{CallId, RpcId};
 use crate::context::Context;
-use crate::metadata::CLUSTER;
-use crate::metadata::forced::GroupReport;
+use crate::metadata::forced::{self, GroupReport};
+use crate::metadata::{CLUSTER, Catalog};
 use crate::runtime::Phase;
 use crate::runtime::tags::control::RecoveryTimer;
 use crate::runtime::tags::{Io, Rpc};
@@ -100,7 +100,7 @@ impl Reporter {
     fn report(&mut self, ctx: &mut Context, wanted: &BTreeSet<VnodeId>) -> Result<Report, &'static str> {
         const LOADING: &str = "is still reading its data directories";
         ctx.rt.after(REPORT_TTL, RecoveryTimer::DropReport);
-        if ctx.meta.has_log_failed() {
+        if ctx.raft.has_log_failed() {
             return Err("cannot write its Raft log; repair the volume and restart that node");
         }
         if matches!(ctx.rt.phase, Phase::Recovering { replicas: None, .. }) {
@@ -117,9 +117,9 @@ impl Reporter {
         if self.opening > 0 {
             return Err(LOADING);
         }
-        let groups = ctx.meta.group_reports(wanted).ok_or(LOADING)?;
-        let in_transit = if has_vnodes { ctx.meta.in_transit_snapshots() } else { Vec::new() };
-        Ok(Report { connected: ctx.meta.connected_peers().clone(), groups, replicas, in_transit })
+        let groups = forced::group_reports(&ctx.meta, &ctx.raft, wanted).ok_or(LOADING)?;
+        let in_transit = if has_vnodes { forced::in_transit_snapshots(&ctx.meta) } else { Vec::new() };
+        Ok(Report { connected: ctx.raft.connected_peers().clone(), groups, replicas, in_transit })
     }
 }
 
@@ -153,8 +153,8 @@ impl Round {
     pub(super) fn start(ctx: &mut Context, reporter: &mut Reporter, wanted: &BTreeSet<VnodeId>) -> Self {
         let mut round = Self { wanted: wanted.clone(), ..Self::default() };
         let local = reporter.report(ctx, wanted);
-        round.record(ctx, ctx.rt.config.node, local);
-        for node in ctx.meta.connected_peers().clone() {
+        round.record(&ctx.meta, ctx.rt.config.node, local);
+        for node in ctx.raft.connected_peers().clone() {
             round.request(ctx, node, BytesMut::new());
         }
         round
@@ -192,13 +192,13 @@ impl Round {
             Some(Message::SurveyReply(SurveyReply::Declined(reason))) => Err(reason.as_str()),
             _ => Err("did not answer, or runs a release without `malachi cluster recover`"),
         };
-        self.record(ctx, node, report);
+        self.record(&ctx.meta, node, report);
     }
 
-    fn record(&mut self, ctx: &Context, node: NodeId, report: Result<Report, &str>) {
+    fn record(&mut self, meta: &Catalog, node: NodeId, report: Result<Report, &str>) {
         match report {
             Ok(report) => drop(self.reports.insert(node, report)),
-            Err(reason) => self.failure = Some(format!("{} {reason}", name_of(ctx.meta.cluster(), node))),
+            Err(reason) => self.failure = Some(format!("{} {reason}", name_of(meta.cluster(), node))),
         }
     }
 }

@@ -19,7 +19,7 @@ use types::cursor::SpanPosition;
 use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
 
-use crate::read::positions;
+use crate::native::positions;
 use crate::write::Gaps;
 
 /// A key span and its first unread offset.

@@ -2,10 +2,10 @@
 
 use storage::format::batch::Batch;
 use types::keyspace::KeyHash;
-use types::record::RecordScanner;
 use types::{KeySpan, Keyspace, Offset};
 
 use super::backlog::SpanStart;
+use crate::payload::{self, Decoded};
 
 /// How keys map to hash slots in a range.
 #[derive(Clone, Copy, Debug)]
@@ -23,8 +23,8 @@ pub(super) struct UnreadCount {
     pub(super) scanned_to: Offset,
 }
 
-/// Counts the batch's unread records in `from..end`. Undecodable records count as unread, and the consumer
-/// that reads them gets the error.
+/// Counts the batch's unread records in `from..end`. An undecodable batch counts as unread, and the consumer
+/// that reads it gets the error.
 pub(super) fn count_unread(
     batch: &Batch,
     from: Offset,
@@ -32,28 +32,16 @@ pub(super) fn count_unread(
     starts: &[SpanStart],
     layout: KeyLayout,
 ) -> UnreadCount {
-    let first = batch.header.base_offset;
-    let scanned_to = first.plus(u64::from(batch.header.record_count)).min(end);
-    let Ok(uncompressed) =
-        crate::write::records::decompress(batch.header.flags.compression(), &batch.payload)
-    else {
-        return UnreadCount { records: scanned_to.0.saturating_sub(from.max(first).0), scanned_to };
+    let scanned_to = batch.header.end_offset().min(end);
+    let keys = payload::KeyLayout { keyspace: layout.keyspace, hash: layout.hash };
+    let count = |decoded: Decoded| {
+        decoded.records().try_fold(0, |unread, record| {
+            let (offset, record) = record?;
+            let position = keys.stored_position(layout.span, offset, &record);
+            let is_unread = |start: &SpanStart| start.span.contains(position) && start.from <= offset;
+            Ok(unread + u64::from((from..scanned_to).contains(&offset) && starts.iter().any(is_unread)))
+        })
     };
-    let mut records = 0;
-    for (offset, record) in (first.0..scanned_to.0).zip(RecordScanner::new(&uncompressed)) {
-        let offset = Offset(offset);
-        if offset < from {
-            continue;
-        }
-        let Ok(record) = record else {
-            return UnreadCount { records: records + scanned_to.since(offset), scanned_to };
-        };
-        let position = match record.key {
-            Some(key) => layout.keyspace.position(layout.hash, key),
-            None => layout.span.keyless_position(layout.hash, offset),
-        };
-        let start = starts.iter().find(|start| start.span.contains(position));
-        records += u64::from(start.is_some_and(|start| start.from <= offset));
-    }
-    UnreadCount { records, scanned_to }
+    let all = scanned_to.0.saturating_sub(from.max(batch.header.base_offset).0);
+    UnreadCount { records: Decoded::of_batch(batch).and_then(count).unwrap_or(all), scanned_to }
 }

@@ -21,9 +21,12 @@ use super::{LagTracker, backlog_of};
 use crate::api::reply::Reply;
 use crate::context::Context;
 use crate::groups::Deps;
+use crate::groups::bounds_check::is_past_end;
+use crate::metadata::{Catalog, retention_rules};
 use crate::read::Reader;
 use crate::read::high_watermark::locate::Location;
 use crate::runtime::tags::groups::{GroupsIo, GroupsTimer, LagRequester};
+use crate::runtime::tags::read::{GroupsRead, ReadTag};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 use crate::write::Writer;
 
@@ -168,7 +171,7 @@ impl LagTracker {
         };
         let due: Vec<RangeId> = ranges.filter(needs_refresh).take(limits::LAG_WATERMARK_RPCS_MAX).collect();
         for range in due {
-            if deps.reader.refresh_watermark(deps.ctx, range, number) {
+            if deps.reader.refresh_end(deps.ctx, range, ReadTag::Groups(GroupsRead::Lag(number, range))) {
                 measurement.pending_watermarks += 1;
             } else {
                 measurement.unknown_watermarks.insert(range);
@@ -249,7 +252,7 @@ impl LagTracker {
         reply: ReplicaResponse,
     ) {
         let Some(mut measurement) = self.measurements.remove(&number) else { return };
-        let layout = key_layout(deps.ctx, segment.range);
+        let layout = key_layout(&deps.ctx.meta, segment.range);
         let row = &mut measurement.rows[measurement.current_row];
         let batches = match reply.into_store_reply() {
             store::Reply::Read(batches) => batches,
@@ -327,11 +330,7 @@ impl LagTracker {
 /// count, because a later commit may be ahead of the high watermarks that it got.
 fn position_past_end(deps: &Deps<'_>, measurement: &Measurement) -> Option<SpanPosition> {
     let (topic, ticket) = (measurement.key.topic, measurement.watermark_round);
-    measurement
-        .positions
-        .iter()
-        .copied()
-        .find(|at| deps.reader.is_past_end(deps.ctx, deps.writer, (topic, at), ticket) == Some(true))
+    measurement.positions.iter().copied().find(|at| is_past_end(deps, topic, at, ticket) == Some(true))
 }
 
 fn send_lag_read(ctx: &mut Context, number: u64, replica: NodeId, segment: SegmentId, from: Offset) {
@@ -339,8 +338,8 @@ fn send_lag_read(ctx: &mut Context, number: u64, replica: NodeId, segment: Segme
     ctx.request_replica(replica, GroupsIo { number, segment, from }, request);
 }
 
-fn key_layout(ctx: &Context, range: RangeId) -> Option<KeyLayout> {
-    let vnode = ctx.meta.state_for(range.topic);
+fn key_layout(meta: &Catalog, range: RangeId) -> Option<KeyLayout> {
+    let vnode = meta.state_for(range.topic);
     let topic = vnode.topic(range.topic)?;
     let span = vnode.range(range)?.span;
     Some(KeyLayout { span, keyspace: topic.keyspace, hash: topic.key_hash })
@@ -359,7 +358,7 @@ fn range_lag(
     let prorate = |commit_rate: u64| u128::from(commit_rate) * u128::from(records) / u128::from(total.max(1));
     let commit_rate = commit_rate.map(|commit_rate| u64::try_from(prorate(commit_rate)).unwrap_or(u64::MAX));
     let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
-    let bounds = ctx.meta.retention_bounds(&ctx.rt.config, key.topic);
+    let bounds = retention_rules::retention_bounds(&ctx.meta, &ctx.rt.config, key.topic);
     let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.bytes_max };
     let headroom =
         || retention_headroom_ms(ctx.meta.state_for(key.topic), id, consumer, retention, ctx.rt.wall);
@@ -374,6 +373,6 @@ fn range_lag(
 
 fn rows_of(ctx: &Context, writer: &Writer, reader: &Reader, measurement: &Measurement) -> Vec<RangeRow> {
     let key = &measurement.key;
-    let positions = ctx.meta.committed_positions(key).unwrap_or(&measurement.positions);
+    let positions = ctx.positions.committed(&ctx.meta, key).unwrap_or(&measurement.positions);
     backlog_of(ctx, writer, reader, key.topic, positions).into_iter().map(RangeRow::new).collect()
 }

@@ -87,8 +87,7 @@ impl Groups {
 
     /// Up to `max` of the groups that this node knows of, as (topic, group).
     pub(crate) fn group_names(&self, ctx: &Context, max: usize) -> Vec<(String, String)> {
-        let active =
-            self.members.coordinator.with_members().chain(ctx.meta.fetched_positions.keys().cloned());
+        let active = self.members.coordinator.with_members().chain(ctx.positions.fetched.keys().cloned());
         let stored = ctx.meta.vnodes().flat_map(|vnode| vnode.groups_after(None));
         let all = active.chain(stored.map(|(topic, group)| GroupKey { topic, group: group.clone() }));
         let mut seen = BTreeSet::new();
@@ -141,8 +140,7 @@ fn backlog_of(
     positions: &[SpanPosition],
 ) -> Vec<backlog::RangeBacklog> {
     backlog::backlog(ctx.meta.state_for(topic), topic, positions, |id| {
-        let end = reader.readable_end(ctx, writer, id);
-        let first = ctx.meta.state_for(topic).segments_of(id).next();
-        first.map_or(end, |(_, segment)| segment.start.min(end))..end
+        let bounds = reader.bounds(ctx, writer, id);
+        bounds.start..bounds.committed
     })
 }

@@ -80,7 +80,7 @@ impl LagTracker {
         let groups_after = |after| {
             meta.rows_after(
                 after,
-                |vnode| meta.leads(vnode),
+                |vnode| deps.ctx.raft.leads(vnode),
                 |state, after| {
                     // One more than a step can visit, so that it never runs on into the next vnode too early.
                     let groups = state.groups_after(after.as_ref()).take(GROUPS_PER_STEP + 1);
@@ -125,7 +125,7 @@ impl LagTracker {
         coordinator: &Coordinator,
     ) {
         // The scan misses groups that have members but have never committed.
-        let has_no_commit = |key: &GroupKey| ctx.meta.committed_positions(key) == Some(&[]);
+        let has_no_commit = |key: &GroupKey| ctx.positions.committed(&ctx.meta, key) == Some(&[]);
         let uncommitted: Vec<GroupKey> =
             coordinator.with_members().filter(has_no_commit).take(GROUPS_PER_STEP).collect();
         for key in uncommitted {

@@ -12,8 +12,8 @@ use crate::api::reply::Reply;
 use crate::groups::Deps;
 use crate::groups::commit::{Committer, Error, Origin, StreamCommit};
 use crate::groups::members::{Members, has_positions, positions_of};
+use crate::native::positions;
 use crate::probe::probe;
-use crate::read::positions;
 
 impl Streams {
     /// Acknowledges on a connection's only stream. The request must name that stream's topic, group and
@@ -146,7 +146,7 @@ impl Streams {
             return;
         };
         let is_due = matches!(stream.ack_state, AckState::Acked(acked) if acked != member.generation);
-        if !is_due || !deps.ctx.meta.may_be_stale() || commits.is_committing(id) {
+        if !is_due || commits.is_committing(id) {
             return;
         }
         let spans: Vec<_> = positions.iter().map(|position| position.span).collect();

@@ -1,6 +1,6 @@
 //! Push streams, which send records as they arrive under credit-based flow control.
 //!
-//! The reader collects the records, and `acks` stores the positions that the client acknowledges.
+//! A stream owns the `CursorRead` of its next push. `acks` stores the positions that the client acknowledges.
 //!
 //! Invariants:
 //! - Unacknowledged records never exceed the window.
@@ -10,7 +10,7 @@
 mod acks;
 mod notices;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use peer::message::group::GroupKey;
@@ -24,24 +24,24 @@ use super::Deps;
 use super::admission::authorize_consumer;
 use super::commit::Committer;
 use super::consumer_slots::ConsumerSlots;
-use super::coordinator::first_key;
+use super::coordinator::{first_key, is_fenced};
 use super::members::{MemberAssignment, Members, has_positions};
 use super::position_queries::Resume;
 use super::remote_members::Waiter;
-use super::reset_guard::is_fenced;
 use crate::api::action::Action;
-use crate::api::event::{ConnectionId, RequestId};
+use crate::api::event::{ConnectionId, RequestId, requests_of};
 use crate::api::reply::Reply;
 use crate::api::request::Subscribe;
 use crate::api::session::Session;
 use crate::auth;
 use crate::budget::Charge;
 use crate::context::Context;
+use crate::native::cursor_read::CursorRead;
+use crate::native::positions;
+use crate::native::skipped_records::earliest_positions;
 use crate::probe::probe;
-use crate::read::end_check::is_cut_off_from_topic;
-use crate::read::skipped_records::earliest_positions;
-use crate::read::state::{Read, ReadLimits, ReadPurpose};
-use crate::read::{positions, requests_of};
+use crate::read::Caller;
+use crate::runtime::tags::read::{GroupsRead, ReadOutcome, ReadTag};
 
 /// One open stream.
 #[derive(Debug)]
@@ -61,6 +61,10 @@ struct Stream {
     /// The topic on which the group's positions were fetched for this stream.
     fetched: Option<TopicId>,
     state: StreamState,
+    /// Present in the state `Reading`, once the stream has started.
+    read: Option<Box<CursorRead>>,
+    /// Whether it waits for new records, or for its topic to be created.
+    is_waiting: bool,
     /// When `state` last changed.
     since: Instant,
     /// Time of the last push.
@@ -111,6 +115,15 @@ impl Stream {
         !auth::can_consume(ctx, &self.session, &self.topic, Some(self.group.as_bytes()))
     }
 
+    /// Ends the stream's wait, if any, and returns the read that was waiting.
+    fn stop_waiting(&mut self, deps: &mut Deps<'_>, id: RequestId) -> Option<Box<CursorRead>> {
+        if !std::mem::take(&mut self.is_waiting) {
+            return None;
+        }
+        deps.reader.cancel(deps.ctx, tag(id));
+        self.read.take()
+    }
+
     fn set_state(&mut self, state: StreamState, now: Instant) {
         if self.state != state {
             (self.state, self.since) = (state, now);
@@ -140,6 +153,8 @@ pub(crate) struct Streams {
     streams: BTreeMap<RequestId, Stream>,
     /// Index of started streams by consumer group, so that a rebalance need not scan all streams.
     by_group: BTreeSet<(GroupKey, RequestId)>,
+    /// The streams whose read can go on. They wait here until all new assignments are applied.
+    pub(super) due: VecDeque<RequestId>,
 }
 
 impl Streams {
@@ -199,9 +214,8 @@ impl Streams {
     ) -> Result<Option<Bytes>, Reason> {
         let stream = open_stream(deps.ctx, &mut members.slots, session, request, bytes_max)?;
         deps.ctx.reply(id, Reply::Subscribed);
-        deps.reader.register_user(id.connection, session);
         // A member needs no read barrier, because its assignment says how fresh the metadata must be.
-        let barrier = (stream.member.is_none() && deps.ctx.meta.may_be_stale()).then(|| stream.topic.clone());
+        let barrier = stream.member.is_none().then(|| stream.topic.clone());
         self.streams.insert(id, stream);
         if barrier.is_none() {
             self.start_stream(deps, members, id);
@@ -214,10 +228,11 @@ impl Streams {
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.progress.is_none()) else {
             return;
         };
-        deps.reader.unpark_stream(id);
+        stream.stop_waiting(deps, id);
         let Some(topic) = deps.ctx.meta.topic(&stream.topic) else {
-            return match deps.reader.has_poll_capacity() {
-                true => deps.reader.await_topic(id, stream.topic.clone()),
+            stream.is_waiting = deps.reader.can_wait();
+            return match stream.is_waiting {
+                true => deps.reader.wait(deps.ctx, stream.topic.clone(), None, None, tag(id)),
                 false => self.end_stream(deps, members, id, Reason::Overloaded),
             };
         };
@@ -226,7 +241,7 @@ impl Streams {
             return members.proxy.positions.wait(deps.ctx, &key, id, Resume::Stream);
         }
         if stream.notifier.is_some() && !has_positions(deps.ctx, &key) {
-            deps.reader.count_skips_at_start(deps.ctx, topic, Some(key.group.clone()));
+            members.fetches.skips.count_skips_at_start(deps.ctx, topic, Some(key.group.clone()));
         }
         if let Some(member) = &stream.member {
             members.local.attach(&key, member, id.connection);
@@ -239,7 +254,8 @@ impl Streams {
             }
         }
         self.by_group.insert((key.clone(), id));
-        let share = stream.member.as_ref().map(|member| members.member_assignment(deps.ctx, &key, member));
+        let share =
+            stream.member.as_ref().map(|member| members.member_assignment(&deps.ctx.meta, &key, member));
         match assign(deps, stream, key, share.as_ref(), &[], false) {
             Ok(()) => self.continue_stream(deps, members, id),
             Err(reason) => self.end_stream(deps, members, id, reason),
@@ -270,46 +286,71 @@ impl Streams {
         let StreamProgress { key, positions, member, reset_epoch, .. } =
             stream.progress.as_ref().expect("it has started");
         let (topic, group) = ((stream.topic.clone(), key.topic), Some(key.group.clone()));
-        let limits = ReadLimits { count, frame_bytes: stream.frame_bytes };
-        let purpose = ReadPurpose::Stream { member: member.clone() };
+        let caller = Caller::new(tag(id), stream.session.user.clone(), stream.frame_bytes);
         let mut read =
-            Read::new(topic, group, positions.clone(), deps.reader.next_rotation(), limits, purpose);
-        read.reset_epoch = *reset_epoch;
+            CursorRead::new(topic, group, positions.clone(), deps.reader.next_rotation(), count, caller);
+        (read.member, read.reset_epoch) = (member.clone(), *reset_epoch);
         if let Some(notifier) = &stream.notifier {
             read.enable_notices(notifier.ticket);
         }
-        match notices {
-            Some(_) => self.push(deps, members, id, read, notices),
-            None => deps.reader.continue_read(deps.ctx, deps.writer, id, read),
+        if notices.is_some() {
+            return self.push(deps, members, id, read, notices);
         }
+        assert!(stream.read.replace(Box::new(read)).is_none(), "a stream has one read at a time");
+        self.due.push_back(id);
     }
 
-    /// Pushes the collected records, or waits if there are none.
-    pub(super) fn finish_stream_read(
+    /// Continues a stream whose tag has come back from the reader.
+    pub(super) fn on_read(
         &mut self,
         deps: &mut Deps<'_>,
         members: &mut Members,
         id: RequestId,
-        read: Read,
+        outcome: ReadOutcome,
     ) {
-        let Some(stream) = self.streams.get(&id) else { return };
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        match outcome {
+            ReadOutcome::Readable | ReadOutcome::Admitted => self.due.push_back(id),
+            // A rebalance has ended the wait while its outcome was queued.
+            ReadOutcome::Woken(_) if !stream.is_waiting => {}
+            ReadOutcome::Woken(wake) => {
+                let Some(read) = stream.stop_waiting(deps, id) else {
+                    return self.start_stream(deps, members, id);
+                };
+                stream.read.insert(read).rescan(deps.reader.woken_keys(wake));
+                self.due.push_back(id);
+            }
+            ReadOutcome::CutOff => self.end_stream(deps, members, id, Reason::Unavailable),
+            _ => unreachable!("a stream does not wait for {outcome:?}"),
+        }
+    }
+
+    /// Collects records for a due stream and pushes them, or waits if there are none.
+    pub(super) fn read(&mut self, deps: &mut Deps<'_>, members: &mut Members, id: RequestId) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        let Some(read) =
+            stream.read.take_if(|read| read.collect(deps, &mut members.fetches.skips).is_ready())
+        else {
+            return;
+        };
         probe!("groups: a stream drops its records after a rebalance", stream.reassigned && !read.is_empty());
         let reason = match read.failed() {
             _ if !read.is_empty() && stream.is_denied(deps.ctx) => Reason::PermissionDenied,
             // The assignment changed during the read, so these records may now belong to another member.
             _ if stream.reassigned => return self.continue_stream(deps, members, id),
-            _ if read.has_news() => return self.push(deps, members, id, read, None),
+            _ if read.has_news() => return self.push(deps, members, id, *read, None),
             None if stream
                 .notifier
                 .as_ref()
                 .is_some_and(|notifier| notifier.owes_end(deps.writer, &read)) =>
             {
                 let notices = Notices { at_end: true, ..Notices::default() };
-                return self.push(deps, members, id, read, Some(notices));
+                return self.push(deps, members, id, *read, Some(notices));
             }
             // Keep waiting if a replica is merely unreachable.
-            None | Some(Reason::Unavailable) if deps.reader.has_poll_capacity() => {
-                return deps.reader.park(deps.ctx, deps.writer, id, read, None);
+            None | Some(Reason::Unavailable) if deps.reader.can_wait() => {
+                stream.is_waiting = true;
+                return stream.read.insert(read).wait(deps, None);
             }
             None | Some(Reason::Unavailable) => Reason::Overloaded,
             Some(reason @ (Reason::DataLoss | Reason::PositionBeyondEnd)) => reason,
@@ -357,7 +398,7 @@ impl Streams {
             else {
                 continue;
             };
-            let share = members.member_assignment(deps.ctx, key, &old.member);
+            let share = members.member_assignment(&deps.ctx.meta, key, &old.member);
             // A new coordinator does not have its predecessor's fences.
             let is_outdated = *reset_epoch < deps.ctx.meta.last_reset(key);
             let is_reset = is_outdated || is_fenced(old.generation, share.standing.reset_after);
@@ -366,8 +407,9 @@ impl Streams {
                 members.local.attach(key, &old.member, id.connection);
             }
             // Keep the progress of a waiting read, which may have skipped records.
-            let (parked, positions) = (deps.reader.unpark_stream(id), std::mem::take(positions));
-            let kept = if is_reset { &[] } else { parked.as_ref().map_or(&positions[..], Read::positions) };
+            let (positions, parked) = (std::mem::take(positions), stream.stop_waiting(deps, id));
+            let kept = parked.as_deref().map_or(&positions[..], CursorRead::positions);
+            let kept = if is_reset { &[] } else { kept };
             match (assign(deps, stream, key.clone(), Some(&share), kept, is_reset), stream.state) {
                 (Err(reason), _) => self.end_stream(deps, members, id, reason),
                 (_, StreamState::Pushing) => {}
@@ -422,7 +464,7 @@ impl Streams {
     }
 
     fn drop_stream(&mut self, deps: &mut Deps<'_>, members: &mut Members, id: RequestId) {
-        deps.reader.cancel_stream(id);
+        deps.reader.cancel(deps.ctx, tag(id));
         let stream = self.streams.remove(&id).expect("the caller has found the stream");
         if let Some(progress) = &stream.progress {
             self.by_group.remove(&(progress.key.clone(), id));
@@ -482,7 +524,7 @@ impl Streams {
         deps: &mut Deps<'_>,
         members: &mut Members,
         id: RequestId,
-        read: Read,
+        read: CursorRead,
         notices: Option<Notices>,
     ) {
         let Some((mut fetched, positions)) = read.into_fetched() else {
@@ -509,6 +551,10 @@ impl Streams {
     }
 }
 
+fn tag(stream: RequestId) -> ReadTag {
+    ReadTag::Groups(GroupsRead::Stream(stream))
+}
+
 fn open_stream(
     ctx: &mut Context,
     slots: &mut ConsumerSlots,
@@ -522,7 +568,7 @@ fn open_stream(
     let member = consumer.member.as_ref().map(|member| MemberName::new(member));
     let member = member.transpose().map_err(|_| Reason::InvalidGroup)?;
     let slot = slots.take(&session.user, ctx.rt.now).ok_or(Reason::Overloaded)?;
-    if is_cut_off_from_topic(ctx, &name) {
+    if TopicName::new(&name).is_ok_and(|name| ctx.raft.is_cut_off_from(ctx.meta.vnode_for_name(&name))) {
         return Err(Reason::Unavailable);
     }
     let topic = Bytes::copy_from_slice(valid_name_or_empty(&name));
@@ -542,6 +588,8 @@ fn open_stream(
         progress: None,
         fetched: None,
         state: StreamState::Reading,
+        read: None,
+        is_waiting: false,
         since: ctx.rt.now,
         pushed_at: None,
         reassigned: false,
@@ -562,17 +610,18 @@ fn assign(
 ) -> Result<(), Reason> {
     let (topic, all) = (key.topic, deps.ctx.meta.state_for(key.topic).full_span_of(key.topic));
     let spans = share.map_or(all.as_slice(), |share| &share.spans);
-    let committed = deps.ctx.meta.committed_positions(&key);
+    let committed = deps.ctx.positions.committed(&deps.ctx.meta, &key);
     let is_unknown = committed.is_none() && !spans.is_empty();
     let mut start = committed.unwrap_or_default().to_vec();
     let covered: u64 = start.iter().map(|position| position.span.size()).sum();
     // Finding the earliest positions takes a walk over all expired ranges.
     if stream.notifier.is_some() && all.is_some_and(|all| covered < all.size()) {
-        start = positions::resolve(&start, &earliest_positions(deps.ctx, topic), spans);
+        start = positions::resolve(&start, &earliest_positions(deps.ctx.meta.state_for(topic), topic), spans);
     }
     let member = share.map(|share| share.cursor.clone());
     let continued = stream.progress.as_ref().filter(|_| !is_reset);
-    let reset_epoch = continued.map_or_else(|| deps.ctx.meta.committed_epoch(&key), |old| old.reset_epoch);
+    let reset_epoch = continued
+        .map_or_else(|| deps.ctx.positions.committed_epoch(&deps.ctx.meta, &key), |old| old.reset_epoch);
     let positions = positions::resolve(kept, &start, spans);
     stream.progress = Some(StreamProgress { key, positions, member, reset_epoch, is_outdated: false });
     // Only now, because ending the stream needs its progress.

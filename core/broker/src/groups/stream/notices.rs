@@ -6,7 +6,7 @@ use wire::response::{Assignment, Notices};
 
 use crate::context::Context;
 use crate::groups::members::MemberAssignment;
-use crate::read::state::Read;
+use crate::native::cursor_read::CursorRead;
 use crate::write::Writer;
 
 /// What the client of one stream knows.
@@ -64,8 +64,8 @@ impl Notifier {
     }
 
     /// Whether a read that found nothing has reached an end that the client does not know of.
-    pub(super) fn owes_end(&self, writer: &Writer, read: &Read) -> bool {
-        let mut ranges = read.positions().iter().map(|at| RangeId { topic: read.id, seq: at.range });
+    pub(super) fn owes_end(&self, writer: &Writer, read: &CursorRead) -> bool {
+        let mut ranges = read.positions().iter().map(|at| RangeId { topic: read.topic, seq: at.range });
         !self.knows_end
             && self.assignment.as_ref().is_none_or(|assignment| assignment.pending == 0)
             && ranges.all(|range| writer.unpublished(range).is_none())

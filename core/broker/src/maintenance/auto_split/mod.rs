@@ -29,7 +29,7 @@ use self::decide::{Change, History, Leaf, Topic};
 use self::report::ReportedLoad;
 use crate::api::maintenance_config::{LogEvent, SplitLimit};
 use crate::context::Context;
-use crate::metadata::MetadataError;
+use crate::metadata::{MetadataError, placement_rules};
 use crate::runtime::VnodeResult;
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
@@ -95,7 +95,7 @@ impl AutoSplitter {
             self.evict_stale_loads(now);
         }
         let (mut budget, mut topics) = (RANGES_PER_STEP, Vec::new());
-        let ranges = |after| ctx.meta.led_ranges_after(after);
+        let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
         let is_finished = self.scan.step(&mut budget, ranges, |(_, id), range| {
             // A topic is evaluated as a whole, at its first range.
             if last_topic.replace(id.topic) != Some(id.topic) {
@@ -179,7 +179,7 @@ impl AutoSplitter {
         match self.cluster_range_count {
             Some((at, count)) if now.since(at) < RANGE_COUNT_TTL => count,
             _ => {
-                let count = ctx.meta.cluster_leaf_count();
+                let count = ctx.summaries.cluster_leaf_count(&ctx.meta);
                 self.cluster_range_count = Some((now, count));
                 count
             }
@@ -255,7 +255,7 @@ fn is_in_use(ctx: &Context) -> bool {
 /// Whether the topic exists, and its policy or else the cluster's setting enables auto split.
 fn is_enabled_for(ctx: &Context, topic: TopicId) -> bool {
     ctx.meta.state_for(topic).topic(topic).is_some()
-        && ctx.meta.policy_of(topic).auto_split_enabled(ctx.rt.config.auto_split.enabled)
+        && placement_rules::policy_of(&ctx.meta, topic).auto_split_enabled(ctx.rt.config.auto_split.enabled)
 }
 
 /// The active ranges, without loads. Each is charged its key span's share of its ancestors' bytes. A split

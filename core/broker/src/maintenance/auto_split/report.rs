@@ -86,7 +86,7 @@ impl AutoSplitter {
         let at = ctx.rt.now;
         for Load { range, records, bytes, keyless, keys } in loads {
             let meta = &ctx.meta;
-            let leads = meta.owner_of(range.topic).is_some_and(|vnode| meta.leads(vnode));
+            let leads = meta.owner_of(range.topic).is_some_and(|vnode| ctx.raft.leads(vnode));
             let state = meta.state_for(range.topic).range(range).map(|range| range.state);
             if leads && state == Some(RangeState::Active) {
                 let rate = Rate { records, bytes };
@@ -124,8 +124,11 @@ fn collect_loads(ctx: &Context, writer: &mut Writer, report: &mut Report) -> boo
             keys: if include_keys { meter.keys() } else { Vec::new() },
         };
         // A non-member does not hear of elections, and a report has no reply that could correct it.
-        let recipients =
-            if meta.hosts_group(vnode) { Vec::from_iter(meta.leader(vnode)) } else { meta.placement(vnode) };
+        let recipients = if ctx.raft.hosts_group(vnode) {
+            Vec::from_iter(ctx.raft.leader(vnode))
+        } else {
+            meta.placement(vnode)
+        };
         recipients.into_iter().for_each(|to| report.by_recipient.entry(to).or_default().push(load.clone()));
     }
     is_finished

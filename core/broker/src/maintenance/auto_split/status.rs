@@ -39,7 +39,7 @@ pub(crate) fn auto_split_status(ctx: &Context, writer: &Writer, id: RangeId) -> 
     let status = if usage < decide::SPLIT_AT {
         SplitStatus::Below(usage)
     } else {
-        let ranges_in_cluster = ctx.meta.cluster_leaf_count();
+        let ranges_in_cluster = ctx.summaries.cluster_leaf_count(&ctx.meta);
         let topic = Topic { leaves: &leaves, ranges_kept: topic.range_count(), ranges_in_cluster };
         match decide::plan_split(config, &topic, &leaves[index]) {
             Ok(_) => SplitStatus::Above(usage),

@@ -13,6 +13,7 @@ use placement::balance::{Balance, Move};
 use types::{NodeId, SegmentId};
 
 use crate::context::Context;
+use crate::metadata::{Catalog, nodes, placement_rules};
 use crate::write::placement::eligible_nodes;
 
 /// Maximum number of moves per pass, cluster-wide.
@@ -37,10 +38,10 @@ impl Plan {
     /// the moves.
     pub(super) fn new(ctx: &Context) -> Option<Self> {
         let (meta, config) = (&ctx.meta, &ctx.rt.config);
-        if !config.balance_replicas || !meta.node_view(&ctx.rt).is_stable() {
+        if !config.balance_replicas || !nodes::node_view(&ctx.rt, meta).is_stable() {
             return None;
         }
-        let (all, nodes) = (meta.node_totals(|_| true), eligible_nodes(ctx));
+        let (all, nodes) = (ctx.summaries.node_totals(meta, |_| true), eligible_nodes(ctx));
         // Peers report these, and `Balance` adds them up.
         let bytes_max = u64::MAX / 2 / nodes.len().max(1) as u64;
         let load = |node| (node, all.get(&node).map_or(0, |(_, bytes)| bytes_max.min(*bytes)));
@@ -50,8 +51,11 @@ impl Plan {
         Some(Self {
             balance: Balance::new(nodes.into_iter().map(load).collect(), slack),
             moves: BTreeMap::new(),
-            share: (sum(&meta.node_totals(|vnode| meta.is_ready_leader(vnode))), sum(&all)),
-            is_stale: meta.summarized_vnodes().any(|(_, at)| is_stale(at)),
+            share: (
+                sum(&ctx.summaries.node_totals(meta, |vnode| ctx.raft.is_ready_leader(vnode))),
+                sum(&all),
+            ),
+            is_stale: ctx.summaries.summarized_vnodes(meta).any(|(_, at)| is_stale(at)),
         })
     }
 
@@ -67,8 +71,8 @@ impl Plan {
     }
 
     /// Plans a move of one of the segment's replicas, if that improves the balance.
-    pub(super) fn offer(&mut self, ctx: &Context, segment: SegmentId, entry: &Segment) {
-        let (set, rules) = (&entry.replicas, ctx.meta.segment_rules(segment.range.topic));
+    pub(super) fn offer(&mut self, meta: &Catalog, segment: SegmentId, entry: &Segment) {
+        let (set, rules) = (&entry.replicas, placement_rules::segment_rules(meta, segment.range.topic));
         let keeps_rules = |candidate: Move| rules.permits(set, candidate);
         // An active segment has zero sealed bytes, so it never moves.
         self.moves.extend(

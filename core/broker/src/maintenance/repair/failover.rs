@@ -17,13 +17,13 @@ use super::log_throttle::{LogThrottle, ThrottleKey};
 use crate::api::action::{LogEvent, SealCause};
 use crate::api::repair_log::RepairLogEvent;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::ReplicaResponse;
+use crate::runtime::concurrency::ConcurrencyLimit;
 use crate::runtime::tags::maintenance::{FailoverStep, MaintenanceProposal, RepairIo, RepairTimer};
 use crate::write::{Writer, log_data_loss, replica_records_max};
 
-/// Maximum number of concurrent failover seals.
-const SEALS_MAX: usize = 64;
 /// The backoff grows by this much with each failed attempt. It does not double, because writes are waiting.
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
@@ -33,6 +33,10 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub(super) struct Failover {
     jobs: BTreeMap<SegmentId, SealJob>,
+    /// The jobs that hold a slot, and since when. A job that is committing needs none, because Raft entries
+    /// share their fsyncs.
+    fencing: BTreeMap<SegmentId, Instant>,
+    limit: ConcurrencyLimit,
     /// Seals waiting for a free slot.
     queued: BTreeMap<SegmentId, SealCause>,
     /// Failed seals, and when to retry them.
@@ -100,7 +104,7 @@ impl Failover {
         if self.jobs.contains_key(&segment) || self.retries.contains_key(&segment) {
             return;
         }
-        if self.jobs.len() < SEALS_MAX {
+        if self.free_slots() > 0 {
             self.attempt(ctx, writer, segment, Attempt { cause, failures: 0, epoch: EPOCH_FIRST.next() });
         } else {
             self.queued.insert(segment, cause);
@@ -115,6 +119,7 @@ impl Failover {
         self.last_number += 1;
         let (number, last_append) = (self.last_number, WallTime::default());
         self.jobs.insert(segment, SealJob { number, sealing, attempt, committing: None, last_append });
+        self.fencing.insert(segment, ctx.rt.now);
         ctx.rt.after(STRAGGLER_TIMEOUT, RepairTimer::Stragglers(segment));
         self.run(ctx, writer, segment, actions);
     }
@@ -130,7 +135,7 @@ impl Failover {
                 }
                 // The replica never existed, so it has lost no acknowledged records and is not rebuilding.
                 SealAction::Create { node, epoch } => {
-                    ctx.request_replica(node, fence, create_replica_request(ctx, segment, epoch, false))
+                    ctx.request_replica(node, fence, create_replica_request(&ctx.meta, segment, epoch, false))
                 }
                 SealAction::Backfill { from, to, at, end, epoch, round } => {
                     self.last_number += 1;
@@ -151,6 +156,9 @@ impl Failover {
                     return self.schedule_retry(ctx, writer, segment);
                 }
             }
+        }
+        if job.committing.is_some() {
+            self.release_slot(ctx, writer, segment);
         }
     }
 
@@ -204,18 +212,26 @@ impl Failover {
         self.queued.remove(&segment);
         self.retries.remove(&segment);
         ctx.rt.timers.cancel(RepairTimer::RetrySeal(segment));
-        self.fill_free_slots(ctx, writer);
+        self.release_slot(ctx, writer, segment);
     }
 
-    fn fill_free_slots(&mut self, ctx: &mut Context, writer: &Writer) {
-        while self.jobs.len() < SEALS_MAX
+    fn free_slots(&self) -> usize {
+        self.limit.free(self.fencing.len())
+    }
+
+    /// Frees the segment's slot, if it has one, and starts as many waiting seals as the limit allows.
+    fn release_slot(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId) {
+        if let Some(since) = self.fencing.remove(&segment) {
+            self.limit.on_finished(ctx.rt.now.since(since), !self.queued.is_empty());
+        }
+        while self.free_slots() > 0
             && let Some((next, cause)) = self.queued.pop_first()
         {
             self.start(ctx, writer, next, cause);
         }
         let now = ctx.rt.now;
         let due = self.retries.iter().filter(|(_, (at, _))| *at <= now);
-        for (segment, _) in due.take(SEALS_MAX - self.jobs.len()) {
+        for (segment, _) in due.take(self.free_slots()) {
             ctx.rt.timers.set(RepairTimer::RetrySeal(*segment), now);
         }
     }
@@ -226,12 +242,12 @@ impl Failover {
         let at = ctx.rt.now.plus(RETRY_BACKOFF.saturating_mul(failures).min(RETRY_BACKOFF_MAX));
         self.retries.insert(segment, (at, Attempt { failures, epoch: job.sealing.epoch(), ..job.attempt }));
         ctx.rt.timers.set(RepairTimer::RetrySeal(segment), at);
-        self.fill_free_slots(ctx, writer);
+        self.release_slot(ctx, writer, segment);
     }
 
     /// At the concurrency limit, the retry stays due until a slot is freed.
     pub(super) fn retry(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId) {
-        if self.jobs.len() < SEALS_MAX {
+        if self.free_slots() > 0 {
             let (_, attempt) = self.retries.remove(&segment).expect("the timer is removed with the retry");
             self.attempt(ctx, writer, segment, attempt);
         }
@@ -341,12 +357,12 @@ pub(super) fn replica_status(extent: &Extent) -> ReplicaStatus {
 
 /// Builds the request that creates an empty replica to backfill.
 pub(super) fn create_replica_request(
-    ctx: &Context,
+    meta: &Catalog,
     segment: SegmentId,
     epoch: Epoch,
     rebuilding: bool,
 ) -> store::Request {
-    let entry = ctx.meta.segment(segment);
+    let entry = meta.segment(segment);
     let base = entry.map(|entry| entry.start).unwrap_or_default();
     store::Request::Create { segment, base, epoch, expect_full: false, rebuilding }
 }

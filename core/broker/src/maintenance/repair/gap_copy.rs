@@ -151,7 +151,7 @@ impl GapCopy {
             (Step::Fencing, Reply::Failed(Error::NoSuchSegment | Error::Damaged(_)))
             | (Step::Writing, Reply::Created | Reply::Appended { .. }) => {}
             (Step::Writing, Reply::Deleted) => {
-                self.write(ctx, create_replica_request(ctx, segment, self.epoch, true))
+                self.write(ctx, create_replica_request(&ctx.meta, segment, self.epoch, true))
             }
             (Step::Writing, Reply::Sealed(extent)) if extent.bytes == self.expected.bytes => {
                 self.verify(ctx, 0)
@@ -299,7 +299,7 @@ impl GapCopy {
             }
             Some(extent) if is_needed => (self.next, self.bytes) = (extent.end, extent.bytes),
             Some(_) => self.write(ctx, Request::Delete { segment: self.segment }),
-            None => self.write(ctx, create_replica_request(ctx, self.segment, self.epoch, true)),
+            None => self.write(ctx, create_replica_request(&ctx.meta, self.segment, self.epoch, true)),
         }
         None
     }

@@ -36,6 +36,7 @@ use super::Deps;
 use super::scrub::Scrubber;
 use crate::api::action::{LogEvent, SealCause};
 use crate::context::Context;
+use crate::metadata::{forced, nodes, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{MaintenanceIo, RepairIo, RepairTimer};
@@ -137,7 +138,7 @@ impl Repair {
             }
             // Segments that lost their followers must roll before an append waits for them.
             InternalEvent::SnapshotInstalled(_) | InternalEvent::ClusterChanged
-                if ctx.rt.is_serving() && ctx.meta.was_forced() =>
+                if ctx.rt.is_serving() && forced::was_forced(&ctx.meta) =>
             {
                 ctx.rt.timers.set(RepairTimer::LocalRanges, now);
             }
@@ -227,7 +228,10 @@ impl Repair {
 
     fn on_sealed(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId) {
         self.failover.on_sealed(ctx, writer, segment);
-        self.queue.check(ctx, segment);
+        // An empty segment is about to be deleted, so its missing replicas must not be created.
+        if ctx.meta.segment(segment).is_some_and(|entry| entry.next_start() > Some(entry.start)) {
+            self.queue.check(ctx, segment);
+        }
     }
 
     /// Returns `false` if the segment is still active.
@@ -252,19 +256,11 @@ impl Repair {
     /// Starts the periodic scans, each of which continues on its own timer.
     fn run_pass(&mut self, ctx: &mut Context, writer: &mut Writer, scrubber: &Scrubber) {
         ctx.rt.after(PASS_INTERVAL, RepairTimer::Pass);
-        let has_other_nodes = ctx.meta.has_other_nodes(&ctx.rt);
-        // The last node of a cluster still has to seal what the removed ones left open.
-        if has_other_nodes || ctx.meta.cluster().has_removed_nodes() {
-            self.fail_over_lost_primaries(ctx, writer);
-        }
-        if has_other_nodes {
-            quarantine_scrub_failures(ctx, scrubber);
-            self.step_local_ranges(ctx, writer);
-            self.queue.prune(ctx);
-            self.survey.start(ctx, &mut self.queue);
-        } else if ctx.meta.was_forced() {
-            self.step_local_ranges(ctx, writer);
-        }
+        self.fail_over_lost_primaries(ctx, writer);
+        quarantine_scrub_failures(ctx, scrubber);
+        self.step_local_ranges(ctx, writer);
+        self.queue.prune(ctx);
+        self.survey.start(ctx, &mut self.queue);
     }
 
     fn step_local_ranges(&mut self, ctx: &mut Context, writer: &mut Writer) {
@@ -290,8 +286,9 @@ impl Repair {
         let (meta, mut lost) = (&ctx.meta, Vec::new());
         let is_lost =
             |segment: &Segment| segment.replicas.first().is_some_and(|node| self.is_primary_lost(ctx, *node));
-        let active =
-            |after| meta.rows_after(after, |vnode| meta.is_ready_leader(vnode), Vnode::active_segments_after);
+        let active = |after| {
+            meta.rows_after(after, |vnode| ctx.raft.is_ready_leader(vnode), Vnode::active_segments_after)
+        };
         let is_finished = scan.step(&mut budget, active, |(vnode, id), segment| {
             // A migrating topic may appear in two vnodes.
             if is_lost(segment) && meta.owner_of(id.range.topic) == Some(vnode) {
@@ -340,13 +337,16 @@ fn can_take_from_slow_primary(ctx: &Context, id: SegmentId, segment: &Segment) -
 /// grown: their acknowledgements would keep depending on one disk.
 fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: &[RangeId]) {
     let local = ctx.rt.config.node;
-    let view = ctx.meta.node_view(&ctx.rt);
+    let view = nodes::node_view(&ctx.rt, &ctx.meta);
     // A node that has not registered yet is not draining.
     if ctx.meta.cluster().node(local).is_none() && !is_decommissioning(ctx) {
         return;
     }
     let is_too_small = |id: SegmentId, segment: &Segment| {
-        let replicas_min = ctx.meta.replicas_min(ctx.meta.replication_factor(id.range.topic));
+        let replicas_min = placement_rules::replicas_min(
+            &ctx.meta,
+            placement_rules::replication_factor(&ctx.meta, id.range.topic),
+        );
         segment.replicas.len() < replicas_min && view.eligible.len() >= replicas_min
     };
     let must_roll = |id: SegmentId, segment: &Segment| {

@@ -9,6 +9,7 @@ use super::rate_limit::RateLimit;
 use super::sealed_segment::{Progress, RepairJob};
 use super::{PASS_BATCH_MAX, REPAIR_QUEUE_MAX, REPAIRS_MAX};
 use crate::context::Context;
+use crate::metadata::placement_rules;
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::RepairTimer;
 
@@ -61,8 +62,7 @@ impl RepairQueue {
     /// Queues a segment for checking, if this node leads its vnode.
     pub(super) fn check(&mut self, ctx: &mut Context, segment: SegmentId) {
         self.healthy.remove(&segment);
-        if is_led(ctx, segment) && ctx.meta.has_other_nodes(&ctx.rt) && self.waiting.len() < REPAIR_QUEUE_MAX
-        {
+        if is_led(ctx, segment) && self.waiting.len() < REPAIR_QUEUE_MAX {
             self.extend(ctx, [segment]);
         }
     }
@@ -96,8 +96,8 @@ impl RepairQueue {
         if progress == Progress::Waiting {
             return;
         }
-        let desired =
-            ctx.meta.replication_factor(segment.range.topic).min(ctx.meta.cluster().nodes().count());
+        let desired = placement_rules::replication_factor(&ctx.meta, segment.range.topic)
+            .min(ctx.meta.cluster().nodes().count());
         if job.complete_in_set() < desired {
             self.under_replicated.entry(segment).or_insert(ctx.rt.now);
         } else {
@@ -137,7 +137,7 @@ impl RepairQueue {
         let meta = &ctx.meta;
         // The set is large, so filter it only when leadership or the ring has changed.
         let ring = meta.cluster().topology().filter(|ring| ring.pending.is_none());
-        let led = ring.map(|ring| (ring.version, meta.led_groups().collect()));
+        let led = ring.map(|ring| (ring.version, ctx.raft.led_groups().collect()));
         self.pruning = [(led.is_none() || led != self.led_vnodes).then(Scan::default), Some(Scan::default())];
         self.led_vnodes = led;
         self.step_prune(ctx);
@@ -177,5 +177,5 @@ fn prune_next<T>(
 
 /// Whether this node is the fully caught-up leader of the segment's vnode.
 fn is_led(ctx: &Context, segment: SegmentId) -> bool {
-    ctx.meta.owner_of(segment.range.topic).is_some_and(|vnode| ctx.meta.is_ready_leader(vnode))
+    ctx.meta.owner_of(segment.range.topic).is_some_and(|vnode| ctx.raft.is_ready_leader(vnode))
 }

@@ -37,6 +37,7 @@ use crate::api::maintenance_config::{self, ScrubResult};
 use crate::api::repair_log::RepairLogEvent;
 use crate::api::trace::TraceEvent;
 use crate::context::Context;
+use crate::metadata::{nodes, placement_rules};
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::tags::maintenance::{MaintenanceProposal, RepairIo, RepairStep};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -177,7 +178,7 @@ impl RepairJob {
             segment,
             started_at: ctx.rt.now,
             under_replicated_since,
-            leadership: ctx.meta.topic_leadership(segment.range.topic),
+            leadership: ctx.raft.topic_leadership(&ctx.meta, segment.range.topic),
             expected,
             awaiting: replicas.iter().copied().chain(others).collect(),
             replicas,
@@ -323,7 +324,9 @@ impl RepairJob {
         self.backfilled |= matches!(action, RepairAction::Create { .. } | RepairAction::Backfill { .. });
         let (node, request) = match action {
             RepairAction::Fence { node, epoch } => (node, Request::Fence { segment, epoch }),
-            RepairAction::Create { node, epoch } => (node, create_replica_request(ctx, segment, epoch, true)),
+            RepairAction::Create { node, epoch } => {
+                (node, create_replica_request(&ctx.meta, segment, epoch, true))
+            }
             RepairAction::Remove { node } => (node, Request::Delete { segment }),
             RepairAction::Verify { node } => (node, Request::Verify { segment }),
             RepairAction::Seal { node } => (node, Request::Seal { segment, end, at: ctx.rt.wall }),
@@ -352,6 +355,10 @@ impl RepairJob {
             Some(Failure::NoSource | Failure::Target) => Condition::Failed,
         };
         let was_damaged = self.conditions.insert(node, condition) == Some(Condition::Damaged);
+        // No retry can help an only replica. The store, the scrubber and readers report its damage.
+        if failure == Some(Failure::NoSource) && self.replicas == [node] {
+            return self.repair_next_replica(ctx, limits);
+        }
         let RepairJob { backfilled, started_at, expected, .. } = *self;
         // Corrupt replicas first get time to patch each other.
         let is_unrepairable = failure == Some(Failure::NoSource)
@@ -404,10 +411,14 @@ impl RepairJob {
     /// Decides which nodes should hold the segment, once all possible repairs are done.
     fn choose_replica_set(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
         let segment = self.segment;
-        let (view, rf) = (ctx.meta.node_view(&ctx.rt), ctx.meta.replication_factor(segment.range.topic));
-        let rules = ctx.meta.segment_rules(segment.range.topic);
+        let (view, rf) = (
+            nodes::node_view(&ctx.rt, &ctx.meta),
+            placement_rules::replication_factor(&ctx.meta, segment.range.topic),
+        );
+        let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
         // Only the topic or its policy lowers the factor of existing segments. A default may be a mistake.
-        let may_shrink = ctx.meta.policy_of(segment.range.topic).placement.replicas.value().is_some();
+        let may_shrink =
+            placement_rules::policy_of(&ctx.meta, segment.range.topic).placement.replicas.value().is_some();
         let replace_failing = self.is_overdue(ctx.rt.now);
         let is_broken = |node: &NodeId| {
             self.is(*node, Condition::Broken)
@@ -456,7 +467,10 @@ impl RepairJob {
             .conditions
             .values()
             .any(|condition| matches!(condition, Condition::Complete | Condition::Damaged));
-        if !missing.is_empty() && has_source {
+        // A segment that lost all its records before its seal has nothing to copy, and must not block a drain.
+        let leaves_empty = self.expected.base == self.expected.end
+            && self.replicas.iter().any(|node| !view.members.contains(node));
+        if !missing.is_empty() && (has_source || leaves_empty) {
             self.tried.extend(missing.iter().copied());
             self.targets = missing.into();
             return self.repair_next_replica(ctx, limits);
@@ -568,7 +582,8 @@ impl RepairJob {
     }
 
     fn propose(&mut self, ctx: &mut Context, set: Vec<NodeId>) -> Progress {
-        let (segment, leadership) = (self.segment, ctx.meta.topic_leadership(self.segment.range.topic));
+        let (segment, leadership) =
+            (self.segment, ctx.raft.topic_leadership(&ctx.meta, self.segment.range.topic));
         if leadership.is_some() && leadership != self.leadership {
             return Progress::Unresolved;
         }

@@ -22,6 +22,7 @@ use super::REPAIR_QUEUE_MAX;
 use super::balance::{Plan, SUMMARY_AGE_MAX};
 use super::queue::RepairQueue;
 use crate::context::Context;
+use crate::metadata::{nodes, placement_rules};
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::RepairTimer;
@@ -83,18 +84,18 @@ impl Survey {
 
     /// Returns whether the stage has finished.
     fn visit(&mut self, ctx: &Context, queue: &RepairQueue, stage: &mut Stage, budget: &mut usize) -> bool {
-        let (meta, view) = (&ctx.meta, ctx.meta.node_view(&ctx.rt));
+        let (meta, view) = (&ctx.meta, nodes::node_view(&ctx.rt, &ctx.meta));
         let mut rules_by_topic = BTreeMap::new();
         let mut needs_check = |id: SegmentId, entry: &Segment| {
             let (topic, set) = (id.range.topic, &entry.replicas);
             let (rules, rf) = rules_by_topic.entry(topic).or_insert_with(|| {
-                let rules = meta.segment_rules(topic);
+                let rules = placement_rules::segment_rules(meta, topic);
                 let allowed = view.eligible.iter().filter(|node| rules.allows(**node)).count();
-                (rules, meta.replication_factor(topic).min(allowed))
+                (rules, placement_rules::replication_factor(meta, topic).min(allowed))
             });
             let staying = set.iter().filter(|node| view.keeps(**node)).count();
             let is_under_replicated = staying < set.len() || staying < *rf;
-            let policy = meta.policy_of(topic);
+            let policy = placement_rules::policy_of(meta, topic);
             let is_misplaced = || {
                 policy.placement.replicas.value().is_some_and(|count| set.len() > usize::from(*count))
                     || policy.has_constraints()
@@ -102,13 +103,13 @@ impl Survey {
             };
             !entry.is_active() && (is_under_replicated || !queue.is_healthy(id, set) || is_misplaced())
         };
-        let include = |vnode| meta.is_ready_leader(vnode);
+        let include = |vnode| ctx.raft.is_ready_leader(vnode);
         let segments = |after| meta.segments_after(after, include);
         self.scan.step(budget, segments, |(vnode, id), entry| {
             match stage {
                 Stage::Refreshing => return Visit::Finish,
                 Stage::Planning(plan) if plan.is_complete() => return Visit::Finish,
-                Stage::Planning(plan) => plan.offer(ctx, id, entry),
+                Stage::Planning(plan) => plan.offer(&ctx.meta, id, entry),
                 // A migrating topic may appear in two vnodes.
                 Stage::Collecting(candidates)
                     if needs_check(id, entry) && meta.owner_of(id.range.topic) == Some(vnode) =>

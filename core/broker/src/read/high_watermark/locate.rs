@@ -2,15 +2,13 @@
 
 use metadata::vnode::RangeState;
 use storage::store;
-use types::cursor::SpanPosition;
-use types::{Offset, RangeId, SegmentId, TopicId, WallTime};
+use types::{Offset, RangeId, SegmentId, WallTime};
 
 use super::{WatermarkWaiter, Watermarks};
-use crate::api::event::RequestId;
 use crate::context::Context;
 use crate::read::Reader;
-use crate::read::skipped_records::end_of_expired;
-use crate::runtime::tags::read::ReadIo;
+use crate::read::gap::end_of_expired;
+use crate::runtime::tags::read::{ReadIo, ReadTag};
 use crate::write::Writer;
 
 /// Where to find the record at an offset.
@@ -109,12 +107,12 @@ impl Watermarks {
         vnode.range(range).is_some_and(|entry| entry.state == RangeState::Replaced)
             && vnode.active_segment(range).is_none()
             && self.locate(ctx, writer, range, next) == Location::End
-            && end_of_expired(ctx, range, next).is_none()
+            && end_of_expired(vnode, range, next).is_none()
     }
 }
 
 impl Reader {
-    /// Whether a position is beyond the committed end of its range, or `None` if this node cannot tell.
+    /// Whether an offset is beyond the committed end of its range, or `None` if this node cannot tell.
     ///
     /// `false` is final. `true` holds for the time at which `ticket` was issued, provided that the local
     /// metadata is at least as recent.
@@ -122,19 +120,18 @@ impl Reader {
         &self,
         ctx: &Context,
         writer: &Writer,
-        (topic, position): (TopicId, &SpanPosition),
+        (id, next): (RangeId, Offset),
         ticket: u64,
     ) -> Option<bool> {
-        let id = RangeId { topic, seq: position.range };
-        let vnode = ctx.meta.state_for(topic);
-        if vnode.is_range_removed(id) || position.next <= vnode.range(id)?.sealed_end {
+        let vnode = ctx.meta.state_for(id.topic);
+        if vnode.is_range_removed(id) || next <= vnode.range(id)?.sealed_end {
             return Some(false);
         }
-        match self.locate(ctx, writer, id, Offset(position.next.0 - 1)) {
+        match self.locate(ctx, writer, id, Offset(next.0 - 1)) {
             Location::Segment { end: Some(_), .. } => Some(false),
             // Only the sole replica knows the end, and until it is opened its status may show less.
             Location::Segment { segment, .. } => match ctx.replicas.local(segment)? {
-                store::Status::Present(extent) if position.next <= extent.end => Some(false),
+                store::Status::Present(extent) if next <= extent.end => Some(false),
                 _ => None,
             },
             Location::End if !self.is_watermark_stale(ctx, id, ticket) => Some(true),
@@ -142,14 +139,14 @@ impl Reader {
         }
     }
 
-    /// Asks for the end of a range's active segment on behalf of a commit. Returns whether a report follows.
-    pub(crate) fn refresh_end(&mut self, ctx: &mut Context, range: RangeId, id: RequestId) -> bool {
+    /// Asks for the end of a range's active segment. Returns whether the tag will come back.
+    pub(crate) fn refresh_end(&mut self, ctx: &mut Context, range: RangeId, tag: ReadTag) -> bool {
         let active = ctx.meta.state_for(range.topic).active_segment(range);
         let Some((segment, _)) = active.filter(|(_, entry)| entry.replicas[..] == [ctx.rt.config.node])
         else {
-            return self.collector.watermarks.await_watermark(ctx, range, WatermarkWaiter::Commit(id));
+            return self.ranges.watermarks.await_watermark(ctx, range, WatermarkWaiter::Refresh(tag));
         };
-        ctx.submit_to_store(ReadIo::Open(id), store::Request::SeekTime { segment, at: WallTime(u64::MAX) });
+        ctx.submit_to_store(ReadIo::Open(tag), store::Request::SeekTime { segment, at: WallTime(u64::MAX) });
         true
     }
 }

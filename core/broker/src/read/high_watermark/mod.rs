@@ -20,11 +20,10 @@ use peer::Message;
 use peer::message::primary::{WatermarkReply, WatermarkRequest};
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, TopicId, limits};
 
-use super::state::Read;
-use crate::api::event::{RequestId, RpcId};
+use crate::api::event::RpcId;
 use crate::context::Context;
 use crate::probe::probe;
-use crate::runtime::tags::read::{ReadRpc, ReadTimer};
+use crate::runtime::tags::read::{ReadRpc, ReadTag, ReadTimer};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the primary holds a poll.
@@ -57,11 +56,9 @@ struct RangeWatermark {
 /// Something that waits for a query.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum WatermarkWaiter {
-    Read(RequestId),
-    Seek(RequestId),
-    Commit(RequestId),
-    /// The lag measurement with this number.
-    Lag(u64),
+    Read(ReadTag),
+    Search(ReadTag),
+    Refresh(ReadTag),
 }
 
 /// What a change of a range's watermark releases.
@@ -145,7 +142,7 @@ impl Watermarks {
     }
 
     /// Schedules a retry for the readers of a range that cannot be read now.
-    fn mark_range_unavailable(&mut self, ctx: &mut Context, range: RangeId) {
+    pub(super) fn mark_range_unavailable(&mut self, ctx: &mut Context, range: RangeId) {
         let at = *self.unavailable.entry(range).or_insert(ctx.rt.now.plus(RETRY_AFTER));
         ctx.rt.timers.set_earliest(ReadTimer::RetryRanges, at);
     }
@@ -209,13 +206,12 @@ impl Watermarks {
         Release { waiters, succeeded: true, wakes_polls: true }
     }
 
-    /// Marks `range` as unavailable and moves the reader to its next position.
-    pub(super) fn skip_unavailable_range(&mut self, ctx: &mut Context, range: RangeId, read: &mut Read) {
-        if read.current().is_some_and(|(current, _)| current == range) {
-            read.unavailable.insert(range.seq);
-            read.next_position();
-            self.mark_range_unavailable(ctx, range);
-        }
+    pub(super) fn is_querying(&self, range: RangeId) -> bool {
+        self.ranges.get(&range).is_some_and(|watermark| watermark.query.is_some())
+    }
+
+    pub(super) fn is_backing_off(&self, range: RangeId) -> bool {
+        self.unavailable.contains_key(&range)
     }
 
     pub(super) fn tracked_ranges(&self) -> BTreeSet<RangeId> {

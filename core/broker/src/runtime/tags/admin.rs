@@ -22,11 +22,13 @@ pub(crate) enum AdminRpc {
     Census(u64),
     Explain(RequestId),
     RaftStatus(RequestId),
-    /// A request that only the leader of the cluster Raft group accepts.
-    Leader(RequestId),
     /// The upgrade drill's request, whose response does not matter.
     Canary,
 }
+
+/// A request that only the leader of the cluster Raft group accepts.
+#[derive(Debug)]
+pub(crate) struct AdminCall(pub(crate) RequestId, pub(crate) Box<wire::Request>);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AdminIo {
@@ -63,8 +65,6 @@ pub(crate) enum TopicChange {
     /// Creates or restores the topic.
     Create(TopicName),
     Close(TopicId, Closure),
-    /// A single node removes the topic at once.
-    Delete(String),
     /// Changes the topic's settings or its binding.
     Configure,
     /// One vnode learns of a changed policy. The request's proposals share whether any has failed.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peer::message::group::GroupKey;
-use types::{Instant, MemberName, NodeId, Offset, SegmentId};
+use types::{Instant, MemberName, NodeId, Offset, SegmentId, TopicId, VnodeId};
 
 use crate::api::event::{CallId, ConnectionId, RequestId};
 
@@ -11,20 +11,13 @@ use crate::api::event::{CallId, ConnectionId, RequestId};
 pub(crate) enum GroupsTimer {
     /// The members of a closed connection have not reconnected in time.
     Departure(ConnectionId),
-    /// The members of a disconnected peer have not been reported again in time.
-    ProxyLost(NodeId),
     /// Checks for expired sessions.
     Eviction,
-    /// Checks which vnodes this node leads.
-    Leadership,
-    RebalanceDelay(GroupKey),
-    /// Checks whether previous owners have released their keys.
-    HandOver(GroupKey),
-    NotifyProxies(GroupKey),
-    CoordinatorRetry(RequestId),
+    /// The earliest of the coordinator's own timers.
+    Coordinator,
     /// Retries or fails a request whose positions are not known to be within their ranges.
     BoundsCheck(RequestId),
-    /// Retries a query for committed positions.
+    /// Repeats a query for committed positions whose answer was ahead of the local metadata.
     Positions(GroupKey),
     /// Commits or assignments have waited too long for the local metadata.
     CatchUp,
@@ -34,16 +27,15 @@ pub(crate) enum GroupsTimer {
     LagSweep,
 }
 
+/// A query for consumers without a member name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupsRpc(pub(crate) RequestId);
+
 #[derive(Debug)]
-pub(crate) enum GroupsRpc {
-    Heartbeat {
-        sent_at: Instant,
-        members: Vec<HeartbeatEntry>,
-    },
-    /// A forwarded commit or a query for members.
-    Coordinator(RequestId),
-    /// A query for consumers without a member name.
-    Readers(RequestId),
+pub(crate) enum GroupsCall {
+    Heartbeat { vnode: VnodeId, sent_at: Instant, members: Vec<HeartbeatEntry> },
+    Commit(RequestId, TopicId),
+    Members(RequestId),
     Positions(GroupKey),
 }
 
@@ -53,8 +45,6 @@ pub(crate) struct HeartbeatEntry {
     pub(crate) member: MemberName,
     pub(crate) idle: Duration,
     pub(crate) leaving: bool,
-    /// Whether the destination came from a `NotCoordinator` hint.
-    pub(crate) by_hint: bool,
 }
 
 /// A read for the lag measurement with this number.

@@ -9,6 +9,8 @@ pub(crate) enum MetadataTimer {
     /// An extra tick for leaderless groups.
     FastElection,
     MembershipProbe,
+    /// Retries calls to leaders.
+    Calls,
     BarrierTimeout(super::Barrier),
     /// Lets the Raft log record how much of it is durable.
     MarkDurable,
@@ -16,15 +18,21 @@ pub(crate) enum MetadataTimer {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MetadataRpc {
-    /// A forwarded proposal, with its number.
-    Propose(VnodeId, u64),
     /// An observer's poll for the entries from this index on.
     Observe(VnodeId, RaftIndex),
     /// A partial view's poll.
     Follow(VnodeId),
     TopicName(TopicId),
+    /// One attempt of a call to a leader.
+    Call(super::CallNumber),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum MetadataCall {
+    /// A forwarded proposal, with its number.
+    Propose(VnodeId, u64),
     /// The read index for read barriers.
-    ReadIndex(VnodeId),
+    ReadIndex(VnodeId, raft::ReadId),
     /// The read index for the startup barrier.
     StartupIndex(VnodeId),
 }

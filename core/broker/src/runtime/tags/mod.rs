@@ -60,6 +60,14 @@ by_owner! {
         Admin(admin::AdminRpc),
     }
 
+    /// A call to the leader of a Raft group.
+    #[derive(Debug)]
+    enum Call {
+        Metadata(metadata::MetadataCall),
+        Groups(groups::GroupsCall),
+        Admin(admin::AdminCall),
+    }
+
     /// A request to a local or remote replica.
     #[derive(Clone, Copy, Debug)]
     enum Io {
@@ -94,6 +102,10 @@ by_owner! {
     }
 }
 
+/// Identifies a call to a leader. Later calls have higher numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CallNumber(pub(crate) u64);
+
 /// The purpose of a read barrier. Each has at most one barrier in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Barrier {
@@ -103,8 +115,9 @@ pub(crate) enum Barrier {
     OrphanGc,
     /// This job is about to answer a census.
     Census(u64),
-    /// Stale metadata could answer the reader's deferred requests wrongly. The next two are alike.
-    DeferredRead(Scope),
+    /// Stale metadata could answer deferred fetches wrongly. The next three are alike.
+    DeferredFetch(Scope),
+    DeferredGroupFetch(Scope),
     DeferredGroups(Scope),
     DeferredAdmin(Scope),
     /// Requests are about to be denied.

@@ -1,16 +1,100 @@
-//! What `read` waits for.
+//! What `read` waits for, who waits for `read`, and the outcomes that they get.
 
-use types::{Offset, SegmentId};
+use types::{KeySpan, Offset, RangeId, RangeSeq, SegmentId};
 
 use crate::api::event::RequestId;
+
+/// Who called the reader. A tag has one read, wait, end check or search at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ReadTag {
+    Native(NativeRead),
+    Groups(GroupsRead),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum NativeRead {
+    Fetch(RequestId),
+    Seek(RequestId),
+    /// A seek's search for these keys in one range.
+    Search(RequestId, RangeSeq, KeySpan),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum GroupsRead {
+    Fetch(RequestId),
+    Stream(RequestId),
+    Commit(RequestId),
+    /// The lag measurement with this number.
+    Lag(u64, RangeId),
+}
+
+/// What comes back with a [`ReadTag`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReadOutcome {
+    /// A disk or a peer has answered. The caller repeats its `read`.
+    Readable,
+    /// The caller has left the queue for memory and quota, and repeats its `read`.
+    Admitted,
+    /// Ends a `wait`: there may be something new.
+    Woken(Wake),
+    /// Ends a `wait` at its deadline.
+    TimedOut,
+    /// Ends a `wait`: this node can no longer tell whether there is something new.
+    CutOff,
+    /// The result of `confirm_end`.
+    Confirmed(Result<(), ReadError>),
+    /// The result of `search`.
+    Searched(Result<TimeOffset, ReadError>),
+    /// The result of `refresh_end`.
+    Refreshed(Refresh),
+}
+
+/// One wake-up. `Reader::woken_keys` says what to read again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wake {
+    pub(crate) keys: Option<KeySpan>,
+    pub(crate) number: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadError {
+    /// A primary, a replica or the vnode is unreachable for now.
+    Unavailable,
+    Overloaded,
+    /// No replica could read the records.
+    Storage,
+    /// The offset is beyond the committed end, by metadata and a high watermark that are newer than the read.
+    BeyondEnd,
+}
+
+/// Where a time lies in a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TimeOffset {
+    /// All records before this offset are older. It may be the end of a range that can still grow.
+    At(Offset),
+    /// All records are older, and the range was split or merged and ends here for good.
+    After(Offset),
+    /// The range's row was removed.
+    Removed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    /// The primary has answered, or the active segment has changed.
+    Answered,
+    /// If the end is still unknown, the next attempt needs a backoff.
+    Inconclusive,
+    /// The segment's only replica is local and has failed.
+    Unreadable,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ReadTimer {
     /// Expires unused readahead.
     Caches,
-    LongPoll(RequestId),
-    /// Fails a seek that waits for the local primary's fsync.
-    Seek(RequestId),
+    LongPoll(ReadTag),
+    /// Fails a search that waits for the local primary's fsync.
+    Search(ReadTag),
     /// Checks that the node is not cut off from the topics that reads wait on.
     IdleCheck,
     /// Checks the reads that wait for memory or for their quota.
@@ -30,14 +114,11 @@ pub(crate) struct ReadRpc {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadIo {
-    /// Opens a local replica, whose end this commit needs.
-    Open(RequestId),
+    /// Opens a local replica, whose end the caller needs.
+    Open(ReadTag),
     Read {
         segment: SegmentId,
         from: Offset,
     },
-    Seek {
-        id: RequestId,
-        segment: SegmentId,
-    },
+    Search(ReadTag, SegmentId),
 }

@@ -10,8 +10,6 @@ pub(crate) enum WriteTimer {
     ImprovePlacement,
     /// Rolls old segments and expires idle producers.
     CheckAges,
-    /// While this is set, the segments of a previous process are sealed only on demand.
-    ResumeRecovery,
     RetrySeal(RangeId),
     SealIfQuarantined(RangeId),
 }

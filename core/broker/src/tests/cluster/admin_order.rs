@@ -17,7 +17,7 @@ fn cluster_of(count: usize) -> (Cluster, usize, usize) {
     cluster.use_topics(&["t"]);
     let leaders = [FIRST_VNODE, CLUSTER].map(|group| cluster.leader(group).unwrap());
     let followers = (0..count).filter(|node| !leaders.contains(node));
-    let other = followers.min_by_key(|node| cluster.nodes[*node].node.ctx.meta.hosts_group(FIRST_VNODE));
+    let other = followers.min_by_key(|node| cluster.nodes[*node].node.ctx.raft.hosts_group(FIRST_VNODE));
     (cluster, leaders[0], other.unwrap())
 }
 
@@ -271,9 +271,9 @@ fn login_sees_a_new_user_a_new_password_and_a_deletion() {
 fn node_refuses_logins_30_seconds_after_it_last_confirmed_its_users() {
     for (count, is_isolated) in [(3, true), (4, false)] {
         let (mut cluster, leader, _) = cluster_of(count);
-        let meta = |node: &usize| &cluster.nodes[*node].node.ctx.meta;
-        let followers = (0..count).filter(|node| *node != leader && !meta(node).leads(CLUSTER));
-        let node = followers.min_by_key(|node| meta(node).hosts_group(CLUSTER)).unwrap();
+        let raft = |node: &usize| &cluster.nodes[*node].node.ctx.raft;
+        let followers = (0..count).filter(|node| *node != leader && !raft(node).leads(CLUSTER));
+        let node = followers.min_by_key(|node| raft(node).hosts_group(CLUSTER)).unwrap();
         assert_eq!(cluster.call(leader, create_ann()), Reply::DONE);
         // An idle node stays confirmed without asking.
         cluster.rpc_log.clear();
@@ -307,7 +307,7 @@ fn node_refuses_logins_30_seconds_after_it_last_confirmed_its_users() {
 #[test]
 fn login_does_not_depend_on_an_observed_member_that_is_cut_off() {
     let mut cluster = Cluster::with_nodes(4);
-    let observer = (0..4).find(|node| !cluster.nodes[*node].node.ctx.meta.hosts_group(CLUSTER)).unwrap();
+    let observer = (0..4).find(|node| !cluster.nodes[*node].node.ctx.raft.hosts_group(CLUSTER)).unwrap();
     let leader = cluster.leader(CLUSTER).unwrap();
     let source = (0..4).find(|node| ![observer, leader].contains(node)).unwrap();
     let others = || (0..4).filter(move |node| ![observer, source].contains(node));

@@ -116,7 +116,7 @@ fn vnode_that_does_not_answer_is_reported() {
     assert_eq!(cluster.call(outsider, define("p", Policy::default())), Reply::DONE);
     assert!(matches!(cluster.call(outsider, change_node(outsider, NodeChange::Drain, false)), Reply::Ok(_)));
     cluster
-        .wait_until("it has left", |cluster| cluster.nodes[outsider].node.ctx.meta.group(CLUSTER).is_none());
+        .wait_until("it has left", |cluster| cluster.nodes[outsider].node.ctx.raft.group(CLUSTER).is_none());
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     cluster.disconnect(outsider, leader);
     assert_eq!(names(cluster.call(outsider, list(None, 0))).0, TOPICS, "a follower answers");
@@ -185,8 +185,8 @@ fn cluster_with_segments(rounds: usize) -> Cluster {
 /// Each node's sealed bytes, according to the vnodes' leaders.
 fn stored_bytes(cluster: &Cluster) -> Vec<u64> {
     let mut bytes = vec![0; cluster.nodes.len()];
-    for meta in cluster.nodes.iter().map(|node| &node.node.ctx.meta) {
-        for (_, segment) in meta.segments_after(None, |vnode: VnodeId| meta.leads(vnode)) {
+    for ctx in cluster.nodes.iter().map(|node| &node.node.ctx) {
+        for (_, segment) in ctx.meta.segments_after(None, |vnode: VnodeId| ctx.raft.leads(vnode)) {
             segment.replicas.iter().for_each(|node| bytes[node_index(*node)] += segment.sealed_bytes());
         }
     }

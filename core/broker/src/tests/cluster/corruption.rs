@@ -131,7 +131,7 @@ fn peers_replace_all_raft_replicas_of_the_founder() {
     cluster.reconnect(0);
     cluster.wait_until("the founder has new Raft replicas", |cluster| {
         let founder = &cluster.nodes[0];
-        founder.ready && [CLUSTER, FIRST_VNODE].iter().all(|it| founder.node.ctx.meta.group(*it).is_some())
+        founder.ready && [CLUSTER, FIRST_VNODE].iter().all(|it| founder.node.ctx.raft.group(*it).is_some())
     });
     assert_eq!(cluster.read_all(0, "t0"), ["a"]);
 }

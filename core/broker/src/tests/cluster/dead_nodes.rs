@@ -27,8 +27,8 @@ fn gossip_status(cluster: &mut Cluster, node: usize, status: Status) {
 
 /// The members of a Raft group, according to its leader.
 fn members(cluster: &Cluster, group: VnodeId) -> BTreeSet<NodeId> {
-    let leader = cluster.nodes.iter().map(|node| &node.node.ctx.meta).find(|meta| meta.leads(group));
-    let group = leader.and_then(|meta| meta.group(group));
+    let leader = cluster.nodes.iter().map(|node| &node.node.ctx.raft).find(|raft| raft.leads(group));
+    let group = leader.and_then(|raft| raft.group(group));
     group.map_or_else(BTreeSet::new, |group| group.members().iter().map(|(member, _)| member.node).collect())
 }
 
@@ -53,8 +53,8 @@ fn dead_member_is_replaced_after_a_timeout() {
     cluster.advance(Duration::from_secs(25));
     let is_member = |cluster: &Cluster, group| {
         let others = cluster.nodes.iter().enumerate().filter(|(node, _)| *node != dead);
-        let led = others.filter(|(_, node)| node.node.ctx.meta.leads(group));
-        led.flat_map(|(_, node)| node.node.ctx.meta.group(group).unwrap().members().iter())
+        let led = others.filter(|(_, node)| node.node.ctx.raft.leads(group));
+        led.flat_map(|(_, node)| node.node.ctx.raft.group(group).unwrap().members().iter())
             .any(|(member, _)| member.node == id(dead))
     };
     assert!(is_member(&cluster, FIRST_VNODE) && is_member(&cluster, CLUSTER), "suspect is not dead");
@@ -67,7 +67,7 @@ fn dead_member_is_replaced_after_a_timeout() {
     cluster.reconnect(dead);
     gossip_status(&mut cluster, dead, Status::Alive);
     cluster.wait_until("it has no replica any more", |cluster| {
-        cluster.nodes[dead].node.ctx.meta.group(FIRST_VNODE).is_none()
+        cluster.nodes[dead].node.ctx.raft.group(FIRST_VNODE).is_none()
     });
     let other = (dead + 1) % 5;
     assert_eq!(cluster.call(other, create("t")), Reply::DONE);

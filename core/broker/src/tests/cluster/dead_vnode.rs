@@ -255,7 +255,7 @@ fn new_segments_avoid_a_connected_node_that_does_not_serve() {
 fn replicas_of_an_unloaded_vnode_are_not_collected() {
     let mut outage = Outage::prepare(InMemory);
     let (dead, nodes) = (outage.dead, &mut outage.cluster.nodes);
-    let node = *outage.up.iter().find(|node| !nodes[**node].node.ctx.meta.hosts_group(dead)).unwrap();
+    let node = *outage.up.iter().find(|node| !nodes[**node].node.ctx.raft.hosts_group(dead)).unwrap();
     let config = &mut nodes[node].config;
     config.orphans = OrphanPolicy::Delete;
     (config.orphan_sweep.interval, config.orphan_sweep.min_age) = (Duration::from_secs(1), Duration::ZERO);

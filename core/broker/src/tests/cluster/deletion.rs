@@ -203,7 +203,7 @@ fn stale_node_does_not_answer_for_the_old_topic() {
 #[test]
 fn stale_primary_cannot_create_a_first_replica_after_the_deletion() {
     let mut cluster = Cluster::with_nodes(4);
-    let observer = (0..4).find(|node| !cluster.nodes[*node].node.ctx.meta.hosts_group(FIRST_VNODE)).unwrap();
+    let observer = (0..4).find(|node| !cluster.nodes[*node].node.ctx.raft.hosts_group(FIRST_VNODE)).unwrap();
     let topic = ["a", "b", "c", "d", "e", "f", "g", "h"].into_iter().find(|topic| {
         assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
         assert_eq!(cluster.call(0, produce(topic, &["old"])), produced(1));

@@ -193,7 +193,7 @@ fn blocked_seal_names_the_unreachable_replicas() {
     let others: Vec<usize> =
         (0..5).filter(|node| *node != replica_nodes[0] && *node != replica_nodes[1]).collect();
     cluster.wait_until("another node leads", |cluster| {
-        others.iter().any(|node| cluster.nodes[*node].node.ctx.meta.leads(FIRST_VNODE))
+        others.iter().any(|node| cluster.nodes[*node].node.ctx.raft.leads(FIRST_VNODE))
     });
     cluster.advance(Duration::from_secs(3));
     for node in others {

@@ -56,7 +56,7 @@ fn cut_off_node_reports_no_end_whether_or_not_it_has_noticed() {
 fn idle_readers_fail_on_the_minority_side_only() {
     for (nodes, member) in [(3, 0), (3, 1), (3, 2), (5, 0)] {
         let (mut cluster, at_end) = read_to_the_end(OnDisk, nodes);
-        let outsider = cluster.nodes.iter().rposition(|it| !it.node.ctx.meta.hosts_group(FIRST_VNODE));
+        let outsider = cluster.nodes.iter().rposition(|it| !it.node.ctx.raft.hosts_group(FIRST_VNODE));
         let minority: Vec<usize> = outsider.into_iter().chain([member]).collect();
         let start = |broker: &mut TestBroker| {
             let consumer = Membership { topic: name("t"), group: name("g"), member: None };

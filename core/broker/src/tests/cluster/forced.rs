@@ -8,7 +8,8 @@ use super::operator::change_node;
 use super::repair::node_index;
 use super::*;
 use crate::control::recovery::{self, Outcome, Summary};
-use crate::metadata::Metadata;
+use crate::metadata::Catalog;
+use crate::metadata::forced::was_forced;
 use crate::tests::idempotence::Producer;
 
 const TOPICS: [&str; 6] = ["t", "t1", "t2", "t3", "t4", "t5"];
@@ -37,7 +38,7 @@ impl Disaster {
         disaster
     }
 
-    fn meta(&self, node: usize) -> &Metadata {
+    fn meta(&self, node: usize) -> &Catalog {
         &self.cluster.nodes[node].node.ctx.meta
     }
 
@@ -109,7 +110,7 @@ impl Disaster {
     fn assert_refused(&mut self, node: usize, lost: &[usize], reason: &str) {
         self.begin(node, lost, false);
         let error = self.finish(node).unwrap_err();
-        assert!(error.contains(reason) && !self.meta(node).was_forced(), "{error}");
+        assert!(error.contains(reason) && !was_forced(self.meta(node)), "{error}");
     }
 
     /// Every topic accepts writes and has all its records in order, and the Raft groups are replicated again.
@@ -146,7 +147,7 @@ fn failed_vnodes_keep_all_records_and_the_others_are_untouched() {
     let preview = disaster.finish(survivor).unwrap();
     assert_eq!(preview.groups[0], format!("vnode 0, from n{survivor} (1 of 3 voters left)"));
     assert!(preview.groups.len() == failed.len() && !healthy.is_empty());
-    assert!(!disaster.meta(survivor).was_forced() && !disaster.meta(survivor).cluster().has_removed_nodes());
+    assert!(!was_forced(disaster.meta(survivor)) && !disaster.meta(survivor).cluster().has_removed_nodes());
     assert_eq!(disaster.recover(survivor), preview);
     disaster.assert_whole();
     assert!(healthy.iter().all(|vnode| disaster.meta(survivor).vnode_state(*vnode).applied().0 < 1000));
@@ -228,7 +229,8 @@ fn one_run_on_any_node_forces_the_cluster_raft_group_and_vnodes_with_different_s
         let mut sets: Vec<_> = meta.all_vnodes().into_iter().map(|vnode| meta.placement(vnode)).collect();
         let segments = (0..6).flat_map(|node| TOPICS.map(|topic| disaster.cluster.segments(node, topic)));
         sets.extend(segments.flatten().map(|(_, segment)| segment.replicas));
-        let observer = (0..6).find(|node| !disaster.meta(*node).hosts_group(CLUSTER)).unwrap();
+        let observer =
+            (0..6).find(|node| !disaster.cluster.nodes[*node].node.ctx.raft.hosts_group(CLUSTER)).unwrap();
         let mut triples = (0..6).flat_map(|a| (0..a).flat_map(move |b| (0..b).map(move |c| [a, b, c])));
         let spares_one =
             |lost: &[usize; 3]| sets.iter().all(|set| lost.iter().any(|it| !set.contains(&id(*it))));
@@ -354,14 +356,14 @@ fn lost_majority_that_returns_is_stopped() {
         let (lost, cluster) = (disaster.lost.clone(), &mut disaster.cluster);
         cluster.connect(lost[0], lost[1]);
         cluster.wait_until("the old Raft group has a leader", |cluster| {
-            lost.iter().any(|node| cluster.nodes[*node].node.ctx.meta.is_ready_leader(FIRST_VNODE))
+            lost.iter().any(|node| cluster.nodes[*node].node.ctx.raft.is_ready_leader(FIRST_VNODE))
         });
         assert_eq!(cluster.call(lost[0], wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
         // First they do not obey, like an older release.
         cluster.hold(|_, _, message| *message == peer::Message::Expelled);
         lost.iter().for_each(|node| cluster.reconnect(*node));
         cluster.advance(Duration::from_secs(5));
-        assert!(!cluster.nodes[survivor].node.ctx.meta.is_connected(id(lost[0])));
+        assert!(!cluster.nodes[survivor].node.ctx.raft.is_connected(id(lost[0])));
         cluster.release();
         cluster.deliver_all();
         for node in &lost {
@@ -386,7 +388,7 @@ fn crash_at_any_write_is_completed_by_another_run() {
         }
         disaster.cluster.stalled_disk = None;
         disaster.restart(&[survivor]);
-        let is_complete = disaster.meta(survivor).leads(FIRST_VNODE);
+        let is_complete = disaster.cluster.nodes[survivor].node.ctx.raft.leads(FIRST_VNODE);
         if !is_complete {
             let lost: Vec<_> =
                 disaster.cluster.nodes[survivor].node.registered_peers().map(node_index).collect();

@@ -38,7 +38,7 @@ fn fetch_values(cluster: &mut Cluster, node: usize, topic: &'static str) -> Vec<
 }
 
 /// Three nodes with one record in topic `t`. Also returns its primary and another node.
-fn setup(backend: Backend) -> (Cluster, usize, usize) {
+pub(super) fn setup(backend: Backend) -> (Cluster, usize, usize) {
     setup_with_replicas(backend, 3)
 }
 
@@ -219,7 +219,7 @@ fn unreachable_only_replica_is_unavailable_until_it_returns() {
     let (mut cluster, primary, other) = setup_with_replicas(OnDisk, 1);
     cluster.isolate(primary);
     cluster.wait_until("another node leads", |cluster| {
-        (0..3).any(|node| node != primary && cluster.nodes[node].node.ctx.meta.leads(FIRST_VNODE))
+        (0..3).any(|node| node != primary && cluster.nodes[node].node.ctx.raft.leads(FIRST_VNODE))
     });
     // Fetches must not report an empty topic, and produces must not be accepted.
     assert_eq!(cluster.call(other, Request::Fetch(fetch("t"))), failed(Reason::Unavailable));
@@ -389,7 +389,7 @@ fn children_of_an_unreachable_parent_wait_with_a_timeout() {
     let (mut cluster, primary, other) = setup_with_replicas(InMemory, 1);
     cluster.isolate(primary);
     cluster.wait_until("another node leads", |cluster| {
-        (0..3).any(|node| node != primary && cluster.nodes[node].node.ctx.meta.leads(FIRST_VNODE))
+        (0..3).any(|node| node != primary && cluster.nodes[node].node.ctx.raft.leads(FIRST_VNODE))
     });
     assert_eq!(cluster.call(other, split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     let started_at = cluster.nodes[other].now;
@@ -488,8 +488,6 @@ fn cursor_is_rejected_only_after_a_read_barrier() {
     let Reply::Fetched(fetched) = cluster.call(other, Request::Fetch(fetch("t"))) else { panic!() };
     let cursor = Some(fetched.cursor);
     // Forge a cursor that looks as if it came from a split this node has not applied.
-    let may_lag = |cluster: &Cluster| cluster.nodes[third].node.ctx.meta.may_be_stale();
-    assert!(may_lag(&cluster));
     let unknown = types::cursor::Cursor::decode(cursor.as_ref().unwrap()).unwrap();
     let mut positions = unknown.positions.clone();
     positions[0].range = RangeSeq(77);

@@ -3,7 +3,7 @@
 use peer::Message;
 
 use super::false_end::read_to_the_end;
-use super::forwarding::primary;
+use super::forwarding::{primary, setup};
 use super::members::{as_member, cluster_with_four_ranges, coordinator, fetch_page, join, produce_numbered};
 use super::races::{carries_entries, make_leader};
 use super::regressions::SECOND;
@@ -266,4 +266,14 @@ fn long_poll_wakes_for_a_segment_that_is_already_sealed_when_its_node_learns_of_
     cluster.advance(SECOND);
     let reply = cluster.nodes[lagging].reply(id);
     assert!(matches!(reply, Some(Reply::Fetched(Fetched { count: 1, .. }))), "{reply:?}");
+}
+
+#[test]
+fn leader_of_several_voters_passes_no_barrier_alone() {
+    let (mut cluster, ..) = setup(InMemory);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let request = cluster.nodes[leader].send(produce("missing", &["a"]));
+    assert_eq!(cluster.nodes[leader].reply(request), None);
+    cluster.deliver_all();
+    assert_eq!(cluster.nodes[leader].reply(request), Some(failed(Reason::NoSuchTopic)));
 }

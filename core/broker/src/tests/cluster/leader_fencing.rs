@@ -13,7 +13,7 @@ impl Cluster {
         let leader = self.leader(group).unwrap();
         let term = self.term(leader, group);
         let target = id((leader + 1) % self.nodes.len());
-        self.with_context(leader, |core| core.meta.transfer_leadership(&mut core.rt, group, Some(target)));
+        self.with_context(leader, |core| core.raft.transfer_leadership(&mut core.rt, group, Some(target)));
         self.wait_until("another node leads", |cluster| {
             cluster.leader(group).is_some_and(|other| other != leader && cluster.term(other, group) > term)
         });
@@ -24,12 +24,13 @@ impl Cluster {
     pub(super) fn with_context(&mut self, node: usize, action: impl FnOnce(&mut crate::context::Context)) {
         let broker = &mut self.nodes[node];
         action(&mut broker.node.ctx);
+        broker.node.ctx.dispatcher().drain();
         let actions = std::mem::take(&mut broker.node.ctx.rt.out);
         broker.perform(actions);
     }
 
     fn term(&self, node: usize, group: types::VnodeId) -> Term {
-        self.nodes[node].node.ctx.meta.group(group).unwrap().term()
+        self.nodes[node].node.ctx.raft.group(group).unwrap().term()
     }
 }
 
@@ -48,23 +49,19 @@ fn command_from_a_stale_term_has_no_effect() {
     let mut cluster = Cluster::with_nodes(5);
     let stale_term = cluster.transfer_leadership(FIRST_VNODE);
     let leader = cluster.leader(FIRST_VNODE).unwrap();
-    let observer = (0..5).find(|node| !cluster.nodes[*node].node.ctx.meta.hosts_group(FIRST_VNODE)).unwrap();
+    let observer = (0..5).find(|node| !cluster.nodes[*node].node.ctx.raft.hosts_group(FIRST_VNODE)).unwrap();
     (0..5).filter(|node| *node != observer).for_each(|node| cluster.keep_complete_views(node));
     cluster.use_topics(&["late", "later", "timely"]);
     for (via, (number, name)) in [(leader, (1, "late")), (observer, (2, "later"))] {
         let command = create_topic_command(number, name).encode();
-        cluster.with_context(via, |core| {
-            core.meta.propose_bytes(&mut core.rt, FIRST_VNODE, Some(stale_term), &command)
-        });
+        cluster.with_context(via, |core| core.propose_bytes(FIRST_VNODE, Some(stale_term), &command));
     }
     for number in 3..9 {
         // Retry, since a leader drops proposals during a transfer. Duplicate creates are harmless.
         let leader = cluster.leader(FIRST_VNODE).unwrap();
         let (current_term, command) =
             (cluster.term(leader, FIRST_VNODE), create_topic_command(number, "timely").encode());
-        cluster.with_context(leader, |core| {
-            core.meta.propose_bytes(&mut core.rt, FIRST_VNODE, Some(current_term), &command)
-        });
+        cluster.with_context(leader, |core| core.propose_bytes(FIRST_VNODE, Some(current_term), &command));
         cluster.advance(Duration::from_secs(2));
     }
     cluster.wait_until("the current leader's command is applied", |cluster| {
@@ -98,9 +95,9 @@ fn proposals_survive_a_leadership_transfer() {
         let leader = cluster.leader(FIRST_VNODE).unwrap();
         let target = (leader + 1) % 3;
         cluster.with_context(leader, |core| {
-            core.meta.transfer_leadership(&mut core.rt, FIRST_VNODE, Some(id(target)))
+            core.raft.transfer_leadership(&mut core.rt, FIRST_VNODE, Some(id(target)))
         });
-        assert!(cluster.nodes[leader].node.ctx.meta.group(FIRST_VNODE).unwrap().is_transferring_leadership());
+        assert!(cluster.nodes[leader].node.ctx.raft.group(FIRST_VNODE).unwrap().is_transferring_leadership());
         let name: &'static str = ["first", "second", "third"][number];
         assert_eq!(cluster.call((leader + via) % 3, create(name)), Reply::DONE);
     }
@@ -108,7 +105,7 @@ fn proposals_survive_a_leadership_transfer() {
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     cluster.isolate((leader + 1) % 3);
     cluster.with_context(leader, |core| {
-        core.meta.transfer_leadership(&mut core.rt, FIRST_VNODE, Some(id((leader + 1) % 3)))
+        core.raft.transfer_leadership(&mut core.rt, FIRST_VNODE, Some(id((leader + 1) % 3)))
     });
     assert_eq!(cluster.call((leader + 2) % 3, create("fourth")), Reply::DONE);
 }

@@ -268,7 +268,7 @@ fn new_coordinator_delays_the_first_rebalance() {
     join(&mut cluster, &survivors);
     cluster.isolate(leader);
     cluster.wait_until("another node leads", |cluster| {
-        others.iter().any(|node| cluster.nodes[*node].node.ctx.meta.leads(topic_vnode(cluster)))
+        others.iter().any(|node| cluster.nodes[*node].node.ctx.raft.leads(topic_vnode(cluster)))
     });
     produce_numbered(&mut cluster, others[0], 0..120);
     // A new member reaches the coordinator first.
@@ -302,11 +302,11 @@ fn deposed_coordinator_forwards_to_the_new_one() {
         let leader = coordinator(&cluster);
         cluster.isolate(leader);
         cluster.wait_until("another node leads", |cluster| {
-            (0..3).any(|node| node != leader && cluster.nodes[node].node.ctx.meta.leads(topic_vnode(cluster)))
+            (0..3).any(|node| node != leader && cluster.nodes[node].node.ctx.raft.leads(topic_vnode(cluster)))
         });
         cluster.reconnect(leader);
         cluster.wait_until("exactly one node leads", |cluster| {
-            (0..3).filter(|node| cluster.nodes[*node].node.ctx.meta.leads(topic_vnode(cluster))).count() == 1
+            (0..3).filter(|node| cluster.nodes[*node].node.ctx.raft.leads(topic_vnode(cluster))).count() == 1
         });
         cluster.advance(Duration::from_secs(8));
         produce_numbered(&mut cluster, turn, turn * 50..turn * 50 + 50);

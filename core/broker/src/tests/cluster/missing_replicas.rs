@@ -147,14 +147,19 @@ fn all_replicas_corrupt_seals_at_the_true_end() {
 /// Regression: seed 3215 of the `loss` world.
 #[test]
 fn offsets_are_not_reused_if_a_replica_is_removed_before_its_seal_commits() {
-    let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 1000);
-    assert_eq!(broker.call(create("t")), Reply::DONE);
-    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(broker.call(produce("t", &["a", "b"])), produced(2));
+    // After a restart, the replica is sealed before the metadata.
+    broker.restart_and_run_jobs(0);
+    while !broker.ready {
+        assert_eq!(broker.run_jobs(1), 0);
+    }
     broker.raft.stalled = true;
-    assert_eq!(broker.call(produce("t", &[&"b".repeat(1000)])), produced(1));
+    broker.run_to_idle();
     broker.advance(Duration::from_secs(1));
     let (segment, status) = broker.node.ctx.replicas.store().replicas().next().unwrap();
     assert!(matches!(status, Status::Present(extent) if extent.state == State::Sealed), "{status:?}");
+    assert!(broker.node.ctx.meta.segment(segment).unwrap().is_active());
     broker.log.remove(&segment.to_string());
     broker.raft.stalled = false;
     broker.restart();

@@ -221,8 +221,8 @@ fn learner_is_reported_until_promoted() {
     let mut cluster = Cluster::with_nodes(2);
     let late = cluster.join();
     let is_learner = |cluster: &Cluster| {
-        let leader = cluster.leader(FIRST_VNODE).map(|leader| &cluster.nodes[leader].node.ctx.meta);
-        let group = leader.and_then(|meta| meta.group(FIRST_VNODE));
+        let leader = cluster.leader(FIRST_VNODE).map(|leader| &cluster.nodes[leader].node.ctx.raft);
+        let group = leader.and_then(|raft| raft.group(FIRST_VNODE));
         group.is_some_and(|group| {
             group
                 .members()
@@ -268,7 +268,7 @@ fn member_with_a_failed_log_is_reported_as_stopped() {
         cluster.nodes[faulty]
             .node
             .ctx
-            .meta
+            .raft
             .group(FIRST_VNODE)
             .is_some_and(|group| group.role() == raft::Role::Stopped)
     });
@@ -359,7 +359,7 @@ fn a_node_is_drained_and_removed() {
 #[test]
 fn every_node_knows_whether_another_is_in_the_cluster_raft_group() {
     let mut cluster = Cluster::with_nodes(4);
-    let is_member = [0, 1, 2, 3].map(|node| cluster.nodes[node].node.ctx.meta.group(CLUSTER).is_some());
+    let is_member = [0, 1, 2, 3].map(|node| cluster.nodes[node].node.ctx.raft.group(CLUSTER).is_some());
     assert!(is_member.contains(&false));
     for via in 0..4 {
         let ask = |node| as_changed(cluster.call(via, change_node(node, NodeChange::Drain, true)));
@@ -370,7 +370,7 @@ fn every_node_knows_whether_another_is_in_the_cluster_raft_group() {
 #[test]
 fn non_member_removes_a_node_only_after_the_cluster_leader_has_reported() {
     let mut cluster = Cluster::with_nodes(4);
-    let via = (0..4).find(|node| cluster.nodes[*node].node.ctx.meta.group(CLUSTER).is_none()).unwrap();
+    let via = (0..4).find(|node| cluster.nodes[*node].node.ctx.raft.group(CLUSTER).is_none()).unwrap();
     as_changed(cluster.call(via, change_node(via, NodeChange::Drain, false)));
     cluster.wait_until_drained(via, via);
     let query = wire::response::RaftGroupReport::encode_query(&[CLUSTER]);
@@ -542,7 +542,7 @@ fn non_member_reports_the_current_leader_of_a_vnode() {
     cluster.connect(OUTSIDER, leader);
     cluster.deliver_all();
     assert_eq!(as_ring(cluster.call(OUTSIDER, ring(0, 0))).vnodes[0].leader, Some(id(leader)));
-    cluster.nodes[OUTSIDER].node.ctx.meta.note_leader(FIRST_VNODE, id((leader + 1) % 3));
+    cluster.nodes[OUTSIDER].node.ctx.raft.note_leader(FIRST_VNODE, id((leader + 1) % 3));
     assert_eq!(as_ring(cluster.call(OUTSIDER, ring(0, 0))).vnodes[0].leader, Some(id(leader)));
 }
 
@@ -552,7 +552,7 @@ fn non_member_reports_the_term_of_the_cluster_raft_group() {
     assert!(!cluster.nodes[OUTSIDER].node.has_group(CLUSTER));
     let leader = cluster.leader(CLUSTER).unwrap();
     let term = cluster.nodes[leader].node.raft_replica(CLUSTER).unwrap().term();
-    cluster.nodes[OUTSIDER].node.ctx.meta.note_leader(CLUSTER, id((leader + 1) % 3));
+    cluster.nodes[OUTSIDER].node.ctx.raft.note_leader(CLUSTER, id((leader + 1) % 3));
     let status = cluster.status_at(OUTSIDER);
     assert_eq!((status.term, status.leader), (term.0, Some(id(leader))));
 }

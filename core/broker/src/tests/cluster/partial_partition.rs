@@ -64,15 +64,15 @@ fn primary_cut_from_the_leader_learns_of_the_seal_via_a_third_node() {
         let Reply::Fetched(fetched) = cluster.call(third, Request::Fetch(fetch(topic))) else { panic!() };
         assert_eq!(Page::decode(fetched).values, ["a", "b", "c", "d"]);
     }
-    assert!(cluster.nodes[primary].node.ctx.meta.is_isolated_from(FIRST_VNODE));
+    assert!(cluster.nodes[primary].node.ctx.follower.is_isolated_from(FIRST_VNODE));
     let started_at = cluster.nodes[primary].now;
     let by_leader = by_leader.expect("some topic moved to the leader");
     assert_eq!(cluster.call(primary, produce(by_leader, &["c"])), Reply::Failed(Reason::Unavailable));
     assert!(cluster.nodes[primary].now.since(started_at) < REPLY_DEADLINE);
     cluster.connect(primary, leader);
     cluster.wait_until("its Raft replica reaches the leader again", |cluster| {
-        let meta = &cluster.nodes[primary].node.ctx.meta;
-        !meta.is_isolated_from(FIRST_VNODE) && meta.group(FIRST_VNODE).unwrap().leader() == Some(id(leader))
+        !cluster.nodes[primary].node.ctx.follower.is_isolated_from(FIRST_VNODE)
+            && cluster.nodes[primary].node.ctx.raft.group(FIRST_VNODE).unwrap().leader() == Some(id(leader))
     });
     assert_eq!(cluster.call(primary, create("after")), Reply::DONE);
     cluster.wait_until("every node has the topic", |cluster| {
@@ -95,7 +95,7 @@ fn writes_resume_quickly_after_losing_the_leader_and_primary() {
         owned.extend((forwarding::primary(&mut cluster, topic) == failed_node).then_some(topic));
     }
     assert!(!owned.is_empty());
-    let term = cluster.nodes[failed_node].node.ctx.meta.group(FIRST_VNODE).unwrap().term();
+    let term = cluster.nodes[failed_node].node.ctx.raft.group(FIRST_VNODE).unwrap().term();
     cluster.isolate(failed_node);
     cluster.deliver_all();
     let started_at = cluster.nodes[(failed_node + 1) % 3].now;
@@ -109,6 +109,6 @@ fn writes_resume_quickly_after_losing_the_leader_and_primary() {
     let new_leader = cluster.leader(FIRST_VNODE).filter(|leader| *leader != failed_node);
     let others = cluster.nodes.iter().enumerate().filter(|(node, _)| *node != failed_node);
     let terms: BTreeSet<_> =
-        others.map(|(_, node)| node.node.ctx.meta.group(FIRST_VNODE).unwrap().term()).collect();
+        others.map(|(_, node)| node.node.ctx.raft.group(FIRST_VNODE).unwrap().term()).collect();
     assert!(new_leader.is_some() || terms.into_iter().all(|current| current.0 == term.0 + 1));
 }

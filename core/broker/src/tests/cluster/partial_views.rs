@@ -9,7 +9,7 @@ use wire::response::RingStep;
 
 use super::operator::{as_resharding, reshard};
 use super::*;
-use crate::metadata::interest::{Load, UNKNOWN_NAMES_MAX};
+use crate::metadata::follower::{Load, UNKNOWN_NAMES_MAX};
 
 const IDLE: Duration = Duration::from_secs(1);
 
@@ -79,8 +79,8 @@ fn member_that_is_leaving_a_small_cluster_keeps_the_topics_that_it_is_asked_for(
     let leaving = (leader + 1) % 3;
     regressions::drain(&mut cluster, leader, leaving);
     cluster.wait_until("it tracks requests while it is still a member", |cluster| {
-        let meta = &cluster.nodes[leaving].node.ctx.meta;
-        meta.tracks_interest() && meta.hosts_group(FIRST_VNODE)
+        cluster.nodes[leaving].node.ctx.follower.tracks_interest()
+            && cluster.nodes[leaving].node.ctx.raft.hosts_group(FIRST_VNODE)
     });
     assert_eq!(cluster.call(leaving, create("t")), Reply::DONE);
     cluster.wait_until("it has left", |cluster| cluster.nodes[leaving].node.ctx.meta.is_partial(FIRST_VNODE));
@@ -162,11 +162,8 @@ fn too_many_topics_make_the_view_complete_until_they_are_idle() {
     let (mut cluster, leader, outsider) = with_non_member();
     assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
     for number in 0..=Follow::KEYS_MAX {
-        cluster.nodes[outsider]
-            .node
-            .ctx
-            .meta
-            .want_name(&TopicName::new(number.to_string().as_bytes()).unwrap());
+        let ctx = &mut cluster.nodes[outsider].node.ctx;
+        ctx.follower.want_name(&ctx.meta, &TopicName::new(number.to_string().as_bytes()).unwrap());
     }
     cluster.wait_until("the view is complete", |cluster| cluster.has_topic(outsider, "t"));
     cluster.wait_until("the view is partial", |cluster| !cluster.has_topic(outsider, "t"));
@@ -260,7 +257,10 @@ fn stale_ring_does_not_hide_a_topic_of_the_new_owner() {
     assert_eq!(cluster.call(leader, create(topic)), Reply::DONE);
     let created = cluster.nodes[leader].node.ctx.meta.topic(&topic.into()).unwrap();
     cluster.with_context(outsider, |ctx| {
-        assert_eq!(ctx.meta.load(&mut ctx.rt, &TopicKey::Id(created), Some(id(leader))), Load::Pending);
+        assert_eq!(
+            ctx.follower.load(&mut ctx.rt, &ctx.meta, &ctx.raft, &TopicKey::Id(created), Some(id(leader))),
+            Load::Pending
+        );
     });
     cluster.deliver_all();
     assert!(cluster.nodes[outsider].node.ctx.meta.is_authoritative_for(donor, &name));
@@ -323,12 +323,13 @@ fn member_tracks_a_bounded_number_of_unknown_names() {
     assert_eq!(cluster.call(outsider, create("t")), Reply::DONE);
     for number in 0..UNKNOWN_NAMES_MAX {
         let name = TopicName::new(number.to_string().as_bytes()).unwrap();
-        cluster.nodes[leader].node.ctx.meta.want_name(&name);
+        let ctx = &mut cluster.nodes[leader].node.ctx;
+        ctx.follower.want_name(&ctx.meta, &name);
     }
     assert_eq!(cluster.call(leader, produce("u", &["a"])), failed(Reason::NoSuchTopic));
-    assert_eq!(cluster.nodes[leader].node.ctx.meta.wanted_count(), UNKNOWN_NAMES_MAX);
+    assert_eq!(cluster.nodes[leader].node.ctx.follower.wanted_count(), UNKNOWN_NAMES_MAX);
     assert!(read(&mut cluster, leader).is_empty());
-    assert_eq!(cluster.nodes[leader].node.ctx.meta.wanted_count(), UNKNOWN_NAMES_MAX + 1);
+    assert_eq!(cluster.nodes[leader].node.ctx.follower.wanted_count(), UNKNOWN_NAMES_MAX + 1);
 }
 
 #[test]
@@ -354,7 +355,7 @@ fn user_without_access_is_denied_and_loads_nothing() {
                 failed(Reason::PermissionDenied),
                 "{shown}"
             );
-            assert_eq!(cluster.nodes[outsider].node.ctx.meta.wanted_count(), 0, "{shown}");
+            assert_eq!(cluster.nodes[outsider].node.ctx.follower.wanted_count(), 0, "{shown}");
         }
     }
 }

@@ -71,7 +71,7 @@ impl RackedCluster {
         let placements = &meta.cluster().topology()?.placements;
         let stable_voters = |(vnode, placed): (&VnodeId, &Vec<NodeId>)| {
             let leader = self.cluster.leader(*vnode)?;
-            let group = self.cluster.nodes[leader].node.ctx.meta.group(*vnode)?;
+            let group = self.cluster.nodes[leader].node.ctx.raft.group(*vnode)?;
             let voters: BTreeSet<NodeId> = group.members().voters().map(|member| member.node).collect();
             let is_stable =
                 group.members().iter().count() == voters.len() && voters == placed.iter().copied().collect();
@@ -312,7 +312,7 @@ fn drained_member_stays_until_it_is_replaced() {
     racked.cluster.reconnect(spare);
     racked.cluster.wait_until("the spare node replaces the drained one", |cluster| {
         let leader = cluster.leader(FIRST_VNODE);
-        let group = leader.and_then(|leader| cluster.nodes[leader].node.ctx.meta.group(FIRST_VNODE));
+        let group = leader.and_then(|leader| cluster.nodes[leader].node.ctx.raft.group(FIRST_VNODE));
         group.is_some_and(|group| {
             let voters: BTreeSet<NodeId> = group.members().voters().map(|member| member.node).collect();
             voters.contains(&id(spare)) && !voters.contains(&draining) && voters.len() == 3

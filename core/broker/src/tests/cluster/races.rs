@@ -13,9 +13,9 @@ use super::members::{as_member, cluster_with_four_ranges, coordinator, fetch_pag
 use super::regressions::{SECOND, TOPICS, drain};
 use super::repair::gossip_status;
 use super::*;
-use crate::metadata::Metadata;
+use crate::metadata::{Catalog, nodes};
 
-fn meta(cluster: &Cluster, node: usize) -> &Metadata {
+fn meta(cluster: &Cluster, node: usize) -> &Catalog {
     &cluster.nodes[node].node.ctx.meta
 }
 
@@ -50,7 +50,7 @@ fn deliver_only(cluster: &mut Cluster, select: fn(RaftEnvelope) -> bool) {
 pub(super) fn make_leader(cluster: &mut Cluster, group: VnodeId, node: usize) {
     let leader = cluster.leader(group).unwrap();
     let ctx = &mut cluster.nodes[leader].node.ctx;
-    ctx.meta.transfer_leadership(&mut ctx.rt, group, Some(id(node)));
+    ctx.raft.transfer_leadership(&mut ctx.rt, group, Some(id(node)));
     cluster.nodes[leader].step(Event::Timer);
     cluster.deliver_all();
     assert_eq!(cluster.leader(group), Some(node));
@@ -98,7 +98,7 @@ fn raft_group_does_not_shrink_onto_a_member_that_receives_only_heartbeats() {
             RaftEnvelope::Message(message) => matches!(message.body, raft::Body::Heartbeat { .. }),
             _ => true,
         });
-        let peers = meta(&cluster, leader).group(CLUSTER).unwrap().peers();
+        let peers = cluster.nodes[leader].node.ctx.raft.group(CLUSTER).unwrap().peers();
         active_ticks += peers.filter(|peer| peer.is_active && peer.matched.0 == 0).count();
     }
     assert!(active_ticks > 20, "{active_ticks}");
@@ -116,9 +116,11 @@ fn member_removed_in_its_absence_deletes_its_raft_replica() {
     drain(&mut cluster, leader, absent);
     cluster.wait_until("it is removed", |cluster| cluster.voters(CLUSTER) == 2);
     cluster.advance(10 * SECOND);
-    assert!(meta(&cluster, absent).hosts_group(CLUSTER));
+    assert!(cluster.nodes[absent].node.ctx.raft.hosts_group(CLUSTER));
     cluster.reconnect(absent);
-    cluster.wait_until("its replica is deleted", |cluster| !meta(cluster, absent).hosts_group(CLUSTER));
+    cluster.wait_until("its replica is deleted", |cluster| {
+        !cluster.nodes[absent].node.ctx.raft.hosts_group(CLUSTER)
+    });
 }
 
 #[test]
@@ -131,7 +133,7 @@ fn new_vnode_gets_three_members_while_one_node_is_unreachable() {
     assert_eq!(operator::as_resharding(cluster.call(leader, operator::reshard(2, false))).refusal, None);
     cluster.wait_until("the vnode has a leader", |cluster| cluster.voters(VnodeId(1)) > 0);
     let ctx = &cluster.nodes[leader].node.ctx;
-    assert_eq!(ctx.meta.node_view(&ctx.rt).eligible.len(), 2);
+    assert_eq!(nodes::node_view(&ctx.rt, &ctx.meta).eligible.len(), 2);
     assert_eq!(cluster.voters(VnodeId(1)), 3);
 }
 
@@ -160,7 +162,12 @@ fn barrier_on_a_topics_former_vnode_does_not_invalidate_a_cursor() {
 #[test]
 fn topic_whose_deletion_is_seen_before_its_departure_is_forgotten() {
     let (mut cluster, observer) = with_observer();
-    cluster.keep_complete_views(observer);
+    // The setting is cluster-wide, so it outlasts a restart only if every node has been started with it.
+    for node in 0..=observer {
+        cluster.keep_complete_views(node);
+        cluster.restart(node);
+        cluster.wait_until("the node is ready", |cluster| cluster.nodes[node].ready);
+    }
     cluster.unobservable = Some(FIRST_VNODE);
     cluster.advance(6 * SECOND);
     cluster.reshard(2);
@@ -235,7 +242,7 @@ fn coordinator_deposed_during_its_initial_delay_drops_no_fetch_and_no_range() {
         let mut requests = vec![cluster.nodes[interim].send(Request::Fetch(as_member("a")))];
         let key = GroupKey { topic: topic_id(&cluster, "t"), group: GroupName::new(b"g").unwrap() };
         let Node { ctx, groups, .. } = &cluster.nodes[interim].node;
-        assert!(groups.coordinator().rebalance_delay_remaining(ctx, &key).is_some());
+        assert!(groups.coordinator().rebalance_delay_remaining(ctx.rt.now, &key).is_some());
         cluster.hold(|_, _, message| matches!(message, Message::MemberHeartbeatReply(_)));
         make_leader(&mut cluster, FIRST_VNODE, leader);
         cluster.advance(SECOND);
@@ -261,7 +268,7 @@ fn coordinator_paused_past_the_end_of_its_initial_delay_resumes() {
     let request = cluster.nodes[next].send_without_flush(Request::Fetch(as_member("a")));
     let key = GroupKey { topic: topic_id(&cluster, "t"), group: GroupName::new(b"g").unwrap() };
     let node = &mut cluster.nodes[next];
-    let delay = node.node.groups.coordinator().rebalance_delay_remaining(&node.node.ctx, &key).unwrap();
+    let delay = node.node.groups.coordinator().rebalance_delay_remaining(node.node.ctx.rt.now, &key).unwrap();
     node.now = node.now.plus(delay + SECOND / 10);
     node.step(Event::Timer);
     cluster.advance(2 * SECOND);
@@ -391,7 +398,10 @@ fn stale_state_of_a_removed_vnode_does_not_abort_a_start() {
     assert_eq!(cluster.call(primary, wire::Request::DeleteTopic { topic: name(topic) }), Reply::DONE);
     cluster.reshard(1);
     cluster.observes_only_first_vnode = None;
-    assert!(meta(&cluster, primary).is_removed(removed) && meta(&cluster, stale).hosts_group(removed));
+    assert!(
+        meta(&cluster, primary).is_removed(removed)
+            && cluster.nodes[stale].node.ctx.raft.hosts_group(removed)
+    );
     cluster.restart(stale);
     cluster.wait_until("it has started", |cluster| cluster.nodes[stale].ready);
     cluster.wait_until("it has forgotten the topic", |cluster| !cluster.has_topic(stale, topic));
@@ -417,7 +427,7 @@ fn observed_entries_that_arrive_after_the_node_became_a_member_are_not_skipped()
                 cluster.nodes[node].now = Instant(now.0 - 20_000);
                 cluster.advance(Duration::from_millis(20));
                 deliver_only(cluster, |envelope| matches!(envelope, RaftEnvelope::Forget(_)));
-                let group = meta(cluster, node).group(FIRST_VNODE);
+                let group = cluster.nodes[node].node.ctx.raft.group(FIRST_VNODE);
                 group.is_some_and(|group| group.applied().0 > 0) == is_member
             }));
         };

@@ -9,7 +9,7 @@ use super::operator::change_node;
 use super::*;
 use crate::JoinCheck;
 use crate::metadata::recovery::LocalReplica;
-use crate::metadata::salvage::Catalog;
+use crate::metadata::salvage::SalvagedCatalog;
 
 fn salvage(broker: &TestBroker) -> SalvagedLog {
     let files = broker.raft.read_all();
@@ -24,7 +24,7 @@ fn recover(old: &TestBroker, log: SalvagedLog, key: Option<&'static str>) -> Clu
         let local = LocalReplica { base: extent.base, end: extent.end, bytes: extent.bytes, sample_key };
         (extent.end > extent.base).then_some((id, local))
     });
-    let recovered = Catalog::new(log).recover(old.config.node, replicas, old.wall, 1).unwrap();
+    let recovered = SalvagedCatalog::new(log).recover(old.config.node, replicas, old.wall, 1).unwrap();
     let mut cluster = Cluster::new_on(OnDisk, |_| {});
     let new = &mut cluster.nodes[0];
     (new.log, new.raft, new.wall) = (old.log.clone(), Disk::with_files(&recovered.files), old.wall);

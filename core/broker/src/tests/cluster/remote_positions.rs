@@ -42,7 +42,7 @@ fn every_fetch_starts_at_the_latest_commit_and_leaves_nothing_behind() {
         }
         assert_eq!(cluster.nodes[OUTSIDER].node.ctx.meta.position_bytes(), 0);
         cluster.wait_until("the answer is evicted", |cluster| {
-            cluster.nodes[OUTSIDER].node.ctx.meta.fetched_positions.is_empty()
+            cluster.nodes[OUTSIDER].node.ctx.positions.fetched.is_empty()
         });
     }
 }
@@ -150,7 +150,10 @@ fn topic_in_transit_is_neither_deleted_nor_without_commits() {
     assert!(cluster.has_topic(OUTSIDER, moved));
     let waiting = cluster.nodes[OUTSIDER].send(Request::Fetch(Fetch { topic: name(moved), ..as_group("g") }));
     let key = crate::groups::GroupKey { topic, group: types::GroupName::new(b"g").unwrap() };
-    assert_eq!(cluster.nodes[OUTSIDER].node.ctx.meta.committed_positions(&key), None);
+    assert_eq!(
+        cluster.nodes[OUTSIDER].node.ctx.positions.committed(&cluster.nodes[OUTSIDER].node.ctx.meta, &key),
+        None
+    );
     cluster.release();
     cluster.advance(Duration::from_secs(4));
     let reply = cluster.nodes[OUTSIDER].reply(waiting);
@@ -166,7 +169,7 @@ fn with_stale_leader_hint() -> (Cluster, Bytes) {
     let cursor = fetch_page(&mut cluster, OUTSIDER, &as_member("a")).cursor;
     cluster.advance(Duration::from_secs(1));
     assert!(!cluster.has_topic(stale, "t"));
-    cluster.nodes[OUTSIDER].node.ctx.meta.note_leader(FIRST_VNODE, id(stale));
+    cluster.nodes[OUTSIDER].node.ctx.raft.note_leader(FIRST_VNODE, id(stale));
     (cluster, cursor)
 }
 
@@ -179,13 +182,13 @@ fn commit_is_not_retried_at_a_node_that_knows_no_coordinator() {
 #[test]
 fn heartbeat_drops_the_hint_to_a_node_that_knows_no_coordinator() {
     let (mut cluster, _) = with_stale_leader_hint();
-    let stale = cluster.nodes[OUTSIDER].node.ctx.meta.leader(FIRST_VNODE);
+    let stale = cluster.nodes[OUTSIDER].node.ctx.raft.leader(FIRST_VNODE);
     // These replies would correct the hint too.
     cluster.hold(|_, to, message| {
         to == OUTSIDER && matches!(message, Message::PositionsReply(_) | Message::ReadIndexReply(_))
     });
     cluster.advance(Duration::from_secs(4));
-    assert_ne!(cluster.nodes[OUTSIDER].node.ctx.meta.leader(FIRST_VNODE), stale);
+    assert_ne!(cluster.nodes[OUTSIDER].node.ctx.raft.leader(FIRST_VNODE), stale);
 }
 
 #[test]
@@ -196,7 +199,7 @@ fn load_report_reaches_the_leader_despite_a_stale_hint() {
     (0..3).for_each(|node| avoid(&mut cluster.nodes[OUTSIDER].node.ctx, id(node)));
     assert_eq!(cluster.call(OUTSIDER, produce("u", &["a"])), produced(1));
     let (leader, is_reported) = (coordinator(&cluster), std::rc::Rc::new(std::cell::Cell::new(false)));
-    cluster.nodes[OUTSIDER].node.ctx.meta.note_leader(FIRST_VNODE, id((leader + 1) % 3));
+    cluster.nodes[OUTSIDER].node.ctx.raft.note_leader(FIRST_VNODE, id((leader + 1) % 3));
     let flag = is_reported.clone();
     cluster.hold(move |from, to, message| {
         flag.update(|seen| seen || (from, to) == (OUTSIDER, leader) && matches!(message, Message::Loads(_)));

@@ -164,7 +164,7 @@ fn append_times_stay_monotonic_after_a_primary_with_a_fast_clock() {
     else {
         panic!("expected a fetch reply")
     };
-    let times: Vec<u64> = fetched.slices.iter().map(|slice| slice.append_time.0).collect();
+    let times: Vec<u64> = fetched.slices.iter().map(|slice| slice.batch.append_time.0).collect();
     assert!(times.len() == 3 && times.is_sorted(), "{times:?}");
 }
 
@@ -192,6 +192,7 @@ fn unreadable_replica_is_rebuilt() {
     let mut cluster = with_sealed_segment(OnDisk, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     for node in 0..3 {
+        cluster.wait_until("copy.meta is written", |cluster| cluster.nodes[node].log.has_file("copy.meta"));
         cluster.nodes[node].log.content_mut("copy.meta")[20] ^= 3;
         cluster.restart(node);
         let status = |cluster: &Cluster| cluster.nodes[node].node.ctx.replicas.local(segment);
@@ -640,7 +641,7 @@ fn new_leader_immediately_seals_segments_of_a_lost_primary() {
         cluster.disconnect(one, other);
         cluster.advance(Duration::from_secs(4));
         cluster.connect(one, other);
-        let leads = |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.meta.leads(FIRST_VNODE);
+        let leads = |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.raft.leads(FIRST_VNODE);
         cluster.wait_until("one of them leads", |cluster| leads(cluster, one) || leads(cluster, other));
         cluster.advance(Duration::from_millis(300));
         let (segment, segment_meta) = &cluster.segments(one, "t")[0];

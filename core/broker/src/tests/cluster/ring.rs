@@ -262,7 +262,7 @@ fn node_restarting_during_a_ring_change_recovers_its_log_first() {
     cluster.restart_without_recovery(late);
     cluster.deliver_all();
     assert!(is_founder(&cluster, late), "the node has learned of the change");
-    assert!(!cluster.nodes[late].node.ctx.meta.hosts_group(CLUSTER), "the node has not read its Raft log");
+    assert!(!cluster.nodes[late].node.ctx.raft.hosts_group(CLUSTER), "the node has not read its Raft log");
     cluster.stalled_disk = None;
     cluster.wait_until("the node is ready", |cluster| cluster.nodes[late].ready);
     cluster.reshard(2);
@@ -384,7 +384,7 @@ fn log_replay_on_a_new_raft_replica_resurrects_no_topic() {
         assert_eq!(cluster.call(0, wire::Request::DeleteTopic { topic: name(topic) }), Reply::DONE);
     }
     let is_member =
-        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.meta.group(FIRST_VNODE).is_some();
+        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.raft.group(FIRST_VNODE).is_some();
     let outside = (0..4).find(|node| !is_member(&cluster, *node)).unwrap();
     let drain = super::operator::change_node((outside + 1) % 4, wire::request::NodeChange::Drain, false);
     assert!(matches!(cluster.call(outside, drain), Reply::Ok(Payload::NodeChanged(_))));

@@ -282,6 +282,20 @@ fn segment_that_was_deleted_on_all_its_nodes_does_not_block_a_drain() {
     }
 }
 
+#[test]
+fn active_segment_that_was_deleted_does_not_block_a_drain() {
+    let Scenario { mut cluster, segment, .. } = Scenario::new(1, 3, Found::AtRestart);
+    cluster.nodes[0].log.remove(&segment.to_string());
+    restart_all(&mut cluster);
+    cluster.join();
+    cluster.nodes.iter_mut().for_each(|node| node.config.segment_replicas = 1);
+    restart_all(&mut cluster);
+    assert!(matches!(cluster.call(1, change_node(0, NodeChange::Drain, false)), Reply::Ok(_)));
+    cluster.wait_until("the segment has moved", |cluster| {
+        cluster.segments(1, "t").first().is_some_and(|(_, row)| row.replicas == [id(1)] && row.lost() > 0)
+    });
+}
+
 /// Only node 0 has batch 3, and the others cannot patch it in, because it follows the lost batch 2.
 fn with_batch_only_on_the_first_node() -> Scenario {
     let scenario = Scenario::new(3, 8, Found::AtRestart).flip(0, 2, PAYLOAD).flip(0, 6, LENGTH);

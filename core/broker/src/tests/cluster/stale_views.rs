@@ -13,7 +13,6 @@ use super::remote_positions::{OUTSIDER, cluster_with_outsider};
 use super::repair::node_index;
 use super::*;
 use crate::Subscribe;
-use crate::runtime::tags::groups::GroupsTimer;
 
 #[test]
 fn barrier_on_a_topics_former_vnode_does_not_confirm_its_end() {
@@ -135,7 +134,7 @@ fn stream_does_not_start_at_positions_in_ranges_that_its_node_has_not_seen() {
     assert_eq!(cluster.call(OUTSIDER, ack), Reply::Acked);
 }
 
-/// A coordinator notices only at its next leadership check that a topic has moved to another vnode.
+/// A coordinator resigns once its topic has moved to another vnode, and its streams go on under the new one.
 #[test]
 fn former_coordinator_does_not_start_a_stream_at_positions_that_it_fetched_earlier() {
     let mut cluster = Cluster::with_nodes(5);
@@ -146,7 +145,6 @@ fn former_coordinator_does_not_start_a_stream_at_positions_that_it_fetched_earli
     cluster.advance(15 * SECOND);
     let former = cluster.leader(FIRST_VNODE).unwrap();
     let broker = &mut cluster.nodes[former];
-    broker.node.ctx.rt.timers.cancel(GroupsTimer::Leadership);
     let streams = TOPICS.map(|topic| {
         ["owner", "next"].map(|it| {
             let consumer = Membership { topic: name(topic), ..member("g", it) };
@@ -175,5 +173,8 @@ fn former_coordinator_does_not_start_a_stream_at_positions_that_it_fetched_earli
     cluster.advance(SECOND);
     let broker = &cluster.nodes[former];
     assert!(broker.pushes.iter().all(|(stream, _)| *stream != next), "the record is committed");
-    assert!(broker.ended_streams.contains(&(next, Reason::Unavailable)));
+    assert_eq!(cluster.call(former, produce(topic, &["b"])), produced(1));
+    cluster.wait_until("the stream gets only the new record", |cluster| {
+        cluster.nodes[former].pushes.iter().any(|(stream, page)| *stream == next && page.count == 1)
+    });
 }

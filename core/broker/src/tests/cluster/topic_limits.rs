@@ -84,7 +84,7 @@ fn deletion_decided_before_an_acknowledged_change_is_refused() {
         cluster.nodes[*node]
             .node
             .ctx
-            .meta
+            .raft
             .group(cluster.nodes[leader].node.ctx.meta.owner_of(topic).unwrap())
             .is_none()
     });

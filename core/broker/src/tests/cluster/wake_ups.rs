@@ -100,7 +100,7 @@ fn produce_to(range: RangeSeq, value: &str) -> Request {
 }
 
 /// The snapshot first wakes the reader for the range whose watermark it tracks, which has nothing new. So
-/// `groups` has the read when all other ranges are woken.
+/// that wake-up is still queued when all other ranges are woken.
 fn after_a_snapshot(kind: Kind) -> Vec<String> {
     let mut fixture = Fixture::new(kind);
     let (node, primary) = (fixture.node, fixture.primary);
@@ -108,7 +108,7 @@ fn after_a_snapshot(kind: Kind) -> Vec<String> {
         to == node && (carries_entries(message) || matches!(message, Message::WatermarkReply(_)))
     });
     fixture.cluster.wait_until("the leader gives up on the follower", |cluster| {
-        cluster.nodes[primary].node.ctx.meta.group(FIRST_VNODE).unwrap().peers().any(|peer| !peer.is_active)
+        cluster.nodes[primary].node.ctx.raft.group(FIRST_VNODE).unwrap().peers().any(|peer| !peer.is_active)
     });
     fixture.seal(LOW);
     fixture.produce(HIGH);

@@ -58,7 +58,7 @@ impl Sender {
         };
         let describe = |(_, action)| match action {
             Action::SendRequest { rpc, message: Message::Append(append), .. } => {
-                (rpc, append.sub_batches.into_iter().map(|it| value(it.records)).collect())
+                (rpc, append.sub_batches.into_iter().map(|it| value(it.records.into_parts().0)).collect())
             }
             action => panic!("{action:?}"),
         };

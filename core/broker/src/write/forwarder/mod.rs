@@ -12,16 +12,18 @@ use std::time::Duration;
 
 use peer::Message;
 use peer::message::primary::{self, Append, AppendReply, Outcome, Refusal, UnknownOutcome};
-use types::{Instant, NodeId, RangeId, TopicId, limits};
+use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, limits};
 
 use super::admission::Admission;
 use super::range_writer::{PendingAppend, PrimaryLocation, Ranges};
-use super::records::Records;
 use super::{Error, placement, topic_ranges};
 use crate::api::action::Action;
+use crate::api::append::Appended;
 use crate::api::event::RpcId;
 use crate::api::trace::TraceEvent;
 use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::payload::Records;
 use crate::probe::probe;
 use crate::runtime::Runtime;
 use crate::runtime::tags::write::{WriteRpc, WriteTimer};
@@ -47,6 +49,9 @@ pub(super) struct Forwarders {
     loads: BTreeMap<NodeId, PeerLoad>,
     /// Ranges with a non-empty queue.
     waiting: BTreeSet<RangeId>,
+    /// Each topic's retired ranges that had a forwarder, and its next range number at that time. Kept for one
+    /// event batch, so that a request to all ranges scans them once and not once for each.
+    retired: BTreeMap<TopicId, (Option<RangeSeq>, Vec<RangeId>)>,
     /// Number of order keys assigned above [`ORDER_ORIGIN`], to new sub-batches.
     accepted: u64,
     /// Number of order keys assigned below [`ORDER_ORIGIN`], to sub-batches taken back from local ranges.
@@ -76,12 +81,13 @@ struct OutgoingRpc {
 struct Forwarder {
     /// Unsent sub-batches, in acceptance order.
     queue: VecDeque<Queued>,
-    /// Sent sub-batches, also in acceptance order.
+    /// Sent sub-batches, oldest first.
     sent: VecDeque<Sent>,
+    last_number: u64,
     sent_bytes: usize,
     /// The node that everything in `sent` went to.
     target: Option<NodeId>,
-    /// Order key of the latest sub-batch that may be stored.
+    /// Number of the latest sent sub-batch that may be stored.
     last_stored: Option<u64>,
     /// A refused sub-batch awaits a retry. Nothing more is sent until all of `sent` has an outcome.
     refused: bool,
@@ -98,6 +104,8 @@ pub(super) struct Queued {
 
 #[derive(Debug)]
 struct Sent {
+    /// Rises with each send. Order keys may not: a merge's second parent hands back lower ones than the first.
+    number: u64,
     rpc: RpcId,
     refused: bool,
     queued: Queued,
@@ -121,7 +129,12 @@ impl Queued {
         Self { request: PendingAppend { requester: self.request.requester, records }, ..*self }
     }
 
-    pub(super) fn complete(self, ctx: &mut Context, admission: &mut Admission, result: Result<u32, Error>) {
+    pub(super) fn complete(
+        self,
+        ctx: &mut Context,
+        admission: &mut Admission,
+        result: Result<Appended, Error>,
+    ) {
         admission.complete_sub_batch(ctx, self.request.requester, self.bytes(), result);
     }
 
@@ -241,10 +254,11 @@ impl Forwarders {
         let forwarder = self.range_mut(id);
         let queued = forwarder.queue.pop_front().expect("a sub-batch is queued");
         let bytes = queued.bytes();
-        let Records { records, compression, count, crc, sequence } = queued.request.records.clone();
+        let Records { records, compression, count, crc, sequence, .. } = queued.request.records.clone();
         forwarder.target = Some(to);
         forwarder.sent_bytes += bytes;
-        forwarder.sent.push_back(Sent { rpc, refused: false, queued });
+        forwarder.last_number += 1;
+        forwarder.sent.push_back(Sent { number: forwarder.last_number, rpc, refused: false, queued });
         if forwarder.queue.is_empty() {
             self.waiting.remove(&id);
         }
@@ -253,7 +267,13 @@ impl Forwarders {
         load.bytes += bytes;
         let new = || OutgoingRpc { to, rpc, sub_batches: Vec::new(), bytes: 0 };
         let outgoing = self.outgoing.entry(id).or_insert_with(new);
-        outgoing.sub_batches.push(primary::SubBatch { count, crc, records, compression, sequence });
+        outgoing.sub_batches.push(primary::SubBatch {
+            count,
+            crc,
+            records: records.into(),
+            compression,
+            sequence,
+        });
         outgoing.bytes += bytes;
     }
 
@@ -294,8 +314,14 @@ impl Forwarder {
     fn on_outcome(&mut self, ctx: &mut Context, admission: &mut Admission, index: usize, outcome: Outcome) {
         let sent = &mut self.sent[index];
         let result = match outcome {
-            Outcome::Stored { count } if count == sent.queued.request.records.count => Ok(count),
-            Outcome::Stored { .. } | Outcome::Unknown(UnknownOutcome::Storage) => Err(Error::Storage),
+            Outcome::Stored { count } | Outcome::StoredAt { count, .. }
+                if count != sent.queued.request.records.count =>
+            {
+                Err(Error::Storage)
+            }
+            Outcome::Stored { count } => Ok(Appended { count, batches: Vec::new() }),
+            Outcome::StoredAt { count, batch } => Ok(Appended { count, batches: vec![batch] }),
+            Outcome::Unknown(UnknownOutcome::Storage) => Err(Error::Storage),
             Outcome::Unknown(UnknownOutcome::Timeout) => Err(Error::Timeout),
             Outcome::NotStored(refusal) => Err(match refusal {
                 Refusal::Overloaded => Error::Overloaded,
@@ -304,7 +330,7 @@ impl Forwarder {
                 Refusal::OutOfOrder => Error::OutOfOrder,
                 Refusal::Fenced => Error::Fenced,
                 Refusal::InsufficientDomains => Error::InsufficientDomains,
-                _ if self.last_stored > Some(sent.queued.order) => Error::Unavailable,
+                _ if self.last_stored > Some(sent.number) => Error::Unavailable,
                 Refusal::NotPrimary { .. }
                 | Refusal::Sealed
                 | Refusal::NoSuchTopic
@@ -315,9 +341,10 @@ impl Forwarder {
                 }
             }),
         };
+        let number = sent.number;
         let queued = self.take_sent(index).expect("the index is in range");
         if !matches!(outcome, Outcome::NotStored(_)) {
-            for earlier in self.mark_stored(queued.order) {
+            for earlier in self.mark_stored(number) {
                 probe!("write: a refused sub-batch fails because a later one may be stored");
                 earlier.complete(ctx, admission, Err(Error::Unavailable));
             }
@@ -331,12 +358,12 @@ impl Forwarder {
         Some(sent.queued)
     }
 
-    /// Records that sub-batch `order` may be stored. Returns the earlier refused ones, which can no longer be
+    /// Records that sub-batch `number` may be stored. Returns the earlier refused ones, which can no longer be
     /// retried in order.
-    fn mark_stored(&mut self, order: u64) -> Vec<Queued> {
-        self.last_stored = self.last_stored.max(Some(order));
+    fn mark_stored(&mut self, number: u64) -> Vec<Queued> {
+        self.last_stored = self.last_stored.max(Some(number));
         let mut overtaken = Vec::new();
-        while let Some(index) = self.sent.iter().position(|sent| sent.refused && sent.queued.order < order) {
+        while let Some(index) = self.sent.iter().position(|sent| sent.refused && sent.number < number) {
             overtaken.extend(self.take_sent(index));
         }
         overtaken
@@ -361,13 +388,20 @@ impl Forwarder {
 
 impl Forwarders {
     /// Whether a new sub-batch for this range must queue after forwarded ones to preserve order.
-    pub(super) fn must_queue(&self, ctx: &Context, id: RangeId) -> bool {
-        !self.ranges.is_empty() && (self.ranges.contains_key(&id) || self.has_retired(ctx, id.topic))
+    pub(super) fn must_queue(&mut self, meta: &Catalog, id: RangeId) -> bool {
+        !self.ranges.is_empty() && (self.ranges.contains_key(&id) || self.has_retired(meta, id.topic))
     }
 
     /// Whether earlier sub-batches are still pending for a range of the topic that is no longer active.
-    fn has_retired(&self, ctx: &Context, topic: TopicId) -> bool {
-        self.ranges_of(topic).any(|id| !ctx.meta.is_range_active(id))
+    fn has_retired(&mut self, meta: &Catalog, topic: TopicId) -> bool {
+        // Only active ranges get a forwarder. While a topic has any, only a split or merge retires one, and
+        // both take a range number.
+        let next_seq = meta.state_for(topic).topic(topic).map(|it| it.next_range_seq);
+        if self.retired.get(&topic).is_none_or(|(scanned_at, _)| *scanned_at != next_seq) {
+            let retired = self.ranges_of(topic).filter(|id| !meta.is_range_active(*id)).collect();
+            self.retired.insert(topic, (next_seq, retired));
+        }
+        self.retired[&topic].1.iter().any(|id| self.ranges.contains_key(id))
     }
 
     /// Sends a range's queue until it is empty or blocked, or returns it if it needs no forwarding.
@@ -391,20 +425,20 @@ impl Forwarders {
                 probe!("write: a retired range's queue waits for its forwarded sub-batches", !is_idle);
                 return (is_idle && is_handed_back).then(|| Released::Retired(self.remove(id)));
             }
+            let (bytes, requester, target) = (first.bytes(), first.request.requester, forwarder.target);
             let to = match ranges.primary_of(ctx, id) {
-                _ if self.has_retired(ctx, id.topic) => {
+                _ if self.has_retired(&ctx.meta, id.topic) => {
                     probe!("write: a child's queue waits for a parent's sub-batches");
                     return None;
                 }
                 PrimaryLocation::Local if is_idle => return Some(Released::Local(self.remove(id))),
-                PrimaryLocation::Remote(node) if is_idle || forwarder.target == Some(node) => node,
+                PrimaryLocation::Remote(node) if is_idle || target == Some(node) => node,
                 PrimaryLocation::Local | PrimaryLocation::Remote(_) => {
                     probe!("write: a queue waits for the previous primary's responses");
                     return None;
                 }
                 PrimaryLocation::Unavailable => return None,
             };
-            let (bytes, requester) = (first.bytes(), first.request.requester);
             if !ctx.rt.liveness.is_up(to) || !self.can_send(id, to, bytes) {
                 return None;
             }
@@ -427,6 +461,7 @@ impl Forwarders {
         while let Some(outgoing) = self.outgoing.pop_first() {
             rt.out.push(send_request(outgoing));
         }
+        self.retired.clear();
         self.retry_within(rt, RETRY_INTERVAL);
     }
 
@@ -476,7 +511,7 @@ impl Forwarders {
                 }
                 if hint.is_none() {
                     placement::avoid_not_serving(ctx, target);
-                } else if !ctx.meta.is_topic_in_doubt(id.topic) {
+                } else if !ctx.raft.is_topic_in_doubt(&ctx.meta, id.topic) {
                     placement::avoid(ctx, target);
                 }
             }
@@ -497,20 +532,20 @@ impl Forwarders {
 
     /// Fails the sub-batches that have been queued for too long, and returns the ranges that still have some.
     pub(super) fn expire(&mut self, ctx: &mut Context, admission: &mut Admission) -> Vec<RangeId> {
-        let Context { rt, meta, .. } = ctx;
+        let Context { rt, meta, raft, barriers, follower, .. } = ctx;
         let (now, full_wait_max) = (rt.now, rt.space.full_wait_max());
         let is_cut_off = rt.liveness.is_cut_off(now);
         let is_due = |id: RangeId, deadline: Instant| {
             let Some(vnode) = meta.owner_of(id.topic) else { return deadline <= now };
             let waited = now.plus(QUEUE_TIMEOUT).since(deadline);
             if waited >= ISOLATED_QUEUE_TIMEOUT {
-                meta.probe_quorum(rt, vnode);
+                barriers.probe_quorum(rt, meta, raft, vnode);
             }
             deadline <= now
                 || is_cut_off
                 || full_wait_max.is_some_and(|max| waited >= max)
-                || waited >= ISOLATED_QUEUE_TIMEOUT && meta.is_isolated_from(vnode)
-                || waited >= NO_QUORUM_QUEUE_TIMEOUT && meta.lacks_quorum(vnode)
+                || waited >= ISOLATED_QUEUE_TIMEOUT && follower.is_isolated_from(vnode)
+                || waited >= NO_QUORUM_QUEUE_TIMEOUT && raft.lacks_quorum(vnode)
         };
         for queued in self.take_due(is_due) {
             queued.complete(ctx, admission, Err(Error::Unavailable));

@@ -19,6 +19,7 @@ fn sub_batch(order: u64) -> Queued {
         count: 1,
         crc: 0,
         sequence: None,
+        sample: None,
     };
     Queued { order, deadline: Instant(order), request: PendingAppend { requester, records } }
 }
@@ -74,6 +75,16 @@ fn overtaken_sub_batches_are_not_retried() {
     assert_eq!(orders(forwarder.mark_stored(4)), [1, 2], "the third has no outcome yet");
     assert_eq!(forwarder.last_stored, Some(4));
     assert!(orders(forwarder.mark_stored(3)).is_empty() && forwarder.last_stored == Some(4));
+}
+
+#[test]
+fn sub_batch_is_not_overtaken_by_one_that_was_sent_before_it() {
+    let mut forwarders = with_sent(1);
+    forwarders.insert(id(), sub_batch(0));
+    forwarders.stage(id(), NodeId(2), RpcId(1));
+    let forwarder = forwarders.ranges.get_mut(&id()).unwrap();
+    forwarder.sent[1].refused = true;
+    assert!(forwarder.mark_stored(1).is_empty());
 }
 
 #[test]

@@ -8,19 +8,18 @@ use std::ops::Range;
 
 use storage::format::batch::{Batch, Flags, Header, Producer};
 use storage::store;
-use types::record::RecordScanner;
 use types::{Offset, Position, ProducerSequence, SegmentId, TopicId};
 
 use super::open::on_local_replica_failed;
 use super::{Env, Error, FollowUp, InFlightAppend, PendingAppend, RangeWriter, WriterState, data_loss};
 use crate::api::action::SealCause;
+use crate::api::append::StoredBatch;
 use crate::api::trace::TraceEvent;
-use crate::context::Context;
+use crate::metadata::{Catalog, retention_rules};
+use crate::payload::{KeyLayout, Records};
 use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
-use crate::runtime::InternalEvent;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
-use crate::write::records::Records;
 
 /// A segment is compared with its topic's size budget each time it has grown by this much.
 const BUDGET_CHECK_BYTES: u64 = 4096;
@@ -40,7 +39,9 @@ impl RangeWriter {
                 let deferred = self.append_deduplicated(env, request);
                 self.waiting.extend(deferred);
             }
-            _ if env.ctx.meta.topic_lacks_quorum(self.id.topic) || self.is_awaiting_failover() => {
+            _ if env.ctx.raft.topic_lacks_quorum(&env.ctx.meta, self.id.topic)
+                || self.is_awaiting_failover() =>
+            {
                 env.complete(&request, Err(Error::Unavailable));
             }
             WriterState::Sealing(ref sealer) if sealer.is_stuck() => {
@@ -96,9 +97,8 @@ impl RangeWriter {
     /// because an ancestor has the others.
     pub(super) fn append_batch(&mut self, env: &mut Env<'_>, request: PendingAppend, rest: Option<Records>) {
         let bytes = request.bytes();
-        if let Some(error) =
-            self.replica_set.as_ref().and_then(|replica_set| replica_set.append_refusal(bytes))
-        {
+        let set = self.replica_set.as_mut().expect("an open segment has a replica set");
+        if let Some(error) = set.append_refusal(bytes) {
             return env.complete(&request, Err(error));
         }
         let (ctx, open) = (&mut *env.ctx, self.state.expect_open());
@@ -107,12 +107,11 @@ impl RangeWriter {
         ctx.rt.trace(|| TraceEvent::Appended { requester, range: self.id, records: count, bytes });
         let first_sent_at = sequence.map(|sequence| sequence.first_sent_at).unwrap_or_default();
         self.appended_at = self.appended_at.max(ctx.rt.wall).max(first_sent_at);
-        let retry = self.replica_set.is_some().then(|| records.clone());
-        let written = rest.unwrap_or(records);
+        let written = rest.unwrap_or_else(|| records.clone());
         let len = written.records.len();
         self.meter.record_append(written.count, len);
         if let Some(index) = self.meter.next_sample_index(at, written.count) {
-            self.meter.record_sample(key_position(ctx, self.id.topic, &written, index));
+            self.meter.record_sample(key_position(&ctx.meta, self.id.topic, &written, index));
         }
         let header = Header {
             flags: Flags::compressed(written.compression),
@@ -126,19 +125,20 @@ impl RangeWriter {
             payload_crc: open.seed.combine(written.crc, len as u64),
         };
         let (from, end) = (open.appended_end, header.end_offset());
+        assert!(open.committed_end <= from, "a committed offset is never assigned again");
+        assert!(open.in_flight.back().is_none_or(|last| last.batch.end() == from), "appends leave no gap");
         open.appended_end = end;
         open.bytes += header.frame_len();
-        let append =
-            InFlightAppend { requester, count, bytes, end, at, records: retry, duplicates: Vec::new() };
+        let batch =
+            StoredBatch { range: self.id.seq, base: from, count: written.count, time: self.appended_at };
+        let append = InFlightAppend { requester, count, bytes, batch, at, records, duplicates: Vec::new() };
         open.in_flight.push_back(append);
         if let Some(sequence) = &sequence {
-            self.producers.on_append(sequence, segment, end, self.appended_at);
+            self.producers.on_append(sequence, segment, batch);
         }
         let batch = Batch { header, payload: written.records };
         // Send to the followers first, so that the network round trip overlaps with the local write.
-        if let Some(replica_set) = &mut self.replica_set {
-            replica_set.replicate(ctx, &batch);
-        }
+        set.replicate(ctx, &batch);
         let (local, tag) = (ctx.rt.config.node, WriteIo(segment, WriteStep::Append { from, end }));
         ctx.replicas.append(&mut ctx.rt, &ctx.meta, local, tag, batch);
         self.roll_if_full(env, header.frame_len());
@@ -151,7 +151,7 @@ impl RangeWriter {
             || open.appended_end.since(open.base) >= data_loss::records_max(config.segment_bytes)
             // Resolving the topic's policy for every small append would be too slow.
             || open.bytes % BUDGET_CHECK_BYTES < grown_by
-                && env.ctx.meta.roll_limits(config, self.id.topic).is_some_and(|(_, max)| open.bytes > max);
+                && retention_rules::roll_limits(&env.ctx.meta, config, self.id.topic).is_some_and(|(_, max)| open.bytes > max);
         if is_full {
             self.drain_segment(env, SealCause::Size);
         } else if open.is_nearly_full(config.segment_bytes) {
@@ -162,7 +162,11 @@ impl RangeWriter {
     /// Seals a segment that reached its roll limits. An empty one stays open, since it has nothing to expire.
     pub(super) fn roll_if_aged(&mut self, env: &mut Env<'_>) {
         let WriterState::Open(open) = &mut self.state else { return };
-        let Some((age, bytes)) = env.ctx.meta.roll_limits(&env.ctx.rt.config, self.id.topic) else { return };
+        let Some((age, bytes)) =
+            retention_rules::roll_limits(&env.ctx.meta, &env.ctx.rt.config, self.id.topic)
+        else {
+            return;
+        };
         if open.is_near_age_limit(env.ctx.rt.now, age) {
             open.prepare_next(env.ctx);
         }
@@ -184,37 +188,29 @@ impl RangeWriter {
         if self.segment() != Some(segment) {
             return;
         }
-        let result = match reply {
-            store::Reply::Appended { .. } => Ok(()),
+        // A writer that took the segment over as stale did not send this append.
+        if self.replica_set.is_none() {
+            return;
+        }
+        let cause = match reply {
+            store::Reply::Appended { .. } => return self.on_local_synced(env, offsets),
             // Only this error guarantees that nothing was written.
-            store::Reply::Failed(store::Error::Overloaded) => Err(Error::Overloaded),
+            store::Reply::Failed(store::Error::Overloaded) => Error::Overloaded,
             store::Reply::Failed(error) => {
                 on_local_replica_failed(env, &error);
-                Err(Error::Storage)
+                Error::Storage
             }
             reply => unreachable!("unexpected reply to an append: {reply:?}"),
         };
-        if self.replica_set.is_some() {
-            return if result.is_ok() {
-                self.on_local_synced(env, offsets.end)
-            } else {
-                self.abandon_segment(env)
-            };
+        // Followers may still store these appends, in which case the seal decides their outcome.
+        if !self.has_followers()
+            && let Some((in_flight, _)) = self.state.progress_mut()
+        {
+            let [first, last] =
+                [offsets.start, offsets.end].map(|at| in_flight.partition_point(|it| it.batch.base < at));
+            in_flight.drain(first..last).for_each(|append| env.complete_append(self.id, &append, Err(cause)));
         }
-        // A writer that took the segment over as stale did not send this append.
-        let Some((in_flight, committed_end)) = self.state.progress_mut() else { return };
-        let [first, last] =
-            [offsets.start, offsets.end].map(|at| in_flight.partition_point(|it| it.end <= at));
-        assert!(first < last, "an unreplicated append completes only here");
-        in_flight.drain(first..last).for_each(|append| env.complete_append(self.id, &append, result));
-        if result.is_ok() {
-            assert!(first == 0, "the store acknowledged an append before an earlier one");
-            *committed_end = offsets.end;
-            env.ctx.emit(InternalEvent::RangeAdvanced(self.id));
-        } else {
-            self.on_append_failed(env);
-        }
-        self.seal_if_drained(env);
+        self.abandon_segment(env);
     }
 
     /// Resolves in-flight appends after a seal. Those below the sealed end complete, and the rest are
@@ -229,22 +225,19 @@ impl RangeWriter {
     ) {
         let (Ok(end) | Err(end)) = stored;
         let mut retries = VecDeque::new();
-        for mut append in in_flight {
-            probe!("write: a seal decides that an append is stored", append.end <= end);
-            let result = match append.records.take() {
-                _ if append.end <= end => stored.map(drop).map_err(|_| Error::NoQuorum),
-                None => Err(Error::Storage),
-                Some(records) if env.ctx.meta.is_range_active(self.id) => {
-                    retries.push_back(PendingAppend { requester: append.requester, records });
-                    probe!("write: a duplicate is retried with its original", !append.duplicates.is_empty());
-                    retries.extend(append.duplicates);
-                    continue;
-                }
+        for append in in_flight {
+            probe!("write: a seal decides that an append is stored", append.batch.end() <= end);
+            let result = if append.batch.end() <= end {
+                stored.map(drop).map_err(|_| Error::NoQuorum)
+            } else if env.ctx.meta.is_range_active(self.id) {
+                retries.push_back(PendingAppend { requester: append.requester, records: append.records });
+                probe!("write: a duplicate is retried with its original", !append.duplicates.is_empty());
+                retries.extend(append.duplicates);
+                continue;
+            } else {
                 // Later requests may already be in the child ranges, so a retry could reorder records.
-                Some(_) => {
-                    probe!("write: a retired range is sealed without an append");
-                    Err(Error::Unavailable)
-                }
+                probe!("write: a retired range is sealed without an append");
+                Err(Error::Unavailable)
             };
             env.complete_append(self.id, &append, result);
         }
@@ -257,10 +250,9 @@ impl RangeWriter {
     }
 }
 
-/// The hash slot of the record at `index`, if it has a key.
-fn key_position(ctx: &Context, topic: TopicId, records: &Records, index: usize) -> Option<Position> {
-    let (topic, records) = (ctx.meta.state_for(topic).topic(topic)?, records.decompressed().ok()?);
-    Some(topic.keyspace.position(topic.key_hash, RecordScanner::new(&records).nth(index)?.ok()?.key?))
+/// The hash slot of a sampled record, if it has a key.
+fn key_position(meta: &Catalog, topic: TopicId, records: &Records, index: usize) -> Option<Position> {
+    records.sample_key(KeyLayout::of(meta.state_for(topic).topic(topic)?), index)
 }
 
 /// The producer fields of a batch header.

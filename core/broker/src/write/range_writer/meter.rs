@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use types::{Instant, Position, limits};
 
+use crate::payload::SAMPLE_PREFIX_RECORDS;
+
 /// Minimum time between key samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// A sample comes from this many leading records of a batch, which bounds the decoding cost.
-const SAMPLE_PREFIX_RECORDS: u32 = 16;
 
 /// Exclusive upper bound on the random number of batches skipped before a sample.
 const SKIP_BATCHES_BOUND: u32 = 8;

@@ -13,6 +13,7 @@ mod data_loss;
 mod idempotence;
 mod meter;
 mod open;
+mod pacing;
 mod prepared_segment;
 mod range;
 mod replication;
@@ -28,10 +29,11 @@ use types::{Instant, NodeId, RangeId, SegmentId, TopicId};
 
 use super::{Error, placement, topic_ranges};
 use crate::api::action::SealCause;
+use crate::api::append::{Appended, StoredBatch};
 use crate::api::stats::{DedupStats, Gauges, QuorumStats};
 use crate::api::trace::{Requester, TraceEvent};
 use crate::context::Context;
-use crate::metadata::MetadataError;
+use crate::metadata::{Catalog, MetadataError};
 use crate::probe::probe;
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep, WriteTimer};
@@ -50,10 +52,6 @@ const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Limit on concurrent seals of segments left by a previous process, so that startup does not flood the
 /// store.
 const RECOVERY_SEALS_MAX: usize = 64;
-/// How long those seals pause after a read of such a segment, which would otherwise wait for their fsyncs.
-const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
-/// Readers can extend the pause to this length, once per process.
-const RECOVERY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The node that accepts writes for a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,11 +85,11 @@ struct Shared {
     stale: BTreeSet<RangeId>,
     /// Ranges whose seal counts against [`RECOVERY_SEALS_MAX`].
     recovering: BTreeSet<RangeId>,
-    recovery_paused_at: Option<Instant>,
     /// Ranges whose segment has followers.
     replicated: BTreeSet<RangeId>,
     /// No segment is opened before this instant, because the volume was recently full.
     disk_full_until: Instant,
+    pacer: pacing::Pacer,
     quorum_checks: idempotence::QuorumChecks,
     dedup: DedupStats,
     quorums: QuorumStats,
@@ -101,10 +99,10 @@ struct Shared {
     results: Vec<SubBatchResult>,
 }
 
-/// A completed sub-batch: its requester, its admitted bytes, and its record count or error.
-type SubBatchResult = (Requester, usize, Result<u32, Error>);
+/// A completed sub-batch: its requester, its admitted bytes, and its result.
+type SubBatchResult = (Requester, usize, Result<Appended, Error>);
 
-/// Work that involves a range's ancestors or descendants.
+/// Work that involves other ranges.
 #[derive(Clone, Copy, Debug)]
 enum FollowUp {
     OpenNext,
@@ -112,6 +110,8 @@ enum FollowUp {
     Sealed,
     /// The segment cannot be sealed for now, so writes to descendants fail.
     Stuck,
+    /// Its replicas were not created in time, nor were any others. Writes that wait for a slot fail.
+    Stalled,
 }
 
 /// All that a [`RangeWriter`] can reach outside itself.
@@ -121,27 +121,25 @@ struct Env<'a> {
 }
 
 impl Env<'_> {
-    /// Completes a sub-batch that has no offsets.
-    fn complete(&mut self, request: &PendingAppend, result: Result<(), Error>) {
-        self.shared.results.push((
-            request.requester,
-            request.bytes(),
-            result.map(|()| request.records.count),
-        ));
+    /// Completes a sub-batch that was not appended. A duplicate succeeds, with its original if that is known.
+    fn complete(&mut self, request: &PendingAppend, result: Result<Option<StoredBatch>, Error>) {
+        let count = request.records.count;
+        let result = result.map(|original| Appended { count, batches: Vec::from_iter(original) });
+        self.shared.results.push((request.requester, request.bytes(), result));
     }
 
     /// Completes an in-flight append and any duplicates that are waiting for it.
     fn complete_append(&mut self, range: RangeId, append: &InFlightAppend, result: Result<(), Error>) {
-        let requester = append.requester;
-        self.ctx.rt.trace(|| TraceEvent::Committed {
-            requester,
-            range,
-            error: result.err().map(Error::reason),
-        });
+        let InFlightAppend { requester, count, batch, .. } = *append;
+        self.ctx.rt.trace(|| TraceEvent::Committed { requester, range, error: result.err() });
         self.shared.quorums.reached += u64::from(result.is_ok());
         self.shared.quorums.missed += u64::from(result == Err(Error::NoQuorum));
-        self.shared.results.push((requester, append.bytes, result.map(|()| append.count)));
-        append.duplicates.iter().for_each(|duplicate| self.complete(duplicate, result));
+        self.shared.results.push((
+            requester,
+            append.bytes,
+            result.map(|()| Appended { count, batches: vec![batch] }),
+        ));
+        append.duplicates.iter().for_each(|duplicate| self.complete(duplicate, result.map(|()| Some(batch))));
     }
 
     fn follow_up(&mut self, id: RangeId, follow_up: FollowUp) {
@@ -169,14 +167,6 @@ impl Ranges {
             E::ClockChecked => self.update_all(ctx, RangeWriter::rewind_if_ahead),
             E::PeerConnection { node, is_up } => {
                 self.update_all(ctx, |range, env| range.on_follower_connection(env, node, is_up));
-            }
-            // Other nodes cannot read or write a range until its stale segment is sealed.
-            E::StaleSegmentRead if !ctx.meta.has_other_nodes(&ctx.rt) => {
-                if ctx.rt.now.since(*self.shared.recovery_paused_at.get_or_insert(ctx.rt.now))
-                    < RECOVERY_PAUSE_MAX
-                {
-                    ctx.rt.after(RECOVERY_PAUSE, WriteTimer::ResumeRecovery);
-                }
             }
             E::ReadFailed(segment) => {
                 ctx.rt.timers.set(WriteTimer::SealIfQuarantined(segment.range), ctx.rt.now)
@@ -216,11 +206,10 @@ impl Ranges {
                 ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::roll_if_aged));
                 self.expire_producers(ctx, &ids, is_last);
                 self.run_follow_ups(ctx);
-                ids.into_iter().for_each(|id| self.forget_if_removed(ctx, id));
+                ids.into_iter().for_each(|id| self.forget_if_removed(&ctx.meta, id));
             }
             WriteTimer::CheckFollowers => self.check_followers(ctx),
             WriteTimer::ImprovePlacement => self.improve_placement(ctx),
-            WriteTimer::ResumeRecovery => {}
             WriteTimer::RetrySeal(id) => self.update(ctx, id, RangeWriter::retry_seal),
             WriteTimer::SealIfQuarantined(id) => self.update(ctx, id, RangeWriter::on_read_failed),
             WriteTimer::Forward => unreachable!("the forwarder handles its own timer"),
@@ -236,11 +225,14 @@ impl Ranges {
         response: ReplicaResponse,
     ) {
         let WriteIo(segment, step) = tag;
+        if step == WriteStep::Seal {
+            self.shared.pacer.on_seal_answered(node, segment);
+        }
         match step {
             WriteStep::InspectUnused => {
                 prepared_segment::on_unused_inspected(ctx, segment, response.into_store_reply())
             }
-            WriteStep::CheckQuorum => self.shared.quorum_checks.on_reply(ctx, segment, node, &response),
+            WriteStep::CheckQuorum => self.shared.quorum_checks.on_reply(&ctx.meta, segment, node, &response),
             _ => self.update(ctx, segment.range, |range, env| range.on_replica(env, node, tag, response)),
         }
         self.run_follow_ups(ctx);
@@ -294,16 +286,21 @@ impl Ranges {
         change: impl FnOnce(&mut RangeWriter, &mut Env<'_>),
     ) {
         if let Some(range) = self.writers.get_mut(&id) {
-            change(range, &mut Env { ctx, shared: &mut self.shared });
+            let env = &mut Env { ctx, shared: &mut self.shared };
+            change(range, env);
+            range.release_slot_if_done(env);
         }
     }
 
     fn update_all(&mut self, ctx: &mut Context, mut change: impl FnMut(&mut RangeWriter, &mut Env<'_>)) {
         let env = &mut Env { ctx, shared: &mut self.shared };
-        self.writers.values_mut().for_each(|range| change(range, env));
+        for range in self.writers.values_mut() {
+            change(range, env);
+            range.release_slot_if_done(env);
+        }
     }
 
-    /// Runs the follow-ups, and starts sealing stale segments as far as the limit allows.
+    /// Runs the follow-ups, and starts queued seals and creations as far as their limits allow.
     fn run_follow_ups(&mut self, ctx: &mut Context) {
         loop {
             match self.shared.follow_ups.pop_front() {
@@ -329,11 +326,18 @@ impl Ranges {
                         }
                     }
                 }
+                Some((_, FollowUp::Stalled)) => {
+                    for id in self.shared.pacer.queued() {
+                        if self.get(id).is_some_and(RangeWriter::is_awaiting_slot) {
+                            self.update(ctx, id, |range, env| range.fail_waiting(env, Error::Unavailable));
+                        }
+                    }
+                }
                 None if self.shared.stale.is_empty()
-                    || self.shared.recovering.len() >= RECOVERY_SEALS_MAX
-                    || ctx.rt.timers.deadline(WriteTimer::ResumeRecovery).is_some() =>
+                    || self.shared.recovering.len() >= RECOVERY_SEALS_MAX =>
                 {
-                    return;
+                    let Some(id) = self.shared.pacer.dequeue() else { return };
+                    self.update(ctx, id, RangeWriter::on_slot_free);
                 }
                 None => {
                     let id = self.shared.stale.pop_first().expect("the set is not empty");
@@ -389,10 +393,10 @@ impl Ranges {
         self.recover_stale_segment(ctx, id);
     }
 
-    fn forget_if_removed(&mut self, ctx: &Context, id: RangeId) {
+    fn forget_if_removed(&mut self, meta: &Catalog, id: RangeId) {
         let is_unused =
             |range: &RangeWriter| matches!(range.state, WriterState::Idle) && range.waiting.is_empty();
-        if self.get(id).is_some_and(is_unused) && ctx.meta.state_for(id.topic).is_range_removed(id) {
+        if self.get(id).is_some_and(is_unused) && meta.state_for(id.topic).is_range_removed(id) {
             self.shared.handed_back.remove(&id);
             self.writers.remove(&id);
         }
@@ -404,9 +408,11 @@ impl Ranges {
             self.update(ctx, id, |range, env| {
                 range.finish_if_sealed(env);
                 match env.ctx.meta.state_for(id.topic).range(id).map(|entry| entry.state) {
-                    None if !env.ctx.meta.knows_range(id) => {
-                        env.ctx.meta.report_missing_topic(&mut env.ctx.rt, id.topic)
-                    }
+                    None if !env.ctx.meta.knows_range(id) => env.ctx.emit(InternalEvent::TopicDeleted {
+                        topic: id.topic,
+                        name: None,
+                        segments: None,
+                    }),
                     Some(RangeState::Active) => range.mark_if_stale(env),
                     Some(_) | None => env.ctx.emit(InternalEvent::RangesReplaced(vec![id])),
                 }

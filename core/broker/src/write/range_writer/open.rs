@@ -15,6 +15,7 @@ use super::{
 };
 use crate::api::action::{LogEvent, SealCause};
 use crate::context::Context;
+use crate::metadata::{MetadataError, placement_rules};
 use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep};
@@ -63,12 +64,17 @@ impl RangeWriter {
         self.mark_if_stale(env);
     }
 
+    /// Creates the replicas as soon as the pacer has a slot for them.
     pub(super) fn create_segment(&mut self, env: &mut Env<'_>, segment: SegmentId, base: Offset) {
+        (self.state, self.replica_set) = (WriterState::Creating { segment, base }, None);
+        env.shared.pacer.enqueue(self.id);
+    }
+
+    pub(super) fn create_segment_now(&mut self, env: &mut Env<'_>, segment: SegmentId, base: Offset) {
         let vnode = env.ctx.meta.state_for(self.id.topic);
         let Some(replicas) = vnode.segment(segment).map(|entry| entry.replicas.clone()) else {
             // A registration result can arrive late, from a vnode that the topic has left, after the segment
-            // was sealed and deleted. Without a metadata entry it would look unreplicated and acknowledge
-            // writes without a quorum.
+            // was sealed and deleted.
             let error =
                 if vnode.topic(self.id.topic).is_some() { Error::Unavailable } else { Error::NoSuchTopic };
             return self.on_registration_failed(env, error);
@@ -82,6 +88,8 @@ impl RangeWriter {
             return next.create_reply = Some(reply);
         }
         let (segment, base) = match self.state {
+            // Nothing was requested for this segment yet.
+            _ if self.is_awaiting_slot() => return,
             WriterState::Creating { segment, base } if segment == created => (segment, base),
             _ => {
                 probe!("write: the local replica is created after its segment was opened or abandoned");
@@ -96,9 +104,7 @@ impl RangeWriter {
             }
         };
         let store::Reply::Failed(error) = reply else {
-            if let Some(replica_set) = &mut self.replica_set {
-                replica_set.primary.on_local_created();
-            }
+            self.replica_set.as_mut().expect("a new segment has a replica set").primary.on_local_created();
             return self.open_if_quorum(env, segment, base);
         };
         if matches!(error, store::Error::Exists) {
@@ -108,7 +114,7 @@ impl RangeWriter {
         }
         env.ctx.log(LogEvent::SegmentStuck { segment, detail: error.to_string() });
         on_local_replica_failed(env, &error);
-        if self.replica_set.is_some() {
+        if self.has_followers() {
             self.abandon_segment(env);
         } else if placement::declines_primary(env.ctx, self.id.topic) {
             self.start_seal(env, SealCause::Failure);
@@ -124,9 +130,7 @@ impl RangeWriter {
     /// Opens the segment for appends once a quorum of its replicas exists.
     pub(super) fn open_if_quorum(&mut self, env: &mut Env<'_>, segment: SegmentId, base: Offset) {
         let now = env.ctx.rt.now;
-        if self.replica_set.as_ref().is_some_and(|replica_set| !replica_set.has_quorum()) {
-            return;
-        }
+        let Some(set) = self.replica_set.as_ref().filter(|set| set.has_quorum()) else { return };
         self.state = WriterState::Open(OpenSegment {
             segment,
             seed: Seed::of(segment),
@@ -138,9 +142,10 @@ impl RangeWriter {
             in_flight: VecDeque::new(),
             next_prepared: false,
         });
+        env.shared.pacer.opened_at = now;
         let paused = self.paused_at.take().map(|since| now.since(since));
         let rolled = self.rolled_at.take().map(|since| now.since(since));
-        let replicas = self.replica_set.as_ref().map_or(1, |replica_set| replica_set.replicas.len());
+        let replicas = set.replicas.len();
         self.init_producer_state(env.ctx, segment, base);
         env.ctx.log(LogEvent::SegmentOpened { segment, base, replicas, paused, rolled });
         self.rewind_if_ahead(env);
@@ -164,25 +169,39 @@ impl RangeWriter {
     }
 }
 
+impl From<MetadataError> for Error {
+    fn from(error: MetadataError) -> Self {
+        match error {
+            MetadataError::NoSuchTopic => Self::NoSuchTopic,
+            MetadataError::Sealed => Self::Unroutable,
+            MetadataError::Migrating => Self::Migrating,
+            MetadataError::InsufficientDomains => Self::InsufficientDomains,
+            _ => Self::Unavailable,
+        }
+    }
+}
+
 fn next_registration(ctx: &Context, id: RangeId) -> Result<RegisterSegment, Error> {
     let missing = || if ctx.meta.knows_range(id) { Error::Unavailable } else { Error::NoSuchTopic };
     let range = ctx.meta.state_for(id.topic).range(id).ok_or_else(missing)?;
     let segment = SegmentId { range: id, seq: range.next_segment_seq };
     let replicas = placement::choose_replicas(ctx, segment).ok_or(Error::InsufficientDomains)?;
-    if replicas.len() < ctx.meta.replicas_min(ctx.meta.replication_factor(id.topic)) {
+    if replicas.len()
+        < placement_rules::replicas_min(&ctx.meta, placement_rules::replication_factor(&ctx.meta, id.topic))
+    {
         return Err(Error::Unavailable);
     }
     Ok(RegisterSegment { segment, start: range.sealed_end, replicas, opened_at: ctx.rt.wall })
 }
 
-/// Asks every node in `replicas` to create its replica. Returns `None` if the segment has no followers.
+/// Asks every node in `replicas` to create its replica.
 pub(super) fn create_replicas(
     ctx: &mut Context,
     segment: SegmentId,
     base: Offset,
     replicas: Vec<types::NodeId>,
-) -> Option<Box<ReplicaSet>> {
-    let replica_set = (replicas.len() > 1).then(|| Box::new(ReplicaSet::start(ctx, segment, base, replicas)));
+) -> Box<ReplicaSet> {
+    let replica_set = Box::new(ReplicaSet::start(ctx, segment, base, replicas));
     ctx.submit_to_store(WriteIo(segment, WriteStep::Create), create_request(segment, base, false));
     replica_set
 }
@@ -197,7 +216,7 @@ pub(super) fn on_local_replica_failed(env: &mut Env<'_>, error: &store::Error) {
     if matches!(error, Storage(error) if error.kind == disk::ErrorKind::Full) {
         env.shared.disk_full_until = env.ctx.rt.now.plus(RETRY_AFTER);
     }
-    if env.ctx.meta.may_be_stale() && matches!(error, Damaged(_) | Quarantined(_) | Storage(_)) {
+    if matches!(error, Damaged(_) | Quarantined(_) | Storage(_)) {
         placement::avoid(env.ctx, env.ctx.rt.config.node);
     }
 }

@@ -10,7 +10,7 @@
 //! Invariants:
 //! - A replica is created only after the registration has committed and the base offset is known.
 //! - A seal by another node, or at an unexpected offset, discards the prepared segment. Each node removes its
-//!   empty replica when it applies that entry. A standalone node first checks that the replica is empty.
+//!   replica when it applies that entry, after checking that it is empty.
 //! - Failover cannot use a prepared segment, because it has the same primary as the one that failed.
 
 use std::time::Duration;
@@ -33,8 +33,7 @@ pub(super) struct PreparedSegment {
     pub(super) segment: SegmentId,
     /// The base offset, assuming that the current segment is sealed where expected.
     pub(super) base: Offset,
-    /// `None` if the segment has no followers.
-    pub(super) replica_set: Option<Box<ReplicaSet>>,
+    pub(super) replica_set: Box<ReplicaSet>,
     /// The result of creating the local replica, once known.
     pub(super) create_reply: Option<store::Reply>,
 }
@@ -70,16 +69,19 @@ impl OpenSegment {
 
 impl PreparedSegment {
     /// Creates the replicas at the start of a roll, if all their nodes are still eligible and as many as
-    /// placement would choose now.
-    pub(super) fn create(ctx: &mut Context, id: RangeId, base: Offset) -> Option<Box<Self>> {
+    /// placement would choose now. If the pacer has no slot, the range opens its next segment on demand.
+    pub(super) fn create(env: &mut Env<'_>, id: RangeId, base: Offset) -> Option<Box<Self>> {
+        let (ctx, pacer) = (&mut *env.ctx, &mut env.shared.pacer);
         let (segment, replicas) = ctx.meta.state_for(id.topic).prepared_segment(id)?;
         let (replicas, eligible) = (replicas.to_vec(), placement::eligible_nodes(ctx));
         let is_usable = ctx.meta.is_range_active(id)
+            && pacer.has_free_slot()
             && replicas.first() == Some(&ctx.rt.config.node)
             && replicas.iter().all(|node| eligible.contains(node))
             && !placement::is_misplaced(ctx, segment, &replicas)
             && placement::choose_replicas(ctx, segment)?.len() == replicas.len();
         let replica_set = is_usable.then(|| open::create_replicas(ctx, segment, base, replicas))?;
+        pacer.take_slot(ctx.rt.now, id);
         Some(Box::new(Self { segment, base, replica_set, create_reply: None }))
     }
 }
@@ -113,11 +115,7 @@ pub(super) fn discard_prepared_replica(ctx: &mut Context, sealed: SegmentId) {
     if prepared.seq >= next || vnode.references_segment(prepared) || ctx.replicas.local(prepared).is_none() {
         return;
     }
-    if ctx.meta.has_other_nodes(&ctx.rt) {
-        return ctx.emit(InternalEvent::ReplicaUnused(prepared));
-    }
-    // A standalone node has no peers to reveal that its metadata was restored from a backup, so inspect
-    // the replica first.
+    // The metadata may have been restored from a backup, so inspect the replica first.
     ctx.submit_to_store(
         WriteIo(prepared, WriteStep::InspectUnused),
         store::Request::Inspect { segment: prepared },

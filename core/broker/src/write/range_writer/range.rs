@@ -13,19 +13,20 @@ use types::{Instant, NodeId, Offset, RangeId, SegmentId, WallTime, limits};
 
 use super::idempotence::ProducerState;
 use super::{Env, Error, Meter, ReplicaSet, Sealer, append_times};
+use crate::api::append::StoredBatch;
 use crate::api::trace::Requester;
 use crate::cluster_clock::FUTURE_MS;
 use crate::context::Context;
+use crate::payload::Records;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
-use crate::write::records::Records;
 
 /// A range's active segment, queued requests and producer state.
 #[derive(Debug)]
 pub(crate) struct RangeWriter {
     pub(super) id: RangeId,
     pub(crate) state: WriterState,
-    /// Replication state of the active segment, if it has followers.
+    /// Replication state of the segment that this process opened, until it is sealed or fenced locally.
     pub(crate) replica_set: Option<Box<ReplicaSet>>,
     /// Admitted requests waiting for an open segment, in arrival order.
     pub(crate) waiting: VecDeque<PendingAppend>,
@@ -56,7 +57,7 @@ pub(crate) enum WriterState {
         base: Offset,
         retry_at: Instant,
     },
-    /// The segment is registered and its replicas are being created.
+    /// The segment is registered and its replicas are being created, or wait for a slot of the pacer.
     Creating {
         segment: SegmentId,
         base: Offset,
@@ -98,12 +99,12 @@ pub(crate) struct InFlightAppend {
     pub(crate) requester: Requester,
     pub(crate) count: u32,
     pub(crate) bytes: usize,
-    /// Exclusive end of the batch.
-    pub(crate) end: Offset,
+    /// Has fewer than `count` records if an ancestor stores the others.
+    pub(crate) batch: StoredBatch,
     /// When the offsets were assigned.
     pub(crate) at: Instant,
-    /// Kept for replicated segments, to retry the append if the segment is sealed without it.
-    pub(crate) records: Option<Records>,
+    /// Kept to retry the append if the segment is sealed without it.
+    pub(crate) records: Records,
     /// Retries of this request that are waiting for its outcome.
     pub(crate) duplicates: Vec<PendingAppend>,
 }
@@ -193,11 +194,17 @@ impl RangeWriter {
         if let Some((in_flight, _)) = self.state.progress_mut() {
             in_flight.iter().for_each(|append| env.complete_append(self.id, append, Err(Error::NoSuchTopic)));
         }
+        env.shared.pacer.release_slot(env.ctx.rt.now, self.id);
         self.fail_blocked(env, Error::NoSuchTopic);
     }
 
     pub(crate) fn open(&self) -> Option<&OpenSegment> {
         if let WriterState::Open(open) = &self.state { Some(open) } else { None }
+    }
+
+    /// Whether other replicas can tell where the segment ends if the local one fails.
+    pub(super) fn has_followers(&self) -> bool {
+        self.replica_set.as_ref().is_some_and(|set| set.primary.has_followers())
     }
 
     pub(super) fn sealer(&self) -> Option<&Sealer> {
@@ -228,7 +235,7 @@ impl RangeWriter {
         }
     }
 
-    /// Whether the range has an open replicated segment in which every replica is caught up and nothing is in
+    /// Whether the range has an open segment in which every replica is caught up and nothing is in
     /// flight.
     pub(super) fn is_idle(&self) -> bool {
         let WriterState::Open(open) = &self.state else { return false };

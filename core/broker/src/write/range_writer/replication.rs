@@ -1,8 +1,7 @@
 //! Drives replication for the segments whose primary is this node.
 //!
 //! `replication::primary` decides what to send and what is committed. This module sends its requests,
-//! acknowledges committed appends, and seals a segment whose replica set is unhealthy. Segments with one
-//! replica bypass it.
+//! acknowledges committed appends, and seals a segment whose replica set is unhealthy.
 //!
 //! | Condition | Response |
 //! |---|---|
@@ -14,6 +13,7 @@
 //! | Too few replicas to seal | Wait for them, unless this node is cut off |
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use replication::follower::{Priority, Window};
@@ -25,12 +25,14 @@ use storage::store::{self, State as ReplicaState};
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, WallTime, limits, quorum};
 
 use super::{
-    Env, Error, InFlightAppend, RETRY_AFTER, RangeWriter, Ranges, SealStep, WriterState, open, placement,
+    Env, Error, FollowUp, InFlightAppend, RETRY_AFTER, RangeWriter, Ranges, SealStep, WriterState, open,
+    placement,
 };
 use crate::api::action::SealCause;
 use crate::context::Context;
+use crate::metadata::placement_rules;
 use crate::probe::probe;
-use crate::replica::EPOCH_FIRST;
+use crate::replica::{BUSY_CREATE_TIMEOUT, EPOCH_FIRST};
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 
@@ -38,7 +40,7 @@ use crate::runtime::{InternalEvent, ReplicaResponse};
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between searches for better replica sets.
 const PLACEMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for creating a new segment's replicas.
+/// Timeout for creating a new segment's replicas. The wait for a slot of the pacer does not count.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of segments rolled per placement check, so that a returning node does not pause all ranges
 /// at once.
@@ -75,7 +77,7 @@ impl ReplicaSet {
 
     /// The error to return if a batch of `bytes` cannot be replicated now.
     pub(crate) fn append_refusal(&self, bytes: usize) -> Option<Error> {
-        if bytes + HEADER_BYTES > limits::REPLICA_FRAME_BYTES_MAX {
+        if bytes + HEADER_BYTES > limits::REPLICA_FRAME_BYTES_MAX && self.primary.has_followers() {
             return Some(Error::TooLarge);
         }
         let full = self.primary.buffered_bytes() >= limits::REPLICA_BUFFERED_BYTES_MAX;
@@ -87,6 +89,19 @@ impl ReplicaSet {
     pub(crate) fn seal_implies_quorum(&self) -> bool {
         let replicas = self.replicas.len();
         quorum::seal_count(replicas) >= quorum::ack_count(replicas)
+    }
+
+    /// Disks that are merely busy get more time, because a failover would only add to their work.
+    fn create_timeout(&self, ctx: &Context) -> Duration {
+        let is_working = |(index, node): &(usize, &NodeId)| {
+            self.primary.matched(*index).is_some() || ctx.replicas.is_making_progress(ctx.rt.now, **node)
+        };
+        let (working, needed) = (
+            self.replicas.iter().enumerate().filter(is_working).count(),
+            quorum::ack_count(self.replicas.len()),
+        );
+        let responsive = self.primary.status(ctx.rt.now).responsive;
+        if working.min(responsive) >= needed { BUSY_CREATE_TIMEOUT } else { CREATE_TIMEOUT }
     }
 
     /// Sets up replication and asks the followers to create their replicas.
@@ -140,11 +155,11 @@ impl ReplicaSet {
         }
     }
 
-    /// The replies are ignored. Repair later seals any replica that misses the request.
-    pub(super) fn seal_replicas(&self, ctx: &mut Context, end: Offset, at: WallTime) {
+    /// Best effort. Repair later seals any replica that misses the request, or gets none during a burst.
+    pub(super) fn seal_replicas(&self, env: &mut Env<'_>, end: Offset, at: WallTime) {
         let segment = self.segment;
-        for node in &self.replicas {
-            ctx.request_replica(
+        for node in self.replicas.iter().filter(|node| env.shared.pacer.admit_seal(**node, segment)) {
+            env.ctx.request_replica(
                 *node,
                 WriteIo(segment, WriteStep::Seal),
                 store::Request::Seal { segment, end, at },
@@ -160,11 +175,13 @@ impl RangeWriter {
         env: &mut Env<'_>,
         segment: SegmentId,
         base: Offset,
-        replica_set: Option<Box<ReplicaSet>>,
+        mut replica_set: Box<ReplicaSet>,
     ) {
-        (self.state, self.replica_set) = (WriterState::Creating { segment, base }, replica_set);
-        if let Some(replica_set) = &mut self.replica_set {
-            replica_set.since = env.ctx.rt.now;
+        assert_eq!((replica_set.segment, replica_set.base), (segment, base), "the replicas start elsewhere");
+        replica_set.since = env.ctx.rt.now;
+        env.shared.pacer.take_slot(env.ctx.rt.now, self.id);
+        (self.state, self.replica_set) = (WriterState::Creating { segment, base }, Some(replica_set));
+        if self.has_followers() {
             env.shared.replicated.insert(self.id);
             env.ctx.rt.timers.set_earliest(WriteTimer::CheckFollowers, env.ctx.rt.now.plus(CHECK_INTERVAL));
         }
@@ -176,7 +193,7 @@ impl RangeWriter {
             return self.replica_set.as_deref_mut();
         }
         probe!("write: a follower replies for an earlier segment", self.segment() > Some(segment));
-        self.prepared_mut()?.replica_set.as_deref_mut().filter(|set| set.segment == segment)
+        Some(&mut *self.prepared_mut()?.replica_set).filter(|set| set.segment == segment)
     }
 
     pub(super) fn on_follower_reply(
@@ -220,9 +237,11 @@ impl RangeWriter {
         set.step(env.ctx, |primary, _, actions| primary.resume(follower, actions));
     }
 
-    /// Records that the local replica has fsynced everything below `end`.
-    pub(super) fn on_local_synced(&mut self, env: &mut Env<'_>, end: Offset) {
-        let set = self.replica_set.as_mut().expect("the segment has followers");
+    /// Records that the local replica has fsynced `offsets`.
+    pub(super) fn on_local_synced(&mut self, env: &mut Env<'_>, offsets: Range<Offset>) {
+        let (set, end) = (self.replica_set.as_mut().expect("this process opened the segment"), offsets.end);
+        let synced = set.primary.matched(0).unwrap_or(set.base);
+        assert!(offsets.start <= synced, "the store acknowledged an append before an earlier one");
         set.step(env.ctx, |primary, now, actions| primary.on_local_synced(now, end, actions));
         self.advance_commit(env);
     }
@@ -237,8 +256,10 @@ impl RangeWriter {
         }
         let Some((in_flight, high_watermark)) = self.state.progress_mut() else { return };
         let (committed, readable) = (set.primary.committed(), set.primary.readable_end());
-        let count = in_flight.partition_point(|append| Some(append.end) <= committed);
+        let count = in_flight.partition_point(|append| Some(append.batch.end()) <= committed);
         in_flight.drain(..count).for_each(|append| env.complete_append(self.id, &append, Ok(())));
+        let next_end = in_flight.front().map(|next| next.batch.end());
+        assert!(next_end.is_none_or(|end| readable < end), "readers see an unacknowledged append");
         if readable > *high_watermark {
             *high_watermark = readable;
             env.ctx.emit(InternalEvent::RangeAdvanced(self.id));
@@ -270,7 +291,7 @@ impl RangeWriter {
         let (status, waited) = (set.primary.status(now), now.since(set.since));
         let can_commit = status.responsive >= quorum::ack_count(set.replicas.len());
         let can_seal = status.responsive >= quorum::seal_count(set.replicas.len());
-        if status.failed && !env.ctx.meta.is_topic_in_doubt(self.id.topic) {
+        if status.failed && !env.ctx.raft.is_topic_in_doubt(&env.ctx.meta, self.id.topic) {
             set.primary
                 .failed_followers()
                 .for_each(|follower| placement::avoid(env.ctx, set.replicas[follower]));
@@ -288,13 +309,23 @@ impl RangeWriter {
             appends.iter().take_while(|append| now.since(append.at) >= timeout).count()
         };
         let timed_out = match &self.state {
-            WriterState::Creating { .. } => waited >= CREATE_TIMEOUT,
+            WriterState::Creating { .. } => waited >= set.create_timeout(env.ctx),
             WriterState::Open(open) => overdue(&open.in_flight) > 0,
             WriterState::Sealing(sealer) if matches!(sealer.step, SealStep::Draining { .. }) => {
                 waited >= timeout || overdue(&sealer.in_flight) > 0
             }
             _ => false,
         };
+        if !can_commit {
+            // The segment waits for nodes, not for disks, and must not hold up those on other nodes.
+            env.shared.pacer.release_slot(now, self.id);
+        }
+        if timed_out
+            && matches!(self.state, WriterState::Creating { .. })
+            && now.since(env.shared.pacer.opened_at) >= CREATE_TIMEOUT
+        {
+            env.follow_up(self.id, FollowUp::Stalled);
+        }
         probe!("write: a primary finds its segment fenced", status.superseded && self.open().is_some());
         if timed_out || status.superseded || (!can_commit && can_seal) {
             if env.ctx.rt.space.was_cluster_full && matches!(self.state, WriterState::Creating { .. }) {
@@ -318,10 +349,9 @@ impl RangeWriter {
     }
 
     fn is_slowed(&self, ctx: &Context) -> bool {
-        let local = std::slice::from_ref(&ctx.rt.config.node);
-        let replicas = self.replica_set.as_ref().map_or(local, |set| set.replicas());
+        let Some(ReplicaSet { replicas, .. }) = self.replica_set.as_deref() else { return false };
         self.open().is_some_and(|open| placement::is_slowed(ctx, open.segment, replicas))
-            && !ctx.meta.topic_lacks_quorum(self.id.topic)
+            && !ctx.raft.topic_lacks_quorum(&ctx.meta, self.id.topic)
     }
 
     /// If the segment could have more replicas or healthier ones, or breaks its policy, returns its lagging
@@ -329,25 +359,23 @@ impl RangeWriter {
     fn needs_move(&self, ctx: &Context, eligible: &[NodeId]) -> Option<Vec<NodeId>> {
         let (open, topic, config) = (self.open()?, self.id.topic, &ctx.rt.config);
         // Without a quorum, no segment could follow this one.
-        if ctx.rt.now.since(open.opened_at) < config.follower_lag_max || ctx.meta.topic_lacks_quorum(topic) {
+        if ctx.rt.now.since(open.opened_at) < config.follower_lag_max
+            || ctx.raft.topic_lacks_quorum(&ctx.meta, topic)
+        {
             return None;
         }
-        let (mut replicas, mut lagging) = (std::slice::from_ref(&config.node), Vec::new());
-        if let Some(set) = &self.replica_set {
-            replicas = &set.replicas;
-            let slow = set.primary.lagging_followers(
-                ctx.rt.now,
-                config.follower_lag_max,
-                config.follower_lag_bytes_max,
-            );
-            lagging.extend(slow.map(|follower| replicas[follower]));
-        }
+        let ReplicaSet { replicas, primary, .. } = self.replica_set.as_deref()?;
+        let slow =
+            primary.lagging_followers(ctx.rt.now, config.follower_lag_max, config.follower_lag_bytes_max);
+        let lagging: Vec<_> = slow.map(|follower| replicas[follower]).collect();
         // Roll only if the new set would be larger without counting the lagging nodes.
         let healthy = || eligible.iter().filter(|node| !lagging.contains(node));
-        let rules = ctx.meta.policy_of(topic).has_constraints().then(|| ctx.meta.segment_rules(topic));
+        let rules = placement_rules::policy_of(&ctx.meta, topic)
+            .has_constraints()
+            .then(|| placement_rules::segment_rules(&ctx.meta, topic));
         let usable = healthy().filter(|node| rules.as_ref().is_none_or(|rules| rules.allows(**node))).count();
         let current = healthy().filter(|node| replicas.contains(node)).count();
-        let should_move = usable.min(ctx.meta.replication_factor(topic)) > current
+        let should_move = usable.min(placement_rules::replication_factor(&ctx.meta, topic)) > current
             || placement::declines_primary(ctx, topic)
             || placement::is_misplaced(ctx, open.segment, replicas);
         should_move.then_some(lagging)
@@ -373,11 +401,6 @@ impl Ranges {
     }
 
     pub(super) fn improve_placement(&mut self, ctx: &mut Context) {
-        ctx.rt.after(PLACEMENT_CHECK_INTERVAL, WriteTimer::ImprovePlacement);
-        let cluster = ctx.meta.cluster();
-        if cluster.nodes().nth(1).is_none() && !cluster.any_policy_constrains() {
-            return;
-        }
         let eligible = placement::eligible_nodes(ctx);
         let (ids, is_last) = self.step_pass(ctx, WriteTimer::ImprovePlacement, PLACEMENT_CHECK_INTERVAL);
         // These moves have no limit, because waiting costs each range more than its pause does.
@@ -387,7 +410,9 @@ impl Ranges {
             }
         }
         let has_choice = ctx.rt.config.segment_replicas > 1 || ctx.meta.cluster().any_policy_constrains();
-        let ids = ids.into_iter().filter(|id| has_choice || ctx.meta.policy_of(id.topic).has_constraints());
+        let ids = ids
+            .into_iter()
+            .filter(|id| has_choice || placement_rules::policy_of(&ctx.meta, id.topic).has_constraints());
         let moves = ids.filter_map(|id| Some((id, self.writers[&id].needs_move(ctx, &eligible)?)));
         let moves: Vec<_> = moves.take(MOVES_PER_CHECK - self.moved).collect();
         self.moved = if is_last { 0 } else { self.moved + moves.len() };

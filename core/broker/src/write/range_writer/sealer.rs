@@ -1,13 +1,12 @@
-//! Seals an active segment: drains it, fences and seals the replica, and commits the final length to the
-//! metadata.
+//! Seals an active segment: drains it, commits the final length to the metadata, and seals its replicas.
 //!
-//! The same procedure handles rolls, failed appends and restarts. After an error it restarts from the fence
-//! until it succeeds or finds the replica out of service. It is idempotent, because it adopts an existing
-//! fence or seal.
+//! After a failure or a restart, the replicas must be fenced to find that length. An only replica is fenced
+//! here, and again after each error until that succeeds or finds it out of service. This is idempotent,
+//! because it adopts an existing fence or seal.
 //!
 //! Invariants:
 //! - The committed length is the replica's durable end after appends have stopped, so it covers every
-//!   acknowledged record. For a replicated segment it is the appended end, once all of that is committed.
+//!   acknowledged record. After a clean drain it is the appended end, once all of that is committed.
 //! - A segment opened by a previous process is sealed and never appended to.
 //! - An out-of-service replica is not sealed, because the end of its acknowledged records is unknown.
 //!   `data_loss` handles the case where it is the only replica.
@@ -15,13 +14,12 @@
 //!   replicas.
 //!
 //! ```text
+//! size, age, split      Draining ─▶ Committing ─▶ seal every replica
 //! one replica:
-//!   size, age, split    Draining ────────────▶ Sealing ─▶ Committing
 //!   failure             Draining ─▶ Fencing ─▶ Sealing ─▶ Committing
 //!   restart                         Fencing ─▶ Sealing ─▶ Committing
 //!   corruption                      Fencing ─▶ Verifying ─▶ Committing
 //! replicated:
-//!   size, age, split    Draining ─▶ Committing ─▶ seal every replica
 //!   failure, restart   (Draining) ─▶ Delegated ─▶ seal appears in the metadata
 //! ```
 
@@ -176,11 +174,7 @@ impl RangeWriter {
     /// Readers get past corruption only once its segment is sealed.
     pub(super) fn seal_if_quarantined(&mut self, env: &mut Env<'_>) {
         if self.open().is_some_and(|open| env.ctx.replicas.is_quarantined(open.segment)) {
-            if self.replica_set.is_some() {
-                self.abandon_segment(env)
-            } else {
-                self.roll(env, SealCause::Failure)
-            }
+            self.abandon_segment(env);
         }
     }
 
@@ -218,36 +212,28 @@ impl RangeWriter {
             Sealer::new(segment, base, cause, SealStep::Draining { failed: cause == SealCause::Failure });
         (sealer.in_flight, sealer.committed_end, sealer.bytes) =
             (std::mem::take(in_flight), Some(committed_end), bytes);
-        let is_roll = matches!(cause, SealCause::Size | SealCause::Age);
-        if is_roll {
+        assert!(
+            base <= committed_end && committed_end <= appended_end,
+            "the high watermark left its segment"
+        );
+        self.replica_set.as_mut().expect("an open segment has a replica set").since = env.ctx.rt.now;
+        if matches!(cause, SealCause::Size | SealCause::Age) {
             self.rolled_at = Some(env.ctx.rt.now);
-        }
-        if let Some(replica_set) = &mut self.replica_set {
-            replica_set.since = env.ctx.rt.now;
-            if is_roll {
-                sealer.next = PreparedSegment::create(env.ctx, self.id, appended_end);
-            }
+            sealer.next = PreparedSegment::create(env, self.id, appended_end);
         }
         self.state = WriterState::Sealing(sealer);
     }
 
-    /// Closes an unreplicated segment to further writes after a failed append.
-    pub(super) fn on_append_failed(&mut self, env: &mut Env<'_>) {
-        match &mut self.state {
-            WriterState::Sealing(sealer) => {
-                (sealer.cause, sealer.step) = (SealCause::Failure, SealStep::Draining { failed: true });
-            }
-            _ => self.drain_segment(env, SealCause::Failure),
-        }
-    }
-
     /// Moves on from `Draining` if no appends are in flight.
     pub(super) fn seal_if_drained(&mut self, env: &mut Env<'_>) {
-        let Some(sealer @ &Sealer { step: SealStep::Draining { failed }, cause, bytes, .. }) = self.sealer()
-        else {
+        let Some(sealer @ &Sealer { step: SealStep::Draining { failed }, bytes, .. }) = self.sealer() else {
             return;
         };
-        let is_committed = self.replica_set.as_ref().is_none_or(|set| set.primary.is_fully_committed());
+        if failed && sealer.in_flight.is_empty() {
+            return self.fence_local_replica(env);
+        }
+        let set = self.replica_set.as_ref().expect("a draining segment was open");
+        let is_committed = set.primary.is_fully_committed();
         probe!(
             "write: a seal waits for records that no request awaits",
             sealer.in_flight.is_empty() && !is_committed
@@ -256,21 +242,10 @@ impl RangeWriter {
             return;
         }
         let end = sealer.committed_end.expect("a draining segment was open");
-        if failed {
-            return self.fence_local_replica(env);
-        }
-        if self.replica_set.is_some() {
-            // A quorum has every record and no more will be sent, so commit the seal first and seal the
-            // replicas afterwards. Repair seals any replica that misses the request. A standalone node has no
-            // repair and cannot take this shortcut.
-            return self.propose_seal(env, end, bytes);
-        }
-        self.seal_local_replica(env, end);
-        // Queue this after the seal, which the metadata entry waits for. The two share their first fsyncs,
-        // and the remaining ones overlap with the entry's.
-        if matches!(cause, SealCause::Size | SealCause::Age) {
-            self.state.expect_sealing().next = PreparedSegment::create(env.ctx, self.id, end);
-        }
+        assert_eq!(Some(end), set.primary.committed(), "a seal covers exactly the committed records");
+        // A quorum has every record and no more will be sent, so commit the seal first and seal the replicas
+        // afterwards. Repair seals any replica that misses the request.
+        self.propose_seal(env, end, bytes);
     }
 
     fn fence_local_replica(&mut self, env: &mut Env<'_>) {
@@ -279,10 +254,11 @@ impl RangeWriter {
         let Sealer { segment, epoch, .. } = *sealer;
         // Another node may have sealed and deleted the segment. A missing entry does not mean that it had one
         // replica.
-        if self.replica_set.is_some() || env.ctx.meta.segment(segment).is_some_and(|it| it.replicas.len() > 1)
-        {
+        if self.has_followers() || env.ctx.meta.segment(segment).is_some_and(|it| it.replicas.len() > 1) {
             return self.delegate_seal(env);
         }
+        // From here on, only the replica knows where the segment ends.
+        self.replica_set = None;
         env.ctx.submit_to_store(WriteIo(segment, WriteStep::Fence), store::Request::Fence { segment, epoch });
     }
 
@@ -298,7 +274,7 @@ impl RangeWriter {
         }
     }
 
-    /// Stops writing to a segment that this node cannot seal alone and delegates the seal.
+    /// Stops writing to a segment that cannot be drained cleanly, and has it fenced.
     pub(super) fn abandon_segment(&mut self, env: &mut Env<'_>) {
         match self.state {
             WriterState::Open(_) => self.drain_segment(env, SealCause::Failure),
@@ -310,7 +286,12 @@ impl RangeWriter {
             // Sealing is already in progress.
             _ => return,
         }
-        self.delegate_seal(env);
+        if self.has_followers() {
+            return self.delegate_seal(env);
+        }
+        let sealer = self.state.expect_sealing();
+        (sealer.cause, sealer.step) = (SealCause::Failure, SealStep::Draining { failed: true });
+        self.seal_if_drained(env);
     }
 
     /// Continues after the only replica has answered a fence, an inspection or a seal.
@@ -388,8 +369,7 @@ impl RangeWriter {
             return;
         }
         let is_leader_change = matches!(error, MetadataError::Unknown | MetadataError::Unavailable)
-            && env.ctx.rt.now.since(sealer.proposed_at) < LEADER_CHANGE_MAX
-            && env.ctx.meta.has_other_nodes(&env.ctx.rt);
+            && env.ctx.rt.now.since(sealer.proposed_at) < LEADER_CHANGE_MAX;
         if sealer.failures > 0 || !is_leader_change {
             return self.on_seal_failed(env, error.to_string());
         }
@@ -428,7 +408,7 @@ impl RangeWriter {
                 env.ctx.propose(&Command::DeleteSegment { segment }, Proposal::Ignore);
             }
             if let Some(replica_set) = replica_set.as_ref().filter(|_| end == proposed) {
-                replica_set.seal_replicas(env.ctx, end, self.appended_at);
+                replica_set.seal_replicas(env, end, self.appended_at);
             }
         }
         let (in_flight, next) = match std::mem::replace(&mut self.state, WriterState::Idle) {
@@ -439,6 +419,7 @@ impl RangeWriter {
         for index in [&mut env.shared.stale, &mut env.shared.recovering, &mut env.shared.replicated] {
             index.remove(&self.id);
         }
+        env.shared.pacer.release_slot(env.ctx.rt.now, self.id);
         let is_quorum = replica_set.is_none_or(|replica_set| replica_set.seal_implies_quorum());
         probe!(
             "write: a seal leaves appends on fewer replicas than a quorum",

@@ -78,6 +78,15 @@ pub fn zeroing_overwrites_and_extends<D: Disk>(fixture: &mut Fixture<D>) {
     assert!(content == model, "the content differs");
 }
 
+/// `Allocate` adds zeros and keeps the content. The file stays writable after a failure.
+pub fn allocation_only_grows<D: Disk>(fixture: &mut Fixture<D>) {
+    let file = fixture.create(&root_path("f"), b"012");
+    let allocate = |len| Step::Allocate { file, len };
+    assert!(fixture.run(vec![allocate(u64::MAX)]).is_err());
+    fixture.assert_done(vec![allocate(7), write(file, 4, b"x"), allocate(2), Step::Sync(file)]);
+    assert_eq!(fixture.read_all(&root_path("f"))[..], *b"012\0x\0\0");
+}
+
 /// `Truncate` sets the length. A regrown region reads as zeros, not as its previous content.
 pub fn truncate_shrinks_and_grows<D: Disk>(fixture: &mut Fixture<D>) {
     let file = fixture.create(&root_path("f"), b"0123456789");
@@ -144,6 +153,7 @@ pub fn failed_file_is_poisoned<D: Disk>(fixture: &mut Fixture<D>) {
         for step in [
             write(file, 0, b"x"),
             Step::Zero { file, at: 0, len: 1 },
+            Step::Allocate { file, len: 1 },
             Step::Truncate { file, len: 1 },
             Step::Sync(file),
         ] {

@@ -44,6 +44,7 @@ macro_rules! disk_conformance {
             slices_are_written_back_to_back
             many_slices_and_many_bytes
             zeroing_overwrites_and_extends
+            allocation_only_grows
             truncate_shrinks_and_grows
             closing_never_fails
             unopened_handles_fail

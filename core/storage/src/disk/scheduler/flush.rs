@@ -157,7 +157,10 @@ fn only_file(steps: &[Step]) -> Option<FileId> {
 
 fn modified_file(step: &Step) -> Option<FileId> {
     match step {
-        Step::Write { file, .. } | Step::Zero { file, .. } | Step::Truncate { file, .. } => Some(*file),
+        Step::Write { file, .. }
+        | Step::Zero { file, .. }
+        | Step::Allocate { file, .. }
+        | Step::Truncate { file, .. } => Some(*file),
         _ => None,
     }
 }

@@ -3,6 +3,7 @@
 use super::write::{self, Write};
 use super::{Failure, FileSystem};
 use crate::disk::{Completion, Dir, Error, FileId, Job, Output, Step};
+use crate::format::window::Window;
 
 /// A job and its progress.
 #[derive(Clone, Debug)]
@@ -39,6 +40,11 @@ impl RunningJob {
                 fs.check_writable(file).and_then(|()| run_or_poison(fs, file, step))
             }
             Step::Sync(file) => fs.check_writable(file).and_then(|()| run_or_poison(fs, file, step)),
+            Step::Allocate { file, .. } => fs.check_writable(file).and_then(|()| fs.run(step)),
+            Step::ReadFrames { file, at, len, payload_left } => match fs.run(&Step::Read { file, at, len }) {
+                Ok(Output::Data(data)) => Ok(Output::Frames(Window::checksummed(data, payload_left).into())),
+                other => other,
+            },
             _ => fs.run(step),
         };
         self.finish_step(result);

@@ -84,6 +84,7 @@ impl MemoryDisk {
             }
             Step::Remove(_) if self.fail_removals => return Err(ErrorKind::Io),
             Step::Remove(path) => drop(self.names.remove(&name(&path)).ok_or(ErrorKind::NotFound)?),
+            Step::ReadFrames { .. } => unreachable!("the Raft log has no frames"),
             Step::Read { file, at, len } => {
                 let bytes = &self.contents[self.open.get(&file).ok_or(ErrorKind::NotOpen)?];
                 let start = (at as usize).min(bytes.len());
@@ -96,7 +97,9 @@ impl MemoryDisk {
             }
             Step::SyncDir(_) if self.fail_dir_syncs => return Err(ErrorKind::Io),
             Step::SyncDir(_) => {}
-            Step::CreateDir(_) | Step::RemoveDir(_) | Step::Truncate { .. } => return Err(ErrorKind::Other),
+            Step::CreateDir(_) | Step::RemoveDir(_) | Step::Allocate { .. } | Step::Truncate { .. } => {
+                return Err(ErrorKind::Other);
+            }
         }
         Ok(Output::Done)
     }

@@ -79,12 +79,22 @@ impl Replica {
         self.log.as_ref().map_or(0, |log| log.unsent_bytes())
     }
 
+    /// The payload size of this replica's next journal record.
+    pub(in crate::store) fn unjournaled_bytes(&self) -> u64 {
+        self.log.as_ref().map_or(0, |log| log.appended.position - log.journal_from())
+    }
+
+    /// Whether a journal file has frames whose write-back has not started.
+    pub(in crate::store) fn needs_write_back(&self, file_index: usize) -> bool {
+        self.log.as_ref().is_some_and(|log| log.file_submitted.position < log.journaled[file_index])
+    }
+
     /// Whether buffered frames may go to journal generation `journal_sequence`. They may not while a queued
     /// request needs them in the log file.
     pub(in crate::store) fn may_journal(&self, shared: &SharedState, journal_sequence: u64) -> bool {
         self.queue.is_empty()
             && self.meta.first_journal_sequence <= journal_sequence
-            && self.log.as_ref().is_some_and(|log| log.may_journal() && log.is_preallocated(shared))
+            && self.log.as_ref().is_some_and(|log| log.is_preallocated(shared))
     }
 
     /// Writes and fsyncs buffered frames to the log file, up to the flush size limit. Returns the byte count,
@@ -117,16 +127,13 @@ impl Replica {
         shared.on_flush_submitted(in_flight);
         let mut steps = Vec::with_capacity(4);
         let file = log.file_or_open(shared, segment, &mut steps);
+        let (allocate, zeros) = log.plan_space(shared, boundary.position);
+        steps.extend(allocate.map(|len| Step::Allocate { file, len }));
         steps.push(Step::Write { file, at: from, data });
-        let zeros = log.padding_len(shared, boundary.position, in_flight);
         if zeros > 0 {
             steps.push(Step::Zero { file, at: boundary.position, len: zeros });
         }
         steps.push(Step::Sync(file));
-        log.allocated = log.allocated.max(boundary.position + zeros);
-        if boundary.position > log.submitted.position {
-            log.file_only = boundary.position;
-        }
         (log.submitted, log.file_submitted) = (boundary, boundary);
         log.flushes += 1;
         shared.submit(JobOwner::Flush { flush_group, segment, boundary }, steps);
@@ -157,7 +164,7 @@ impl Replica {
         let idle = self.task.is_none() && self.reads == 0;
         let Some(log) = self.log.as_mut().filter(|log| log.is_file(file)) else { return };
         if !failed {
-            log.allocated = log.allocated.max(end);
+            (log.allocated, log.filled) = (log.allocated.max(end), log.filled.max(end));
         } else if idle && log.flushes == 0 {
             log.close(shared);
         }
@@ -165,11 +172,10 @@ impl Replica {
 
     /// Returns the frames to journal, with their start position and end boundary. They stay buffered until
     /// they are written back.
-    pub(in crate::store) fn take_unsent(&mut self) -> Option<(u64, FrameBoundary, Vec<Bytes>)> {
+    pub(in crate::store) fn take_unjournaled(&mut self) -> Option<(u64, FrameBoundary, Vec<Bytes>)> {
         let log = self.log.as_mut()?;
-        let from = log.submitted.position;
-        let data = log.frames(from, log.appended.position);
-        log.submitted = log.appended;
+        let from = log.journal_from();
+        let data = log.take_unjournaled();
         log.flushes += 1;
         Some((from, log.appended, data))
     }

@@ -1,15 +1,19 @@
 //! Replica creation.
 //!
-//! A directory belongs to the store once it contains a `copy.meta` for its segment. Creation writes that file
-//! first and fsyncs every directory entry. An earlier crash therefore leaves nothing that looks like a
-//! replica, and foreign files are never touched.
+//! A directory belongs to the store once a `copy.meta` or an entry in the state log describes it. Its log is
+//! empty until then, so an earlier crash leaves nothing that looks like a replica, and foreign files are never
+//! touched.
+//!
+//! Most creations make the directory and an empty log durable, and then the entry. The others write
+//! `copy.meta` first and a creation marker last.
 
 use types::WallTime;
 
 use super::log::{FrameBoundary, Log};
-use super::{Replica, Task};
+use super::{Replica, Task, reason_of};
 use crate::disk::{self, ErrorKind, FileId, Name, Output, Step};
 use crate::format::meta::Meta;
+use crate::format::state_log::{EPOCH_MAX, MetaFile};
 use crate::segment::index::SparseIndex;
 use crate::segment::layout;
 use crate::store::shared_state::{JobOwner, SharedState};
@@ -22,6 +26,8 @@ pub(super) struct CreateTask {
     recycled: Option<Name>,
     /// Index of the job step that creates the marker, if any.
     marker_step: Option<usize>,
+    /// The job leaves `copy.meta` and the marker to the state log.
+    defers_meta: bool,
     stage: CreateStage,
 }
 
@@ -35,6 +41,10 @@ enum CreateStage {
     ListDir,
     /// Creating the files in an existing directory.
     Files,
+    /// Writing the entry to the state log.
+    Entry,
+    /// Writing `copy.meta` and the marker after all, because the state log has failed.
+    Fallback,
 }
 
 impl Replica {
@@ -48,7 +58,14 @@ impl Replica {
         let mut replica =
             Self::new(Meta { first_journal_sequence: shared.journal.current_sequence(), ..meta });
         let stage = CreateStage::AwaitDescriptor { expect_full };
-        let task = CreateTask { request, file: shared.new_file(), recycled: None, marker_step: None, stage };
+        let task = CreateTask {
+            request,
+            file: shared.new_file(),
+            recycled: None,
+            marker_step: None,
+            defers_meta: false,
+            stage,
+        };
         replica.task = Some(Box::new(Task::Create(task)));
         if shared.may_open() {
             replica.begin_creation(shared);
@@ -75,6 +92,7 @@ impl Replica {
             file: *file,
             recycled,
             marker_step: None,
+            defers_meta: false,
             stage: CreateStage::All,
         };
         shared.opening += 1;
@@ -108,8 +126,17 @@ impl Replica {
                 shared.submit(JobOwner::BestEffort, [&steps[..], &[remove]].concat());
             }
         }
-        steps.extend(self.meta_steps(shared));
-        if task.stage == CreateStage::All && task.recycled.is_none() {
+        // Without `copy.meta`, an earlier replica's entry could pass this log off as its own.
+        let is_new = task.stage == CreateStage::All
+            && task.recycled.is_none()
+            && !shared.state_log.may_mention(segment);
+        let has_marker = shared.markers.contains(&segment);
+        let is_ordinary = !has_marker && self.meta.is_in_service() && self.meta.epoch <= EPOCH_MAX;
+        task.defers_meta = is_new && is_ordinary && shared.may_defer_meta();
+        if !task.defers_meta {
+            steps.extend(self.meta_steps(shared));
+        }
+        if is_new {
             // Startup removes an empty log that has no `copy.meta`, so the two can share a directory fsync.
             steps.pop_if(|step| matches!(step, Step::SyncDir(_)));
         }
@@ -125,7 +152,7 @@ impl Replica {
         steps.push(Step::SyncDir(None));
         // Create the marker only after the replica's directory is durable. Otherwise a power loss could leave
         // a marker for a replica that never existed.
-        if !shared.markers.contains(&segment) {
+        if !has_marker && !task.defers_meta {
             task.marker_step = Some(steps.len());
             steps.push(Step::CreateDir(layout::marker(segment)));
             steps.push(Step::SyncDir(None));
@@ -145,7 +172,23 @@ impl Replica {
     ) {
         let segment = self.meta.segment;
         match (task.stage, result) {
-            (CreateStage::All | CreateStage::Files, Ok(output)) => self.on_created(shared, &task, &output),
+            (CreateStage::All, Ok(_)) if task.defers_meta => {
+                self.task = Some(Box::new(Task::Create(CreateTask { stage: CreateStage::Entry, ..task })));
+                shared.defer_meta(segment);
+                shared.state_log.commit(self.entry(MetaFile::Unwritten));
+            }
+            (CreateStage::All | CreateStage::Files | CreateStage::Fallback, Ok(output)) => {
+                shared.markers.insert(segment);
+                shared.state_log.forget(shared.now, segment);
+                self.on_created(shared, &task, Ok(output));
+            }
+            (CreateStage::Entry, Err(_)) => {
+                let mut steps = self.meta_steps(shared);
+                steps.extend([Step::CreateDir(layout::marker(segment)), Step::SyncDir(None)]);
+                self.task = Some(Box::new(Task::Create(CreateTask { stage: CreateStage::Fallback, ..task })));
+                shared.submit(JobOwner::Task(segment), steps);
+            }
+            (CreateStage::Entry | CreateStage::Fallback, result) => self.on_created(shared, &task, result),
             (CreateStage::All, Err(error)) if error.kind == ErrorKind::Exists && error.step == 0 => {
                 if shared.half_created.contains_key(&segment) {
                     return self.submit_create(shared, CreateTask { stage: CreateStage::Files, ..task });
@@ -171,7 +214,10 @@ impl Replica {
                 }
             }
             (CreateStage::AwaitDescriptor { .. }, Ok(_)) => unreachable!("no job was submitted"),
-            (CreateStage::ListDir, Ok(Output::Done | Output::Length(_) | Output::Data(_))) => {
+            (
+                CreateStage::ListDir,
+                Ok(Output::Done | Output::Length(_) | Output::Data(_) | Output::Frames(_)),
+            ) => {
                 self.fail_create(shared, &task, Error::Exists);
             }
             (_, Err(error)) => {
@@ -193,22 +239,28 @@ impl Replica {
         }
     }
 
-    fn on_created(&mut self, shared: &mut SharedState, task: &CreateTask, output: &Output) {
+    /// After a failure the replica stays, but stopped. Its entry may have reached the disk, and would indicate
+    /// lost records if the directory were removed.
+    fn on_created(
+        &mut self,
+        shared: &mut SharedState,
+        task: &CreateTask,
+        result: Result<Output, disk::Error>,
+    ) {
         let segment = self.meta.segment;
-        let allocated = match output {
-            Output::Length(len) => *len,
-            Output::Done | Output::Data(_) | Output::Entries(_) => 0,
-        };
+        let allocated = if let Ok(Output::Length(len)) = result { len } else { 0 };
         shared.half_created.remove(&segment);
-        shared.markers.insert(segment);
-        shared.state_log.forget(shared.now, segment);
-        self.meta_tmp_absent = true;
+        self.meta_tmp_absent = result.is_ok();
         let boundary = FrameBoundary { end: self.meta.base, position: 0 };
         let path = layout::log(segment, self.meta.base);
         let mut log = Log::new(path, boundary, SparseIndex::default(), allocated, WallTime::default());
         log.set_file(shared, segment, task.file);
+        log.stopped = result.as_ref().err().map(reason_of);
         self.log = Some(Box::new(log));
-        shared.reply(task.request, Reply::Created);
+        shared.reply(
+            task.request,
+            result.map_err(Error::Storage).map_or_else(Reply::Failed, |_| Reply::Created),
+        );
     }
 
     /// Cleans up after a creation that failed with `ENOSPC`. The node keeps running, so startup cleanup would

@@ -24,6 +24,12 @@ use crate::store::{FailReason, RequestId};
 /// buffer. This dominates for small batches.
 const CACHED_OVERHEAD_BYTES: usize = 256;
 
+/// Copying and checksumming a smaller payload for the journal is cheaper than sharing it.
+const SHARED_PAYLOAD_BYTES_MIN: usize = 512;
+
+/// Allocating writes nothing, so it may reach this many times as far ahead as zero-filling.
+const ALLOCATE_FACTOR: u64 = 4;
+
 /// A position between two frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) struct FrameBoundary {
@@ -58,13 +64,17 @@ pub(in crate::store) struct Log {
     pub(super) opening: bool,
     /// Allocated length. Writing below it does not change the file's length.
     pub(super) allocated: u64,
+    /// Blocks below this have been written. The first write to any other also changes file-system metadata.
+    pub(super) filled: u64,
     pub(in crate::store) appended: FrameBoundary,
     /// Submitted to the log file or the journal.
     pub(in crate::store) submitted: FrameBoundary,
     /// Submitted to the log file.
     pub(in crate::store) file_submitted: FrameBoundary,
-    /// End position of the last data that went to the log file without being journaled.
-    pub(in crate::store) file_only: u64,
+    /// End position of the last flush of new frames that grew the file.
+    grown_by: u64,
+    /// End position of the last frame submitted to the journal.
+    journal_submitted: u64,
     pub(in crate::store) synced: FrameBoundary,
     pub(in crate::store) written: FrameBoundary,
     /// The highest log position held by each of the two journal files.
@@ -95,10 +105,12 @@ impl Log {
             file: None,
             opening: false,
             allocated,
+            filled: allocated,
             appended: boundary,
             submitted: boundary,
             file_submitted: boundary,
-            file_only: boundary.position,
+            grown_by: 0,
+            journal_submitted: 0,
             synced: boundary,
             written: boundary,
             journaled: [0; 2],
@@ -130,20 +142,43 @@ impl Log {
         !self.pending_appends.is_empty()
     }
 
-    /// Whether everything submitted so far is durable or already ahead in the journal.
-    ///
-    /// More frames may be journaled only then. Recovery assumes that journaled frames follow durable data,
-    /// and treats bad bytes before them as corruption.
-    pub(in crate::store) fn may_journal(&self) -> bool {
-        self.file_only <= self.synced.position
-    }
-
-    /// Whether the file has allocated blocks for all accepted frames, or preallocation is disabled.
+    /// Whether the file has durably allocated blocks for all accepted frames, if preallocation is enabled.
     ///
     /// Only such frames are journaled, because startup must replay them before they can be read, even on a
     /// full volume.
     pub(super) fn is_preallocated(&self, shared: &SharedState) -> bool {
-        self.appended.position <= self.allocated || shared.config.preallocate_bytes.1 == 0
+        let fits = self.appended.position <= self.allocated || shared.config.preallocate_bytes.1 == 0;
+        fits && self.grown_by <= self.synced.position
+    }
+
+    /// Where the next journal record starts. It repeats frames that are in flight only to the log file,
+    /// because recovery treats bad bytes before a journaled frame as corruption.
+    pub(super) fn journal_from(&self) -> u64 {
+        self.journal_submitted.max(self.synced.position)
+    }
+
+    /// Marks the frames after [`journal_from`](Self::journal_from) as submitted to the journal, and returns
+    /// them. Every second slice is a shared payload. The others are copies of the bytes in between.
+    pub(super) fn take_unjournaled(&mut self) -> Vec<Bytes> {
+        let from = self.journal_from();
+        let count = self.buffered.iter().rev().take_while(|frame| frame.boundary.position > from).count();
+        let frames = self.buffered.range(self.buffered.len() - count..);
+        let lengths = frames.clone().map(|frame| frame.batch.payload.len());
+        let total = count * HEADER_BYTES + lengths.clone().sum::<usize>();
+        assert_eq!(from + total as u64, self.appended.position, "frames are buffered until they are durable");
+        let shared: usize = lengths.filter(|len| *len >= SHARED_PAYLOAD_BYTES_MIN).sum();
+        let (mut copied, mut data) = (BytesMut::with_capacity(total - shared), Vec::new());
+        for BufferedFrame { header, batch, .. } in frames {
+            copied.extend_from_slice(header);
+            if batch.payload.len() < SHARED_PAYLOAD_BYTES_MIN {
+                copied.extend_from_slice(&batch.payload);
+            } else {
+                data.extend([copied.split().freeze(), batch.payload.clone()]);
+            }
+        }
+        data.extend((!copied.is_empty()).then(|| copied.freeze()));
+        (self.submitted, self.journal_submitted) = (self.appended, self.appended.position);
+        data
     }
 
     /// Bytes accepted and not yet sent to the disk.
@@ -190,7 +225,7 @@ impl Log {
     /// Drops everything past `boundary`, which becomes the final end. The log must be fully flushed.
     pub(super) fn trim(&mut self, boundary: FrameBoundary) {
         (self.appended, self.submitted, self.file_submitted) = (boundary, boundary, boundary);
-        (self.synced, self.written, self.file_only) = (boundary, boundary, boundary.position);
+        (self.synced, self.written, self.grown_by, self.journal_submitted) = (boundary, boundary, 0, 0);
         self.allocated = boundary.position;
         self.index.truncate(boundary.position);
         while self.cache.back().is_some_and(|batch| batch.header.end_offset() > boundary.end) {
@@ -204,6 +239,7 @@ impl Log {
         self.appended = self.synced;
         self.submitted = self.synced;
         self.file_submitted = self.written;
+        (self.filled, self.grown_by, self.journal_submitted) = (self.written.position, 0, 0);
         self.index.truncate(self.synced.position);
         let synced = self.synced.position;
         self.buffered.retain(|frame| frame.boundary.position <= synced);
@@ -294,21 +330,40 @@ impl Log {
     }
 
     /// Bytes to preallocate while the log is idle: the same amount as after a flush, once half of it has been
-    /// used. `None` if enough remains, or the log is busy or has failed.
+    /// used. `None` if enough remains, or the log is busy, has failed or has space for the journal.
     pub(super) fn idle_prealloc_len(&self, shared: &SharedState) -> Option<u64> {
         let (min, max) = shared.config.preallocate_bytes;
         let (end, len) = (self.appended.position, self.appended.position.clamp(min, max));
         let eligible = self.has_file() && self.is_flushed() && self.stopped.is_none() && !self.tail_unsynced;
-        (eligible && len > 0 && self.allocated.saturating_sub(end) < len / 2)
+        (eligible && len > 0 && self.filled >= self.allocated && self.allocated.saturating_sub(end) < len / 2)
             .then(|| len.next_multiple_of(shared.config.block_bytes))
     }
 
-    /// Zeros to write after a flush that ends at `end`. They pad to a block boundary and, unless many bytes
-    /// are in flight, preallocate space for later flushes.
-    pub(super) fn padding_len(&self, shared: &SharedState, end: u64, in_flight: u64) -> u64 {
+    /// Plans the space for a flush that ends at `end`. Returns the length to allocate before the write, if
+    /// any, and the number of zeros to write after it, which at least pad it to a block boundary.
+    ///
+    /// A log that gets small flushes of its own is zero-filled ahead, so that their fsyncs change no metadata.
+    /// A journaled log is rarely fsynced and only needs the space: zeros would be a third write of each byte.
+    pub(super) fn plan_space(&mut self, shared: &SharedState, end: u64) -> (Option<u64>, u64) {
         let (min, max) = shared.config.preallocate_bytes;
-        let grows = end > self.allocated && in_flight < shared.config.preallocate_below_bytes;
-        let prealloc = if grows { end.clamp(min, max) } else { 0 };
-        (end + prealloc).next_multiple_of(shared.config.block_bytes) - end
+        let padded = |position: u64| position.next_multiple_of(shared.config.block_bytes);
+        let is_small = end - self.written.position < shared.config.preallocate_below_bytes;
+        let is_write_back = self.file_submitted.position < self.submitted.position;
+        let (mut allocate, mut zeros_end) = (None, padded(end));
+        if is_write_back || (is_small && shared.journal.is_in_demand) {
+            let ahead = end.clamp(min, max.saturating_mul(ALLOCATE_FACTOR));
+            // Journaled frames always fit, so writing only them back needs no free space.
+            allocate = (end > self.allocated && ahead > 0).then(|| padded(end + ahead));
+        } else if is_small && end > self.filled {
+            // A flush that fits in the file must succeed on a full volume.
+            let limit = if end <= self.allocated { self.allocated } else { u64::MAX };
+            zeros_end = padded(limit.min(end + end.clamp(min, max)));
+        }
+        let len = allocate.unwrap_or(zeros_end);
+        if len > self.allocated && end > self.submitted.position {
+            self.grown_by = end;
+        }
+        (self.allocated, self.filled) = (self.allocated.max(len), self.filled.max(zeros_end));
+        (allocate, zeros_end - end)
     }
 }

@@ -34,12 +34,12 @@ pub(super) struct DeferredReplay {
     lost: Option<u64>,
 }
 
-/// The steps that fsync a replica's directory and then read its `copy.meta`.
-pub(in crate::store) fn read_meta(segment: SegmentId, file: FileId) -> Vec<Step> {
+/// The steps that read a replica's `copy.meta`, after an fsync of its directory if `syncs_dir`.
+pub(in crate::store) fn read_meta(segment: SegmentId, file: FileId, syncs_dir: bool) -> Vec<Step> {
     let open = Step::Open { file, path: layout::meta(segment) };
     // Read one extra byte to detect an oversized file.
     let read = Step::Read { file, at: 0, len: META_BYTES + 1 };
-    vec![Step::SyncDir(Some(layout::dir(segment))), open, read]
+    syncs_dir.then(|| Step::SyncDir(Some(layout::dir(segment)))).into_iter().chain([open, read]).collect()
 }
 
 impl Replica {
@@ -79,9 +79,15 @@ impl Replica {
 
     /// Installs the decoded `copy.meta`, and resumes an interrupted deletion or writes a correction back.
     pub(in crate::store) fn load_meta(&mut self, shared: &mut SharedState, meta: Meta, is_corrected: bool) {
-        self.meta = meta;
-        self.logged = shared.state_log.checkpoints().get(&meta.segment).copied().map(Box::new);
+        let entry = shared.state_log.get(meta.segment);
+        self.meta = entry.map_or(meta, |entry| entry.apply_to(meta));
+        self.logged = entry.map(|entry| Box::new(entry.checkpoint()));
         self.meta_state = MetaState::Loaded;
+        if shared.is_meta_deferred(meta.segment) {
+            shared.queue_deferred_meta(meta.segment);
+        } else if meta.sealed_at.is_some() {
+            shared.on_sealed(meta.segment);
+        }
         if meta.deleting {
             self.delete(shared, None);
         } else if is_corrected {
@@ -100,7 +106,7 @@ impl Replica {
         }
         let (segment, file) = (self.meta.segment, shared.new_file());
         self.task = Some(Box::new(Task::ReadMeta(file)));
-        shared.submit(JobOwner::Task(segment), read_meta(segment, file));
+        shared.submit(JobOwner::Task(segment), read_meta(segment, file, true));
     }
 
     pub(super) fn on_meta_read(
@@ -113,9 +119,16 @@ impl Replica {
         let segment = self.meta.segment;
         let data = match result {
             Ok(Output::Data(data)) => data,
-            Ok(Output::Done | Output::Length(_) | Output::Entries(_)) => Default::default(),
-            // Without `copy.meta` there is no replica, and the directory is foreign.
-            Err(error) if error.kind == ErrorKind::NotFound => return self.deleted = true,
+            Ok(Output::Done | Output::Length(_) | Output::Frames(_) | Output::Entries(_)) => {
+                Default::default()
+            }
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                match shared.state_log.get(segment).and_then(|entry| entry.unwritten_meta()) {
+                    Some(meta) => meta.encode(),
+                    // There is no replica, and the directory is foreign.
+                    None => return self.deleted = true,
+                }
+            }
             Err(error) => return self.fail_queued(shared, &Error::Storage(error)),
         };
         match Meta::decode_correcting(&data) {

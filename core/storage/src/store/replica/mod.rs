@@ -20,6 +20,7 @@ mod log;
 mod meta_retry;
 mod open;
 mod patch;
+mod persist;
 mod read;
 mod recheck;
 mod remove;
@@ -38,6 +39,7 @@ pub(super) use self::meta_retry::META_DAMAGED;
 use self::meta_retry::MetaState;
 pub(super) use self::meta_retry::read_meta;
 use self::open::OpenTask;
+use self::persist::PersistTask;
 pub(super) use self::read::ReadOp;
 pub(super) use self::recheck::Recheck;
 use self::remove::DeleteTask;
@@ -77,6 +79,8 @@ pub(super) struct Replica {
     needs_dir_sync: bool,
     /// The replica is queued until the open file limit lets it open or create its log.
     awaiting_descriptor: bool,
+    /// The state log may hold a seal that has failed, which would drop any further append.
+    may_be_sealed: bool,
     deleted: bool,
 }
 
@@ -91,6 +95,7 @@ enum Task {
     /// Truncating the partial write that `ENOSPC` left in the log.
     TruncateTail,
     Seal(SealTask),
+    Persist(PersistTask),
     Rebuilt(RebuiltTask),
     Quarantine(QuarantineTask),
     Patch(RequestId),
@@ -128,6 +133,7 @@ impl Replica {
             meta_tmp_absent: false,
             needs_dir_sync: false,
             awaiting_descriptor: false,
+            may_be_sealed: false,
             deleted: false,
         }
     }
@@ -293,6 +299,7 @@ impl Replica {
             Task::Fence(task) => self.on_fence_completed(shared, task, result),
             Task::TruncateTail => self.on_truncate_completed(&result),
             Task::Seal(task) => self.on_seal_step(shared, task, result),
+            Task::Persist(task) => self.on_persist_step(shared, task, result),
             Task::Rebuilt(task) => self.on_rebuilt_completed(shared, &task, result),
             Task::Quarantine(task) => self.on_quarantine_completed(shared, task, result),
             Task::Patch(request) => self.on_patch_completed(shared, request, result),
@@ -385,29 +392,14 @@ impl Replica {
         Checkpoint::latest(&self.meta, self.logged.as_deref().copied())
     }
 
-    /// Queues the durable end for the state log.
-    fn record_checkpoint(&self, shared: &mut SharedState) {
-        let Some(log) = self.log.as_ref().filter(|log| log.synced.position > 0) else { return };
-        if !self.meta.deleting && !self.must_preserve_watermark() {
-            let FrameBoundary { end, position } = log.synced;
-            let checkpoint =
-                Checkpoint { nonce: self.meta.nonce, position, end, written: log.written.position };
-            shared.state_log.record(shared.now, self.meta.segment, checkpoint);
-        }
-    }
-
     /// Writes an idle replica's durable end to `copy.meta`.
     pub(super) fn checkpoint(&mut self, shared: &mut SharedState) {
         if let Some(log) = self.log.as_mut().filter(|log| log.is_flushed()) {
             log.shrink_to_fit();
         }
-        let Some(log) = self.log.as_ref().filter(|_| self.needs_checkpoint() && self.task.is_none()) else {
-            return;
-        };
-        self.meta.durable_position = log.written.position;
-        self.meta.durable_end = log.written.end;
-        shared.checkpoints.in_flight += 1;
-        self.replace_meta(shared, JobOwner::Checkpoint);
+        if self.needs_checkpoint() && self.task.is_none() && !shared.is_meta_deferred(self.meta.segment) {
+            self.write_meta_in_background(shared);
+        }
     }
 
     /// Whether the durable end in `copy.meta` is out of date and may be updated.

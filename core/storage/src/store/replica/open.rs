@@ -183,10 +183,11 @@ impl Replica {
     fn on_log_missing(&mut self, shared: &mut SharedState, context: OpenContext) {
         let segment = self.meta.segment;
         let path = layout::log(segment, self.meta.base);
-        // The marker is created after the log, which may have acknowledged records before its first
-        // checkpoint. A rebuilding replica can have inherited its marker.
-        let existed =
-            self.last_checkpoint().position > 0 || shared.markers.contains(&segment) && !self.meta.rebuilding;
+        // The entry and the marker are created after the log, which may have acknowledged records before its
+        // first checkpoint. A rebuilding replica can have inherited its marker.
+        let existed = self.meta.durable_position > 0
+            || self.logged.as_ref().is_some_and(|logged| logged.nonce == self.meta.nonce)
+            || shared.markers.contains(&segment) && !self.meta.rebuilding;
         if !existed && self.meta.sealed_at.is_none() && self.meta.quarantined.is_none() {
             let create = Step::Create { file: context.file, path };
             self.needs_dir_sync = true;
@@ -336,13 +337,13 @@ impl Replica {
 fn length(output: &Output) -> u64 {
     match output {
         Output::Length(len) => *len,
-        Output::Done | Output::Data(_) | Output::Entries(_) => 0,
+        Output::Done | Output::Data(_) | Output::Frames(_) | Output::Entries(_) => 0,
     }
 }
 
 fn data(output: Output) -> Bytes {
     match output {
         Output::Data(data) => data,
-        Output::Done | Output::Length(_) | Output::Entries(_) => Bytes::new(),
+        Output::Done | Output::Length(_) | Output::Frames(_) | Output::Entries(_) => Bytes::new(),
     }
 }

@@ -128,17 +128,19 @@ impl Replica {
 
     /// Submits the operation's next disk read, or finishes it.
     fn continue_read(&mut self, shared: &mut SharedState, op: Box<ReadOp>) {
-        let next_read = match &op.kind {
-            ReadKind::Batches { reader, .. } => Some(reader.next_read()),
-            ReadKind::Resync { search, .. } => search.next_read(),
-            ReadKind::Time { scan, .. } | ReadKind::Verify { scan, .. } => scan.next_read(),
+        let (next_read, payload_left) = match &op.kind {
+            ReadKind::Batches { reader, .. } => (Some(reader.next_read()), 0),
+            ReadKind::Resync { search, .. } => (search.next_read(), 0),
+            ReadKind::Time { scan, .. } | ReadKind::Verify { scan, .. } => {
+                (scan.next_read(), scan.payload_left())
+            }
         };
         let Some((at, len)) = next_read else { return self.finish_scan(shared, *op) };
         let segment = self.meta.segment;
         let log = self.log.as_mut().expect("a replica is opened before it is read");
         let file = log.file(shared, segment);
         self.reads += 1;
-        shared.submit(JobOwner::Read(segment, op), vec![Step::Read { file, at, len }]);
+        shared.submit(JobOwner::Read(segment, op), vec![Step::ReadFrames { file, at, len, payload_left }]);
     }
 
     pub(in crate::store) fn on_read_completed(
@@ -155,11 +157,11 @@ impl Replica {
                 shared
                     .reply(op.request, Reply::Failed(missing.map_or(Error::Storage(error), Error::Damaged)));
             }
-            Ok(Output::Done | Output::Length(_) | Output::Entries(_)) => {
+            Ok(Output::Done | Output::Length(_) | Output::Data(_) | Output::Entries(_)) => {
                 shared.reply(op.request, Reply::Failed(Error::Overloaded));
             }
-            Ok(Output::Data(data)) => match &mut op.kind {
-                ReadKind::Batches { reader, from, bytes_max, skipped_damage } => match reader.feed(data) {
+            Ok(Output::Frames(data)) => match &mut op.kind {
+                ReadKind::Batches { reader, from, bytes_max, skipped_damage } => match reader.feed(*data) {
                     Progress::More => self.continue_read(shared, op),
                     Progress::Done(batches) => shared.reply(op.request, Reply::Read(batches)),
                     Progress::Damaged(_) if op.start > 0 && skipped_damage.is_none() => {
@@ -187,7 +189,7 @@ impl Replica {
                 }
                 ReadKind::Time { scan, at, older_end, found, bad_hint, .. } => {
                     let (time, start) = (*at, op.start);
-                    scan.feed(data, &mut |frame| {
+                    scan.feed(*data, &mut |frame| {
                         let reached = frame.header.append_time >= time;
                         // The index entry should point at a frame before the target time. If not, an earlier
                         // frame may qualify.
@@ -203,7 +205,7 @@ impl Replica {
                     self.continue_read(shared, op);
                 }
                 ReadKind::Verify { scan, report, .. } => {
-                    scan.feed(data, &mut |frame| {
+                    scan.feed(*data, &mut |frame| {
                         report.records += u64::from(frame.header.record_count);
                         report.bytes += frame.header.frame_len();
                         true

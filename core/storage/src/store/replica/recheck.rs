@@ -24,6 +24,9 @@ pub(in crate::store) struct Recheck {
 impl Replica {
     /// Checks `copy.meta`, rewrites it if necessary, and then replies to the verification.
     pub(super) fn recheck(&mut self, shared: &mut SharedState, request: RequestId, report: Report) {
+        if shared.is_meta_deferred(self.meta.segment) {
+            return shared.reply(request, Reply::Verified(report));
+        }
         let (segment, file) = (self.meta.segment, shared.new_file());
         let open = Step::Open { file, path: layout::meta(segment) };
         let steps = vec![open, Step::Read { file, at: 0, len: META_BYTES + 1 }];

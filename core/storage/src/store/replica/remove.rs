@@ -38,6 +38,8 @@ enum DeleteStage {
     Shrink(ReclaimChunk),
     /// The log is being unlinked. `None` means that the throttle was bypassed.
     Unlink(Option<ReclaimChunk>),
+    /// No intent was recorded, so the log's removal is being fsynced before the state log forgets the replica.
+    Forget,
     /// `copy.meta` is being removed.
     Meta,
     /// The directory is being removed.
@@ -52,7 +54,6 @@ impl Replica {
     /// Deletes the replica, for a request or to resume an interrupted deletion.
     pub(in crate::store) fn delete(&mut self, shared: &mut SharedState, request: Option<RequestId>) {
         self.meta.deleting = true;
-        shared.state_log.forget(shared.now, self.meta.segment);
         self.task = Some(Box::new(Task::Delete(DeleteTask { request, stage: DeleteStage::Intent })));
         self.replace_meta(shared, JobOwner::Task(self.meta.segment));
     }
@@ -72,6 +73,7 @@ impl Replica {
             DeleteStage::Intent
             | DeleteStage::Queued
             | DeleteStage::Unlink(None)
+            | DeleteStage::Forget
             | DeleteStage::Meta
             | DeleteStage::Dir => {}
         }
@@ -81,6 +83,10 @@ impl Replica {
             (DeleteStage::Intent, intent) => {
                 if intent.as_ref().is_err_and(|error| error.kind == ErrorKind::Full) {
                     shared.on_disk_full();
+                }
+                // Until now, the entry may have been the only record of a fence.
+                if intent.is_ok() {
+                    shared.state_log.forget(shared.now, segment);
                 }
                 self.remove_log(shared, request, intent.is_ok());
             }
@@ -99,6 +105,10 @@ impl Replica {
             (DeleteStage::Unlink(_), Err(error)) if error.kind == ErrorKind::NotFound => {
                 self.remove_meta(shared, request)
             }
+            (DeleteStage::Forget, Ok(_) | Err(disk::Error { kind: ErrorKind::NotFound, .. })) => {
+                shared.state_log.forget(shared.now, segment);
+                self.remove_meta(shared, request);
+            }
             (DeleteStage::Meta, Ok(_)) => self.remove_dir(shared, request),
             (DeleteStage::Meta, Err(error)) if error.kind == ErrorKind::NotFound => {
                 self.remove_dir(shared, request)
@@ -113,7 +123,10 @@ impl Replica {
             {
                 self.finish_delete(shared, request);
             }
-            (DeleteStage::Unlink(_) | DeleteStage::Meta | DeleteStage::Dir, Err(error)) => {
+            (
+                DeleteStage::Unlink(_) | DeleteStage::Forget | DeleteStage::Meta | DeleteStage::Dir,
+                Err(error),
+            ) => {
                 self.meta_tmp_absent = false;
                 if let Some(request) = request {
                     shared.reply(request, Reply::Failed(Error::Storage(error)));
@@ -185,6 +198,9 @@ impl Replica {
     fn remove_meta(&mut self, shared: &mut SharedState, request: Option<RequestId>) {
         let segment = self.meta.segment;
         let dir = Some(layout::dir(segment));
+        if shared.state_log.get(segment).is_some() {
+            return self.submit_delete_step(shared, request, DeleteStage::Forget, vec![Step::SyncDir(dir)]);
+        }
         // An entry that outlived `copy.meta` would indicate lost records.
         shared.write_state_of(segment);
         shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::meta_tmp(segment))]);

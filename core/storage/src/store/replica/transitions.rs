@@ -34,7 +34,7 @@ pub(super) struct SealTask {
     /// The flag's previous value, restored on failure. Sealing clears it, because a sealed replica holds the
     /// complete segment.
     rebuilding: bool,
-    /// The search for the byte position of `end`. `None` once `copy.meta` is being written.
+    /// The search for the byte position of `end`. `None` once the seal is being written.
     scan: Option<Scan>,
 }
 
@@ -47,8 +47,7 @@ impl Replica {
         // safe.
         self.meta.epoch = epoch;
         self.update_durable_end();
-        self.task = Some(Box::new(Task::Fence(FenceTask { request })));
-        self.replace_meta(shared, JobOwner::Task(self.meta.segment));
+        self.persist(shared, Task::Fence(FenceTask { request }), !self.is_sealed());
     }
 
     pub(super) fn on_fence_completed(
@@ -68,8 +67,10 @@ impl Replica {
     /// is not a device failure, and if another node is lost, the segment cannot be sealed without backfilling
     /// this replica.
     fn truncate_after_enospc(&mut self, shared: &mut SharedState) {
-        let may_resume =
-            self.meta.epoch > Epoch(1) && self.meta.quarantined.is_none() && self.meta.sealed_at.is_none();
+        let may_resume = self.meta.epoch > Epoch(1)
+            && self.meta.quarantined.is_none()
+            && !self.is_sealed()
+            && !self.may_be_sealed;
         let Some(log) = self.log.as_mut().filter(|log| may_resume && log.stopped == Some(FailReason::Enospc))
         else {
             return;
@@ -77,7 +78,6 @@ impl Replica {
         // The current handle is poisoned.
         log.close(shared);
         let (file, path, len) = (shared.new_file(), log.path(), log.written.position);
-        log.file_only = len;
         self.task = Some(Box::new(Task::TruncateTail));
         shared.submit(
             JobOwner::Task(self.meta.segment),
@@ -196,12 +196,14 @@ impl Replica {
     }
 
     fn record_seal(&mut self, shared: &mut SharedState, task: SealTask, position: u64) {
+        let extent = self.extent();
+        assert!((extent.base..=extent.end).contains(&task.end), "a seal lies within the durable records");
+        let may_defer = task.end == extent.end && !task.rebuilding;
         self.meta.sealed_at = Some(task.at);
         self.meta.rebuilding = false;
         self.meta.durable_position = position;
         self.meta.durable_end = task.end;
-        self.task = Some(Box::new(Task::Seal(SealTask { scan: None, ..task })));
-        self.replace_meta(shared, JobOwner::Task(self.meta.segment));
+        self.persist(shared, Task::Seal(SealTask { scan: None, ..task }), may_defer);
     }
 
     pub(super) fn on_seal_step(
@@ -217,17 +219,18 @@ impl Replica {
                     scan.feed(data, &mut |frame| frame.header.end_offset() < end);
                     self.locate_seal_position(shared, task, scan);
                 }
-                Ok(Output::Done | Output::Length(_) | Output::Entries(_)) => {
+                Ok(Output::Done | Output::Length(_) | Output::Frames(_) | Output::Entries(_)) => {
                     shared.reply(task.request, Reply::Failed(Error::Overloaded));
                 }
                 Err(error) => shared.reply(task.request, Reply::Failed(Error::Storage(error))),
             };
         }
         if let Err(error) = self.check_meta_write(result) {
-            // The sealed `copy.meta` may have reached the disk, so no more appends are allowed.
+            // The seal may have reached the disk, so no more appends are allowed.
             self.meta.sealed_at = None;
             self.meta.rebuilding = task.rebuilding;
             self.update_durable_end();
+            self.retract_seal(shared);
             if let (Some(log), Error::Storage(error)) = (&mut self.log, &error) {
                 log.stopped.get_or_insert(reason_of(error));
             }
@@ -240,7 +243,7 @@ impl Replica {
 
     /// Truncates a newly sealed replica's log to its sealed length and writes its index.
     ///
-    /// Both are best effort: `copy.meta` is authoritative, and opening the replica truncates again.
+    /// Both are best effort: the recorded seal is authoritative, and opening the replica truncates again.
     fn trim(&mut self, shared: &mut SharedState) {
         let segment = self.meta.segment;
         let boundary = FrameBoundary { end: self.meta.durable_end, position: self.meta.durable_position };

@@ -28,7 +28,7 @@ pub(super) struct ReplayProgress {
     bytes: [Bytes; 2],
     /// The journal has been parsed and is being applied.
     in_progress: bool,
-    to_quarantine: VecDeque<SegmentId>,
+    pub(super) to_quarantine: VecDeque<SegmentId>,
     /// Replicas waiting for replay.
     waiting: VecDeque<SegmentId>,
     /// Replicas whose replay is in progress.
@@ -56,7 +56,7 @@ impl Store {
     pub(super) fn on_journal_opened(&mut self, file_index: usize, result: Result<Output, disk::Error>) {
         let len = match result {
             Ok(Output::Length(len)) => len.min(FILE_BYTES_MAX),
-            Ok(Output::Done | Output::Data(_) | Output::Entries(_)) => 0,
+            Ok(Output::Done | Output::Data(_) | Output::Frames(_) | Output::Entries(_)) => 0,
             Err(error) if error.kind == ErrorKind::NotFound => {
                 // The file was never created, so it was never used.
                 self.startup.replay.files[file_index] = None;
@@ -78,7 +78,7 @@ impl Store {
     pub(super) fn on_journal_read(&mut self, file_index: usize, result: Result<Output, disk::Error>) {
         match result {
             Ok(Output::Data(data)) => self.startup.replay.bytes[file_index] = data,
-            Ok(Output::Done | Output::Length(_) | Output::Entries(_)) => {}
+            Ok(Output::Done | Output::Length(_) | Output::Frames(_) | Output::Entries(_)) => {}
             Err(error) => return self.shared.actions.push(Action::StartFailed(error)),
         }
         self.on_journal_file_loaded();
@@ -94,7 +94,8 @@ impl Store {
     /// Parses the journal and hands each replica its frames.
     fn replay_journal(&mut self) {
         let files = std::mem::take(&mut self.startup.replay.bytes);
-        let contents = JournalContents::read(files, self.shared.state_log.checkpoints());
+        let contents = JournalContents::read(files, self.shared.state_log.entries());
+        self.adopt_undescribed(&contents);
         for (&segment, &(position, bytes)) in &contents.torn {
             self.shared.log_event(LogEvent::TornTail { segment, position, bytes });
         }

@@ -1,15 +1,16 @@
 //! Cleans up after previous processes: recycled files, and directories of partly created or deleted replicas.
 //!
-//! Creation makes `copy.meta` durable before the log has content, and deletion removes `copy.meta` only after
+//! A log has no content until `copy.meta` or the state log describes it, and deletion removes those only after
 //! the log is durably gone. A crash during either leaves at most `copy.meta.tmp`, an index or an empty log.
 //!
 //! Such a directory holds no acknowledged data and is safe to remove. A directory with any other content is
-//! foreign.
+//! foreign. Neither is certain if the state log is lost: see `state_replay`.
 
 use types::SegmentId;
 
 use super::StartupJob;
 use crate::disk::{self, Dir, Entry, FileId, Name, Output, Path, Step};
+use crate::format::state_log;
 use crate::segment::layout;
 use crate::store::Store;
 use crate::store::shared_state::JobOwner;
@@ -57,21 +58,27 @@ impl Store {
             (Leftover::List, Ok(Output::Entries(entries))) => self.on_leftover_listed(segment, &entries),
             (Leftover::Log(log, names, file), Ok(Output::Length(0))) => {
                 let close = Step::Close(file);
+                if let Some(base) =
+                    layout::parse_log(log.as_str()).filter(|_| self.may_have_lost_entry(segment))
+                {
+                    self.startup.state.undescribed.push((segment, base));
+                    return self.shared.submit(JobOwner::BestEffort, vec![close]);
+                }
                 self.remove_leftover(segment, vec![close], names.into_iter().chain([log]));
             }
             (Leftover::Log(_, _, file), Ok(_) | Err(_)) => {
                 self.shared.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
-                self.report_foreign(segment.to_string());
+                self.keep_leftover(segment);
             }
             (Leftover::Remove, Ok(_)) => {
                 self.startup.leftovers_removed += 1;
-                // An entry proves that the directory had records, and that the store did not empty it.
-                if !self.shared.state_log.checkpoints().contains_key(&segment) {
+                // An entry proves that the directory had a replica, and that the store did not empty it.
+                if self.shared.state_log.get(segment).is_none() {
                     self.shared.remove_marker(segment);
                 }
             }
             // A directory that cannot be inspected or removed now is left for the next startup.
-            (Leftover::List | Leftover::Remove, Ok(_) | Err(_)) => self.report_foreign(segment.to_string()),
+            (Leftover::List | Leftover::Remove, Ok(_) | Err(_)) => self.keep_leftover(segment),
         }
     }
 
@@ -81,7 +88,7 @@ impl Store {
             match Name::new(&entry.name).filter(|_| !entry.is_dir) {
                 Some(name) if is_disposable(name.as_str()) => names.push(name),
                 Some(name) if layout::is_log(name.as_str()) => logs.push(name),
-                Some(_) | None => return self.report_foreign(segment.to_string()),
+                Some(_) | None => return self.keep_leftover(segment),
             }
         }
         match logs.pop() {
@@ -95,8 +102,16 @@ impl Store {
                     vec![Step::Open { file, path }],
                 );
             }
-            Some(_) => self.report_foreign(segment.to_string()),
+            Some(_) => self.keep_leftover(segment),
         }
+    }
+
+    fn keep_leftover(&mut self, segment: SegmentId) {
+        if self.may_have_lost_entry(segment) {
+            // It may have acknowledged records, so it counts as a missing replica.
+            self.shared.state_log.record(self.shared.now, state_log::Entry::placeholder(segment));
+        }
+        self.report_foreign(segment.to_string());
     }
 
     fn remove_leftover(

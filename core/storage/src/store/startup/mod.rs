@@ -1,10 +1,10 @@
 //! Store startup: discovers the replicas in the data directory.
 //!
-//! Startup reads one small file per replica, and logs are opened on first use. Each directory is fsynced
-//! first, because a killed process may have left entries that exist only in the page cache. The journal is
-//! replayed before any request is served ([`journal_replay`]).
+//! Startup reads one small file per replica, and logs are opened on first use. A killed process may have
+//! left that file only in the page cache, so its directory is fsynced unless the state log vouches for it. The
+//! journal is replayed before any request is served ([`journal_replay`]).
 //!
-//! A directory without a matching `copy.meta` is either left from an interrupted creation and removed
+//! A directory that nothing describes is either left from an interrupted creation and removed
 //! ([`leftovers`]), or foreign, in which case it is reported and left untouched. An invalid `copy.meta` means
 //! that the replica is corrupt, unless one flipped bit explains it. A failed read is retried later.
 //!
@@ -43,7 +43,7 @@ pub(super) enum StartupJob {
     /// The recycled files are being listed.
     Recycled,
     /// A `copy.meta` is being read.
-    Meta(SegmentId, FileId),
+    Meta { segment: SegmentId, file: FileId, syncs_dir: bool },
     /// A directory without a `copy.meta` is being inspected.
     Leftover(SegmentId, Leftover),
     /// A journal file is being opened.
@@ -60,18 +60,23 @@ pub(super) enum StartupJob {
 #[derive(Debug, Default)]
 pub(super) struct Startup {
     pub(super) done: bool,
+    /// Only the write of the state log remains.
+    is_reconciled: bool,
     waiting: VecDeque<SegmentId>,
     in_flight: usize,
     foreign: Vec<String>,
     /// Number of directories removed that interrupted creations had left.
     leftovers_removed: usize,
     has_journal: bool,
+    /// Release 0.2.0 may have used the directory last, even if rollback has ended since.
+    allows_rollback: bool,
     replay: ReplayProgress,
     state: StateProgress,
 }
 
 impl Store {
     pub(super) fn begin_startup(&mut self) {
+        self.startup.allows_rollback = self.shared.config.allows_rollback;
         self.open_state_file();
     }
 
@@ -84,10 +89,10 @@ impl Store {
                 self.startup.in_flight -= 1;
                 self.remove_recycled(result.map(entries).unwrap_or_default());
             }
-            (StartupJob::Meta(segment, file), result) => {
+            (StartupJob::Meta { segment, file, syncs_dir }, result) => {
                 self.startup.in_flight -= 1;
                 self.shared.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
-                self.on_meta_read(segment, result);
+                self.on_meta_read(segment, syncs_dir, result);
             }
             (StartupJob::Leftover(segment, leftover), result) => {
                 self.startup.in_flight -= 1;
@@ -126,10 +131,7 @@ impl Store {
     fn continue_startup(&mut self) {
         while self.startup.in_flight < PARALLEL {
             let Some(segment) = self.startup.waiting.pop_front() else { break };
-            self.startup.in_flight += 1;
-            let file = self.shared.new_file();
-            let steps = read_meta(segment, file);
-            self.shared.submit(JobOwner::Startup(StartupJob::Meta(segment, file)), steps);
+            self.read_meta(segment, self.startup.allows_rollback || !self.shared.state_log.is_complete);
         }
         if self.startup.in_flight == 0 && self.startup.waiting.is_empty() && !self.startup.done {
             if std::mem::take(&mut self.startup.has_journal) {
@@ -139,9 +141,14 @@ impl Store {
         }
     }
 
+    fn read_meta(&mut self, segment: SegmentId, syncs_dir: bool) {
+        self.startup.in_flight += 1;
+        let file = self.shared.new_file();
+        let owner = JobOwner::Startup(StartupJob::Meta { segment, file, syncs_dir });
+        self.shared.submit(owner, read_meta(segment, file, syncs_dir));
+    }
+
     fn finish_startup(&mut self) {
-        self.startup.done = true;
-        self.shared.starting = false;
         let ReplayProgress { files, keep_journal, sequence, .. } = std::mem::take(&mut self.startup.replay);
         self.shared.journal.resume_after(sequence);
         if keep_journal {
@@ -150,6 +157,16 @@ impl Store {
             self.shared.journal.set_ready([a, b]);
         }
         self.reconcile_state_log();
+        self.startup.is_reconciled = true;
+    }
+
+    /// Ends the startup once the state log has been written, because replies rely on both of its files.
+    pub(super) fn announce_startup(&mut self) {
+        if self.startup.done || !self.startup.is_reconciled || !self.shared.state_log.is_idle() {
+            return;
+        }
+        self.startup.done = true;
+        self.shared.starting = false;
         if self.startup.leftovers_removed > 0 {
             self.shared.log_event(LogEvent::LeftoversRemoved { directories: self.startup.leftovers_removed });
         }
@@ -157,12 +174,17 @@ impl Store {
         self.shared.actions.push(Action::Started { replicas: self.replicas.len(), foreign });
     }
 
-    fn on_meta_read(&mut self, segment: SegmentId, result: Result<Output, disk::Error>) {
+    fn on_meta_read(&mut self, segment: SegmentId, is_synced: bool, result: Result<Output, disk::Error>) {
         let data = match result {
             Ok(Output::Data(data)) => data,
-            Ok(Output::Done | Output::Length(_) | Output::Entries(_)) => Default::default(),
+            Ok(Output::Done | Output::Length(_) | Output::Frames(_) | Output::Entries(_)) => {
+                Default::default()
+            }
             Err(error) if error.kind == ErrorKind::NotFound => {
-                return self.inspect_leftover(segment);
+                return match self.shared.state_log.get(segment).and_then(|entry| entry.unwritten_meta()) {
+                    Some(meta) => self.load_replica(meta, false),
+                    None => self.inspect_leftover(segment),
+                };
             }
             Err(error) => {
                 self.shared.log_event(LogEvent::MetaUnreadable { segment, detail: error.to_string() });
@@ -173,23 +195,23 @@ impl Store {
         };
         match Meta::decode_correcting(&data) {
             Ok((meta, _)) if meta.segment != segment => self.report_foreign(segment.to_string()),
-            Ok((meta, is_corrected)) => {
-                // Continue journal generations from the highest that any replica has recorded, even if the
-                // journal files are lost. Otherwise a future loss could appear to predate a replica.
-                self.startup.replay.sequence = self.startup.replay.sequence.max(meta.first_journal_sequence);
-                if meta.sealed_at.is_some() {
-                    self.shared.on_sealed(segment);
-                }
-                let mut replica = Replica::new(meta);
-                replica.load_meta(&mut self.shared, meta, is_corrected);
-                self.replicas.insert(segment, replica);
-            }
+            Ok((meta, _)) if !is_synced && !self.is_known_durable(&meta) => self.read_meta(segment, true),
+            Ok((meta, is_corrected)) => self.load_replica(meta, is_corrected),
             Err(error) => {
                 self.shared.log_event(LogEvent::MetaUnreadable { segment, detail: error.to_string() });
                 self.shared.totals.damaged.meta += 1;
                 self.replicas.insert(segment, Replica::unreadable(segment));
             }
         }
+    }
+
+    fn load_replica(&mut self, meta: Meta, is_corrected: bool) {
+        // Continue journal generations from the highest that any replica has recorded, even if the journal
+        // files are lost. Otherwise a future loss could appear to predate a replica.
+        self.startup.replay.sequence = self.startup.replay.sequence.max(meta.first_journal_sequence);
+        let mut replica = Replica::new(meta);
+        replica.load_meta(&mut self.shared, meta, is_corrected);
+        self.replicas.insert(meta.segment, replica);
     }
 
     fn report_foreign(&mut self, name: String) {
@@ -202,7 +224,7 @@ impl Store {
 fn entries(output: Output) -> Vec<Entry> {
     match output {
         Output::Entries(entries) => entries,
-        Output::Done | Output::Length(_) | Output::Data(_) => Vec::new(),
+        Output::Done | Output::Length(_) | Output::Data(_) | Output::Frames(_) => Vec::new(),
     }
 }
 
@@ -218,7 +240,7 @@ mod tests {
         store.start(&mut actions);
         while let Some(Action::Disk(job)) = actions.first().cloned() {
             actions.remove(0);
-            let result = Err(disk::Error { kind: ErrorKind::Io, step: 1, detail: String::new() });
+            let result = Err(disk::Error { kind: ErrorKind::NotFound, step: 1, detail: String::new() });
             store.complete(types::Instant(0), disk::Completion { job: job.id, result }, &mut actions);
         }
         assert!(matches!(actions[..], [Action::StartFailed(_)]), "{actions:?}");

@@ -1,15 +1,23 @@
 //! Reads the state log before any replica, and reconciles it with the replicas that startup has found.
 //!
-//! Damage never fails the startup. A replica without an entry falls back on the checkpoint in `copy.meta`.
+//! Damage to one file loses nothing. If both lack a record, it may have been any creation, fence or seal that
+//! `copy.meta` does not have yet, and startup assumes the worst:
+//!
+//! - Every unsealed replica is fenced. Failover or repair then seals it, as after any other fence.
+//! - A directory that nothing describes is a fenced replica if its log is empty, and otherwise a missing one.
+//!
+//! The snapshot that repairs the files records both, so a crash cannot separate them from the repair.
 
 use bytes::Bytes;
-use types::SegmentId;
+use types::{Offset, SegmentId};
 
 use super::StartupJob;
-use crate::disk::{self, FileId, Output, Step};
-use crate::format::state_log::{Contents, Health};
+use crate::disk::{self, ErrorKind, FileId, Output, Step};
+use crate::format::meta::Meta;
+use crate::format::state_log::{Contents, EPOCH_MAX, Entry, Health, MetaFile};
+use crate::store::replay::JournalContents;
 use crate::store::shared_state::JobOwner;
-use crate::store::{LogEvent, Store, state_log};
+use crate::store::{Action, LogEvent, Status, Store, state_log};
 
 /// Read limit for a state log file, which is enough for over a million unsealed replicas.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -19,7 +27,11 @@ pub(super) struct StateProgress {
     files: Vec<(FileId, Bytes)>,
     /// A handle is not open, or is poisoned.
     has_failed: bool,
+    /// Why a file that exists could not be read.
+    error: Option<disk::Error>,
     health: Health,
+    /// Directories with an empty log, at this base offset, whose entry may have been lost.
+    pub(super) undescribed: Vec<(SegmentId, Offset)>,
 }
 
 impl Store {
@@ -41,13 +53,24 @@ impl Store {
                 return self.shared.submit(JobOwner::Startup(StartupJob::StateFile(file)), read);
             }
             Ok(Output::Data(bytes)) => bytes,
-            Ok(Output::Done | Output::Length(_) | Output::Entries(_)) | Err(_) => Bytes::new(),
+            Err(error) if error.kind != ErrorKind::NotFound => {
+                progress.error = Some(error);
+                Bytes::new()
+            }
+            Ok(Output::Done | Output::Length(_) | Output::Frames(_) | Output::Entries(_)) | Err(_) => {
+                Bytes::new()
+            }
         };
         progress.files.push((file, bytes));
         let [(a, a_bytes), (b, b_bytes)] = &mut progress.files[..] else { return self.open_state_file() };
         let (files, file_bytes) = ([*a, *b], a_bytes.len().min(b_bytes.len()) as u64);
         let contents = Contents::read(&[a_bytes, b_bytes].map(std::mem::take));
         progress.health = contents.health;
+        // The file may hold state that exists nowhere else, and the next attempt may be able to read it.
+        let is_needed = !contents.health.is_complete() && !self.startup.allows_rollback;
+        if let Some(error) = progress.error.take().filter(|_| is_needed) {
+            return self.shared.actions.push(Action::StartFailed(error));
+        }
         if progress.has_failed {
             self.shared.submit(JobOwner::BestEffort, files.map(Step::Close).into());
         }
@@ -55,23 +78,77 @@ impl Store {
         self.shared.submit(JobOwner::Startup(StartupJob::Root), vec![Step::SyncDir(None), Step::List(None)]);
     }
 
-    /// Drops obsolete entries, and reports and repairs damage to the files.
-    pub(super) fn reconcile_state_log(&mut self) {
-        let shared = &mut self.shared;
-        let is_obsolete = |segment: &SegmentId| match self.replicas.get(segment) {
-            Some(replica) => replica.is_sealed() && !shared.markers.contains(segment),
-            // Release 0.2.0 may have deleted the replica.
-            None => shared.config.allows_rollback,
+    /// Whether a power loss cannot take away what this `copy.meta` says, even if it can take away the file.
+    pub(super) fn is_known_durable(&self, meta: &Meta) -> bool {
+        let is_covered = match self.shared.state_log.get(meta.segment) {
+            Some(Entry { meta: logged, .. }) => {
+                logged.is_in_service()
+                    && logged.nonce == meta.nonce
+                    && meta.epoch <= logged.epoch.min(EPOCH_MAX)
+                    && (meta.sealed_at.is_none()
+                        || (logged.sealed_at.is_some() && logged.durable_end == meta.durable_end))
+            }
+            // A replica keeps its entry or marker until its seal is durable.
+            None => meta.sealed_at.is_some() && !self.shared.markers.contains(&meta.segment),
         };
-        let obsolete: Vec<_> = shared.state_log.checkpoints().keys().copied().filter(is_obsolete).collect();
+        is_covered && meta.is_in_service()
+    }
+
+    fn may_have_lost_changes(&self) -> bool {
+        !self.startup.state.health.is_complete() && !self.startup.allows_rollback
+    }
+
+    pub(super) fn may_have_lost_entry(&self, segment: SegmentId) -> bool {
+        let is_known = self.shared.state_log.get(segment).is_some() || self.shared.markers.contains(&segment);
+        self.may_have_lost_changes() && !is_known
+    }
+
+    /// Turns undescribed directories into replicas. Journaled frames may belong to an earlier replica of the
+    /// segment, so they are kept, but in quarantine.
+    pub(super) fn adopt_undescribed(&mut self, journal: &JournalContents) {
+        for (segment, base) in std::mem::take(&mut self.startup.state.undescribed) {
+            let journaled = journal.segments.get(&segment).and_then(|replays| replays.keys().next().copied());
+            self.startup.replay.to_quarantine.extend(journaled.map(|_| segment));
+            let meta =
+                Meta::new(segment, base, journaled.unwrap_or_else(|| self.shared.new_nonce()), EPOCH_MAX);
+            self.shared
+                .state_log
+                .record(self.shared.now, Entry { meta, written: 0, meta_file: MetaFile::Unwritten });
+            self.load_replica(meta, false);
+        }
+    }
+
+    /// Makes up for lost changes, reports damage to the files, and rewrites them.
+    pub(super) fn reconcile_state_log(&mut self) {
+        self.adopt_undescribed(&JournalContents::default());
+        let (must_fence, shared) = (self.may_have_lost_changes(), &mut self.shared);
+        for (&segment, replica) in &mut self.replicas {
+            if replica.is_sealed() || replica.status() == Status::Deleting {
+                continue;
+            }
+            let mut entry = shared.state_log.get(segment).unwrap_or(Entry::placeholder(segment));
+            if must_fence {
+                replica.assume_fenced();
+                (entry.meta.epoch, entry.meta_file) = (EPOCH_MAX, shared.defer_meta(segment));
+            }
+            if must_fence || !(shared.markers.contains(&segment) || replica.is_meta_unavailable()) {
+                shared.state_log.record(shared.now, entry);
+            }
+        }
+        // Release 0.2.0 may have deleted the replica.
+        let is_obsolete =
+            |segment: &SegmentId| self.startup.allows_rollback && !self.replicas.contains_key(segment);
+        let obsolete: Vec<_> = shared.state_log.entries().keys().copied().filter(is_obsolete).collect();
         obsolete.iter().for_each(|segment| shared.state_log.forget(shared.now, *segment));
         match self.startup.state.health {
-            Health::Intact if obsolete.is_empty() => return,
-            Health::Intact | Health::Torn => {}
-            Health::Absent if self.replicas.is_empty() || shared.config.allows_rollback => {}
+            Health::Intact => {}
+            Health::Absent if self.startup.allows_rollback => {}
+            // The directory is new, or its first startup was interrupted.
+            _ if self.replicas.is_empty() && shared.state_log.entries().is_empty() => {}
             Health::Degraded => shared.log_event(LogEvent::StateLogDegraded),
             Health::Lost | Health::Absent => shared.log_event(LogEvent::StateLogLost),
         }
+        shared.state_log.is_complete = true;
         shared.write_state();
     }
 }

@@ -2,11 +2,16 @@
 //!
 //! A killed process leaves its writes in the page cache. A power cut discards them, so it also tests fsync.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+
+use storage::format::meta::Meta;
+use storage::format::state_log::{Contents, Entries, FILES};
+use types::{Epoch, SegmentId};
 
 use super::load::Load;
 use super::rig::{Rig, Volumes, assert_available_during};
-use super::{DrillConfig, Random, log, pause_for};
+use super::{DrillConfig, Random, log, pause_for, replicas};
 use crate::explain::wait_told;
 use crate::process::{TARGET_FAILED, wait_for};
 
@@ -16,13 +21,26 @@ enum Fault {
     PowerCut,
     /// Cuts the power of all nodes at once, so that no replica can make up for a missing fsync.
     PowerCutAll,
+    /// Cuts the power of one node, and of the others while the failover's fences are only in their state logs.
+    PowerCutAfterFences,
+    /// Cuts the power of all nodes while the seals of a topic are only in their state logs.
+    PowerCutAfterSeals,
     /// Fails all I/O of a running node with `EIO`.
     DeadDisk,
     /// Blocks all writes of a running node.
     FrozenDisk,
 }
 
-const ALL: [Fault; 4] = [Fault::PowerCutAll, Fault::PowerCut, Fault::DeadDisk, Fault::FrozenDisk];
+const ALL: [Fault; 6] = [
+    Fault::PowerCutAll,
+    Fault::PowerCut,
+    Fault::PowerCutAfterFences,
+    Fault::PowerCutAfterSeals,
+    Fault::DeadDisk,
+    Fault::FrozenDisk,
+];
+const WIDE_RANGES: usize = 512;
+const WIDE_RECORDS: usize = 4 * WIDE_RANGES;
 const DIRECT_IO: &str = "MALACHI_LOG_DIRECT_IO";
 
 /// Log messages caused by failed and blocked I/O. A checksum mismatch or lost records fail the drill.
@@ -75,6 +93,19 @@ impl Fault {
                 reboot(rig, &[0, 1, 2]);
                 "all nodes: power cut".to_owned()
             }
+            Self::PowerCutAfterFences => {
+                let (topic, others) = (fill_wide_topic(rig), [(target + 1) % 3, (target + 2) % 3]);
+                cut_power(rig, &[target]);
+                let count = cut_power_before_copy_meta(rig, &others, &topic, |meta| meta.epoch > Epoch(1));
+                format!("all nodes: power cut with {count} fences only in a state log")
+            }
+            Self::PowerCutAfterSeals => {
+                let topic = fill_wide_topic(rig);
+                rig.cli(0, &format!("topic seal {topic}")).unwrap();
+                let count =
+                    cut_power_before_copy_meta(rig, &[0, 1, 2], &topic, |meta| meta.sealed_at.is_some());
+                format!("all nodes: power cut with {count} seals only in a state log")
+            }
             Self::DeadDisk => {
                 rig.disks[target].shut_down();
                 wait_reported(rig, target, "failed");
@@ -92,6 +123,59 @@ impl Fault {
         };
         rig.await_recovery(load, description, began.elapsed(), Duration::ZERO);
     }
+}
+
+/// Creates a topic with more active segments than the background can write `copy.meta` for in a few seconds.
+fn fill_wide_topic(rig: &Rig) -> String {
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    let topic = format!("wide-{}", NEXT.fetch_add(1, Ordering::Relaxed));
+    let input = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&input, String::from_iter((0..WIDE_RECORDS).map(|n| format!("k{n}\trecord-{n}\n"))))
+        .unwrap();
+    rig.cli(0, &format!("topic create {topic} --ranges {WIDE_RANGES}")).unwrap();
+    rig.cli(0, &format!("produce {topic} --format kv --file {}", input.path().display())).unwrap();
+    topic
+}
+
+/// Cuts the power of the running `nodes` while the first has changes only in its state log, and checks that
+/// they and the records of `topic` survive. Returns how many changes `copy.meta` lacked.
+fn cut_power_before_copy_meta(
+    rig: &mut Rig,
+    nodes: &[usize],
+    topic: &str,
+    has_change: fn(&Meta) -> bool,
+) -> usize {
+    let dir = rig.nodes[nodes[0]].fixture.log_dir();
+    let read = || Contents::read(&FILES.map(|name| std::fs::read(dir.join(name)).unwrap().into()));
+    let is_in_file =
+        |id: &SegmentId| replicas::meta(&dir.join(id.to_string())).is_some_and(|it| has_change(&it));
+    let mut changed = Entries::new();
+    wait_for("changes that only the state log has", || {
+        changed = read().entries;
+        changed.retain(|id, entry| has_change(&entry.meta) && !is_in_file(id));
+        changed.len() >= WIDE_RANGES / 8
+    });
+    // A write starts after the previous one is acknowledged. The first difference may be the rest of that one.
+    for _ in 0..2 {
+        let before = read().entries;
+        wait_for("another write to the state log", || read().entries != before);
+    }
+    cut_power(rig, nodes);
+    rig.disks[nodes[0]].remount();
+    let after = read();
+    assert!(after.health.is_complete(), "{:?}", after.health);
+    changed.retain(|id, _| !is_in_file(id));
+    assert!(!changed.is_empty(), "copy.meta had every change before the power cut");
+    for id in changed.keys() {
+        assert!(after.entries.get(id).is_some_and(|entry| has_change(&entry.meta)), "{id} lost its change");
+    }
+    reboot(rig, &[0, 1, 2]);
+    wait_for("every record of the wide topic", || {
+        let consumed = rig.cli(0, &format!("consume {topic} --fail-on-loss"));
+        consumed.is_ok_and(|records| records.matches("record-").count() == WIDE_RECORDS)
+    });
+    rig.cli(0, &format!("topic delete {topic} --yes")).unwrap();
+    changed.len()
 }
 
 fn cut_power(rig: &mut Rig, nodes: &[usize]) {

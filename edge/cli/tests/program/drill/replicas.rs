@@ -188,7 +188,7 @@ fn compare_all(dirs: &[PathBuf], compare_seals: bool) -> Result<Totals, String> 
     Ok(totals)
 }
 
-fn meta(dir: &Path) -> Option<Meta> {
+pub(super) fn meta(dir: &Path) -> Option<Meta> {
     let bytes = std::fs::read(dir.join("copy.meta")).ok()?;
     Meta::decode(&Bytes::from(bytes)).ok()
 }

@@ -14,7 +14,7 @@ use crate::process::{Fixture, wait_for};
 
 #[test]
 fn a_busy_node_commits_with_its_peer_while_pipelined_produces_still_wait() {
-    const REQUESTS: usize = 40;
+    const REQUESTS: usize = 1000;
     let a = Node::new("a");
     let b = Node::new("b").with_seeds(&a.seed_entry());
     let _brokers = [a.start(), b.start()];
@@ -26,9 +26,10 @@ fn a_busy_node_commits_with_its_peer_while_pipelined_produces_still_wait() {
     }
     let record =
         |n: u32| Record { key: text(&n.to_string()), value: "v".into(), timestamp: 0, headers: vec![] };
-    let records: Vec<_> = (0..4000).map(record).collect();
+    // A request below 4 KiB is partitioned by the core, so it costs the core more than its connection.
+    let records: Vec<_> = (0..150).map(record).collect();
     let request =
-        Request::ProduceBatch(batch_codec::compress(Produce::new(b"t", &records), Compression::Zstd));
+        Request::ProduceBatch(batch_codec::compress(Produce::new(b"t", &records), Compression::None));
     busy.must(&request);
     let mut sent = 1;
     // An attempt shows nothing if the core finishes the produces before the test gets to run.
@@ -41,7 +42,7 @@ fn a_busy_node_commits_with_its_peer_while_pipelined_produces_still_wait() {
         other.must(&create(&format!("after-{sent}")));
         let waiting = metric(&a.fixture, "malachi_core_requests_waiting");
         (0..REQUESTS).for_each(|_| assert!(busy.reply().ok));
-        waiting >= 5
+        waiting >= REQUESTS / 8
     });
 }
 

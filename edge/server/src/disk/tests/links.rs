@@ -31,7 +31,9 @@ fn store() -> Fixture {
         assert_eq!(fixture.run(vec![steps]), [DONE]);
     }
     for file in [A, B] {
-        fs::write(fixture.root.path().join(layout::meta(segment(file)).to_string()), "").unwrap();
+        let (from, to) = (layout::meta_tmp(segment(file)), layout::meta(segment(file)));
+        fs::write(fixture.root.path().join(from.to_string()), "").unwrap();
+        assert_eq!(fixture.run(vec![vec![Step::Rename { from, to }]]), [DONE]);
     }
     fixture
 }

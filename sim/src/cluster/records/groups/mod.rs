@@ -428,7 +428,10 @@ impl World {
             .map_err(|_| Violation::new("CODEC", format!("consumer {index} received an invalid cursor")))?;
         let mut records = Vec::new();
         for slice in &fetched.slices {
-            records.extend(decode_records(slice.compression, &slice.records)?);
+            records.extend(decode_records(
+                types::Compression::None,
+                &slice.batch.decompressed().expect("stored records decode"),
+            )?);
         }
         let count_matches = u32::try_from(records.len()) == Ok(fetched.count);
         ensure(count_matches, "REPLY", || {

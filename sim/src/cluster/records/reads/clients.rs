@@ -378,7 +378,10 @@ impl World {
         let caller = format!("read client {index} ({role:?}) on node {}", session.node);
         let mut ids = Vec::new();
         for slice in &fetched.slices {
-            for record in decode_records(slice.compression, &slice.records)? {
+            for record in decode_records(
+                types::Compression::None,
+                &slice.batch.decompressed().expect("stored records decode"),
+            )? {
                 let id = parse_record_id(&record.value);
                 let id = id.ok_or_else(|| Violation::new("INV-3", format!("{record:?} was never sent")))?;
                 match role {

@@ -6,6 +6,7 @@ use types::NodeId;
 use super::{Condition, Limits, Progress, RepairJob};
 use crate::context::Context;
 use crate::maintenance::repair::gap_copy::{GapCopy, Outcome, Plan};
+use crate::metadata::{nodes, placement_rules};
 use crate::runtime::ReplicaResponse;
 
 impl RepairJob {
@@ -19,7 +20,7 @@ impl RepairJob {
     ) -> Option<Progress> {
         let members = Vec::from_iter(self.replicas.iter().copied().filter(|node| !ctx.is_node_gone(*node)));
         let any = |condition| members.iter().any(|node| self.is(*node, condition));
-        let view = ctx.meta.node_view(&ctx.rt);
+        let view = nodes::node_view(&ctx.rt, &ctx.meta);
         // Deleted replicas become a gap only for a drain. Until then, an operator can put their files back.
         let blocks_drain = any(Condition::Failed) && members.iter().any(|node| !view.members.contains(node));
         // An unreachable replica may have the batch that the others lack.
@@ -44,8 +45,9 @@ impl RepairJob {
             _ => set.retain(|node| members.contains(node)),
         }
         set.extend(missing.first());
-        let replicas_min =
-            ctx.meta.replication_factor(self.segment.range.topic).min(view.eligible.len()).max(1);
+        let replicas_min = placement_rules::replication_factor(&ctx.meta, self.segment.range.topic)
+            .min(view.eligible.len())
+            .max(1);
         if missing.is_empty() && set.len() < replicas_min {
             set.clone_from(&self.replicas);
         }

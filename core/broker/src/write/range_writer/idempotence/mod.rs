@@ -8,7 +8,7 @@
 //!   ancestors.
 //! - A request that is neither a known duplicate nor provably new is refused.
 //! - A request that names a predecessor is appended after that predecessor or not at all.
-//! - A duplicate gets the outcome of the original, and waits for it if necessary.
+//! - A duplicate gets the outcome and the offsets of the original, and waits for it if necessary.
 
 mod quorum;
 mod state_recovery;
@@ -17,16 +17,17 @@ mod table;
 use std::collections::BTreeSet;
 
 use metadata::vnode::Segment;
-use types::record::RecordScanner;
 use types::{KeySpan, Offset, ProducerSequence, RangeId, SegmentId, SegmentSeq, TopicId, WallTime, limits};
 
 pub(super) use self::quorum::QuorumChecks;
 use self::state_recovery::StateRecovery;
 use self::table::{ProducerTable, RequestStatus};
 use super::{Env, Error, PendingAppend, RangeWriter, Ranges, append_times};
+use crate::api::append::StoredBatch;
 use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::payload::{KeyLayout, Records};
 use crate::probe::probe;
-use crate::write::records::Records;
 
 /// The deduplication state of one range.
 #[derive(Debug, Default)]
@@ -51,16 +52,10 @@ impl ProducerState {
         self.table.classify(sequence, self.recovery.unknown_until())
     }
 
-    /// Records a request that was assigned the offsets below `end`.
-    pub(crate) fn on_append(
-        &mut self,
-        sequence: &ProducerSequence,
-        segment: SegmentId,
-        end: Offset,
-        at: WallTime,
-    ) {
+    /// Records a request that was appended as `batch`.
+    pub(crate) fn on_append(&mut self, sequence: &ProducerSequence, segment: SegmentId, batch: StoredBatch) {
         self.last = Some(segment);
-        self.table.on_append(sequence, end, at);
+        self.table.on_append(sequence, batch);
     }
 }
 
@@ -87,7 +82,7 @@ impl RangeWriter {
         (producers.started_at, producers.rewound_from) = (bound, rewind.from);
         producers.table = ProducerTable::default();
         producers.recovery = StateRecovery::before(segment, base, bound, rewind.is_recent);
-        producers.recovery.advance_frontiers(ctx, self.id);
+        producers.recovery.advance_frontiers(&ctx.meta, self.id);
     }
 
     /// Appends a request to the open segment unless it is a duplicate. Returns it if it must wait for
@@ -121,11 +116,11 @@ impl RangeWriter {
         let mut status = self.producers.classify(&sequence);
         if status == RequestStatus::Forgotten {
             // Recovery may have reached the start of a range, or the unread segments may have expired.
-            self.producers.recovery.advance_frontiers(env.ctx, self.id);
+            self.producers.recovery.advance_frontiers(&env.ctx.meta, self.id);
             status = self.producers.classify(&sequence);
         }
         let mut is_safe = true;
-        for segment in segments_with_original(env.ctx, self.id, &sequence, &status) {
+        for segment in segments_with_original(&env.ctx.meta, self.id, &sequence, &status) {
             is_safe &= env.shared.quorum_checks.is_stored_on_quorum(env.ctx, segment);
         }
         probe!("write: a duplicate's original is not known to be on a quorum", !is_safe);
@@ -145,19 +140,19 @@ impl RangeWriter {
                 env.complete(&request, Err(Error::OutOfOrder));
             }
             RequestStatus::New => self.append_batch(env, request, None),
-            RequestStatus::Stored => {
+            RequestStatus::Stored(original) => {
                 stats.duplicates += 1;
-                env.complete(&request, Ok(()));
+                env.complete(&request, Ok(Some(original)));
             }
-            RequestStatus::Appended(end) => {
+            RequestStatus::Appended(original) => {
                 stats.duplicates += 1;
-                self.wait_for_original(env, end, request);
+                self.wait_for_original(env, original, request);
             }
             RequestStatus::PartlyStored(spans) => {
-                match records_outside(env.ctx, self.id.topic, &sequence, &request.records, &spans) {
+                match records_outside(&env.ctx.meta, self.id.topic, &sequence, &request.records, &spans) {
                     Some(rest) if rest.count == 0 => {
                         stats.duplicates += 1;
-                        env.complete(&request, Ok(()));
+                        env.complete(&request, Ok(None));
                     }
                     Some(rest) => {
                         probe!("write: an ancestor has part of a retried request");
@@ -187,46 +182,47 @@ impl RangeWriter {
         None
     }
 
-    /// Completes a duplicate together with its original, which ends at `end`.
-    fn wait_for_original(&mut self, env: &mut Env<'_>, end: Offset, request: PendingAppend) {
-        let open = self.state.expect_open();
+    /// Completes a duplicate together with its original.
+    fn wait_for_original(&mut self, env: &mut Env<'_>, original: StoredBatch, request: PendingAppend) {
+        let (open, end) = (self.state.expect_open(), original.end());
         // The followers can commit an append before the local fsync raises the high watermark.
         let on_quorum = self.replica_set.as_ref().and_then(|set| set.primary.committed());
         if end <= open.committed_end.max(on_quorum.unwrap_or_default()) {
-            return env.complete(&request, Ok(()));
+            return env.complete(&request, Ok(Some(original)));
         }
         probe!("write: a duplicate waits for its original");
-        let index = open.in_flight.binary_search_by_key(&end, |append| append.end);
+        let index = open.in_flight.binary_search_by_key(&end, |append| append.batch.end());
         let index = index.expect("an append that fails or times out closes its segment");
+        assert_eq!(open.in_flight[index].batch, original, "the offsets were assigned twice");
         open.in_flight[index].duplicates.push(request);
     }
 }
 
 /// The sealed segments that may contain the original of a duplicate request.
 fn segments_with_original(
-    ctx: &Context,
+    meta: &Catalog,
     id: RangeId,
     sequence: &ProducerSequence,
     status: &RequestStatus,
 ) -> Vec<SegmentId> {
     let mut found = Vec::new();
-    let vnode = || ctx.meta.state_for(id.topic);
+    let vnode = || meta.state_for(id.topic);
     match status {
         RequestStatus::New | RequestStatus::Resolved | RequestStatus::Fenced | RequestStatus::Forgotten => {
             return found;
         }
-        RequestStatus::Appended(end) => {
-            let at = vnode().segment_at(id, Offset(end.0.saturating_sub(1)));
+        RequestStatus::Appended(original) => {
+            let at = vnode().segment_at(id, Offset(original.end().0 - 1));
             found.extend(at.filter(|(_, entry)| !entry.is_active()).map(|(segment, _)| segment));
         }
-        RequestStatus::Stored | RequestStatus::PartlyStored(_) => {}
+        RequestStatus::Stored(_) | RequestStatus::PartlyStored(_) => {}
     }
-    // Recovered entries have no offset, so consider every segment sealed since the request was first
-    // sent.
+    // A recovered request may be spread over several batches, so consider every segment sealed since it was
+    // first sent.
     let sealed_after_send = |(_, entry): &(_, &Segment)| entry.sealed_at() >= Some(sequence.first_sent_at);
     let parents = |range| vnode().range(range).into_iter().flat_map(|entry| entry.parents.iter().copied());
     let mut pending: BTreeSet<_> = parents(id).collect();
-    pending.extend((*status == RequestStatus::Stored).then_some(id.seq));
+    pending.extend(matches!(status, RequestStatus::Stored(_)).then_some(id.seq));
     // Children have higher numbers than their parents, so no range is visited twice.
     while let Some(seq) = pending.pop_last() {
         let range = RangeId { seq, ..id };
@@ -242,27 +238,14 @@ fn segments_with_original(
 
 /// The records whose keys are outside `spans`, or `None` if the topic was deleted.
 fn records_outside(
-    ctx: &Context,
+    meta: &Catalog,
     topic: TopicId,
     sequence: &ProducerSequence,
     records: &Records,
     spans: &[KeySpan],
 ) -> Option<Records> {
-    let metadata = ctx.meta.state_for(topic).topic(topic)?;
-    let (keyspace, hash) = (metadata.keyspace, metadata.key_hash);
-    let (mut kept, mut count) = (bytes::BytesMut::new(), 0);
-    let uncompressed = records.decompressed().ok()?;
-    for span in RecordScanner::new(&uncompressed).map_while(Result::ok) {
-        let position = match span.key {
-            Some(key) => keyspace.position(hash, key),
-            None => sequence.keyless_position(keyspace),
-        };
-        if !spans.iter().any(|slice| slice.contains(position)) {
-            kept.extend_from_slice(&uncompressed[span.start..span.end]);
-            count += 1;
-        }
-    }
-    Some(records.sub_batch(kept.freeze(), count))
+    let metadata = meta.state_for(topic).topic(topic)?;
+    records.outside(spans, KeyLayout::of(metadata), sequence.keyless_position(metadata.keyspace)).ok()
 }
 
 impl Ranges {

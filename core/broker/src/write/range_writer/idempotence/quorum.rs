@@ -12,6 +12,7 @@ use types::quorum::{ack_count, seal_count};
 use types::{NodeId, SegmentId};
 
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
 
@@ -48,7 +49,7 @@ impl QuorumChecks {
 
     pub(crate) fn on_reply(
         &mut self,
-        ctx: &Context,
+        meta: &Catalog,
         segment: SegmentId,
         node: NodeId,
         reply: &ReplicaResponse,
@@ -56,7 +57,7 @@ impl QuorumChecks {
         let QuorumChecks { in_flight, complete } = self;
         in_flight.remove(&(segment, node));
         let ReplicaResponse::Store(Reply::Inspected(extent)) = reply else { return };
-        let end = ctx.meta.segment(segment).and_then(Segment::end);
+        let end = meta.segment(segment).and_then(Segment::end);
         let is_trusted = !extent.rebuilding && !matches!(extent.state, State::Quarantined(_));
         if is_trusted && end.is_some_and(|end| extent.end >= end) {
             if complete.len() == REPLICAS_MAX {

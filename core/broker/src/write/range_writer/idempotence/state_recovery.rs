@@ -22,7 +22,8 @@ use types::{
 
 use super::table::FoundIn;
 use super::{Env, RangeWriter};
-use crate::context::Context;
+use crate::api::append::StoredBatch;
+use crate::metadata::Catalog;
 use crate::probe::probe;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
 
@@ -223,8 +224,8 @@ impl StateRecovery {
 
     /// Replaces each frontier that has reached the start of its range with its parents'. Does nothing during
     /// a read.
-    pub(super) fn advance_frontiers(&mut self, ctx: &Context, id: RangeId) {
-        let vnode = ctx.meta.state_for(id.topic);
+    pub(super) fn advance_frontiers(&mut self, meta: &Catalog, id: RangeId) {
+        let vnode = meta.state_for(id.topic);
         let span = vnode.range(id).map(|entry| entry.span);
         if self.pending.is_some() {
             return;
@@ -305,24 +306,19 @@ impl RangeWriter {
             (frontier.end, frontier.bound) = (end.min(frontier.end), bound.min(frontier.bound));
             recovery.pending = None;
         }
-        self.record_recovered_batches(env.ctx, frontier.range, &batches);
+        self.record_recovered_batches(&env.ctx.meta, frontier.range, &batches);
         if chunk_done {
-            self.producers.recovery.advance_frontiers(env.ctx, self.id);
+            self.producers.recovery.advance_frontiers(&env.ctx.meta, self.id);
             return self.append_waiting(env);
         }
         self.continue_chunk(env);
     }
 
     /// Adds the requests in `batches` to the table. `source` is this range or one of its ancestors.
-    fn record_recovered_batches(&mut self, ctx: &Context, source: RangeId, batches: &[Batch]) {
-        let vnode = ctx.meta.state_for(self.id.topic);
+    fn record_recovered_batches(&mut self, meta: &Catalog, source: RangeId, batches: &[Batch]) {
+        let vnode = meta.state_for(self.id.topic);
         let span_of = |id: RangeId| vnode.range(id).map(|range| range.span);
         let (Some(span), Some(source_span)) = (span_of(self.id), span_of(source)) else { return };
-        let found = if source_span.covers(span) {
-            FoundIn::CoveringAncestor
-        } else {
-            FoundIn::PartialAncestor(source_span)
-        };
         for header in batches.iter().map(|batch| &batch.header) {
             let producer = header.producer;
             if producer.id == 0 {
@@ -335,6 +331,12 @@ impl RangeWriter {
                 first: producer.first_sequence,
                 resolved_below: 0,
                 first_sent_at: header.append_time,
+            };
+            let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
+            let found = if source_span.covers(span) {
+                FoundIn::CoveringAncestor(StoredBatch { range: source.seq, base, count, time })
+            } else {
+                FoundIn::PartialAncestor(source_span)
             };
             // Evicting an entry from the future would otherwise lock out every producer.
             let is_rewound = self.producers.rewound_from > WallTime(0);

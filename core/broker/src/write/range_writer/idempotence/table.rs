@@ -8,15 +8,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 use types::{KeySpan, Offset, ProducerEpoch, ProducerId, ProducerSequence, WallTime, limits};
 
+use crate::api::append::StoredBatch;
+
 /// Whether a request has been seen before.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RequestStatus {
     /// None of its records has been appended.
     New,
     /// All of its records are in an ancestor or an earlier segment.
-    Stored,
-    /// All of its records were appended below this offset, but may not be committed yet.
-    Appended(Offset),
+    Stored(StoredBatch),
+    /// All of its records were appended, but may not be committed yet.
+    Appended(StoredBatch),
     /// Exactly the records with keys in these spans are stored.
     PartlyStored(Vec<KeySpan>),
     /// The producer has already declared the request resolved.
@@ -30,10 +32,10 @@ pub(crate) enum RequestStatus {
 /// Where a request was found.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FoundIn {
-    /// In this range, ending at this offset.
-    ThisRange(Offset),
+    /// Among this primary's own appends.
+    ThisRange(StoredBatch),
     /// In an ancestor or earlier segment that covers all of this range's keys.
-    CoveringAncestor,
+    CoveringAncestor(StoredBatch),
     /// In an ancestor that covers only this span.
     PartialAncestor(KeySpan),
 }
@@ -64,8 +66,10 @@ struct ProducerEntry {
 #[derive(Debug, PartialEq, Eq)]
 struct Request {
     first: u32,
-    /// Exclusive end offset, if all records were appended. Zero for a recovered request.
-    end: Option<Offset>,
+    /// Set once all records were appended.
+    batch: Option<StoredBatch>,
+    /// `batch` was read from a sealed segment, possibly of another range.
+    is_recovered: bool,
     /// The key spans whose records are stored in ancestors.
     spans: Vec<KeySpan>,
 }
@@ -81,7 +85,8 @@ impl ProducerEntry {
     fn request(&mut self, first: u32) -> &mut Request {
         let index = self.requests.partition_point(|request| request.first < first);
         if self.requests.get(index).is_none_or(|request| request.first != first) {
-            self.requests.insert(index, Request { first, end: None, spans: Vec::new() });
+            self.requests
+                .insert(index, Request { first, batch: None, is_recovered: false, spans: Vec::new() });
         }
         &mut self.requests[index]
     }
@@ -125,8 +130,8 @@ impl ProducerTable {
         let at = entry.requests.partition_point(|request| request.first < sequence.first);
         match entry.requests.get(at).filter(|request| request.first == sequence.first) {
             None => if_absent,
-            Some(Request { end: Some(Offset::ZERO), .. }) => RequestStatus::Stored,
-            Some(Request { end: Some(end), .. }) => RequestStatus::Appended(*end),
+            Some(Request { batch: Some(batch), is_recovered: true, .. }) => RequestStatus::Stored(*batch),
+            Some(Request { batch: Some(batch), .. }) => RequestStatus::Appended(*batch),
             // The remaining records may be in unrecovered data, or their entry may have been evicted.
             Some(_) if if_absent == RequestStatus::Forgotten => RequestStatus::Forgotten,
             Some(Request { spans, .. }) => RequestStatus::PartlyStored(spans.clone()),
@@ -138,7 +143,7 @@ impl ProducerTable {
     pub(crate) fn is_next(&self, sequence: &ProducerSequence, unrecovered: WallTime) -> bool {
         let Some(entry) = self.producers.get(&sequence.producer) else { return false };
         let follows =
-            |after| entry.requests.back().is_some_and(|last| last.first == after && last.end.is_some());
+            |after| entry.requests.back().is_some_and(|last| last.first == after && last.batch.is_some());
         sequence.first_sent_at > self.horizon.max(unrecovered)
             && entry.is_next(sequence)
             && sequence.after.is_none_or(follows)
@@ -151,7 +156,7 @@ impl ProducerTable {
         let entry = self.producers.get(&sequence.producer).filter(|entry| entry.epoch == sequence.epoch);
         !entry.is_some_and(|entry| {
             let at = entry.requests.binary_search_by_key(&after, |request| request.first);
-            at.is_ok_and(|at| entry.requests[at].end.is_some())
+            at.is_ok_and(|at| entry.requests[at].batch.is_some())
         })
     }
 
@@ -180,8 +185,8 @@ impl ProducerTable {
         self.requests -= entry.requests.len();
         let request = entry.request(sequence.first);
         match found {
-            FoundIn::ThisRange(end) => request.end = Some(end),
-            FoundIn::CoveringAncestor => request.end = Some(Offset::ZERO),
+            FoundIn::ThisRange(batch) => request.batch = Some(batch),
+            FoundIn::CoveringAncestor(batch) => (request.batch, request.is_recovered) = (Some(batch), true),
             FoundIn::PartialAncestor(span) => request.spans.push(span),
         }
         if entry.requests.len() > limits::PRODUCER_REQUESTS_MAX
@@ -195,9 +200,9 @@ impl ProducerTable {
         }
     }
 
-    /// Records an append that ends at `end`. An optimized [`record`](Self::record) followed by
+    /// Records an append. An optimized [`record`](Self::record) followed by
     /// [`prune_resolved`](Self::prune_resolved).
-    pub(crate) fn on_append(&mut self, sequence: &ProducerSequence, end: Offset, at: WallTime) {
+    pub(crate) fn on_append(&mut self, sequence: &ProducerSequence, batch: StoredBatch) {
         let has_capacity = self.requests < limits::PRODUCER_REQUESTS_PER_RANGE_MAX;
         match self.producers.get_mut(&sequence.producer) {
             Some(entry)
@@ -205,16 +210,17 @@ impl ProducerTable {
                     && entry.is_next(sequence)
                     && entry.requests.len() < limits::PRODUCER_REQUESTS_MAX =>
             {
-                entry.used_at = entry.used_at.max(at);
+                entry.used_at = entry.used_at.max(batch.time);
                 entry.requests.push_back(Request {
                     first: sequence.first,
-                    end: Some(end),
+                    batch: Some(batch),
+                    is_recovered: false,
                     spans: Vec::new(),
                 });
                 self.requests = self.requests + 1 - entry.prune_resolved(sequence);
             }
             Some(_) | None => {
-                self.record(sequence, FoundIn::ThisRange(end), at);
+                self.record(sequence, FoundIn::ThisRange(batch), batch.time);
                 self.prune_resolved(sequence);
             }
         }
@@ -231,8 +237,8 @@ impl ProducerTable {
         for entry in self.producers.values_mut() {
             let before = entry.requests.len();
             entry.requests.retain_mut(|request| {
-                request.end = request.end.filter(|request_end| *request_end <= end);
-                request.end.is_some() || !request.spans.is_empty()
+                request.batch = request.batch.filter(|batch| request.is_recovered || batch.end() <= end);
+                request.batch.is_some() || !request.spans.is_empty()
             });
             self.requests -= before - entry.requests.len();
         }
@@ -288,6 +294,10 @@ mod tests {
         }
     }
 
+    fn ending_at(end: u64) -> StoredBatch {
+        StoredBatch { range: types::RangeSeq(0), base: Offset(end - 1), count: 1, time: WallTime(end) }
+    }
+
     fn span(start: u64, end: u64) -> KeySpan {
         KeySpan::new(start, end).unwrap()
     }
@@ -302,8 +312,8 @@ mod tests {
             RequestStatus::Forgotten,
             "the request may be in unrecovered data"
         );
-        table.record(&known, FoundIn::ThisRange(Offset(7)), WallTime(10));
-        assert_eq!(table.classify(&known, WallTime(10)), RequestStatus::Appended(Offset(7)));
+        table.record(&known, FoundIn::ThisRange(ending_at(7)), WallTime(10));
+        assert_eq!(table.classify(&known, WallTime(10)), RequestStatus::Appended(ending_at(7)));
         assert_eq!(table.classify(&sequence(1, 6, 11), WallTime(10)), RequestStatus::New);
         assert_eq!(table.classify(&sequence(1, 4, 10), WallTime(10)), RequestStatus::Forgotten);
         table.truncate(Offset(6));
@@ -318,12 +328,12 @@ mod tests {
     #[test]
     fn newer_epoch_fences_older() {
         let mut table = ProducerTable::default();
-        table.record(&sequence(1, 5, 10), FoundIn::ThisRange(Offset(7)), WallTime(10));
+        table.record(&sequence(1, 5, 10), FoundIn::ThisRange(ending_at(7)), WallTime(10));
         let later = ProducerSequence { epoch: ProducerEpoch(2), ..sequence(1, 0, 11) };
         assert_eq!(table.classify(&later, WallTime(0)), RequestStatus::New);
-        table.record(&later, FoundIn::ThisRange(Offset(8)), WallTime(11));
+        table.record(&later, FoundIn::ThisRange(ending_at(8)), WallTime(11));
         assert_eq!(table.classify(&sequence(1, 5, 10), WallTime(0)), RequestStatus::Fenced);
-        table.record(&sequence(1, 9, 10), FoundIn::CoveringAncestor, WallTime(10));
+        table.record(&sequence(1, 9, 10), FoundIn::CoveringAncestor(ending_at(9)), WallTime(10));
         assert_eq!(table.len(), (1, 1), "recovered requests of an older epoch are ignored");
     }
 
@@ -331,12 +341,16 @@ mod tests {
     fn resolved_requests_are_pruned_and_refused() {
         let mut table = ProducerTable::default();
         for first in 0..10 {
-            table.record(&sequence(1, first, 1), FoundIn::ThisRange(Offset(first.into())), WallTime(1));
+            table.record(
+                &sequence(1, first, 1),
+                FoundIn::ThisRange(ending_at(u64::from(first) + 1)),
+                WallTime(1),
+            );
         }
         table.prune_resolved(&ProducerSequence { resolved_below: 8, ..sequence(1, 10, 1) });
         assert_eq!(table.len(), (1, 2));
         assert_eq!(table.classify(&sequence(1, 7, 1), WallTime(0)), RequestStatus::Resolved);
-        table.record(&sequence(1, 7, 1), FoundIn::CoveringAncestor, WallTime(1));
+        table.record(&sequence(1, 7, 1), FoundIn::CoveringAncestor(ending_at(9)), WallTime(1));
         assert_eq!(table.len(), (1, 2));
     }
 
@@ -351,16 +365,18 @@ mod tests {
             RequestStatus::Forgotten,
             "the other parent is not recovered yet"
         );
-        table.record(&request, FoundIn::ThisRange(Offset(3)), WallTime(11));
-        assert_eq!(table.classify(&request, WallTime(10)), RequestStatus::Appended(Offset(3)));
+        table.record(&request, FoundIn::ThisRange(ending_at(3)), WallTime(11));
+        assert_eq!(table.classify(&request, WallTime(10)), RequestStatus::Appended(ending_at(3)));
         table.truncate(Offset(2));
         assert_eq!(
             table.classify(&request, WallTime(0)),
             RequestStatus::PartlyStored(vec![span(0, 4)]),
             "truncation keeps the ancestor spans"
         );
-        table.record(&request, FoundIn::CoveringAncestor, WallTime(12));
-        assert_eq!(table.classify(&request, WallTime(0)), RequestStatus::Stored);
+        table.record(&request, FoundIn::CoveringAncestor(ending_at(9)), WallTime(12));
+        // An ancestor's offsets say nothing about this range's end.
+        table.truncate(Offset(2));
+        assert_eq!(table.classify(&request, WallTime(0)), RequestStatus::Stored(ending_at(9)));
     }
 
     #[test]
@@ -369,7 +385,7 @@ mod tests {
         let (first, next) = (sequence(1, 0, 10), ProducerSequence { after: Some(0), ..sequence(1, 1, 11) });
         table.record(&first, FoundIn::PartialAncestor(span(0, 4)), WallTime(10));
         assert!(table.is_out_of_order(&next) && !table.is_next(&next, WallTime(0)));
-        table.record(&first, FoundIn::ThisRange(Offset(3)), WallTime(10));
+        table.record(&first, FoundIn::ThisRange(ending_at(3)), WallTime(10));
         assert!(!table.is_out_of_order(&next) && table.is_next(&next, WallTime(0)));
         assert!(!table.is_next(&next, WallTime(11)), "the request may be in unrecovered data");
         assert!(table.is_out_of_order(&ProducerSequence { epoch: ProducerEpoch(2), ..next }));
@@ -378,7 +394,7 @@ mod tests {
     #[test]
     fn clock_jump_does_not_lock_out_new_producers() {
         let mut table = ProducerTable::default();
-        table.record(&sequence(1, 0, 10), FoundIn::ThisRange(Offset(1)), WallTime(10));
+        table.record(&sequence(1, 0, 10), FoundIn::ThisRange(ending_at(1)), WallTime(10));
         table.evict_until(WallTime(5_000_000));
         assert_eq!(table.classify(&sequence(1, 0, 10), WallTime(0)), RequestStatus::Forgotten);
         assert_eq!(table.classify(&sequence(2, 0, 11), WallTime(0)), RequestStatus::New);
@@ -387,9 +403,9 @@ mod tests {
     #[test]
     fn entry_added_with_earlier_time_is_still_evicted() {
         let mut table = ProducerTable::default();
-        table.record(&sequence(1, 0, 10), FoundIn::ThisRange(Offset(1)), WallTime(100));
+        table.record(&sequence(1, 0, 10), FoundIn::ThisRange(ending_at(1)), WallTime(100));
         table.evict_until(WallTime(50));
-        table.record(&sequence(2, 0, 10), FoundIn::CoveringAncestor, WallTime(60));
+        table.record(&sequence(2, 0, 10), FoundIn::CoveringAncestor(ending_at(9)), WallTime(60));
         for (limit, remaining) in [(59, 2), (60, 1), (99, 1), (100, 0)] {
             table.evict_until(WallTime(limit));
             assert_eq!(table.len(), (remaining, remaining), "until {limit}");
@@ -403,7 +419,7 @@ mod tests {
         for producer in 1..=many {
             table.record(
                 &sequence(producer, 0, producer),
-                FoundIn::ThisRange(Offset(producer)),
+                FoundIn::ThisRange(ending_at(producer)),
                 WallTime(producer),
             );
             assert!(table.len().0 <= limits::PRODUCERS_PER_RANGE_MAX);
@@ -412,13 +428,13 @@ mod tests {
         assert_eq!(table.classify(&sequence(1, 1, many + 1), WallTime(0)), RequestStatus::New);
         assert_eq!(
             table.classify(&sequence(many, 0, many), WallTime(0)),
-            RequestStatus::Appended(Offset(many))
+            RequestStatus::Appended(ending_at(many))
         );
 
         let mut table = ProducerTable::default();
         let many = u32::try_from(limits::PRODUCER_REQUESTS_MAX).unwrap() + 5;
         for first in 0..many {
-            table.record(&sequence(1, first, 1), FoundIn::ThisRange(Offset(1)), WallTime(1));
+            table.record(&sequence(1, first, 1), FoundIn::ThisRange(ending_at(1)), WallTime(1));
         }
         assert_eq!(table.len(), (1, limits::PRODUCER_REQUESTS_MAX));
         assert_eq!(table.classify(&sequence(1, 4, 1), WallTime(0)), RequestStatus::Resolved);
@@ -443,14 +459,14 @@ mod tests {
                     RequestStatus::New => {
                         prop_assert!(!model.contains_key(&(producer, first)), "{sequence:?} is appended twice");
                         model.insert((producer, first), first_sent_at);
-                        table.on_append(&sequence, Offset(now), WallTime(now));
-                        slow_path.record(&sequence, FoundIn::ThisRange(Offset(now)), WallTime(now));
+                        table.on_append(&sequence, ending_at(now));
+                        slow_path.record(&sequence, FoundIn::ThisRange(ending_at(now)), WallTime(now));
                         slow_path.prune_resolved(&sequence);
                         prop_assert_eq!(&table, &slow_path);
                     }
                     RequestStatus::Appended(_) => prop_assert!(model.contains_key(&(producer, first))),
                     RequestStatus::Resolved | RequestStatus::Forgotten => {}
-                    RequestStatus::Stored | RequestStatus::PartlyStored(_) | RequestStatus::Fenced => {
+                    RequestStatus::Stored(_) | RequestStatus::PartlyStored(_) | RequestStatus::Fenced => {
                         prop_assert!(false, "the model has no ancestors or newer epochs");
                     }
                 }

@@ -68,10 +68,10 @@ impl Stored {
     pub(super) fn decode_all(fetched: &Fetched) -> Result<Vec<Self>, Reason> {
         let mut records = Vec::with_capacity(fetched.count as usize);
         for slice in &fetched.slices {
-            let mut reader = Reader::new(slice.decompressed().ok_or(Reason::Storage)?);
-            for _ in 0..slice.count {
+            let mut reader = Reader::new(slice.batch.decompressed().map_err(|_| Reason::Storage)?);
+            for _ in 0..slice.batch.count {
                 let record = Record::decode(&mut reader).map_err(|_| Reason::Storage)?;
-                records.push(Self { record, append_time: slice.append_time.0, range: slice.range });
+                records.push(Self { record, append_time: slice.batch.append_time.0, range: slice.range });
             }
         }
         Ok(records)

@@ -1,0 +1,117 @@
+//! Holds requests that stale local metadata could answer wrongly, such as a cursor that names an unknown
+//! range.
+//!
+//! The owner gets each request back after a read barrier (Raft ReadIndex) that started after it arrived, and
+//! retries it once. Requests share a barrier only if they need the same Raft groups, so no vnode delays
+//! another.
+
+use std::collections::BTreeMap;
+
+use types::{TopicName, limits};
+
+use crate::api::event::{ConnectionId, RequestId};
+use crate::context::Context;
+use crate::metadata::CLUSTER;
+use crate::probe::probe;
+use crate::runtime::tags::{Barrier, Scope};
+
+/// The metadata that must be up to date. A missing or invalid topic name needs no vnode.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Freshness<'a> {
+    Topic(Option<&'a [u8]>),
+    ClusterAndTopic(Option<&'a [u8]>),
+    Cluster,
+    /// The vnodes of which this node has all topics.
+    CompleteVnodes,
+    Everything,
+}
+
+#[derive(Debug)]
+pub(crate) struct Deferred<T> {
+    tag: fn(Scope) -> Barrier,
+    /// A scope has an entry exactly while its barrier is in progress.
+    rounds: BTreeMap<Scope, Round<T>>,
+}
+
+#[derive(Debug)]
+struct Round<T> {
+    /// Requests that arrived before the current barrier started.
+    waiting: Vec<Entry<T>>,
+    /// Requests that need the next barrier.
+    queued: Vec<Entry<T>>,
+}
+
+type Entry<T> = (RequestId, Option<TopicName>, T);
+
+impl<T> Deferred<T> {
+    pub(crate) fn new(tag: fn(Scope) -> Barrier) -> Self {
+        Self { tag, rounds: BTreeMap::new() }
+    }
+
+    /// Holds a request until the next barrier. Returns `false` if too many are waiting.
+    #[must_use]
+    pub(crate) fn defer(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        needs: Freshness<'_>,
+        request: T,
+    ) -> bool {
+        let sizes = self.rounds.values().map(|round| round.waiting.len() + round.queued.len());
+        if sizes.sum::<usize>() >= limits::PENDING_FETCHES_MAX {
+            return false;
+        }
+        let (topic, cluster, all_vnodes) = match needs {
+            Freshness::Topic(topic) => (topic, false, false),
+            Freshness::ClusterAndTopic(topic) => (topic, true, false),
+            Freshness::Cluster => (None, true, false),
+            Freshness::CompleteVnodes => (None, false, true),
+            Freshness::Everything => (None, true, true),
+        };
+        let topic = topic.and_then(|name| TopicName::new(name).ok());
+        let vnode = topic.as_ref().map(|name| ctx.meta.vnode_for_name(name));
+        let skips_partial = matches!(needs, Freshness::CompleteVnodes);
+        let scope = Scope { vnode, cluster, all_vnodes, skips_partial };
+        probe!("read: a deferred request waits for the next barrier", self.rounds.contains_key(&scope));
+        match self.rounds.get_mut(&scope) {
+            Some(round) => round.queued.push((id, topic, request)),
+            None => self.start(ctx, scope, vec![(id, topic, request)]),
+        }
+        true
+    }
+
+    fn start(&mut self, ctx: &mut Context, scope: Scope, waiting: Vec<Entry<T>>) {
+        self.rounds.insert(scope, Round { waiting, queued: Vec::new() });
+        let mut all = if scope.all_vnodes { ctx.meta.all_vnodes() } else { Vec::new() };
+        all.retain(|vnode| !(scope.skips_partial && ctx.meta.is_partial(*vnode)));
+        let groups = scope.vnode.into_iter().chain(all).chain(scope.cluster.then_some(CLUSTER));
+        ctx.barriers.start(&mut ctx.rt, (self.tag)(scope), groups);
+    }
+
+    /// Returns the requests that waited for this barrier, each with whether its metadata is now up to date.
+    pub(crate) fn on_barrier(
+        &mut self,
+        ctx: &mut Context,
+        scope: Scope,
+        confirmed: bool,
+    ) -> Vec<(RequestId, T, bool)> {
+        let Round { waiting, queued } = self.rounds.remove(&scope).expect("a barrier has a round");
+        if !queued.is_empty() {
+            self.start(ctx, scope, queued);
+        }
+        let with_outcome = |(id, topic, request): Entry<T>| {
+            // If the local ring was stale, the topic may live in a vnode that the barrier did not cover.
+            let is_covered = |(vnode, name)| scope.cluster || ctx.meta.is_authoritative_for(vnode, &name);
+            (id, request, confirmed && scope.vnode.zip(topic).is_none_or(is_covered))
+        };
+        waiting.into_iter().map(with_outcome).collect()
+    }
+
+    /// Drops the requests of a closed connection.
+    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+        for round in self.rounds.values_mut() {
+            round.waiting.retain(|(id, ..)| id.connection != connection);
+            round.queued.retain(|(id, ..)| id.connection != connection);
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Calls the leader of a Raft group: finds it, follows redirects, backs off, and gives up at a deadline.
+//!
+//! Any peer is safe to try, because one that does not lead executes nothing and names the leader if it can. If
+//! this node leads, the request reaches the same handler within the step.
+//!
+//! Invariants:
+//! - A call has one attempt in flight at a time, and exactly one outcome unless it is cancelled.
+//! - After an attempt with an unknown outcome, only an idempotent request is sent again.
+//! - Retries do not reorder the calls of one [`Lane`]: a call fails once a later one may have been executed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use peer::Message;
+use peer::message::group::{CommitReply, MemberStatus, MembersReply};
+use peer::message::{ForwardReply, ProposeReply, ReadIndexReply};
+use types::{Instant, NodeId, TopicId, VnodeId, limits};
+
+use super::{Catalog, Env};
+use crate::api::event::ConnectionId;
+use crate::probe::probe;
+use crate::runtime::tags::groups::GroupsCall;
+use crate::runtime::tags::metadata::{MetadataCall, MetadataRpc, MetadataTimer};
+use crate::runtime::tags::{self, CallNumber};
+use crate::runtime::{CallError, CallResult, Completion};
+
+/// Overall timeout, including retries.
+pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+const BACKOFF: Duration = Duration::from_millis(100);
+/// Redirects that are followed without a backoff. Two nodes may keep naming each other.
+const REDIRECTS_MAX: u8 = 2;
+
+/// When a request may be sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retry {
+    IfNotExecuted,
+    /// Also after a timeout or a disconnect.
+    Idempotent,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Target {
+    Group(VnodeId),
+    /// The vnode that owns the topic at each attempt.
+    Topic(TopicId),
+}
+
+/// How long a call is retried, and the timeout of each attempt. Redirects are followed regardless.
+fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
+    use tags::Call::{Admin, Groups, Metadata};
+    let seconds = Duration::from_secs;
+    match tag {
+        Metadata(MetadataCall::Propose(..)) => (PROPOSAL_TIMEOUT, seconds(8)),
+        // The next tick asks again, for the barriers that still wait.
+        Metadata(MetadataCall::ReadIndex(..) | MetadataCall::StartupIndex(_)) => (Duration::ZERO, seconds(8)),
+        // A heartbeat reports times, so it is built again instead.
+        Groups(GroupsCall::Heartbeat { .. }) => (Duration::ZERO, seconds(2)),
+        // Outlasts an election.
+        Groups(GroupsCall::Positions(_)) => (seconds(5), seconds(2)),
+        // The client retries, perhaps through another node.
+        Groups(GroupsCall::Commit(..) | GroupsCall::Members(_)) => (3 * BACKOFF, seconds(10)),
+        Admin(_) => (3 * BACKOFF, seconds(2)),
+    }
+}
+
+/// A client connection's commits on one topic, of which the last must win.
+type Lane = (ConnectionId, TopicId);
+
+#[derive(Debug, Default)]
+pub(crate) struct LeaderCalls {
+    calls: BTreeMap<CallNumber, Call>,
+    last: CallNumber,
+    /// The calls with no attempt in flight.
+    idle: BTreeSet<CallNumber>,
+    lanes: BTreeSet<(Lane, CallNumber)>,
+    /// The number of calls of each message kind, so that a flood of one kind starves no other.
+    counts: BTreeMap<u16, usize>,
+    /// The node that last failed each group's calls. New calls search from the next one.
+    misses: BTreeMap<VnodeId, NodeId>,
+}
+
+#[derive(Debug)]
+struct Call {
+    target: Target,
+    request: Message,
+    retry: Retry,
+    tag: tags::Call,
+    deadline: Instant,
+    next: Next,
+    redirects: u8,
+    /// The last node that was tried for lack of a known leader.
+    guess: Option<NodeId>,
+    /// The outcome if the call gives up.
+    failure: CallError,
+}
+
+/// A call's next attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Next {
+    First,
+    Redirect(NodeId),
+    After(Instant),
+    /// A later call of the lane has overtaken this one.
+    Never,
+}
+
+impl LeaderCalls {
+    /// Starts a call. `tag` comes back with the outcome after the current handler has returned.
+    pub(crate) fn start(
+        &mut self,
+        env: &mut Env<'_>,
+        target: Target,
+        request: Message,
+        retry: Retry,
+        tag: tags::Call,
+    ) -> CallNumber {
+        self.last.0 += 1;
+        let (number, count) = (self.last, self.counts.entry(request.kind().number()).or_default());
+        if *count >= limits::LEADER_CALLS_MAX {
+            env.rt.continue_with(Completion::Call(Box::new((tag, Err(CallError::Overloaded)))));
+            return number;
+        }
+        *count += 1;
+        let (deadline, next, failure) = (env.rt.now.plus(timeouts(&tag).0), Next::First, CallError::NoLeader);
+        let call = Call { target, request, retry, tag, deadline, next, redirects: 0, guess: None, failure };
+        self.lanes.extend(call.lane().map(|lane| (lane, number)));
+        self.calls.insert(number, call);
+        self.advance(env, number);
+        number
+    }
+
+    /// Drops a call that has no outcome yet. Returns whether it certainly was not executed.
+    pub(super) fn cancel(&mut self, number: CallNumber) -> bool {
+        let is_idle = self.idle.contains(&number);
+        self.remove(number).is_some_and(|call| is_idle && call.failure == CallError::NoLeader)
+    }
+
+    /// Sends or fails the idle calls that are due, oldest first.
+    pub(super) fn poll(&mut self, env: &mut Env<'_>) {
+        self.idle.clone().into_iter().for_each(|number| self.advance(env, number));
+    }
+
+    /// Ends an attempt. `response` is `None` if its RPC failed.
+    pub(super) fn on_rpc(
+        &mut self,
+        env: &mut Env<'_>,
+        node: NodeId,
+        number: CallNumber,
+        response: Option<Message>,
+    ) {
+        let Some(call) = self.calls.get_mut(&number) else { return };
+        let hint = match response.map(check_executed) {
+            Some(Ok(response)) => return self.finish(env, number, Ok((node, response))),
+            Some(Err(hint)) => hint.filter(|hint| ![node, env.rt.config.node].contains(hint)),
+            None => {
+                call.failure = CallError::Unknown;
+                None
+            }
+        };
+        if let Some(group) = call.target.group(env.meta) {
+            env.raft.replace_hint(group, node, hint);
+            self.misses.insert(group, node);
+            self.misses.retain(|group, _| !env.meta.is_removed(*group));
+        }
+        if call.failure == CallError::Unknown && call.retry != Retry::Idempotent {
+            return self.finish(env, number, Err(CallError::Unknown));
+        }
+        probe!("metadata: a call reaches a former leader", hint.is_some());
+        (call.next, call.redirects) = match hint.filter(|hint| env.raft.is_connected(*hint)) {
+            _ if call.next == Next::Never => (Next::Never, 0),
+            Some(hint) if call.redirects < REDIRECTS_MAX => (Next::Redirect(hint), call.redirects + 1),
+            _ => (Next::After(env.rt.now.plus(BACKOFF)), 0),
+        };
+        self.advance(env, number);
+    }
+
+    /// Sends a call that has no attempt in flight, fails it, or leaves it idle.
+    fn advance(&mut self, env: &mut Env<'_>, number: CallNumber) {
+        let has_turn = self.has_turn(number);
+        let (now, call) = (env.rt.now, self.calls.get_mut(&number).expect("an idle call exists"));
+        let gives_up = call.deadline <= now || call.next == Next::Never || call.is_hopeless(env);
+        let (to, wake_at) = match call.next {
+            Next::After(at) if at > now => (None, Some(at)),
+            Next::After(_) | Next::Never if gives_up => (None, None),
+            _ => (has_turn.then(|| call.route(env, &self.misses)).flatten(), None),
+        };
+        if let Some(to) = to {
+            self.idle.remove(&number);
+            env.rt.call(to, MetadataRpc::Call(number), call.request.clone(), timeouts(&call.tag).1);
+        } else if gives_up {
+            let failure = call.failure;
+            self.finish(env, number, Err(failure));
+        } else {
+            self.idle.insert(number);
+            env.rt.timers.set_earliest(MetadataTimer::Calls, wake_at.unwrap_or(now.plus(BACKOFF)));
+        }
+    }
+
+    /// Whether the call before this one in its lane has been sent, and no later one is in flight.
+    fn has_turn(&self, number: CallNumber) -> bool {
+        let Some(lane) = self.calls[&number].lane() else { return true };
+        let is_idle = |(_, other): &(Lane, CallNumber)| self.idle.contains(other);
+        let previous = self.lanes.range((lane, CallNumber(0))..(lane, number)).next_back();
+        let mut later = self.lanes.range((lane, number)..=(lane, self.last)).skip(1);
+        !previous.is_some_and(is_idle) && later.all(is_idle)
+    }
+
+    fn finish(&mut self, env: &mut Env<'_>, number: CallNumber, result: CallResult) {
+        let call = self.remove(number).expect("a call has one outcome");
+        if let Some(lane) = call.lane().filter(|_| !matches!(result, Err(CallError::NoLeader))) {
+            for (_, earlier) in self.lanes.range((lane, CallNumber(0))..(lane, number)) {
+                self.calls.get_mut(earlier).expect("a lane lists its calls").next = Next::Never;
+            }
+        }
+        env.rt.continue_with(Completion::Call(Box::new((call.tag, result))));
+    }
+
+    fn remove(&mut self, number: CallNumber) -> Option<Call> {
+        let call = self.calls.remove(&number)?;
+        self.idle.remove(&number);
+        self.counts.entry(call.request.kind().number()).and_modify(|count| *count -= 1);
+        if let Some(lane) = call.lane() {
+            self.lanes.remove(&(lane, number));
+        }
+        Some(call)
+    }
+}
+
+impl Call {
+    fn lane(&self) -> Option<Lane> {
+        let tags::Call::Groups(GroupsCall::Commit(id, topic)) = self.tag else { return None };
+        Some((id.connection, topic))
+    }
+
+    /// A client is better served by another broker than by waiting for this one to reconnect.
+    fn is_hopeless(&self, env: &Env<'_>) -> bool {
+        match self.target {
+            Target::Group(group) => env.meta.is_removed(group),
+            Target::Topic(topic) => {
+                env.meta.state_for(topic).topic(topic).is_none()
+                    || env.meta.owner_of(topic).is_some_and(|vnode| env.raft.is_cut_off_from(vnode))
+            }
+        }
+    }
+
+    /// The node for the next attempt: the leader if it is known and connected, or else each peer in turn.
+    fn route(&mut self, env: &Env<'_>, misses: &BTreeMap<VnodeId, NodeId>) -> Option<NodeId> {
+        let (group, raft) = (self.target.group(env.meta)?, &*env.raft);
+        // No node accepts a proposal during a leadership transfer, and a removed vnode would strand it.
+        if matches!(self.request, Message::Propose(_))
+            && (raft.group(group).is_some_and(raft::Group::is_transferring_leadership)
+                || env.meta.is_removed(group))
+        {
+            return None;
+        }
+        if raft.serving_term(group).is_some() {
+            return Some(env.rt.config.node);
+        }
+        let redirect = if let Next::Redirect(node) = self.next { Some(node) } else { None };
+        let mut known = [redirect, raft.leader(group), raft.hint(group)].into_iter().flatten();
+        known.find(|node| raft.is_connected(*node)).or_else(|| {
+            // A new call goes back to the members. Barriers go on through all peers, in case the ring is stale.
+            let searches_all = matches!(self.request, Message::ReadIndex { .. });
+            let miss =
+                misses.get(&group).filter(|node| searches_all || env.meta.placement(group).contains(node));
+            let (last, peers) = (self.guess.or(miss.copied()), raft.candidates(env.meta, group));
+            self.guess =
+                peers.iter().skip_while(|node| Some(**node) != last).nth(1).or(peers.first()).copied();
+            self.guess
+        })
+    }
+}
+
+impl Target {
+    fn group(self, meta: &Catalog) -> Option<VnodeId> {
+        match self {
+            Self::Group(group) => Some(group),
+            Self::Topic(topic) => meta.owner_of(topic),
+        }
+    }
+}
+
+/// Fails with the leader that the response names, if it says that the request reached the wrong node.
+fn check_executed(response: Message) -> Result<Message, Option<NodeId>> {
+    match response {
+        Message::ProposeReply(ProposeReply::NotLeader { hint })
+        | Message::ReadIndexReply(ReadIndexReply::NotLeader { hint })
+        | Message::CommitReply(CommitReply::NotCoordinator { hint })
+        | Message::MembersReply(MembersReply::NotCoordinator { hint })
+        | Message::ForwardReply(ForwardReply::NotServed { hint }) => Err(hint),
+        Message::PositionsReply(None) => Err(None),
+        Message::MemberHeartbeatReply(ref statuses) => {
+            let mut leader = None;
+            for status in statuses {
+                let MemberStatus::NotCoordinator { hint } = status else { return Ok(response) };
+                leader = leader.or(*hint);
+            }
+            Err(leader)
+        }
+        _ => Ok(response),
+    }
+}

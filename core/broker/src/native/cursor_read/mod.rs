@@ -1,0 +1,299 @@
+//! Collects the records for one fetch or stream push, by reading at each position of a cursor in turn.
+//!
+//! Invariants:
+//! - A position advances past a record only when that record is delivered, or reported as skipped.
+//! - A failed read leaves its position unchanged, and fails the fetch unless other ranges returned records.
+//! - A position enters a range's children only at the range's final end.
+
+mod page;
+
+use std::collections::BTreeSet;
+use std::task::{Poll, ready};
+
+use bytes::Bytes;
+use types::cursor::{CursorMember, FIXED_TOKEN_BYTES_MAX, POSITION_TOKEN_BYTES_MAX, SpanPosition};
+use types::{GroupName, Instant, KeySpan, Offset, RangeId, RangeSeq, ResetEpoch, TopicId};
+use wire::Reason;
+
+use self::page::Page;
+use super::consume::{Deps, reason_of};
+use super::positions;
+use super::skipped_records::SkipTracker;
+use crate::api::maintenance_config::SkipOrigin;
+use crate::api::request::Scan;
+use crate::context::Context;
+use crate::probe::probe;
+use crate::read::{Caller, Found, Gap, Keys};
+use crate::runtime::tags::read::ReadError;
+
+/// Generous allowance for the envelope and counts in a response.
+const OVERHEAD_BYTES: usize = 128;
+
+/// A read in progress: the consumer's positions and the records collected so far.
+#[derive(Debug)]
+pub(crate) struct CursorRead {
+    pub(super) name: Bytes,
+    pub(crate) topic: TopicId,
+    pub(super) group: Option<GroupName>,
+    /// The member and the epoch to put in the cursor.
+    pub(crate) member: Option<CursorMember>,
+    pub(crate) reset_epoch: ResetEpoch,
+    pub(super) caller: Caller,
+    origin: SkipOrigin,
+    /// Sorted and disjoint.
+    positions: Vec<SpanPosition>,
+    /// The keys that the positions cover, which never change. Set by the first wait.
+    keys: Keys,
+    /// Index of the position being read.
+    index: usize,
+    /// Size of the keyspace still to visit in this pass, including the current position's span.
+    remaining: u64,
+    page: Page,
+    count_max: u32,
+    /// The bytes that the key filter may scan before the read returns its progress even without records.
+    pub(super) filtered_bytes_max: u64,
+    /// Whether skipped offsets are reported at once, even without records.
+    pub(super) reports_gaps: bool,
+    pub(super) scan: Scan,
+    failed: Option<Reason>,
+    /// Ranges that were unavailable on the last attempt.
+    pub(super) unavailable: BTreeSet<RangeSeq>,
+}
+
+impl CursorRead {
+    /// Creates a reader at `positions` that starts with the one at index `rotation`, modulo their number.
+    pub(crate) fn new(
+        (name, topic): (Bytes, TopicId),
+        group: Option<GroupName>,
+        positions: Vec<SpanPosition>,
+        rotation: usize,
+        count_max: u32,
+        mut caller: Caller,
+    ) -> Self {
+        let cursor = FIXED_TOKEN_BYTES_MAX + positions.len() * POSITION_TOKEN_BYTES_MAX;
+        caller.allowance.bytes_max = caller.allowance.bytes_max.saturating_sub(OVERHEAD_BYTES + cursor);
+        let has_moved = positions.iter().any(|at| at.range > RangeSeq(0) || at.next > Offset::ZERO);
+        let mut read = Self {
+            name,
+            topic,
+            group,
+            member: None,
+            reset_epoch: ResetEpoch::ZERO,
+            caller,
+            origin: if has_moved { SkipOrigin::Cursor } else { SkipOrigin::Start },
+            index: rotation % positions.len().max(1),
+            positions,
+            keys: None,
+            remaining: 0,
+            page: Page::default(),
+            count_max,
+            filtered_bytes_max: u64::MAX,
+            reports_gaps: false,
+            scan: Scan::default(),
+            failed: None,
+            unavailable: BTreeSet::new(),
+        };
+        read.rescan_all();
+        read
+    }
+
+    /// Collects records until the response is full or the data ends. After `Pending`, the owner calls this again
+    /// when its tag comes back.
+    pub(crate) fn collect(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> Poll<()> {
+        if self.scan.until == Some(Offset::ZERO) {
+            self.leave_removed_ranges(deps.ctx, skips);
+        }
+        while let Some((range, position)) = self.current().or_else(|| self.recheck()) {
+            match ready!(self.read_range(deps, range, position.next)) {
+                Ok(Found::Batches(batches)) => self.take_batches(deps, range, batches),
+                Ok(Found::Gap(gap)) => self.skip(deps.ctx, skips, gap),
+                Ok(Found::End) => self.next_position(),
+                Ok(Found::Replaced) => self.enter_children(deps),
+                Ok(Found::Removed) => match self.scan.until {
+                    // The scan was planned before the removal, and reads the later ranges by itself.
+                    Some(until) => self.skip(deps.ctx, skips, Gap::expired(position.next..until)),
+                    None => self.leave_removed_ranges(deps.ctx, skips),
+                },
+                Ok(Found::OverBudget) => break,
+                Err(ReadError::Unavailable) => {
+                    self.unavailable.insert(range.seq);
+                    self.next_position();
+                }
+                Err(ReadError::BeyondEnd) => self.abort(Reason::PositionBeyondEnd),
+                Err(error) => self.fail_range(reason_of(error)),
+            }
+        }
+        Poll::Ready(())
+    }
+
+    fn read_range(
+        &mut self,
+        deps: &mut Deps<'_>,
+        range: RangeId,
+        from: Offset,
+    ) -> Poll<Result<Found, ReadError>> {
+        // Its retry has a backoff.
+        if self.unavailable.remove(&range.seq) && self.caller.is_recheck() {
+            deps.reader.retry_later(deps.ctx, range);
+            return Poll::Ready(Err(ReadError::Unavailable));
+        }
+        let until = self.scan.until.unwrap_or(Offset(u64::MAX));
+        let result = deps.reader.read(deps.ctx, deps.writer, &mut self.caller, range, from..until);
+        if result.is_pending() {
+            let (before, after) = self.positions.split_at(self.index);
+            let mut remaining = self.remaining;
+            let rest_of_pass = after.iter().chain(before).map_while(|at| {
+                let more = remaining > 0;
+                remaining = remaining.saturating_sub(at.span.size());
+                more.then_some((RangeId { seq: at.range, ..range }, at.next, at.span))
+            });
+            deps.reader.prefetch(deps.ctx, deps.writer, &mut self.caller, rest_of_pass.skip(1));
+        }
+        result
+    }
+
+    /// Waits for new records. This must directly follow a `collect` that found none.
+    pub(crate) fn wait(&mut self, deps: &mut Deps<'_>, deadline: Option<Instant>) {
+        let keys = self.keys.get_or_insert_with(|| self.positions.iter().map(|at| at.span).collect());
+        deps.reader.wait(deps.ctx, self.name.clone(), Some(keys.clone()), deadline, self.caller.tag);
+    }
+
+    /// Starts a new pass over the positions that overlap `span`, or over all of them.
+    pub(crate) fn rescan(&mut self, span: Option<KeySpan>) {
+        self.failed = None;
+        self.caller.start_pass();
+        let Some(span) = span else { return self.rescan_all() };
+        let indices = positions::overlapping(&self.positions, span);
+        self.remaining = self.positions[indices.clone()].iter().map(|position| position.span.size()).sum();
+        if self.remaining > 0 {
+            self.index = indices.start;
+        }
+    }
+
+    fn rescan_all(&mut self) {
+        self.remaining = self.positions.iter().map(|position| position.span.size()).sum();
+    }
+
+    /// Starts another pass, and returns its first range, if the read would otherwise wait for a wake-up that
+    /// it may have missed.
+    fn recheck(&mut self) -> Option<(RangeId, SpanPosition)> {
+        if self.has_news() || self.failed.is_some() || !self.caller.start_recheck() {
+            return None;
+        }
+        self.rescan_all();
+        self.current()
+    }
+
+    /// Makes a stream report gaps, and see all records acknowledged before `ticket` was issued.
+    pub(crate) fn enable_notices(&mut self, ticket: u64) {
+        (self.reports_gaps, self.caller.announces_end, self.caller.ticket) = (true, true, ticket);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.page.count == 0
+    }
+
+    /// Whether there are records to deliver or a gap to report.
+    pub(crate) fn has_news(&self) -> bool {
+        !self.is_empty() || (self.reports_gaps && (self.page.expired > 0 || self.page.lost > 0))
+    }
+
+    /// Why a range could not be read.
+    pub(crate) fn failed(&self) -> Option<Reason> {
+        let is_unavailable = |position: &SpanPosition| self.unavailable.contains(&position.range);
+        let unavailable = !self.unavailable.is_empty() && self.positions.iter().any(is_unavailable);
+        self.failed.or(unavailable.then_some(Reason::Unavailable))
+    }
+
+    /// Whether the key filter has scanned so much that the fetch should return its progress even without
+    /// records.
+    pub(crate) fn hit_filter_limit(&self) -> bool {
+        self.page.filtered_bytes > self.filtered_bytes_max
+    }
+
+    pub(crate) fn positions(&self) -> &[SpanPosition] {
+        &self.positions
+    }
+
+    /// The range to read next, or `None` if the pass is complete or the response is full.
+    fn current(&self) -> Option<(RangeId, SpanPosition)> {
+        let allowance = &self.caller.allowance;
+        let full =
+            self.page.count >= self.count_max || (allowance.bytes >= allowance.bytes_max && !self.is_empty());
+        let more = self.remaining > 0 && !full && !(self.hit_filter_limit() && self.is_empty());
+        let position = *self.positions.get(self.index)?;
+        let more = more && self.scan.until.is_none_or(|until| position.next < until);
+        more.then_some((RangeId { topic: self.topic, seq: position.range }, position))
+    }
+
+    fn move_to(&mut self, next: Offset) {
+        let position = &mut self.positions[self.index];
+        assert!(next >= position.next, "{position:?} cannot move back to {next:?}");
+        position.next = next;
+    }
+
+    /// Records an error and moves on, leaving the current position unchanged.
+    fn fail_range(&mut self, error: Reason) {
+        self.failed = Some(error);
+        self.next_position();
+    }
+
+    /// Fails the whole read. Otherwise the records of a busy range would hide the error for good.
+    fn abort(&mut self, error: Reason) {
+        (self.page, self.remaining, self.failed) = (Page::default(), 0, Some(error));
+    }
+
+    fn next_position(&mut self) {
+        self.remaining = self.remaining.saturating_sub(self.positions[self.index].span.size());
+        self.index = (self.index + 1) % self.positions.len();
+    }
+
+    /// Follows a split or merge, unless the other parent of a merge is still to be read.
+    fn enter_children(&mut self, deps: &Deps<'_>) {
+        let (vnode, topic) = (deps.ctx.meta.state_for(self.topic), self.topic);
+        let consumed = |at: SpanPosition| {
+            deps.reader.is_consumed(deps.ctx, deps.writer, RangeId { topic, seq: at.range }, at.next)
+        };
+        let new = positions::advance_to_children(vnode, topic, &mut self.positions, self.index, consumed);
+        let Some(new) = new else { return self.next_position() };
+        // Revisit spans that this pass has already covered, because they now refer to a different range.
+        let size: u64 = self.positions[new.clone()].iter().map(|position| position.span.size()).sum();
+        let total: u64 = self.positions.iter().map(|position| position.span.size()).sum();
+        self.index = new.start;
+        self.remaining = (self.remaining + size).min(total);
+    }
+
+    /// Starts a new pass outside all removed ranges. The offsets that were not read there count as expired.
+    fn leave_removed_ranges(&mut self, ctx: &mut Context, skips: &mut SkipTracker) {
+        let vnode = ctx.meta.state_for(self.topic);
+        let unread = vnode.topic(self.topic).into_iter().flat_map(|row| row.unread_removed(&self.positions));
+        let unread: Vec<_> = unread.collect();
+        probe!("read: a reader has missed records of a removed range", !unread.is_empty());
+        let positions = positions::leave_removed(vnode, self.topic, &self.positions);
+        let (added, allowance) =
+            (positions.len().saturating_sub(self.positions.len()), &mut self.caller.allowance);
+        allowance.bytes_max = allowance.bytes_max.saturating_sub(added * POSITION_TOKEN_BYTES_MAX);
+        self.index %= positions.len().max(1);
+        self.positions = positions;
+        self.rescan_all();
+        for (from, to) in unread {
+            self.report_gap(ctx, skips, from, Gap::expired(from.next..to));
+        }
+    }
+
+    fn skip(&mut self, ctx: &mut Context, skips: &mut SkipTracker, gap: Gap) {
+        if gap.is_loss() && ctx.rt.config.retention.stop_at_loss {
+            return self.fail_range(Reason::DataLoss);
+        }
+        self.report_gap(ctx, skips, self.positions[self.index], gap);
+        self.move_to(gap.next);
+    }
+
+    fn report_gap(&mut self, ctx: &mut Context, skips: &mut SkipTracker, from: SpanPosition, gap: Gap) {
+        self.page.add_gap(gap);
+        // With `until`, someone is browsing. No consumer has missed these records, so no alert should fire.
+        if self.scan.until.is_none() {
+            skips.log_skip(ctx, (self.topic, self.group.clone()), self.origin, from, gap);
+        }
+    }
+}

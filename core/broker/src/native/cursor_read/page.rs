@@ -1,0 +1,133 @@
+//! Fills a response from the batches that the reader returns, up to its limits on records and bytes.
+
+use metadata::vnode::Vnode;
+use types::cursor::{Cursor, SpanPosition};
+use types::{KeySpan, RangeId, limits};
+use wire::response::Notices;
+
+use super::CursorRead;
+use crate::api::reply::{Fetched, RecordSlice};
+use crate::native::consume::{Deps, reason_of};
+use crate::native::positions;
+use crate::payload::{BatchSlice, Budget, KeyFilter, MalformedBatch, Selection};
+use crate::read::{Batches, Gap};
+
+/// Response overhead per record slice.
+const SLICE_OVERHEAD_BYTES: usize = 21;
+
+/// What a read has collected.
+#[derive(Debug, Default)]
+pub(super) struct Page {
+    slices: Vec<RecordSlice>,
+    pub(super) count: u32,
+    /// Offsets skipped because no replica has them intact.
+    pub(super) lost: u64,
+    /// Offsets skipped because retention deleted them.
+    pub(super) expired: u64,
+    /// Bytes scanned by the key filter.
+    pub(super) filtered_bytes: u64,
+}
+
+impl Page {
+    pub(super) fn add_gap(&mut self, gap: Gap) {
+        let lost = if gap.reserved > 0 { wire::response::Page::LOST_UNKNOWN } else { gap.lost };
+        self.lost = self.lost.saturating_add(lost);
+        self.expired = self.expired.saturating_add(gap.expired);
+    }
+}
+
+impl CursorRead {
+    /// Takes what fits from `batches`, which start at the current position.
+    pub(super) fn take_batches(&mut self, deps: &mut Deps<'_>, range: RangeId, mut batches: Batches) {
+        let filter = key_filter(deps.ctx.meta.state_for(range.topic), range, self.positions[self.index].span);
+        let (count, mut unpaid, mut rest) = (self.page.count, batches.shared_bytes(), None);
+        while let Some((_, position)) = self.current()
+            && let Some(slice) = batches.next()
+        {
+            rest = slice.and_then(|slice| self.take(slice, filter.as_ref())).ok();
+            if self.page.count > count {
+                self.caller.allowance.add(std::mem::take(&mut unpaid));
+            }
+            if rest.is_none() {
+                self.fail_range(reason_of(batches.malformed(deps.ctx, position.next)));
+                break;
+            }
+        }
+        deps.reader.finish(deps.ctx, deps.writer, &mut self.caller, batches, rest);
+    }
+
+    /// Takes what fits from a slice that starts at the current position and returns the remainder.
+    fn take(&mut self, slice: BatchSlice, filter: Option<&KeyFilter>) -> Result<BatchSlice, MalformedBatch> {
+        assert!(slice.first >= self.positions[self.index].next, "no record is delivered twice");
+        let (count, decoded_bytes) = (self.page.count, slice.decoded_bytes());
+        let rest = match filter.filter(|_| self.scan.span.is_none()) {
+            None => {
+                let (taken, rest) = slice.take(self.budget())?;
+                // An uncut part would count against the quota as its whole batch.
+                self.push_slice(if self.caller.allowance.is_metered { taken.cut()? } else { taken });
+                rest
+            }
+            Some(filter) => {
+                let before = slice.uncompressed_len();
+                let Selection { slices, rest } = slice.select(self.budget(), filter)?;
+                self.page.filtered_bytes += before.saturating_sub(rest.uncompressed_len()) as u64;
+                slices.into_iter().for_each(|selected| self.push_slice(selected));
+                rest
+            }
+        };
+        self.move_to(rest.first);
+        let is_expanded = self.page.count > count && decoded_bytes > 0;
+        if is_expanded {
+            self.caller.allowance.add(decoded_bytes);
+        }
+        if rest.count > 0 || (is_expanded && !self.caller.allowance.can_grow(decoded_bytes)) {
+            // Something did not fit: the response is full.
+            self.remaining = 0;
+        }
+        Ok(rest)
+    }
+
+    fn budget(&self) -> Budget {
+        let left = self.scan.until.map_or(u64::MAX, |until| until.since(self.positions[self.index].next));
+        Budget {
+            count: (self.count_max - self.page.count).min(u32::try_from(left).unwrap_or(u32::MAX)),
+            bytes: self.caller.allowance.bytes_max.saturating_sub(self.caller.allowance.bytes),
+            at_least_one: self.is_empty(),
+        }
+    }
+
+    fn push_slice(&mut self, batch: BatchSlice) {
+        if batch.count > 0 {
+            self.caller.allowance.bytes += batch.uncompressed_len() + SLICE_OVERHEAD_BYTES;
+            self.page.count += batch.count;
+            self.page.slices.push(RecordSlice { batch, range: self.positions[self.index].range });
+        }
+    }
+
+    /// Returns the response and the final positions, or `None` if there are too many positions for a cursor.
+    pub(crate) fn into_fetched(self) -> Option<(Fetched, Vec<SpanPosition>)> {
+        let Self { name, topic, member, reset_epoch, positions, page, caller, .. } = self;
+        let positions = positions::coalesce(positions);
+        if positions.len() > limits::CURSOR_POSITIONS_MAX {
+            return None;
+        }
+        let cursor = Cursor { topic, member, positions, reset_epoch };
+        let fetched = Fetched {
+            topic: name,
+            count: page.count,
+            slices: page.slices,
+            cursor: cursor.encode(),
+            lost: page.lost,
+            notices: Notices { expired: page.expired, ..Notices::default() },
+            memory: caller.allowance.memory,
+        };
+        Some((fetched, cursor.positions))
+    }
+}
+
+/// The filter for a position that covers only part of its range, or `None` if it covers all of it.
+fn key_filter(vnode: &Vnode, range: RangeId, selected: KeySpan) -> Option<KeyFilter> {
+    let (topic, entry) = (vnode.topic(range.topic)?, vnode.range(range)?);
+    let (keyspace, hash, stored) = (topic.keyspace, topic.key_hash, entry.span);
+    (selected != stored).then_some(KeyFilter { selected, stored, keyspace, hash })
+}

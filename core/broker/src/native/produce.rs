@@ -1,0 +1,161 @@
+//! Produce requests: resolves and authorizes the topic, appends the records, and replies with the result.
+//!
+//! Order, in-flight limits and rerouting belong to `write`, because all protocols share them.
+
+use bytes::Bytes;
+use metadata::vnode::TopicState;
+use types::{RangeId, TopicId};
+use wire::{Effect, Payload, Reason};
+
+use crate::api::append::{Appended, Cause, Failure, Outcome};
+use crate::api::event::RequestId;
+use crate::api::reply::Reply;
+use crate::api::request::Produce;
+use crate::api::session::{Operation, Session};
+use crate::api::trace::{Requester, TraceEvent};
+use crate::auth::is_authorized;
+use crate::context::Context;
+use crate::metadata::{nodes, retriable_if_stale};
+use crate::payload::Records;
+use crate::probe::probe;
+use crate::write::Writer;
+
+/// Handles a produce request. The reply follows once the records are durable, or immediately on refusal.
+pub(crate) fn produce(
+    ctx: &mut Context,
+    writer: &mut Writer,
+    id: RequestId,
+    session: &Session,
+    request: Produce,
+) {
+    if let Err(reason) = submit(ctx, writer, id, session, request) {
+        ctx.reply(id, Reply::Failed(reason));
+    }
+}
+
+fn submit(
+    ctx: &mut Context,
+    writer: &mut Writer,
+    id: RequestId,
+    session: &Session,
+    request: Produce,
+) -> Result<(), Reason> {
+    let Produce { topic, records, compression, count, crc, sequence, partitioned } = request;
+    let (topic, only_range) = writable_topic(ctx, session, &topic.unwrap_or_default())?;
+    let (records, tag) =
+        (Records { records, compression, count, crc, sequence, sample: None }, Requester::Client(id));
+    if count == 0 {
+        ctx.reply(id, Reply::Ok(Payload::Stored(0)));
+    } else if let (Some(range), None) = (only_range, &partitioned) {
+        writer.append(ctx, range, records, tag);
+    } else {
+        let (vnode, partitioned) = (ctx.meta.state_for(topic), partitioned.map(|boxed| *boxed));
+        let sub_batches = writer.partition(vnode, topic, records, partitioned).map_err(Cause::reason)?;
+        writer.append_all(ctx, sub_batches, tag);
+    }
+    Ok(())
+}
+
+/// Replies to a produce request. Native clients see no offsets.
+pub(crate) fn on_appended(ctx: &mut Context, id: RequestId, result: Result<Appended, Failure>) {
+    match result {
+        Ok(Appended { count, batches }) => {
+            batches.into_iter().for_each(|batch| ctx.rt.trace(|| TraceEvent::Stored { id, batch }));
+            ctx.reply(id, Reply::Ok(Payload::Stored(count)));
+        }
+        Err(failure) => {
+            let reason = reason_of(failure);
+            let reason = nodes::produce_failure_reason(&ctx.rt, &ctx.meta, reason);
+            ctx.reply(id, Reply::Failed(retriable_if_stale(reason)));
+        }
+    }
+}
+
+/// A native error has no field for the outcome: each reason implies one. A cause whose reason promises that
+/// nothing was stored must therefore go by another name if something may be.
+fn reason_of(Failure { cause, outcome }: Failure) -> Reason {
+    if outcome == Outcome::NotStored || cause.reason().effect() == Effect::Unknown {
+        return cause.reason();
+    }
+    probe!("write: a refused request is partly stored");
+    match cause {
+        // Deleting a topic deletes the stored sub-batches too.
+        Cause::NoSuchTopic => Reason::NoSuchTopic,
+        Cause::Unroutable => Reason::Sealed,
+        Cause::OutOfOrder => Reason::Unavailable,
+        Cause::ProducerForgotten | Cause::ClockAhead(_) | Cause::Fenced => Reason::OutOfWindow,
+        _ => Reason::Storage,
+    }
+}
+
+/// Replies whether the session may produce to the topic, and if so with the topic's routes.
+pub(crate) fn check_produce(
+    ctx: &mut Context,
+    writer: &mut Writer,
+    id: RequestId,
+    session: &Session,
+    topic: Option<Bytes>,
+) {
+    let reply = match writable_topic(ctx, session, &topic.unwrap_or_default()) {
+        Ok((topic, _)) => writer.routes(ctx.meta.state_for(topic), topic).map_or(Reply::DONE, Reply::Routes),
+        Err(denied @ Reason::PermissionDenied) => Reply::Failed(denied),
+        Err(_) => Reply::DONE,
+    };
+    ctx.reply(id, reply);
+}
+
+/// Allocates a producer id and its time base.
+pub(crate) fn new_producer(
+    ctx: &mut Context,
+    writer: &Writer,
+    id: RequestId,
+    session: &Session,
+    topic: Option<Bytes>,
+) {
+    let result = writable_topic(ctx, session, &topic.unwrap_or_default()).map(|(topic, _)| {
+        // Zero marks a batch without a producer.
+        let producer = ((ctx.rt.random() >> 64) as u64).max(1);
+        Payload::Producer { id: producer, now_ms: writer.producer_time_base(ctx, topic).0 }
+    });
+    ctx.reply(id, result);
+}
+
+/// Resolves a topic that the session may produce to, and its active range if it has exactly one.
+fn writable_topic(
+    ctx: &mut Context,
+    session: &Session,
+    name: &Bytes,
+) -> Result<(TopicId, Option<RangeId>), Reason> {
+    if !is_authorized(ctx, session, Operation::Produce, name) {
+        return Err(Reason::PermissionDenied);
+    }
+    match ctx.meta.topic_and_only_range(name).ok_or(Reason::NoSuchTopic)? {
+        (topic, None) if ctx.meta.topic_state(topic) == Some(TopicState::Deleting) => {
+            Err(Reason::TopicDeleting)
+        }
+        found => Ok(found),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_write_never_reports_not_stored() {
+        for (cause, partial) in [
+            (Cause::Overloaded, Reason::Storage),
+            (Cause::TooLarge, Reason::Storage),
+            (Cause::Unroutable, Reason::Sealed),
+            (Cause::OutOfOrder, Reason::Unavailable),
+            (Cause::ProducerForgotten, Reason::OutOfWindow),
+            (Cause::ClockAhead(1), Reason::OutOfWindow),
+            (Cause::Fenced, Reason::OutOfWindow),
+            (Cause::Timeout, Reason::Timeout),
+        ] {
+            assert_eq!(reason_of(cause.into()), cause.reason());
+            assert_eq!(reason_of(Failure { cause, outcome: Outcome::Unknown }), partial);
+            assert_eq!(partial.effect(), Effect::Unknown);
+        }
+    }
+}

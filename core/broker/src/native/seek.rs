@@ -1,0 +1,170 @@
+//! Finds the cursor for a timestamp.
+//!
+//! Append times never decrease along a key's chain of ranges. A seek therefore searches each range, and goes on
+//! to its children if all its records are older.
+
+use std::collections::BTreeMap;
+use std::task::Poll;
+
+use bytes::Bytes;
+use metadata::vnode::{Range, Vnode};
+use types::cursor::{Cursor, SpanPosition};
+use types::lineage::Walk;
+use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId, WallTime, limits};
+use wire::{Payload, Reason};
+
+use super::consume::{Deps, reason_of};
+use super::positions;
+use crate::api::event::RequestId;
+use crate::api::session::{Operation, Role, Session};
+use crate::auth;
+use crate::context::Context;
+use crate::probe::probe;
+use crate::read::Search;
+use crate::runtime::tags::read::{NativeRead, ReadError, ReadTag, TimeOffset};
+
+/// Ranges that one seek searches concurrently.
+const SEARCHES_MAX: usize = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Seeks(BTreeMap<RequestId, Seek>);
+
+#[derive(Debug)]
+struct Seek {
+    topic: TopicId,
+    at: WallTime,
+    /// The freshness ticket issued when the seek arrived.
+    ticket: u64,
+    /// Final positions.
+    found: Vec<SpanPosition>,
+    /// The ranges still to search.
+    pending: Walk,
+    in_flight: usize,
+}
+
+impl Seeks {
+    /// Replies with a cursor at the first record appended at or after `at`.
+    pub(super) fn start(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        name: &Bytes,
+        at: WallTime,
+    ) {
+        let Deps { ctx, reader, .. } = deps;
+        if !auth::is_authorized(ctx, session, Operation::Consume, name)
+            && !auth::has_role(&ctx.meta, session, Role::Operator)
+        {
+            return ctx.reply(id, Err(Reason::PermissionDenied));
+        }
+        let Some(topic) = ctx.meta.topic(name) else { return ctx.reply(id, Err(Reason::NoSuchTopic)) };
+        let (vnode, ticket) = (ctx.meta.state_for(topic), reader.next_ticket());
+        self.0.insert(
+            id,
+            Seek { topic, at, ticket, found: Vec::new(), pending: Walk::default(), in_flight: 0 },
+        );
+        // Any seek but one to the beginning may stop at the end of a range.
+        if at == WallTime(0) {
+            return self.on_confirmed(deps, id, Ok(()));
+        }
+        let leaves: Vec<_> = vnode.leaf_ranges_of(topic).map(|(range, _)| range.seq).collect();
+        reader.confirm_end(ctx, topic, leaves, ticket, ReadTag::Native(NativeRead::Seek(id)));
+    }
+
+    pub(super) fn on_confirmed(&mut self, deps: &mut Deps<'_>, id: RequestId, result: Result<(), ReadError>) {
+        let mut seek = self.0.remove(&id).expect("a seek waits for its end check");
+        let vnode = deps.ctx.meta.state_for(seek.topic);
+        // The name of a deleted topic may belong to a new one, which the retry finds.
+        let all = match result.and(vnode.full_span_of(seek.topic).ok_or(ReadError::Unavailable)) {
+            Ok(all) => all,
+            Err(error) => return deps.ctx.reply(id, Err(reason_of(error))),
+        };
+        let beginning = positions::resolve(&[], &[], &[all]);
+        match seek.at {
+            WallTime(0) => seek.found = beginning,
+            Search::END => seek.pending.extend(writable_positions(vnode, seek.topic)),
+            _ => seek.pending.extend(beginning),
+        }
+        self.advance(deps, id, seek);
+    }
+
+    pub(super) fn on_searched(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        searched: (RangeSeq, KeySpan),
+        result: Result<TimeOffset, ReadError>,
+    ) {
+        // Another of its searches may have failed the seek.
+        let Some(mut seek) = self.0.remove(&id) else { return };
+        seek.in_flight -= 1;
+        match result {
+            Ok(found) => seek.record(deps.ctx.meta.state_for(seek.topic), searched, found),
+            Err(error) => return deps.ctx.reply(id, Err(reason_of(error))),
+        }
+        self.advance(deps, id, seek);
+    }
+
+    fn advance(&mut self, deps: &mut Deps<'_>, id: RequestId, mut seek: Seek) {
+        while seek.in_flight < SEARCHES_MAX
+            && let Some(SpanPosition { range, span, .. }) = seek.pending.pop_oldest()
+        {
+            let search = Search::new(RangeId { topic: seek.topic, seq: range }, seek.at, seek.ticket);
+            let tag = ReadTag::Native(NativeRead::Search(id, range, span));
+            match deps.reader.search(deps.ctx, deps.writer, search, tag) {
+                Poll::Pending => seek.in_flight += 1,
+                Poll::Ready(Ok(found)) => {
+                    seek.record(deps.ctx.meta.state_for(seek.topic), (range, span), found)
+                }
+                Poll::Ready(Err(error)) => return deps.ctx.reply(id, Err(reason_of(error))),
+            }
+        }
+        match seek.in_flight {
+            0 => seek.reply(deps.ctx, id),
+            _ => _ = self.0.insert(id, seek),
+        }
+    }
+}
+
+impl Seek {
+    fn record(&mut self, vnode: &Vnode, (range, span): (RangeSeq, KeySpan), found: TimeOffset) {
+        match found {
+            TimeOffset::At(next) => self.found.push(SpanPosition { range, span, next }),
+            TimeOffset::Removed => self.pending.extend(vnode.roots_in(self.topic, span)),
+            TimeOffset::After(next) => {
+                let mut positions = vec![SpanPosition { range, span, next }];
+                // Each parent of a merge continues independently. The walk joins them again in the child.
+                match positions::advance_to_children(vnode, self.topic, &mut positions, 0, |_| true) {
+                    Some(_) => self.pending.extend(positions),
+                    None => self.found.extend(positions),
+                }
+            }
+        }
+    }
+
+    fn reply(mut self, ctx: &mut Context, id: RequestId) {
+        self.found.sort_unstable_by_key(|position| position.span.start());
+        let positions = positions::coalesce(self.found);
+        if positions.len() > limits::CURSOR_POSITIONS_MAX {
+            return ctx.reply(id, Err(Reason::InternalError));
+        }
+        let reset_epoch = ctx.meta.state_for(self.topic).reset_epoch(self.topic);
+        let cursor = Cursor { reset_epoch, ..Cursor::new(self.topic, positions) };
+        ctx.reply(id, Ok(Payload::Cursor(cursor.encode())));
+    }
+}
+
+/// For each key, the first range that may still get records. A parent does until its segment is sealed,
+/// because its primary may not have seen the split or merge.
+fn writable_positions(vnode: &Vnode, topic: TopicId) -> Vec<SpanPosition> {
+    let start =
+        |(id, range): (RangeId, &Range)| SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO };
+    let active = vnode.ranges_of(topic).filter(|(id, _)| vnode.active_segment(*id).is_some());
+    let mut active: Vec<_> = active.map(start).collect();
+    let mut leaves: Vec<_> = vnode.leaf_ranges_of(topic).map(start).collect();
+    active.sort_unstable_by_key(|position| position.span);
+    leaves.sort_unstable_by_key(|position| position.span);
+    probe!("read: a seek stops in an unsealed parent", active.iter().any(|it| !leaves.contains(it)));
+    positions::resolve(&active, &leaves, vnode.full_span_of(topic).as_slice())
+}

@@ -1,0 +1,53 @@
+//! Collects the driver's statistics from the owners.
+
+use types::{RaftIndex, TopicId};
+
+use super::Node;
+use crate::api::stats::{Gauges, TopicStats};
+use crate::context::Context;
+use crate::metadata::{Catalog, cluster_gauges};
+
+pub(super) fn gauges(node: &Node) -> Gauges {
+    let (Context { rt, meta, raft, summaries, replicas, .. }, repair) =
+        (&node.ctx, node.maintenance.repair());
+    Gauges {
+        topics: summaries.cluster_topic_count(meta),
+        unavailable_segments: repair.unavailable(),
+        repairing_segments: repair.repairing(),
+        under_replicated_segments: repair.under_replicated(),
+        pending_fetches: node.reader.pending_fetches(),
+        streams: node.groups.stream_count(),
+        groups: node.groups.coordinator().count(),
+        orphan_replicas: node.maintenance.orphans().count(),
+        reads: node.reader.gauges(),
+        bad_paths: node.admin.observations().bad_paths(&node.ctx.rt).count(),
+        is_slow: node.ctx.rt.liveness.is_slow(node.ctx.rt.config.node),
+        store: replicas.store().gauges(),
+        raft_log: raft.log_gauges(),
+        cluster: cluster_gauges(rt, meta, raft),
+        domain_violations: node.admin.violations().totals(&node.ctx),
+        failures: replicas.disk_health().failures,
+        ..node.writer.gauges()
+    }
+}
+
+pub(super) fn topic_stats(node: &Node, first: TopicId, max: usize) -> (Vec<TopicStats>, Option<TopicId>) {
+    let ids = node.ctx.meta.topic_ids_from(first, max + 1);
+    let stats = ids.iter().take(max).filter_map(|id| {
+        let state = node.ctx.meta.state_for(*id);
+        let (overview, is_partial) = (state.topic_overview(*id)?, state.is_partial());
+        let domain_violations = node.admin.violations().of_topic(&node.ctx.meta, *id);
+        Some(TopicStats { overview, is_partial, domain_violations })
+    });
+    (stats.collect(), ids.get(max).copied())
+}
+
+pub(super) fn state_hashes(meta: &Catalog) -> impl Iterator<Item = (String, RaftIndex, u64)> + use<> {
+    let cluster = meta.cluster();
+    let vnodes = cluster.topology().into_iter().flat_map(|ring| ring.placements.keys());
+    let vnodes = vnodes.map(|id| (id, meta.vnode_state(*id))).filter(|(_, state)| !state.is_partial());
+    Vec::from_iter(vnodes.map(|(id, state)| (*id, state.clone())))
+        .into_iter()
+        .map(|(id, state)| (format!("vnode {id}"), state.applied(), state.state_hash()))
+        .chain([("cluster".to_owned(), cluster.applied(), cluster.state_hash())])
+}

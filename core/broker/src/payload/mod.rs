@@ -1,0 +1,180 @@
+//! The only module of the broker that knows how records are encoded and compressed.
+//!
+//! Everything here is a function of bytes, so a driver can run it on any thread. Connections partition produce
+//! requests with [`Routes`], and decompress the [`BatchSlice`]s of a reply.
+//!
+//! All limits use the uncompressed size, so the sizes of a request's sub-batches add up to the size of the
+//! request.
+
+mod partition;
+mod routes;
+mod slice;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use storage::format::batch::Batch;
+use types::keyspace::KeyHash;
+use types::record::RecordScanner;
+use types::{Compression, KeySpan, Keyspace, Offset, Position, ProducerSequence, limits};
+
+pub(crate) use partition::{SubBatch, partition};
+pub use routes::{Partitioned, RouteTable, Routes};
+pub use slice::BatchSlice;
+pub(crate) use slice::{Budget, KeyFilter, Selection};
+
+/// A key sample comes from this many leading records of a batch, which bounds the decoding cost.
+pub(crate) const SAMPLE_PREFIX_RECORDS: u32 = 16;
+
+/// Records that pass their checksum but cannot be decompressed or parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("batch contents do not match the batch header")]
+pub struct MalformedBatch;
+
+/// How a topic maps keys to positions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyLayout {
+    pub keyspace: Keyspace,
+    pub hash: KeyHash,
+}
+
+impl KeyLayout {
+    #[must_use]
+    pub fn of(topic: &metadata::vnode::Topic) -> Self {
+        Self { keyspace: topic.keyspace, hash: topic.key_hash }
+    }
+
+    fn position(self, record: &Record<'_>) -> Option<Position> {
+        Some(self.keyspace.position(self.hash, record.key?))
+    }
+
+    /// The position of a record that is stored at `offset` of the range with the span `stored`.
+    pub(crate) fn stored_position(self, stored: KeySpan, offset: Offset, record: &Record<'_>) -> Position {
+        self.position(record).unwrap_or_else(|| stored.keyless_position(self.hash, offset))
+    }
+}
+
+/// The records of one request or sub-batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Records {
+    /// Wire-encoded records, compressed according to `compression`.
+    pub(crate) records: Bytes,
+    pub(crate) compression: Compression,
+    pub(crate) count: u32,
+    /// CRC-32 over `records`, with no seed.
+    pub(crate) crc: u32,
+    /// Set by idempotent producers.
+    pub(crate) sequence: Option<ProducerSequence>,
+    /// Taken while the records were decompressed anyway.
+    pub(crate) sample: Option<KeySample>,
+}
+
+/// The position of one record's key, or `None` if it has no key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeySample(Option<Position>);
+
+impl Records {
+    /// The size that counts against admission limits.
+    pub(crate) fn uncompressed_len(&self) -> usize {
+        uncompressed_len(self.compression, &self.records)
+    }
+
+    /// The records have no offsets yet, and are numbered from 0.
+    pub(crate) fn decode(&self) -> Result<Decoded, MalformedBatch> {
+        Decoded::new(self.compression, &self.records, Offset::ZERO, self.count)
+    }
+
+    /// The position of a sampled key: that of the record at `index`, unless a sample was taken already.
+    pub(crate) fn sample_key(&self, layout: KeyLayout, index: usize) -> Option<Position> {
+        self.sample.or_else(|| Some(self.decode().ok()?.sample(layout, index)))?.0
+    }
+}
+
+/// Decompressed records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Decoded {
+    bytes: Bytes,
+    first: Offset,
+    count: u32,
+}
+
+/// One record of [`Decoded`].
+#[derive(Debug)]
+pub(crate) struct Record<'a> {
+    key: Option<&'a [u8]>,
+    value_bytes: usize,
+    /// Where its encoding is.
+    at: Range<usize>,
+}
+
+impl Decoded {
+    /// Does not copy uncompressed records.
+    fn new(codec: Compression, records: &Bytes, first: Offset, count: u32) -> Result<Self, MalformedBatch> {
+        let bytes = compression::decompress(codec, records, limits::BATCH_UNCOMPRESSED_BYTES_MAX);
+        Ok(Self { bytes: bytes.map_err(|_| MalformedBatch)?, first, count })
+    }
+
+    pub(crate) fn of_batch(Batch { header, payload }: &Batch) -> Result<Self, MalformedBatch> {
+        Self::new(header.flags.compression(), payload, header.base_offset, header.record_count)
+    }
+
+    /// Decodes a client's records, and totals the lengths of their values. Validates compressed ones: the
+    /// wire decoder has validated uncompressed ones.
+    pub(crate) fn of_request(request: &Records) -> Result<(Self, usize), MalformedBatch> {
+        let Records { records, compression, count, .. } = request;
+        if compression.is_none() {
+            let decoded = request.decode()?;
+            let value_bytes = decoded.records().flatten().map(|(_, record)| record.value_bytes).sum();
+            return Ok((decoded, value_bytes));
+        }
+        let (bytes, value_bytes) =
+            compression::check(*compression, records, *count, limits::BATCH_UNCOMPRESSED_BYTES_MAX)
+                .map_err(|_| MalformedBatch)?;
+        Ok((Self { bytes, first: Offset::ZERO, count: *count }, value_bytes))
+    }
+
+    /// The records with their offsets, which ascend. Callers must not assume that they are consecutive.
+    ///
+    /// Ends with an error unless the declared count and the bytes run out together.
+    pub(crate) fn records(&self) -> impl Iterator<Item = Result<(Offset, Record<'_>), MalformedBatch>> {
+        let (mut spans, mut seen) = (RecordScanner::new(&self.bytes), 0);
+        std::iter::from_fn(move || {
+            let offset = (seen < self.count).then(|| self.first.plus(seen.into()))?;
+            seen += 1;
+            Some(match spans.next() {
+                Some(Ok(span)) if (seen == self.count) == (span.end == self.bytes.len()) => {
+                    let at = span.start..span.end;
+                    Ok((offset, Record { key: span.key, value_bytes: span.value_bytes, at }))
+                }
+                _ => {
+                    seen = self.count;
+                    Err(MalformedBatch)
+                }
+            })
+        })
+    }
+
+    fn sample(&self, layout: KeyLayout, index: usize) -> KeySample {
+        KeySample(self.records().flatten().nth(index).and_then(|(_, record)| layout.position(&record)))
+    }
+}
+
+/// The additional memory that decoding a batch takes.
+pub(crate) fn decoded_bytes(batch: &Batch) -> usize {
+    let compression = batch.header.flags.compression();
+    if compression.is_none() { 0 } else { uncompressed_len(compression, &batch.payload) }
+}
+
+/// The uncompressed size, without decompressing. Falls back to the stored size if the data is malformed.
+pub(crate) fn uncompressed_len(compression: Compression, records: &[u8]) -> usize {
+    declared_len(compression, records, usize::MAX).unwrap_or(records.len())
+}
+
+/// The uncompressed size that records declare. That of compressed ones must be plausible, and at most `max`.
+pub(crate) fn declared_len(codec: Compression, records: &[u8], max: usize) -> Result<usize, MalformedBatch> {
+    compression::uncompressed_len(codec, records, max.min(limits::BATCH_UNCOMPRESSED_BYTES_MAX))
+        .map_err(|_| MalformedBatch)
+}

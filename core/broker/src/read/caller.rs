@@ -1,0 +1,86 @@
+//! What the reads for one reply share: who pays for them, and how sure they must be of the end.
+
+use std::sync::Arc;
+
+use types::Instant;
+
+use super::end_check::WATERMARK_WAIT;
+use super::range_reader::budget::Allowance;
+use super::range_reader::prefetch::Lookahead;
+use crate::runtime::tags::read::ReadTag;
+
+/// The caller keeps this for one reply, and passes it to each read. It visits its ranges in *passes*: one at
+/// first, and one after each wake-up.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(crate) tag: ReadTag,
+    pub(crate) allowance: Allowance,
+    /// The freshness ticket issued when the request arrived.
+    pub(crate) ticket: u64,
+    /// Whether the caller will wait for new records at the end, so that remote primaries must be polled.
+    pub(crate) waits: bool,
+    /// Whether the caller reports the end even though it waits.
+    pub(crate) announces_end: bool,
+    /// Set once the end is confirmed: how long the caller may still wait for an unavailable range.
+    pub(super) final_deadline: Option<Instant>,
+    /// Whether this pass has waited for a disk or a peer. No wake-up reaches a caller meanwhile.
+    pub(super) was_suspended: bool,
+    pub(super) is_recheck: bool,
+    /// The freshness ticket issued when an offset first seemed to be beyond the end of its range.
+    pub(super) bounds_ticket: Option<u64>,
+    /// Whether the read barrier passed that tells such an offset from one in a segment that is not known here.
+    pub(super) bounds_barrier: Option<bool>,
+    pub(super) lookahead: Lookahead,
+}
+
+impl Caller {
+    /// `user` pays for a reply of up to `bytes_max`.
+    pub(crate) fn new(tag: ReadTag, user: Arc<str>, bytes_max: usize) -> Self {
+        Self {
+            tag,
+            allowance: Allowance::new(user, bytes_max),
+            ticket: 0,
+            waits: true,
+            announces_end: false,
+            final_deadline: None,
+            was_suspended: false,
+            is_recheck: false,
+            bounds_ticket: None,
+            bounds_barrier: None,
+            lookahead: Lookahead::default(),
+        }
+    }
+
+    pub(crate) fn start_pass(&mut self) {
+        self.bounds_barrier = self.bounds_barrier.filter(|has_passed| *has_passed);
+        (self.allowance.was_queued, self.was_suspended, self.is_recheck) = (false, false, false);
+    }
+
+    /// Whether a caller that is about to wait may have missed a wake-up, and must first visit all its ranges
+    /// again.
+    pub(crate) fn start_recheck(&mut self) -> bool {
+        let is_needed = std::mem::take(&mut self.was_suspended) && self.waits;
+        self.is_recheck |= is_needed;
+        is_needed
+    }
+
+    /// Whether this pass only looks for what the previous one may have missed.
+    pub(crate) fn is_recheck(&self) -> bool {
+        self.is_recheck
+    }
+
+    /// Follows a successful `confirm_end`. From now on, a read finds the end only after all records that were
+    /// acknowledged before the ticket.
+    pub(crate) fn on_end_confirmed(&mut self, now: Instant) {
+        (self.final_deadline, self.waits) = (Some(now.plus(WATERMARK_WAIT)), false);
+    }
+
+    pub(crate) fn final_deadline(&self) -> Option<Instant> {
+        self.final_deadline
+    }
+
+    /// Whether the client will be told that it has reached the end, so that cached watermarks will not do.
+    pub(super) fn reports_end(&self) -> bool {
+        !self.waits || self.announces_end
+    }
+}

@@ -1,0 +1,154 @@
+//! The batches that a read returns: checked against the committed end, and cached again if they are not taken.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use storage::format::batch::{Batch, HEADER_BYTES};
+use types::{Offset, SegmentId};
+
+use super::{Found, RangeReader, ReadResult, read_failed};
+use crate::context::Context;
+use crate::payload::{self, BatchSlice, MalformedBatch};
+use crate::probe::probe;
+use crate::read::high_watermark::locate::Location;
+use crate::read::readahead::Key;
+use crate::read::{Caller, Reader};
+use crate::runtime::tags::read::ReadError;
+use crate::write::Writer;
+
+/// Yields consecutive committed batches of one segment. The first starts at the offset that was read.
+#[derive(Debug)]
+pub(crate) struct Batches {
+    /// The offsets that are yet to be yielded. The next read starts at their end.
+    pub(crate) offsets: Range<Offset>,
+    /// The size of the buffer that any of the batches keeps alive.
+    buffer_bytes: usize,
+    segment: SegmentId,
+    /// What an earlier caller left of a batch. If there is one, `stored` is empty.
+    remainder: Option<BatchSlice>,
+    stored: Arc<[Batch]>,
+    /// How many of `stored` have been yielded.
+    yielded: usize,
+    is_sealed: bool,
+}
+
+impl Iterator for Batches {
+    type Item = Result<BatchSlice, MalformedBatch>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if let Some(remainder) = self.remainder.take() {
+            self.offsets.start = self.offsets.end;
+            return Some(Ok(remainder));
+        }
+        let batch = self.stored.get(self.yielded).filter(|_| !self.offsets.is_empty())?;
+        self.yielded += 1;
+        let from = std::mem::replace(&mut self.offsets.start, batch.header.end_offset());
+        Some(BatchSlice::from_batch(self.segment, batch, from))
+    }
+}
+
+impl Batches {
+    /// The memory that a caller pays for once it takes any record. Ask before the first batch is yielded.
+    pub(crate) fn shared_bytes(&self) -> usize {
+        // A batch that is entered in the middle must be decompressed.
+        let entered = self.stored.first().filter(|batch| batch.header.base_offset < self.offsets.start);
+        self.buffer_bytes + entered.map_or(0, payload::decoded_bytes)
+    }
+
+    /// Reports that the batch at `offset` could not be decoded.
+    pub(crate) fn malformed(&self, ctx: &mut Context, offset: Offset) -> ReadError {
+        read_failed(ctx, (self.segment, offset), &MalformedBatch.to_string())
+    }
+}
+
+impl Reader {
+    /// Counts what the caller has taken against its quota, and caches what it has left for its next reply.
+    /// `rest` is what it has left of the last batch that was yielded.
+    pub(crate) fn finish(
+        &mut self,
+        ctx: &Context,
+        writer: &Writer,
+        caller: &mut Caller,
+        batches: Batches,
+        rest: Option<BatchSlice>,
+    ) {
+        let Batches { offsets, buffer_bytes, segment, stored, yielded, is_sealed, .. } = batches;
+        let (taken, left) = stored.split_at(yielded);
+        self.ranges.budget.meter(&mut caller.allowance, ctx.rt.now);
+        if let Some(rest) = rest {
+            let bytes = buffer_bytes + taken.last().map_or(0, payload::decoded_bytes);
+            self.ranges.partial_batches.put(segment, rest, bytes);
+        }
+        if is_sealed && !offsets.is_empty() {
+            self.ranges.cache_readahead(ctx, writer, (segment, offsets.start), left.to_vec(), buffer_bytes);
+        }
+    }
+}
+
+impl RangeReader {
+    pub(super) fn cached_batches(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        key: Key,
+    ) -> Option<ReadResult> {
+        let (segment, from) = key;
+        let Some((slice, buffer_bytes)) = self.partial_batches.take(segment, from) else {
+            let (stored, buffer_bytes) = self.readahead.take(key)?;
+            return self.committed_batches(ctx, writer, key, stored.into(), buffer_bytes);
+        };
+        let offsets = slice.first..slice.end;
+        (offsets.end <= self.readable_until(ctx, writer, key)?).then(|| {
+            let (remainder, stored) = (Some(slice), Arc::default());
+            let batches =
+                Batches { offsets, buffer_bytes, segment, remainder, stored, yielded: 0, is_sealed: false };
+            Ok(Found::Batches(batches))
+        })
+    }
+
+    /// Checks what a replica has returned. Returns `None` if the offset is no longer readable in that segment.
+    pub(super) fn committed_batches(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        key @ (segment, from): Key,
+        stored: Arc<[Batch]>,
+        buffer_bytes: usize,
+    ) -> Option<ReadResult> {
+        let end = self.readable_until(ctx, writer, key)?;
+        let mut next = from;
+        for Batch { header, .. } in stored.iter() {
+            // Stop at the sealed end or the high watermark, even if the replica holds more.
+            if header.end_offset() > end {
+                probe!("read: a replica returns records beyond the readable end");
+                break;
+            }
+            if !(header.base_offset..header.end_offset()).contains(&next) {
+                break;
+            }
+            next = header.end_offset();
+        }
+        // Without this check, the read would be repeated forever.
+        if next == from {
+            return Some(Err(read_failed(ctx, key, "the replica did not return the batch at this offset")));
+        }
+        let (offsets, is_sealed) = (from..next, self.prefetch_sequential(ctx, segment, &stored));
+        let batches =
+            Batches { offsets, buffer_bytes, segment, remainder: None, stored, yielded: 0, is_sealed };
+        Some(Ok(Found::Batches(batches)))
+    }
+
+    fn readable_until(&self, ctx: &Context, writer: &Writer, (segment, from): Key) -> Option<Offset> {
+        match self.watermarks.locate(ctx, writer, segment.range, from) {
+            Location::Segment { segment: found, end, .. } if found == segment => {
+                Some(end.unwrap_or(Offset(u64::MAX)))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The memory that the result of a store read occupies.
+pub(super) fn stored_bytes(batches: &[Batch]) -> usize {
+    batches.iter().map(|batch| HEADER_BYTES + batch.payload.len()).sum()
+}

@@ -1,0 +1,242 @@
+//! Keeps readers within their user's share of the reply memory, and within the user's consume quota.
+//!
+//! A reader is checked only when it has found records, so long polls and idle streams cost nothing. Over the
+//! limit, a reader that has records replies with them, and one that has none waits in its user's queue.
+//!
+//! Invariants:
+//! - A waiting reader holds no memory, so readers cannot deadlock.
+//! - A reader pays for the whole buffers that its records keep alive, until its reply is dropped.
+//! - A store read is paid for in advance, by the largest batch read from its topic so far.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use storage::format::batch::Batch;
+use types::{Instant, TopicId, limits};
+
+use super::{Answer, RangeReader};
+use crate::budget::{Charge, Limits, Pool, Quotas, ReadGauges, Waiting};
+use crate::context::Context;
+use crate::runtime::tags::read::{ReadTag, ReadTimer};
+
+/// How often the queues are checked. Dropping a reply causes no event.
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);
+/// A reply holds at most this fraction of a second's quota, so that a user's consumers take turns.
+const REPLIES_PER_SECOND_MIN: u64 = 4;
+const TOPICS_TRACKED_MAX: usize = 16 * 1024;
+
+#[derive(Debug)]
+pub(crate) struct ReadBudget {
+    pool: Pool,
+    quotas: Quotas,
+    /// No queue is empty.
+    queues: BTreeMap<Arc<str>, Queue>,
+    largest_batches: BTreeMap<TopicId, usize>,
+    throttled: u64,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// Suspended readers, oldest first. Some may have been dropped since.
+    readers: VecDeque<ReadTag>,
+    /// Set while memory, and not the quota, holds up the queue.
+    waiting: Option<Waiting>,
+}
+
+/// A reader's standing with the budget.
+#[derive(Debug)]
+pub(crate) struct Allowance {
+    user: Arc<str>,
+    /// The size of the reply so far, to which the caller adds what it takes.
+    pub(crate) bytes: usize,
+    /// The limit of `bytes`. A quota lowers it.
+    pub(crate) bytes_max: usize,
+    /// Pays for the records collected so far.
+    pub(crate) memory: Charge,
+    /// Pays for the store read in flight.
+    reserved: Charge,
+    /// Whether the user has a quota, so that `bytes` must be exact.
+    pub(crate) is_metered: bool,
+    /// The part of the reader's bytes that the quota has counted.
+    metered_bytes: usize,
+    /// Whether the reader has been queued in this pass, and so goes ahead of those still waiting.
+    pub(crate) was_queued: bool,
+}
+
+impl Allowance {
+    pub(crate) fn new(user: Arc<str>, bytes_max: usize) -> Self {
+        let (memory, reserved) = Default::default();
+        Self {
+            user,
+            bytes: 0,
+            bytes_max,
+            memory,
+            reserved,
+            is_metered: false,
+            metered_bytes: 0,
+            was_queued: false,
+        }
+    }
+
+    /// Pays for `bytes` more.
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.memory.resize(self.memory.amount() + bytes);
+    }
+
+    /// Whether a reply may grow by `bytes`. Replies shrink as the share fills, which leaves room for the
+    /// user's other connections.
+    pub(crate) fn can_grow(&self, bytes: usize) -> bool {
+        self.memory.account().is_none_or(|account| 2 * self.memory.amount() + bytes <= account.room())
+    }
+}
+
+impl ReadBudget {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self {
+            pool: Pool::new(limits.reply_bytes),
+            quotas: Quotas::new(limits.consume_rates.clone()),
+            queues: BTreeMap::new(),
+            largest_batches: BTreeMap::new(),
+            throttled: 0,
+        }
+    }
+
+    /// The likely memory for a store read of `window` bytes, which returns at least one whole batch.
+    pub(super) fn read_size(&self, topic: TopicId, window: usize) -> usize {
+        self.largest_batches.get(&topic).map_or(window, |largest| window.max(*largest))
+    }
+
+    pub(super) fn on_batches_read(&mut self, topic: TopicId, batches: &[Batch]) {
+        if self.largest_batches.len() >= TOPICS_TRACKED_MAX {
+            self.largest_batches.pop_first();
+        }
+        let largest = self.largest_batches.entry(topic).or_default();
+        *largest = batches.iter().map(|batch| batch.payload.len()).fold(*largest, usize::max);
+    }
+
+    /// Pays for the reader's store read. The first read of a topic may return a batch of `frame_bytes`.
+    pub(super) fn reserve(&self, allowance: &mut Allowance, topic: TopicId, frame_bytes: usize) {
+        let largest = self.largest_batches.get(&topic).copied().unwrap_or(frame_bytes);
+        if let Some(account) = allowance.memory.account() {
+            allowance.reserved = account.take(largest.max(limits::READ_WINDOW_BYTES));
+        }
+    }
+
+    /// Whether the reader may take the `bytes` that its store read returned. If not, it reads them again
+    /// later.
+    pub(super) fn may_keep(
+        &self,
+        allowance: &mut Allowance,
+        topic: TopicId,
+        bytes: usize,
+        now: Instant,
+    ) -> bool {
+        let is_prepaid = std::mem::take(&mut allowance.reserved).amount() >= bytes;
+        // Judge by the size that `admit` uses, or the two could disagree forever.
+        let bytes = bytes.min(self.read_size(topic, limits::READ_WINDOW_BYTES));
+        (is_prepaid || allowance.memory.account().is_none_or(|account| account.can_take(bytes)))
+            && (allowance.was_queued || self.quotas.delay(&allowance.user, now).is_zero())
+    }
+
+    /// Counts the reader's new records against its user's quota.
+    pub(super) fn meter(&mut self, allowance: &mut Allowance, now: Instant) {
+        let counted = std::mem::replace(&mut allowance.metered_bytes, allowance.bytes);
+        self.quotas.record(&allowance.user, allowance.bytes - counted, now);
+    }
+
+    /// Whether the reader may take more records. If not, and it has none, it is queued and must be suspended.
+    pub(super) fn admit(
+        &mut self,
+        tag: ReadTag,
+        allowance: &mut Allowance,
+        topic: TopicId,
+        now: Instant,
+    ) -> bool {
+        let (user, bytes) = (&allowance.user, self.read_size(topic, limits::READ_WINDOW_BYTES));
+        let is_throttled = !self.quotas.delay(user, now).is_zero();
+        if allowance.bytes > 0 {
+            return !is_throttled && allowance.can_grow(bytes);
+        }
+        let account = self.pool.account(user);
+        allowance.memory = account.take(0);
+        if let Some(rate) = self.quotas.rate(user) {
+            let bytes_max = usize::try_from(rate / REPLIES_PER_SECOND_MIN).unwrap_or(usize::MAX);
+            allowance.is_metered = true;
+            allowance.bytes_max = allowance.bytes_max.min(bytes_max);
+        }
+        let is_next = allowance.was_queued || !self.queues.contains_key(user);
+        if is_next && !is_throttled && account.can_take(bytes) {
+            return true;
+        }
+        self.throttled += u64::from(is_throttled);
+        allowance.was_queued = true;
+        self.queues.entry(user.clone()).or_default().readers.push_back(tag);
+        false
+    }
+
+    /// When the queues must be checked next.
+    fn next_retry(&self, now: Instant) -> Option<Instant> {
+        self.queues.keys().map(|user| now.plus(self.quotas.delay(user, now).max(RETRY_INTERVAL))).min()
+    }
+}
+
+impl RangeReader {
+    /// Continues each user's oldest queued read if there is room for it now.
+    pub(crate) fn admit_queued(&mut self, ctx: &mut Context) {
+        for user in self.budget.queues.keys().cloned().collect::<Vec<_>>() {
+            self.admit_oldest(ctx, &user);
+        }
+        if let Some(at) = self.budget.next_retry(ctx.rt.now) {
+            ctx.rt.timers.set_earliest(ReadTimer::Admit, at);
+        }
+    }
+
+    /// Continues the queue once an admitted read has reserved its memory.
+    pub(super) fn admit_after(&mut self, ctx: &mut Context, admitted: &Allowance) {
+        // A quota counts records only once they are read, so its readers start one at a time.
+        if self.budget.quotas.rate(&admitted.user).is_none() {
+            self.admit_oldest(ctx, &admitted.user);
+        }
+    }
+
+    fn admit_oldest(&mut self, ctx: &mut Context, user: &str) {
+        if let Some(tag) = self.pop_admitted(user, ctx.rt.now) {
+            self.answer(ctx, tag, Answer::Admitted);
+        }
+        if self.budget.queues.get(user).is_some_and(|queue| queue.readers.is_empty()) {
+            self.budget.queues.remove(user);
+        }
+    }
+
+    fn pop_admitted(&mut self, user: &str, now: Instant) -> Option<ReadTag> {
+        let budget = &mut self.budget;
+        let readers = &mut budget.queues.get_mut(user)?.readers;
+        while !self.suspended.contains_key(readers.front()?) {
+            readers.pop_front();
+        }
+        let (at, _) = &self.suspended[readers.front()?];
+        let account = budget.pool.account(user);
+        let has_room = account.can_take(budget.read_size(at.range.topic, limits::READ_WINDOW_BYTES));
+        let queue = budget.queues.get_mut(user)?;
+        queue.waiting = (!has_room).then(|| account.wait());
+        if !has_room || !budget.quotas.delay(user, now).is_zero() {
+            return None;
+        }
+        queue.readers.pop_front()
+    }
+
+    /// Expires unused readahead, and the queue entries of dropped readers.
+    pub(crate) fn tick(&mut self) {
+        self.readahead.tick();
+        self.budget.queues.retain(|_, queue| {
+            queue.readers.retain(|tag| self.suspended.contains_key(tag));
+            !queue.readers.is_empty()
+        });
+    }
+
+    pub(crate) fn gauges(&self) -> ReadGauges {
+        let cached_bytes = self.readahead.bytes() + self.partial_batches.bytes();
+        ReadGauges { replies: self.budget.pool.usage(), cached_bytes, throttled: self.budget.throttled }
+    }
+}

@@ -1,0 +1,400 @@
+//! Reads one range at one offset: from a cache, the local store or a peer.
+//!
+//! Invariants:
+//! - Only committed records are returned, and they start exactly at the requested offset.
+//! - A failed read never looks like the end or like a gap.
+//! - Callers at the same offset share one store read.
+
+pub(super) mod batches;
+pub(super) mod budget;
+mod fallback;
+pub(super) mod prefetch;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::task::Poll;
+
+use metadata::vnode::Segment;
+use storage::format::batch::Batch;
+use storage::store;
+use types::{Offset, RangeId, SegmentId, TopicId, limits};
+
+use self::batches::{Batches, stored_bytes};
+use self::budget::ReadBudget;
+use self::fallback::{FailedReplicas, MissingReplicas, StoreFailure, start_replica_read};
+use super::end_check::{EndChecks, EndWaiter};
+use super::gap::{CorruptSpans, Gap, end_of_expired};
+use super::high_watermark::locate::Location;
+use super::high_watermark::{WatermarkWaiter, Watermarks};
+use super::partial_batch_cache::PartialBatchCache;
+use super::readahead::{Key, Readahead};
+use super::{Caller, Reader, complete};
+use crate::api::action::LogEvent;
+use crate::budget::Limits;
+use crate::context::Context;
+use crate::probe::probe;
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::read::{ReadError, ReadOutcome, ReadTag, ReadTimer};
+use crate::write::Writer;
+
+/// What a range has at an offset.
+#[derive(Debug)]
+pub(crate) enum Found {
+    /// The caller takes what it needs, and passes the rest to [`Reader::finish`].
+    Batches(Batches),
+    Gap(Gap),
+    /// Nothing is committed there yet.
+    End,
+    /// The range was split or merged and ends there for good. Its keys continue in its children.
+    Replaced,
+    /// All of the range has expired, and its row was removed.
+    Removed,
+    /// There are records, but the user's memory or quota allows no more in this reply.
+    OverBudget,
+}
+
+type ReadResult = Result<Found, ReadError>;
+
+impl Reader {
+    /// Reads `range` at `offsets.start`. A gap stops at `offsets.end`, whereas batches are not cut there.
+    ///
+    /// After `Pending`, the caller's tag comes back once, and the caller repeats the call or cancels it. The
+    /// result is thus judged by the bounds and the budget that hold when the caller takes it.
+    ///
+    /// After `Unavailable`, the waits on the range are woken when it is worth another try.
+    pub(crate) fn read(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        caller: &mut Caller,
+        range: RangeId,
+        offsets: Range<Offset>,
+    ) -> Poll<ReadResult> {
+        let at = Target { range, from: offsets.start, until: offsets.end };
+        let result = self.ranges.read(ctx, writer, caller, at);
+        match &result {
+            Poll::Pending => _ = self.ranges.suspended.insert(caller.tag, (at, None)),
+            Poll::Ready(Err(ReadError::Unavailable)) => self.retry_later(ctx, range),
+            Poll::Ready(Ok(Found::Gap(gap))) => {
+                assert!(at.from < gap.next && gap.next <= at.until, "{gap:?} is not within {at:?}");
+            }
+            Poll::Ready(Ok(Found::Batches(batches))) => {
+                let offsets = &batches.offsets;
+                assert!(offsets.start == at.from && !offsets.is_empty(), "{offsets:?} do not start {at:?}");
+                let last = self.locate(ctx, writer, range, Offset(offsets.end.0 - 1));
+                assert!(
+                    matches!(last, Location::Segment { .. }),
+                    "{offsets:?} of {range:?} are not committed"
+                );
+            }
+            Poll::Ready(_) => {}
+        }
+        result
+    }
+
+    /// Wakes the waits on an unavailable range after a backoff.
+    pub(crate) fn retry_later(&mut self, ctx: &mut Context, range: RangeId) {
+        self.ranges.watermarks.mark_range_unavailable(ctx, range);
+    }
+
+    /// Whether a read at `next` would find [`Found::Replaced`].
+    pub(crate) fn is_consumed(&self, ctx: &Context, writer: &Writer, range: RangeId, next: Offset) -> bool {
+        self.ranges.watermarks.is_range_consumed(ctx, writer, range, next)
+    }
+}
+
+/// Suspended reads, in-flight store reads and the read caches.
+#[derive(Debug)]
+pub(super) struct RangeReader {
+    /// The reads that returned `Pending`, each with its answer once that has arrived.
+    suspended: BTreeMap<ReadTag, (Target, Option<Answer>)>,
+    /// The reads waiting for each in-flight store read.
+    waiters: BTreeMap<Key, Vec<ReadTag>>,
+    /// The failures so far of each in-flight store read.
+    attempts: BTreeMap<Key, FailedReplicas>,
+    missing_replicas: MissingReplicas,
+    readahead: Readahead,
+    partial_batches: PartialBatchCache,
+    budget: ReadBudget,
+    pub(super) corrupt: CorruptSpans,
+    pub(super) end_checks: EndChecks,
+    pub(super) watermarks: Watermarks,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Target {
+    range: RangeId,
+    from: Offset,
+    until: Offset,
+}
+
+/// What a suspended read was waiting for.
+#[derive(Debug)]
+pub(super) enum Answer {
+    Admitted,
+    Watermark { succeeded: bool },
+    Barrier { confirmed: bool },
+    Stored(SegmentId, Result<Arc<[Batch]>, StoreFailure>),
+}
+
+impl RangeReader {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self {
+            suspended: BTreeMap::new(),
+            waiters: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            missing_replicas: MissingReplicas::default(),
+            readahead: Readahead::new(limits.read_cache_bytes),
+            partial_batches: PartialBatchCache::new(limits.read_cache_bytes),
+            budget: ReadBudget::new(limits),
+            corrupt: CorruptSpans::default(),
+            end_checks: EndChecks::default(),
+            watermarks: Watermarks::default(),
+        }
+    }
+
+    pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
+        self.suspended.values().map(|(at, _)| at.range.topic).chain(self.end_checks.topics())
+    }
+
+    pub(super) fn cancel(&mut self, tag: ReadTag) {
+        self.suspended.remove(&tag);
+    }
+
+    /// Returns the tag of a suspended read to its caller, unless the read was cancelled.
+    pub(super) fn answer(&mut self, ctx: &mut Context, tag: ReadTag, answer: Answer) {
+        let Some((_, slot)) = self.suspended.get_mut(&tag) else { return };
+        let is_admitted = matches!(answer, Answer::Admitted);
+        assert!(slot.replace(answer).is_none(), "{tag:?} waits for one thing at a time");
+        complete(ctx, tag, if is_admitted { ReadOutcome::Admitted } else { ReadOutcome::Readable });
+    }
+
+    fn read(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        caller: &mut Caller,
+        at: Target,
+    ) -> Poll<ReadResult> {
+        let Some((before, answer)) = self.suspended.remove(&caller.tag) else {
+            return self.look_up(ctx, writer, caller, at);
+        };
+        assert_eq!(before, at, "a caller repeats its pending read");
+        caller.was_suspended = true;
+        match answer.expect("a caller waits for its tag") {
+            Answer::Admitted => {
+                let result = self.look_up(ctx, writer, caller, at);
+                self.admit_after(ctx, &caller.allowance);
+                return result;
+            }
+            Answer::Watermark { succeeded: false } => return Poll::Ready(Err(ReadError::Unavailable)),
+            Answer::Watermark { succeeded: true } => {}
+            Answer::Barrier { confirmed } => caller.bounds_barrier = Some(confirmed),
+            Answer::Stored(segment, stored) => {
+                let bytes = stored.as_deref().map_or(0, stored_bytes);
+                let may_keep = self.budget.may_keep(&mut caller.allowance, at.range.topic, bytes, ctx.rt.now);
+                let result = match stored {
+                    Ok(_) if !may_keep => None,
+                    Ok(stored) => self.committed_batches(ctx, writer, (segment, at.from), stored, bytes),
+                    Err(failure) => self.on_store_failure(ctx, writer, at, segment, failure),
+                };
+                if let Some(result) = result {
+                    return Poll::Ready(result);
+                }
+            }
+        }
+        self.look_up(ctx, writer, caller, at)
+    }
+
+    fn look_up(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        caller: &mut Caller,
+        at: Target,
+    ) -> Poll<ReadResult> {
+        let Target { range, from, until } = at;
+        if caller.final_deadline.is_some() && writer.unpublished(range).is_some_and(|it| it.contains(&from)) {
+            probe!("read: a fetch waits for the local primary's fsync");
+            return Poll::Ready(Err(ReadError::Unavailable));
+        }
+        // The fast path: in a topic with many ranges, nearly all reads are at the end.
+        if writer.open_end(range) == Some(from) {
+            return Poll::Ready(Ok(Found::End));
+        }
+        let vnode = ctx.meta.state_for(range.topic);
+        Poll::Ready(Ok(match self.watermarks.locate(ctx, writer, range, from) {
+            Location::End if vnode.is_range_removed(range) => Found::Removed,
+            Location::End if self.watermarks.seems_past_end(ctx, writer, range, from) => {
+                return self.check_bounds(ctx, caller, range);
+            }
+            Location::End if !self.needs_fresh_end(ctx, caller, range) => {
+                self.at_end(ctx, writer, caller, at)
+            }
+            Location::End | Location::Unknown => return self.await_watermark(ctx, caller, range),
+            // A previous process left this segment, so it has not grown since the caller reached its end.
+            Location::Segment { known: false, .. } if caller.is_recheck => Found::End,
+            Location::Segment { from: first, .. } if first > from => {
+                Found::Gap(Gap::absent(vnode, range, from..first.min(until)))
+            }
+            Location::Segment { segment, .. } => {
+                return self.read_segment(ctx, writer, caller, (segment, from));
+            }
+        }))
+    }
+
+    fn needs_fresh_end(&self, ctx: &Context, caller: &Caller, range: RangeId) -> bool {
+        caller.reports_end() && self.watermarks.is_watermark_stale(ctx, range, caller.ticket)
+    }
+
+    fn at_end(&mut self, ctx: &mut Context, writer: &Writer, caller: &Caller, at: Target) -> Found {
+        let Target { range, from, until } = at;
+        if caller.waits {
+            self.watermarks.poll_watermark(ctx, range);
+        }
+        let vnode = ctx.meta.state_for(range.topic);
+        if let Some(end) = end_of_expired(vnode, range, from) {
+            Found::Gap(Gap::absent(vnode, range, from..end.min(until)))
+        } else if self.watermarks.is_range_consumed(ctx, writer, range, from) {
+            Found::Replaced
+        } else {
+            probe!("read: a reader stays in an unsealed parent", !vnode.children_of(range).is_empty());
+            Found::End
+        }
+    }
+
+    /// Refuses an offset that seems to be beyond the end, once neither the watermark nor the metadata is stale.
+    fn check_bounds(&mut self, ctx: &mut Context, caller: &mut Caller, range: RangeId) -> Poll<ReadResult> {
+        let ticket = *caller.bounds_ticket.get_or_insert_with(|| self.watermarks.next_ticket());
+        if self.watermarks.is_watermark_stale(ctx, range, ticket) {
+            return self.await_watermark(ctx, caller, range);
+        }
+        match caller.bounds_barrier {
+            Some(true) => Poll::Ready(Err(ReadError::BeyondEnd)),
+            None if self.end_checks.start(ctx, EndWaiter::read(caller.tag, range.topic)).is_ok() => {
+                Poll::Pending
+            }
+            Some(false) | None => Poll::Ready(Err(ReadError::Unavailable)),
+        }
+    }
+
+    fn await_watermark(
+        &mut self,
+        ctx: &mut Context,
+        caller: &mut Caller,
+        range: RangeId,
+    ) -> Poll<ReadResult> {
+        let is_new = !self.watermarks.is_querying(range);
+        if !self.watermarks.await_watermark(ctx, range, WatermarkWaiter::Read(caller.tag)) {
+            return Poll::Ready(Err(ReadError::Unavailable));
+        }
+        if is_new {
+            caller.lookahead.on_query();
+        }
+        Poll::Pending
+    }
+
+    fn read_segment(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        caller: &mut Caller,
+        key @ (segment, from): Key,
+    ) -> Poll<ReadResult> {
+        let (topic, allowance) = (segment.range.topic, &mut caller.allowance);
+        if !self.budget.admit(caller.tag, allowance, topic, ctx.rt.now) {
+            if allowance.bytes > 0 {
+                return Poll::Ready(Ok(Found::OverBudget));
+            }
+            ctx.rt.timers.set_earliest(ReadTimer::Admit, ctx.rt.now);
+            return Poll::Pending;
+        }
+        if let Some(result) = self.cached_batches(ctx, writer, key) {
+            return Poll::Ready(result);
+        }
+        let is_new = !self.waiters.contains_key(&key);
+        self.waiters.entry(key).or_default().push(caller.tag);
+        if is_new {
+            self.budget.reserve(allowance, topic, ctx.rt.config.frame_bytes_max);
+            start_replica_read(ctx, segment, from, limits::READ_WINDOW_BYTES);
+        }
+        caller.lookahead.on_store_read(ctx, key);
+        Poll::Pending
+    }
+
+    /// Answers the reads that were waiting for a store read.
+    pub(super) fn finish_store_read(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        key: Key,
+        result: Result<Vec<Batch>, StoreFailure>,
+    ) {
+        let tags = self.waiters.remove(&key).unwrap_or_default();
+        let is_prefetch = self.readahead.on_completed(key) && tags.is_empty();
+        match result.inspect(|batches| self.budget.on_batches_read(key.0.range.topic, batches)) {
+            Ok(batches) if is_prefetch => {
+                let bytes = stored_bytes(&batches);
+                self.cache_readahead(ctx, writer, key, batches, bytes);
+            }
+            // Nobody learns of a failed prefetch. A caller that needs the data repeats it and sees the error.
+            result => {
+                let shared = result.map(Arc::from);
+                tags.into_iter().for_each(|tag| self.answer(ctx, tag, Answer::Stored(key.0, shared.clone())));
+            }
+        }
+    }
+
+    /// Returns `None` if the offset must be located again.
+    fn on_store_failure(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        Target { range, from, until }: Target,
+        segment: SegmentId,
+        failure: StoreFailure,
+    ) -> Option<ReadResult> {
+        use store::Error as E;
+        Some(match failure {
+            StoreFailure::Store(E::EndOfData { .. }) => {
+                match self.watermarks.locate(ctx, writer, range, from) {
+                    // The segment was sealed in the meantime. The read continues in the next one.
+                    Location::Segment { segment: current, .. } if current != segment => return None,
+                    Location::Segment { known: true, .. } => {
+                        Err(read_failed(ctx, (segment, from), "the replica ends before a committed record"))
+                    }
+                    Location::Segment { known: false, .. } => Ok(Found::End),
+                    Location::End | Location::Unknown => return None,
+                }
+            }
+            // The segment was sealed empty and deleted, or its topic was deleted.
+            StoreFailure::Store(E::NoSuchSegment) if !ctx.meta.contains_segment(segment) => return None,
+            // The seal is about to record the loss, which the retry then reports.
+            StoreFailure::Store(E::Damaged(_) | E::NoSuchSegment) if writer.is_recovering(segment) => {
+                ctx.emit(InternalEvent::ReadFailed(segment));
+                Err(ReadError::Unavailable)
+            }
+            // This is backpressure, not a storage failure.
+            StoreFailure::Store(E::Overloaded) => Err(ReadError::Overloaded),
+            StoreFailure::Unavailable => Err(ReadError::Unavailable),
+            StoreFailure::Unrecoverable { resumes } => {
+                ctx.emit(InternalEvent::ReadFailed(segment));
+                let to =
+                    ctx.meta.segment(segment).and_then(Segment::end).map_or(resumes, |end| resumes.min(end));
+                if to <= from {
+                    return Some(Err(ReadError::Storage));
+                }
+                self.corrupt.insert(segment, from, to);
+                Ok(Found::Gap(Gap::lost(from..to.min(until))))
+            }
+            StoreFailure::Store(error) => Err(read_failed(ctx, (segment, from), &error.to_string())),
+        })
+    }
+}
+
+fn read_failed(ctx: &mut Context, (segment, offset): Key, detail: &str) -> ReadError {
+    ctx.log(LogEvent::ReadFailed { segment, offset, detail: detail.to_owned() });
+    ctx.emit(InternalEvent::ReadFailed(segment));
+    ReadError::Storage
+}

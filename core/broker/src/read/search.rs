@@ -1,0 +1,283 @@
+//! Finds the offset for an append time in one range, like Kafka's `offsetsForTimes`.
+//!
+//! Append times never decrease within a range. The search therefore skips entire segments by their seal
+//! times, and queries only the segment that contains the timestamp. Segments that a wrong clock dated in the
+//! future are skipped by the opening times of their successors. Where the clock may have been slow, the search
+//! starts that much earlier.
+//!
+//! It sends one replica request at a time. It first waits for a high watermark that covers the acknowledged
+//! records: it queries a remote primary, and lets a local one finish its fsync.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::task::Poll;
+
+use metadata::vnode::Segment;
+use storage::store;
+use types::{NodeId, Offset, RangeId, SegmentId, TopicId, WallTime};
+
+use super::end_check::WATERMARK_WAIT;
+use super::high_watermark::locate::Location;
+use super::high_watermark::{WatermarkWaiter, Watermarks};
+use super::{Reader, complete};
+use crate::api::action::LogEvent;
+use crate::context::Context;
+use crate::probe::probe;
+use crate::replica::{is_data_corruption, storage_error};
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::read::{ReadError, ReadIo, ReadOutcome, ReadTag, ReadTimer, TimeOffset};
+use crate::write::{Writer, ended_before};
+
+/// A lookup of the first record in a range that was appended at or after a time.
+#[derive(Debug)]
+pub(crate) struct Search {
+    range: RangeId,
+    at: WallTime,
+    ticket: u64,
+    /// The records before this offset are older.
+    next: Offset,
+    /// Whether the local primary has been waited for. Later appends must not delay the search again.
+    has_awaited_fsync: bool,
+    /// Replicas that have failed the current request. `None` if only the primary can answer it.
+    tried: Option<Vec<NodeId>>,
+    /// Whether the segment is sealed, and all those replicas have lost their records.
+    is_lost: bool,
+}
+
+impl Search {
+    /// The time that finds the committed end.
+    pub(crate) const END: WallTime = WallTime(u64::MAX);
+
+    /// The search sees every record acknowledged before `ticket` was issued, if it follows `confirm_end`.
+    pub(crate) fn new(range: RangeId, at: WallTime, ticket: u64) -> Self {
+        Self { range, at, ticket, next: Offset::ZERO, has_awaited_fsync: false, tried: None, is_lost: false }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Searches {
+    waiting: BTreeMap<ReadTag, Search>,
+    /// The searches that wait for a local high watermark to reach an offset.
+    awaiting_fsync: BTreeMap<ReadTag, (RangeId, Offset)>,
+}
+
+impl Searches {
+    pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
+        self.waiting.values().map(|search| search.range.topic)
+    }
+}
+
+enum Step {
+    Done(TimeOffset),
+    /// The timestamp may be in this segment, at or after this offset.
+    QueryReplica(SegmentId, Offset),
+    /// The range's high watermark must be fetched from its primary first.
+    AwaitWatermark,
+    /// The local primary cannot read the acknowledged records up to this offset yet.
+    AwaitFsync(Offset),
+}
+
+impl Reader {
+    /// After `Pending`, the result comes back with `tag`, as `Searched`.
+    pub(crate) fn search(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        mut search: Search,
+        tag: ReadTag,
+    ) -> Poll<Result<TimeOffset, ReadError>> {
+        match next_step(ctx, writer, &self.ranges.watermarks, &search) {
+            Step::Done(found) => return Poll::Ready(Ok(found)),
+            Step::QueryReplica(segment, from) => {
+                assert!(from >= search.next, "a search never moves back");
+                // A lagging follower would answer with its own end.
+                let active = ctx.meta.segment(segment).filter(|entry| entry.is_active());
+                let primary = active.and_then(|entry| entry.replicas.first().copied());
+                let node = primary.or_else(|| ctx.next_read_replica(segment, from, &[]));
+                (search.next, search.tried) = (from, primary.is_none().then(Vec::new));
+                search.is_lost = primary.is_none();
+                query_replica(ctx, tag, (node.unwrap_or(ctx.rt.config.node), segment), search.at);
+            }
+            Step::AwaitFsync(end) => {
+                probe!("read: a seek waits for the local primary's fsync");
+                search.has_awaited_fsync = true;
+                self.searches.awaiting_fsync.insert(tag, (search.range, end));
+                ctx.rt.after(WATERMARK_WAIT, ReadTimer::Search(tag));
+            }
+            Step::AwaitWatermark => {
+                if !self.ranges.watermarks.await_watermark(ctx, search.range, WatermarkWaiter::Search(tag)) {
+                    return Poll::Ready(Err(ReadError::Unavailable));
+                }
+            }
+        }
+        assert!(self.searches.waiting.insert(tag, search).is_none(), "{tag:?} has one search at a time");
+        Poll::Pending
+    }
+
+    fn continue_search(&mut self, ctx: &mut Context, writer: &Writer, search: Search, tag: ReadTag) {
+        if let Poll::Ready(result) = self.search(ctx, writer, search, tag) {
+            complete(ctx, tag, ReadOutcome::Searched(result));
+        }
+    }
+
+    /// Resumes or fails a search that was waiting for a local or remote high watermark.
+    pub(super) fn resume_search(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        tag: ReadTag,
+        succeeded: bool,
+    ) {
+        self.searches.awaiting_fsync.remove(&tag);
+        ctx.rt.timers.cancel(ReadTimer::Search(tag));
+        let search = self.searches.waiting.remove(&tag).expect("a search waits for its watermark");
+        match succeeded {
+            true => self.continue_search(ctx, writer, search, tag),
+            false => complete(ctx, tag, ReadOutcome::Searched(Err(ReadError::Unavailable))),
+        }
+    }
+
+    /// Resumes the searches whose records the local primary can read now.
+    pub(super) fn resume_fsynced_searches(&mut self, ctx: &mut Context, writer: &Writer) {
+        let fsynced = self.searches.awaiting_fsync.iter().filter_map(|(tag, (range, end))| {
+            writer.unpublished(*range).is_none_or(|offsets| offsets.start >= *end).then_some(*tag)
+        });
+        for tag in fsynced.collect::<Vec<_>>() {
+            self.resume_search(ctx, writer, tag, true);
+        }
+    }
+
+    /// Continues the search, or retries a failed request on the next replica.
+    pub(super) fn on_search_reply(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        tag: ReadTag,
+        (node, segment): (NodeId, SegmentId),
+        response: ReplicaResponse,
+    ) {
+        let mut search = self.searches.waiting.remove(&tag).expect("a search waits for its replica request");
+        let result = match response.into_store_reply() {
+            store::Reply::OffsetForTime(offset) => Ok(offset),
+            store::Reply::Failed(error) => Err(error),
+            reply => Err(storage_error(format!("unexpected reply to a seek: {reply:?}"))),
+        };
+        search.is_lost &= match &result {
+            Err(store::Error::NoSuchSegment) => true,
+            Err(store::Error::Damaged(damage)) => is_data_corruption(*damage),
+            _ => ctx.is_node_gone(node),
+        };
+        if let Some(tried) = search.tried.as_mut().filter(|_| result.is_err()) {
+            tried.push(node);
+            if let Some(next) = ctx.next_read_replica(segment, search.next, tried) {
+                query_replica(ctx, tag, (next, segment), search.at);
+                self.searches.waiting.insert(tag, search);
+                return;
+            }
+        }
+        let result = match result {
+            Ok(offset) => match ctx.meta.segment(segment).and_then(Segment::end) {
+                Some(end) if offset >= end => {
+                    return self.continue_search(ctx, writer, Search { next: end, ..search }, tag);
+                }
+                Some(_) => Ok(offset),
+                // The end of the active segment is a valid result, because future appends will be later. Records
+                // beyond the high watermark may never commit.
+                None => {
+                    let end = self.high_watermark(ctx, writer, search.range);
+                    Ok(end.map_or(offset, |end| offset.min(end)).max(search.next))
+                }
+            },
+            // The segment was sealed empty and deleted, or its topic was deleted. Search again without it.
+            Err(store::Error::NoSuchSegment) if !ctx.meta.contains_segment(segment) => {
+                return self.continue_search(ctx, writer, search, tag);
+            }
+            // Stop before the lost segment, so that the reader learns of it.
+            Err(_) if search.is_lost => Ok(search.next),
+            // This is backpressure, not a storage failure.
+            Err(store::Error::Overloaded) => Err(ReadError::Overloaded),
+            Err(_) if search.tried.is_none() && node != ctx.rt.config.node => Err(ReadError::Unavailable),
+            Err(error) => {
+                ctx.log(LogEvent::ReadFailed { segment, offset: search.next, detail: error.to_string() });
+                Err(ReadError::Storage)
+            }
+        };
+        complete(ctx, tag, ReadOutcome::Searched(result.map(TimeOffset::At)));
+    }
+}
+
+fn query_replica(ctx: &mut Context, tag: ReadTag, (node, segment): (NodeId, SegmentId), at: WallTime) {
+    let at = ctx.meta.segment(segment).map_or(at, |entry| sought_in(ctx, entry, at));
+    ctx.request_replica(node, ReadIo::Search(tag, segment), store::Request::SeekTime { segment, at });
+}
+
+/// The earlier dates that a slow clock may have given to records that were appended at or after `at`.
+fn slow_dates(ctx: &Context, at: WallTime) -> Option<RangeInclusive<WallTime>> {
+    ctx.rt.clock.as_ref()?.slow_dates(at, ctx.rt.wall)
+}
+
+/// The append time to look for in `segment`.
+fn sought_in(ctx: &Context, segment: &Segment, at: WallTime) -> WallTime {
+    slow_dates(ctx, at).filter(|dates| segment.opened_at <= *dates.end()).map_or(at, |dates| *dates.start())
+}
+
+fn next_step(ctx: &Context, writer: &Writer, watermarks: &Watermarks, search: &Search) -> Step {
+    let &Search { range, at, ticket, next, .. } = search;
+    let vnode = ctx.meta.state_for(range.topic);
+    if vnode.is_range_removed(range) {
+        return Step::Done(TimeOffset::Removed);
+    }
+    if watermarks.is_watermark_stale(ctx, range, ticket) {
+        return Step::AwaitWatermark;
+    }
+    if let Some(offsets) = writer.unpublished(range).filter(|_| !search.has_awaited_fsync) {
+        return Step::AwaitFsync(offsets.end);
+    }
+    // Do not report the end of a range while its high watermark is unknown.
+    let active = vnode.active_segment(range).map(|(_, active)| active.start.max(next));
+    let location = active.map(|from| watermarks.locate(ctx, writer, range, from));
+    if location == Some(Location::Unknown) {
+        return Step::AwaitWatermark;
+    }
+    if at == Search::END {
+        // Between a restart and the seal, only the replica knows the end.
+        if let Some(Location::Segment { segment, from, known: false, .. }) = location
+            && matches!(ctx.replicas.local(segment), Some(store::Status::Present(_)))
+        {
+            return Step::QueryReplica(segment, from);
+        }
+        return Step::Done(TimeOffset::At(watermarks.readable_end(ctx, writer, range)));
+    }
+    // Skip empty segments, whose replicas may never have been created.
+    let has_records = |segment: &Segment| {
+        let from = next.max(segment.start);
+        segment
+            .end()
+            .map_or_else(|| watermarks.locate(ctx, writer, range, from) != Location::End, |end| end > from)
+    };
+    // A segment that was sealed before a slow period, but at a later date than any in it, separates that period
+    // from older segments with the same dates.
+    let older = slow_dates(ctx, at).and_then(|dates| {
+        let is_older = |sealed| *dates.end() < sealed && sealed < at;
+        Some(vnode.segments_of(range).rev().find(|(_, it)| it.sealed_at().is_some_and(is_older))?.0)
+    });
+    // A segment's seal time is at least its last append time.
+    let candidate = vnode.segments_of(range).find(|(id, segment)| {
+        has_records(segment)
+            && segment.sealed_at().is_none_or(|sealed| {
+                sealed >= if Some(*id) > older { sought_in(ctx, segment, at) } else { at }
+            })
+            && !ended_before(ctx, *id, segment, at)
+    });
+    if let Some((segment, entry)) = candidate {
+        if !entry.is_active() && ctx.are_replicas_removed(entry) {
+            // Stop before the lost segment, so that the reader learns of it.
+            return Step::Done(TimeOffset::At(next.max(entry.start)));
+        }
+        return Step::QueryReplica(segment, next.max(entry.start));
+    }
+    let end = watermarks.readable_end(ctx, writer, range);
+    // Even a split or merged range may get records until its segment is sealed.
+    let can_grow = active.is_some() || vnode.children_of(range).is_empty();
+    Step::Done(if can_grow { TimeOffset::At(end) } else { TimeOffset::After(end) })
+}

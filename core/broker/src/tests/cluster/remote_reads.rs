@@ -1,0 +1,111 @@
+//! Reads of ranges that another node stores: their round trips, and replies that cannot be trusted.
+
+use peer::Message;
+use peer::message::replica;
+use types::Offset;
+
+use super::members::{coordinator, fetch_page};
+use super::regressions::SECOND;
+use super::*;
+
+const RANGES: u64 = 64;
+const RECORDS: usize = 900;
+
+/// Returns a cluster, the node that alone stores the topic's ranges, and the two others.
+fn stored_on_one_node(ranges: u64) -> (Cluster, usize, [usize; 2]) {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    for range in 0..ranges - 1 {
+        assert!(matches!(cluster.call(0, split(range)), Reply::Ok(_)));
+    }
+    cluster.advance(15 * SECOND);
+    let primary = coordinator(&cluster);
+    let others = [(primary + 1) % 3, (primary + 2) % 3];
+    let ctx = &mut cluster.nodes[primary].node.ctx;
+    ctx.rt.config.segment_replicas = 1;
+    others.into_iter().for_each(|other| avoid(ctx, id(other)));
+    (cluster, primary, others)
+}
+
+fn produce_to_all_ranges(cluster: &mut Cluster, primary: usize) {
+    let keys: Vec<String> = (0..RECORDS).map(|key| format!("k{key}")).collect();
+    let records: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, &**key)).collect();
+    assert!(matches!(cluster.call(primary, produce_keyed("t", &records)), Reply::Ok(_)));
+    assert_eq!(cluster.segments(primary, "t").len() as u64, RANGES);
+}
+
+/// Returns the reply, and the number of sequential round trips to the primary that preceded it.
+fn count_round_trips(cluster: &mut Cluster, node: usize, request: Request) -> (Reply, usize) {
+    let (request, mut round_trips) = (cluster.nodes[node].send(request), 0);
+    loop {
+        cluster.hold(move |from, _, it| {
+            from == node && matches!(it, Message::Watermark(_) | Message::Replica(_))
+        });
+        cluster.deliver_all();
+        if let Some(reply) = cluster.nodes[node].reply(request) {
+            cluster.hold = None;
+            return (reply, round_trips);
+        }
+        cluster.release();
+        round_trips += 1;
+    }
+}
+
+#[test]
+fn fetch_needs_no_round_trip_per_range() {
+    let (mut cluster, primary, [node, other]) = stored_on_one_node(RANGES);
+    let read = |cluster: &mut Cluster, node, cursor| {
+        let request = Request::Fetch(Fetch { cursor, max: 1000, ..fetch("t") });
+        let (Reply::Fetched(fetched), round_trips) = count_round_trips(cluster, node, request) else {
+            panic!()
+        };
+        (fetched.count as usize, round_trips, Some(fetched.cursor))
+    };
+    produce_to_all_ranges(&mut cluster, primary);
+    let (count, first, end) = read(&mut cluster, node, None);
+    assert_eq!(count, RECORDS);
+    let (count, stale, _) = read(&mut cluster, node, end.clone());
+    assert_eq!(count, 0);
+    let (count, unknown, _) = read(&mut cluster, other, end.clone());
+    assert_eq!(count, 0);
+    produce_to_all_ranges(&mut cluster, primary);
+    let (count, advanced, end) = read(&mut cluster, node, end);
+    assert_eq!(count, RECORDS);
+    let (count, ahead, _) = read(&mut cluster, other, end);
+    assert_eq!(count, 0);
+    assert_eq!([stale, unknown, ahead], [3; 3], "watermarks are queried for 1, 8 and 64 ranges at a time");
+    assert!(first <= 12 && advanced <= 12, "{first} and {advanced} round trips");
+}
+
+#[test]
+fn seek_needs_no_round_trip_per_range() {
+    let (mut cluster, primary, [node, _]) = stored_on_one_node(RANGES);
+    produce_to_all_ranges(&mut cluster, primary);
+    for (at_ms, expected) in [(u64::MAX, (1, 0)), (1, (5, RECORDS))] {
+        let seek = Request::Wire(wire::Request::SeekTime { topic: name("t"), at_ms });
+        let (Reply::Ok(Payload::Cursor(cursor)), round_trips) = count_round_trips(&mut cluster, node, seek)
+        else {
+            panic!()
+        };
+        let page = fetch_page(&mut cluster, node, &Fetch { cursor: Some(cursor), max: 1000, ..fetch("t") });
+        assert_eq!((round_trips, page.values.len()), expected);
+    }
+}
+
+#[test]
+fn replica_that_returns_a_later_batch_fails_the_fetch() {
+    let (mut cluster, primary, [node, _]) = stored_on_one_node(1);
+    for value in ["a", "b"] {
+        assert_eq!(cluster.call(primary, produce("t", &[value])), produced(1));
+    }
+    cluster.hold(move |from, _, it| from == node && matches!(it, Message::Replica(_)));
+    let request = cluster.nodes[node].send(Request::Fetch(fetch("t")));
+    cluster.wait_until("the node reads", |cluster| cluster.held.len() == 1);
+    let Action::SendRequest { message: Message::Replica(read), .. } = &mut cluster.held[0].1 else {
+        panic!()
+    };
+    read.request = replica::Request::Read { from: Offset(1), bytes_max: 1000 };
+    cluster.release();
+    assert_eq!(cluster.await_reply(node, request), Reply::Failed(Reason::Storage));
+    assert_eq!(fetch_page(&mut cluster, node, &fetch("t")).values, ["a", "b"]);
+}

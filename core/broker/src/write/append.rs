@@ -1,0 +1,159 @@
+//! The start of the write path: admits an append, and routes each sub-batch to the local range or to the
+//! forwarder.
+
+use metadata::vnode::Vnode;
+use types::{RangeId, TopicId, WallTime};
+
+use super::forwarder::{Queued, Released};
+use super::partitioner::repartition_records;
+use super::range_writer::PendingAppend;
+use super::{Error, PrimaryLocation, Writer};
+use crate::api::trace::Requester;
+use crate::context::Context;
+use crate::payload::{Partitioned, Records, Routes, SubBatch};
+use crate::probe::probe;
+use crate::runtime::Completion;
+
+impl Writer {
+    /// Appends at least one record to a range that is active in the local metadata, wherever its primary is.
+    /// `tag` comes back exactly once, in a [`Completion::Append`].
+    ///
+    /// The records of a key are stored in the order of the calls. If the range is split or merged while they
+    /// wait, they move to its successors.
+    pub(crate) fn append(&mut self, ctx: &mut Context, range: RangeId, records: Records, tag: Requester) {
+        if self.admit(ctx, tag, records.count, records.uncompressed_len()) {
+            self.route_sub_batch(ctx, range, PendingAppend { requester: tag, records });
+            self.drain(ctx);
+        }
+    }
+
+    /// One [`append`](Self::append) to several ranges of a topic. It is admitted as a whole, so that overload
+    /// on this node never stores a part of it.
+    pub(crate) fn append_all(&mut self, ctx: &mut Context, sub_batches: Vec<SubBatch>, tag: Requester) {
+        let count = sub_batches.iter().map(|it| it.records.count).sum();
+        if self.admit(ctx, tag, count, sub_batches.iter().map(|it| it.records.uncompressed_len()).sum()) {
+            self.admission.split(tag, sub_batches.len());
+            for SubBatch { range, records, .. } in sub_batches {
+                self.route_sub_batch(ctx, range, PendingAppend { requester: tag, records });
+            }
+            self.drain(ctx);
+        }
+    }
+
+    /// Splits records by key into one sub-batch per active range. Uses `partitioned` unless it is stale.
+    pub(crate) fn partition(
+        &mut self,
+        vnode: &Vnode,
+        topic: TopicId,
+        records: Records,
+        partitioned: Option<Partitioned>,
+    ) -> Result<Vec<SubBatch>, Error> {
+        self.partitioner.partition_records(vnode, topic, records, partitioned)
+    }
+
+    /// The table with which a connection can partition its requests. `None` if the topic accepts no writes.
+    pub(crate) fn routes(&mut self, vnode: &Vnode, topic: TopicId) -> Option<Routes> {
+        self.partitioner.routes(vnode, topic)
+    }
+
+    /// Counts an append against the in-flight limits, or fails it and returns `false`.
+    fn admit(&mut self, ctx: &mut Context, tag: Requester, count: u32, bytes: usize) -> bool {
+        let Err(cause) = self.admission.admit(tag, count, bytes) else { return true };
+        ctx.rt.complete(Completion::Append(tag, Err(cause.into())));
+        false
+    }
+
+    /// Appends a new sub-batch locally, or queues it last in the range's forwarder.
+    fn route_sub_batch(&mut self, ctx: &mut Context, range: RangeId, request: PendingAppend) {
+        if !self.forwarders.must_queue(&ctx.meta, range)
+            && self.ranges.primary_of(ctx, range) == PrimaryLocation::Local
+        {
+            return self.ranges.append(ctx, range, request);
+        }
+        probe!(
+            "write: a sub-batch for a local range queues behind forwarded ones",
+            self.ranges.primary_of(ctx, range) == PrimaryLocation::Local
+        );
+        let order = self.forwarders.next_order();
+        self.forwarders.insert(range, Queued::new(ctx.rt.now, order, request));
+        self.drive_forwarder(ctx, range);
+    }
+
+    pub(super) fn drive_forwarder(&mut self, ctx: &mut Context, id: RangeId) {
+        match self.forwarders.drive(ctx, &self.ranges, &mut self.admission, id) {
+            Some(Released::Local(queue)) => {
+                queue.into_iter().for_each(|queued| self.ranges.append(ctx, id, queued.request));
+            }
+            Some(Released::Retired(queue)) => {
+                queue.into_iter().for_each(|queued| self.repartition(ctx, id, queued));
+                // This also unblocks the later sub-batches queued for the topic's other ranges.
+                self.drive_topic(ctx, id.topic);
+            }
+            None => {}
+        }
+    }
+
+    fn drive_topic(&mut self, ctx: &mut Context, topic: TopicId) {
+        for id in self.forwarders.ranges_of(topic).collect::<Vec<_>>() {
+            self.drive_forwarder(ctx, id);
+        }
+    }
+
+    /// Queues a sub-batch of a retired range for the ranges that replaced it.
+    fn repartition(&mut self, ctx: &mut Context, id: RangeId, queued: Queued) {
+        let PendingAppend { requester, records } = &queued.request;
+        match repartition_records(ctx.meta.state_for(id.topic), id, records.clone()) {
+            Ok(sub_batches) => {
+                self.admission.split(*requester, sub_batches.len());
+                for SubBatch { range, records } in sub_batches {
+                    probe!(
+                        "write: a parent's sub-batch joins a child's queue",
+                        self.forwarders.queue_depths(range).is_some()
+                    );
+                    self.forwarders.insert(range, queued.with_records(records));
+                }
+            }
+            Err(error) => queued.complete(ctx, &mut self.admission, Err(error)),
+        }
+    }
+
+    /// Handles the output of the ranges. Every entry point that can change a range ends with this.
+    pub(super) fn drain(&mut self, ctx: &mut Context) {
+        while let Some((id, requests)) = self.ranges.take_handed_back() {
+            probe!(
+                "write: a range hands requests back while later ones are queued",
+                self.forwarders.ranges_of(id.topic).next().is_some()
+            );
+            for (order, request) in self.forwarders.reserve_front_orders(requests.len()).zip(requests) {
+                let queued = Queued::new(ctx.rt.now, order, request);
+                match queued.request.requester {
+                    // The forwarding node reroutes it, because only that node knows its client's request
+                    // order.
+                    Requester::Peer { .. } => {
+                        probe!("write: a forwarded sub-batch is handed back to its sender");
+                        queued.complete(ctx, &mut self.admission, Err(Error::Unroutable))
+                    }
+                    Requester::Client(_) if ctx.meta.is_range_active(id) => {
+                        probe!("write: an active range hands a request back for another primary");
+                        self.forwarders.insert(id, queued)
+                    }
+                    Requester::Client(_) => self.repartition(ctx, id, queued),
+                }
+            }
+            self.drive_topic(ctx, id.topic);
+        }
+        for (requester, bytes, result) in self.ranges.take_results() {
+            self.admission.complete_sub_batch(ctx, requester, bytes, result);
+        }
+    }
+
+    /// The time from which a new producer dates its requests. No known append time in the topic is later.
+    pub(crate) fn producer_time_base(&self, ctx: &Context, topic: TopicId) -> WallTime {
+        let clock = WallTime(ctx.rt.wall.0.saturating_sub(self.forwarders.clock_ahead(ctx.rt.now)));
+        let active = ctx.meta.state_for(topic).active_ranges_of(topic);
+        let floor = self.ranges.time_floor_of_all(ctx, topic, active.map(|(range, _)| range.seq).collect());
+        // Append times stay at the floor until the clock catches up. A request that is first sent at exactly
+        // that time might be one of the forgotten ones, and would be refused on every attempt.
+        if floor > clock { WallTime(floor.0.saturating_add(1)) } else { clock }
+    }
+}

@@ -1,0 +1,140 @@
+//! Appends the sub-batches that peers forward to this primary, and responds with their outcomes.
+
+use metadata::machine::Version;
+use metadata::vnode::RangeState;
+use peer::message::primary::{
+    Append, AppendReply, Outcome, Refusal, SubBatch as ForwardedSubBatch, UnknownOutcome,
+};
+use types::{NodeId, RangeId};
+
+use super::range_writer::PendingAppend;
+use super::{Error, Writer, placement};
+use crate::api::append::{Appended, Failure};
+use crate::api::event::CallId;
+use crate::api::trace::Requester;
+use crate::context::Context;
+use crate::payload::Records;
+use crate::probe::probe;
+
+impl Writer {
+    pub(crate) fn on_forwarded_append(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        call: CallId,
+        append: Append,
+    ) {
+        let Append { range, sub_batches } = append;
+        self.peer_calls.insert((node, call), vec![None; sub_batches.len()]);
+        let mut refused = None;
+        for (index, sub_batch) in (0..).zip(sub_batches) {
+            let requester = Requester::Peer { node, call, index };
+            probe!(
+                "write: a forwarded sub-batch follows one that did not fit",
+                refused == Some(Refusal::Overloaded)
+            );
+            // After one refusal, refuse the rest too, so that the sender can retry them in order.
+            let accepted = refused
+                .map_or(Ok(()), Err)
+                .and_then(|()| self.accept_forwarded_sub_batch(ctx, requester, range, sub_batch));
+            if let Err(refusal) = accepted {
+                refused = Some(refusal);
+                self.record_outcome(ctx, (node, call), index, Outcome::NotStored(refusal));
+            }
+            self.drain(ctx);
+        }
+    }
+
+    fn accept_forwarded_sub_batch(
+        &mut self,
+        ctx: &mut Context,
+        requester: Requester,
+        range: RangeId,
+        sub_batch: ForwardedSubBatch,
+    ) -> Result<(), Refusal> {
+        let ForwardedSubBatch { count, crc, records, compression, sequence } = sub_batch;
+        if !ctx.rt.is_serving() {
+            return Err(Refusal::NotPrimary { hint: None });
+        }
+        if !ctx.serves_topic(range.topic) {
+            return Err(Refusal::Unavailable);
+        }
+        let vnode = ctx.meta.state_for(range.topic);
+        let missing = || if vnode.is_range_removed(range) { Refusal::Sealed } else { Refusal::NoSuchTopic };
+        let entry = vnode.range(range).ok_or_else(missing)?;
+        if entry.state != RangeState::Active {
+            probe!("write: a sub-batch is forwarded to a retired range");
+            return Err(Refusal::Sealed);
+        }
+        let primary = vnode.active_segment(range).and_then(|(_, active)| active.replicas.first().copied());
+        if primary.is_some_and(|primary| primary != ctx.rt.config.node) {
+            probe!("write: a sub-batch is forwarded to a former primary");
+            return Err(Refusal::NotPrimary { hint: primary });
+        }
+        if primary.is_none() && placement::declines_primary(ctx, range.topic) {
+            return Err(Refusal::NotPrimary { hint: Some(placement::preferred_primary(ctx, range)) });
+        }
+        // Replicas will store this checksum. A mismatch means that the records were corrupted after leaving
+        // the client, or that `Closer` only asks whether the range is sealed.
+        let (records, actual_crc) = records.into_parts();
+        if actual_crc != crc {
+            return Err(Refusal::Unavailable);
+        }
+        let records = Records { records, compression, count, crc, sequence, sample: None };
+        self.admission
+            .admit(requester, count, records.uncompressed_len())
+            .map_err(|_| Refusal::Overloaded)?;
+        self.ranges.append(ctx, range, PendingAppend { requester, records });
+        Ok(())
+    }
+
+    pub(crate) fn on_forwarded_result(
+        &mut self,
+        ctx: &mut Context,
+        caller: (NodeId, CallId),
+        index: u32,
+        result: Result<Appended, Failure>,
+    ) {
+        // Release 0.2.0 cannot decode `StoredAt`.
+        let sends_offsets = ctx.meta.cluster().version() >= Version::V3;
+        let outcome = match result {
+            Ok(Appended { count, batches }) => match batches[..] {
+                [batch] if sends_offsets => Outcome::StoredAt { count, batch },
+                _ => Outcome::Stored { count },
+            },
+            Err(Failure { cause, outcome }) => {
+                assert_eq!(outcome, cause.outcome(), "only its sender splits a forwarded sub-batch");
+                to_peer_outcome(cause)
+            }
+        };
+        self.record_outcome(ctx, caller, index, outcome);
+    }
+
+    /// Records the outcome of one forwarded sub-batch and responds to the peer once all are known.
+    fn record_outcome(&mut self, ctx: &mut Context, caller: (NodeId, CallId), index: u32, outcome: Outcome) {
+        let outcomes = self.peer_calls.get_mut(&caller).expect("a call stays open until its last outcome");
+        outcomes[index as usize] = Some(outcome);
+        if let Some(outcomes) = outcomes.iter().copied().collect() {
+            self.peer_calls.remove(&caller);
+            ctx.rt.respond(caller.0, caller.1, peer::Message::AppendReply(AppendReply(outcomes)));
+        }
+    }
+}
+
+fn to_peer_outcome(cause: Error) -> Outcome {
+    let refusal = match cause {
+        Error::Storage => return Outcome::Unknown(UnknownOutcome::Storage),
+        Error::Timeout | Error::NoQuorum => return Outcome::Unknown(UnknownOutcome::Timeout),
+        Error::NoSuchTopic => Refusal::NoSuchTopic,
+        Error::Unroutable => Refusal::Sealed,
+        Error::Overloaded => Refusal::Overloaded,
+        Error::TooLarge => Refusal::Unroutable,
+        Error::Unavailable | Error::Migrating => Refusal::Unavailable,
+        Error::ProducerForgotten => Refusal::ProducerForgotten,
+        Error::ClockAhead(now_ms) => Refusal::ClockAhead { now_ms },
+        Error::Fenced => Refusal::Fenced,
+        Error::OutOfOrder => Refusal::OutOfOrder,
+        Error::InsufficientDomains => Refusal::InsufficientDomains,
+    };
+    Outcome::NotStored(refusal)
+}

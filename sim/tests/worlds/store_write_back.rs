@@ -1,0 +1,104 @@
+//! What small appends to many replicas cost in bytes and fsyncs, and their moves between journal and log.
+
+use malachi_sim::disk::{Faults, Injection, Layer, SimDisk, StepClass};
+use malachi_sim::store::harness::{StoreHarness, batch};
+use storage::disk::ErrorKind;
+use storage::segment::layout;
+use storage::store::{Config, Error, Reply, Request};
+use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
+
+const REPLICAS: u64 = 64;
+const JOURNAL_BYTES: u64 = 1 << 20;
+
+fn segment(range: u64) -> SegmentId {
+    SegmentId { range: RangeId { topic: TopicId(1), seq: RangeSeq(range) }, seq: SegmentSeq(0) }
+}
+
+fn append(range: u64, offset: u64, bytes: usize) -> Request {
+    let batches = vec![batch(segment(range), Offset(offset), 1, &vec![7; bytes])];
+    Request::Append { segment: segment(range), epoch: Epoch(1), batches }
+}
+
+fn many_replicas() -> StoreHarness {
+    let config =
+        Config { journal_bytes: JOURNAL_BYTES, journal_growth_max: 4, block_bytes: 64, ..Config::default() };
+    let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
+    (0..REPLICAS).for_each(|range| drop(store.create(segment(range))));
+    store
+}
+
+fn append_to_all(store: &mut StoreHarness, offsets: std::ops::Range<u64>) {
+    for offset in offsets {
+        let replies = store.call_batch((0..REPLICAS).map(|range| append(range, offset, 4000)));
+        assert!(replies.iter().all(|reply| matches!(reply, Reply::Appended { .. })), "{replies:?}");
+    }
+}
+
+fn journal_len(store: &StoreHarness) -> u64 {
+    store.disk.bytes("journal/b.log", Layer::Cached).expect("the journal exists").len() as u64
+}
+
+#[test]
+fn journaled_bytes_are_written_twice_at_most() {
+    let mut store = many_replicas();
+    append_to_all(&mut store, 0..100);
+    store.idle();
+    let (counts, appends) = (store.disk.counts(), 100 * REPLICAS);
+    assert!(counts.write_bytes - 2 * JOURNAL_BYTES < 2 * appends * (72 + 4000), "{counts:?}");
+    assert!(counts.syncs < appends / 5, "{counts:?}");
+    assert_eq!(journal_len(&store), 4 * JOURNAL_BYTES);
+    append_to_all(&mut store, 100..110);
+    store.disk.faults_mut().capacity_bytes = Some(0);
+    let mut store = store.after_power_loss();
+    assert!((0..REPLICAS).all(|range| store.read_all(segment(range)).0.len() == 110));
+}
+
+#[test]
+fn full_volume_stops_neither_the_journal_nor_its_write_backs() {
+    let mut store = many_replicas();
+    append_to_all(&mut store, 0..3);
+    store.disk.faults_mut().capacity_bytes = Some(0);
+    append_to_all(&mut store, 3..16);
+    assert_eq!((journal_len(&store), store.gauges().journal_usable), (JOURNAL_BYTES, true));
+    store.idle();
+    store.idle();
+    assert_eq!(store.gauges().buffered_bytes, 0);
+}
+
+/// One replica with two records, whose next appends are journaled if they are below 3,000 bytes.
+fn one_replica(seed: u64) -> StoreHarness {
+    let config = Config {
+        journal_bytes: 8192,
+        journal_replicas_min: 1,
+        journal_write_bytes_max: 3000,
+        ..Config::default()
+    };
+    let mut store = StoreHarness::start(SimDisk::new(seed, Faults::none()), &config);
+    store.create(segment(0));
+    (0..2).for_each(|offset| drop(store.call(append(0, offset, 10))));
+    store
+}
+
+#[test]
+fn append_waits_for_the_next_generation_instead_of_bypassing_the_journal() {
+    let mut store = one_replica(1);
+    store.call(append(0, 2, 2500));
+    assert_eq!([3, 4].map(|offset| store.send(append(0, offset, 2500))), [1, 0]);
+    store.call_batch([]);
+    assert_eq!(store.gauges().buffered_bytes, 3 * (72 + 2500));
+}
+
+#[test]
+fn journal_repeats_frames_that_are_in_flight_to_the_log() {
+    for seed in 0..20 {
+        let mut store = one_replica(seed);
+        (2..5).for_each(|offset| drop(store.call(append(0, offset, 2500))));
+        let (before, path) = (store.gauges().journal_bytes, Some(layout::log(segment(0), Offset::ZERO)));
+        store.disk.inject(Injection { path, ..Injection::next(StepClass::Sync, ErrorKind::Io) });
+        // The first goes with the write-back of the previous generation, which fails.
+        assert_eq!([5, 6].map(|offset| store.send(append(0, offset, 100))), [1, 1]);
+        store.call_batch([]);
+        assert_eq!(store.gauges().journal_bytes - before, 80 + 2 * (72 + 100));
+        assert_eq!(store.after_power_loss().read_all(segment(0)).1, Error::EndOfData { end: Offset(7) });
+    }
+}
