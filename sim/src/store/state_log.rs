@@ -100,11 +100,17 @@ impl World {
         // A replica with records is lost with its only description. A scenario covers that.
         let is_described =
             |segment| self.disk.bytes(&layout::meta(segment).to_string(), Layer::Durable).is_some();
-        let is_empty = |segment| self.log_bytes(segment, Layer::Cached).is_empty();
+        // Without the replica's nonce, a deleted predecessor's journal records count as its own.
+        let is_journaled = |segment: SegmentId| {
+            let (id, paths) = (segment.to_bytes(), ["journal/a.log", "journal/b.log"]);
+            let mut files = paths.iter().filter_map(|path| self.disk.bytes(path, Layer::Cached));
+            files.any(|bytes| bytes.windows(id.len()).any(|window| window == id))
+        };
+        let is_empty = |segment| self.log_bytes(segment, Layer::Cached).is_empty() && !is_journaled(segment);
         let survives_loss = self
             .model
             .iter()
-            .all(|(segment, it)| (it.frames.is_empty() && is_empty(*segment)) || is_described(*segment));
+            .all(|(segment, it)| is_described(*segment) || (it.frames.is_empty() && is_empty(*segment)));
         let paths = match rng.random_range(0..12) {
             file @ 0..=1 if is_mirrored || survives_loss => &FILES[file..=file],
             2 if survives_loss => &FILES[..],

@@ -310,7 +310,11 @@ fn propose_positions(
     if cursor.is_for_missing_topic() {
         return Ok(false);
     }
-    if cursor.topic != topic || !deps.ctx.meta.knows_positions(topic, &cursor.positions) {
+    let is_valid = match cursor.member {
+        Some(_) => Catalog::knows_positions,
+        None => Catalog::could_issue_positions,
+    };
+    if cursor.topic != topic || !is_valid(&deps.ctx.meta, topic, &cursor.positions) {
         return Err(Error::InvalidCursor);
     }
     let Cursor { member, mut positions, reset_epoch, .. } = cursor;
@@ -335,7 +339,7 @@ fn propose_positions(
         return Ok(true);
     }
     // Checked after forwarding, because the coordinator may assign ranges that this node has not seen.
-    if !deps.ctx.meta.state_for(topic).are_at_range_boundaries(topic, &positions) {
+    if member.is_some() && !deps.ctx.meta.state_for(topic).are_at_range_boundaries(topic, &positions) {
         return Err(Error::InvalidCursor);
     }
     if let Some(identity) = &member {

@@ -211,8 +211,9 @@ impl Catalog {
 
     /// Whether a broker could have issued the positions. This bounds their number by the topic's ranges.
     pub(crate) fn could_issue_positions(&self, topic: TopicId, positions: &[SpanPosition]) -> bool {
-        self.knows_positions(topic, positions)
-            && self.state_for(topic).are_at_range_boundaries(topic, positions)
+        // In this order, a forged cursor with thousands of positions fails at one of its first.
+        self.state_for(topic).are_at_range_boundaries(topic, positions)
+            && self.knows_positions(topic, positions)
     }
 
     /// The epoch of the group's last reset or deletion that this node knows of.
