@@ -130,9 +130,9 @@ fn readers_in_removed_ranges_are_told_exactly_what_they_missed() {
     let leaves = split_up(&mut broker, 0, 1);
     assert_eq!(broker.call(produce_keyed("t", &[(&low, "d"), (&high, "e")])), produced(2));
     let root = merge_back(&mut broker, &leaves);
-    assert_eq!(broker.call(produce("t", &["f"])), produced(1));
-    let cursors = [1, 2, 3, 4, 5, 6].map(|max| broker.fetch_page(Fetch { max, ..fetch("t") }).cursor);
-    assert_eq!(broker.call(commit("t", "g", &cursors[5])), Reply::DONE);
+    assert_eq!(broker.call(produce("t", &["f", "g"])), produced(2));
+    let cursors = [1, 2, 3, 4, 5, 6, 7].map(|max| broker.fetch_page(Fetch { max, ..fetch("t") }).cursor);
+    assert_eq!(broker.call(commit("t", "g", &cursors[6])), Reply::DONE);
     let root = cycle(&mut broker, root, 2);
     let leaves = split_up(&mut broker, root, 1);
     assert_eq!(sweep(&mut broker, 2), leaves);
@@ -143,7 +143,7 @@ fn readers_in_removed_ranges_are_told_exactly_what_they_missed() {
     let of_group = || Fetch { group: name("g"), member: name("m"), ..fetch("t") };
     assert_eq!(read(&mut broker, of_group()), (0, "xy".into()), "the group was caught up");
     assert_eq!(read(&mut broker, fetch("t")), (0, "xy".into()), "a new reader has missed nothing");
-    for (missed, cursor) in (0..6).rev().zip(cursors) {
+    for (missed, cursor) in (0..7).rev().zip(cursors) {
         assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::DONE);
         assert_eq!(lag(&mut broker), 2);
         assert_eq!(read(&mut broker, of_group()), (missed, "xy".into()));
@@ -154,6 +154,22 @@ fn readers_in_removed_ranges_are_told_exactly_what_they_missed() {
         let Reply::Ok(Payload::Cursor(cursor)) = reply else { panic!("{reply:?}") };
         assert_eq!(read(&mut broker, Fetch { cursor: Some(cursor), ..fetch("t") }), (0, expected.into()));
     }
+}
+
+#[test]
+fn expired_records_of_both_merge_parents_are_counted_before_and_after_their_removal() {
+    let (mut broker, (low, high)) = (expiring_broker(), super::ranges::low_and_high_keys());
+    let leaves = split_up(&mut broker, 0, 1);
+    let cursor = Some(broker.fetch_page(fetch("t")).cursor);
+    assert_eq!(broker.call(produce_keyed("t", &[(&low, "a"), (&high, "b")])), produced(2));
+    let root = merge_back(&mut broker, &leaves);
+    broker.wall.0 += 2 * 3_600_000;
+    for _ in 0..8 {
+        broker.advance(Duration::from_secs(30));
+        let (expired, values) = read(&mut broker, Fetch { cursor: cursor.clone(), ..fetch("t") });
+        assert_eq!(expired + values.len() as u64, 2);
+    }
+    assert_eq!(sweep(&mut broker, 0), [root]);
 }
 
 #[test]

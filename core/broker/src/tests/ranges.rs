@@ -235,6 +235,8 @@ fn split_seals_a_parent_segment_learned_from_a_snapshot() {
 #[test]
 fn fetch_reads_a_merged_range_for_the_side_that_enters_it_last() {
     let mut broker = two_ranges(InMemory);
+    // An empty page would get a second pass after its barrier.
+    assert_eq!(broker.call(produce_keyed("t", &[(&low_and_high_keys().1, "parent")])), produced(1));
     assert!(matches!(broker.call(merge(1, 2)), Reply::Ok(_)));
     assert_eq!(broker.call(produce_keyed("t", &[(&low_and_high_keys().1, "a")])), produced(1));
     let mut cursor = Cursor::decode(&broker.fetch_page(fetch("t")).cursor).unwrap();
@@ -244,6 +246,7 @@ fn fetch_reads_a_merged_range_for_the_side_that_enters_it_last() {
     cursor.positions = vec![SpanPosition { span: low, ..end }, in_parent];
     // Successive fetches start with different positions.
     for _ in 0..2 {
-        assert_eq!(broker.fetch_page(Fetch { cursor: Some(cursor.encode()), ..fetch("t") }).values, ["a"]);
+        let page = broker.fetch_page(Fetch { cursor: Some(cursor.encode()), ..fetch("t") });
+        assert_eq!(page.values, ["parent", "a"]);
     }
 }
