@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use types::{RangeId, TopicId};
 
-use super::world::World;
+use super::world::{SimEvent, World};
 
 /// Operations started during this boot.
 #[derive(Debug, Default)]
@@ -18,6 +18,15 @@ pub(super) struct StartedOps {
 }
 
 impl World {
+    /// Rolls and hand-overs take one fsync, so a crash at a random time rarely meets one.
+    pub(super) fn sometimes_crash_if(&mut self, one_in: u64, condition: impl Fn(&broker::Node) -> bool) {
+        if self.clock.now.is_multiple_of(one_in)
+            && self.process.as_ref().is_some_and(|it| condition(&it.node))
+        {
+            self.clock.schedule_in(0, SimEvent::Crash(self.model.boot_id));
+        }
+    }
+
     /// Classifies the crash that is about to happen.
     pub(super) fn record_crash_point(&mut self) {
         let Some(process) = self.process.as_ref().filter(|process| process.ready) else { return };

@@ -57,6 +57,7 @@ impl World {
             }
             LogEvent::RangeReplaced { range } => {
                 self.started_ops.replaced.insert(*range);
+                self.sometimes_crash_if(41, |_| true);
                 self.schedule_audit();
             }
             LogEvent::GroupRebalanced { topic, group, generation, members } => {

@@ -170,7 +170,10 @@ impl World {
                 self.on_disk_completion(volume, boot_id, completion)?
             }
             SimEvent::Compute(boot_id, task) => self.compute(boot_id, task)?,
-            SimEvent::Flush(boot_id) => self.flush_if_current(boot_id)?,
+            SimEvent::Flush(boot_id) => {
+                self.flush_if_current(boot_id)?;
+                self.sometimes_crash_if(151, |node| node.gauges().rolling_segments > 0);
+            }
             SimEvent::Wake(boot_id, at) => self.wake(boot_id, at)?,
             SimEvent::ToServer(conn, bytes) => self.on_server_bytes(conn, &bytes),
             SimEvent::PollServer(conn) => self.poll_server(conn)?,

@@ -163,16 +163,17 @@ impl Process {
     }
 
     fn run_link_timers(&mut self, now: Instant) {
-        for (peer, end) in self.links.iter_mut().filter(|(_, end)| end.link.next_wake() <= now) {
-            // A failed link repeats its error when it is polled.
-            _ = end.link.tick(now);
-            self.busy_links.insert(*peer);
-        }
+        // First, because a link that times out below takes no more messages.
         if self.probe_at <= now {
             self.probe_at = now.plus(PROBE_INTERVAL);
             for to in Vec::from_iter(self.links.keys().copied()) {
                 self.perform(Action::Send { to, message: Message::ClockProbe(now) }, now);
             }
+        }
+        for (peer, end) in self.links.iter_mut().filter(|(_, end)| end.link.next_wake() <= now) {
+            // A failed link repeats its error when it is polled.
+            _ = end.link.tick(now);
+            self.busy_links.insert(*peer);
         }
     }
 
