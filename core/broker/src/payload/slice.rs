@@ -143,7 +143,7 @@ impl BatchSlice {
         Ok((slices.pop().unwrap_or_else(|| self.empty_at(self.first)), rest))
     }
 
-    /// Takes records that match `filter` until one does not fit `budget`.
+    /// Takes records that match `filter` and stops at the first that exceeds `budget`.
     pub(crate) fn select(self, budget: Budget, filter: &KeyFilter) -> Result<Selection, MalformedBatch> {
         let layout = KeyLayout { keyspace: filter.keyspace, hash: filter.hash };
         self.scan(budget, |offset, record| {
