@@ -198,6 +198,9 @@ impl Node {
                 ctx.rt.clock = Some(status);
                 ctx.emit(InternalEvent::ClockChecked);
             }
+            Event::Request { id, session, request } if self.intake.passes(ctx, &session, &request) => {
+                self.on_client_request(id, &session, request)
+            }
             Event::Request { id, session, request } => self.admit(Inbound::Client(id, session, request)),
             Event::Login { id, login } => self.auth.logins.on_step(ctx, id, login),
             Event::Pushed { stream } => self.groups.on_push_written(deps!(self, groups), stream),

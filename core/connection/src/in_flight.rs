@@ -185,6 +185,7 @@ mod tests {
             wait_ms: 0,
             format,
             scan: None,
+            stops_at_loss: false,
         })
     }
 

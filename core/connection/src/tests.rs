@@ -188,6 +188,40 @@ fn unconfirmed_denial_skips_validation_and_is_retriable_for_every_client() {
 }
 
 #[test]
+fn read_stops_at_loss_unless_its_response_can_report_it() {
+    let topic = Some(Bytes::from("t"));
+    let fetch = wire::request::Fetch {
+        topic: topic.clone(),
+        cursor: None,
+        group: None,
+        member: None,
+        max: 0,
+        wait_ms: 0,
+    };
+    let stream = Subscribe { topic, group: None, member: None, window: 0, max: 0 };
+    for (request, can_report) in [
+        (Request::Fetch(fetch.clone()), false),
+        (Request::FetchBatches(fetch.clone()), false),
+        (Request::FetchCompressed(fetch), true),
+        (Request::Subscribe(stream.clone()), false),
+        (Request::OpenStream(stream), true),
+    ] {
+        for features in [0, wire::features::LOSS_REPORTING] {
+            let mut client = Client::new();
+            client.send(&Request::Hello { client: None, features });
+            client.response(ApiKey::Hello);
+            client.send(&request);
+            let stops = match client.reply(Reply::Failed(Reason::DataLoss)) {
+                broker::Request::Fetch(fetch) => fetch.stops_at_loss,
+                broker::Request::Subscribe(it) | broker::Request::OpenStream(it) => it.stops_at_loss,
+                other => panic!("{other:?}"),
+            };
+            assert_eq!(stops, features == 0 || !can_report, "{request:?}");
+        }
+    }
+}
+
+#[test]
 fn exclusive_stream_accepts_only_acks() {
     let (mut client, name) = (Client::new(), || Some(Bytes::from("n")));
     client.send(&Request::Subscribe(Subscribe {

@@ -321,6 +321,8 @@ operations! {
     95 "describe_layout" DescribeLayout { topic: Str } -> Layout;
     /// Reads only the ranges that cover one span of keys.
     96 "fetch_span" FetchSpan(FetchSpan) -> CompressedBatches;
+    /// Returns the time with which this broker dates records.
+    97 "cluster_time" ClusterTime -> Time;
     /// Creates a topic with its ranges and its own settings, or else nothing.
     110 "create_topic_with" CreateTopicWith {
         topic: Str,
@@ -396,7 +398,7 @@ mod tests {
             assert_eq!(ApiKey::from_number(number), key);
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let expected = (0..=16).chain(31..=38).chain(40..=79).chain([84, 85, 90]).chain(95..=96);
+        let expected = (0..=16).chain(31..=38).chain(40..=79).chain([84, 85, 90]).chain(95..=97);
         assert_eq!(actual, expected.chain(110..=113).collect::<Vec<_>>());
     }
 }

@@ -90,7 +90,7 @@ reasons! {
     /// The broker has too many connections from this IP address or user.
     ConnectionLimitExceeded = "connection_limit_exceeded", Retry::AfterChange, Effect::None, closes: true =>
         "Close idle clients, or raise the broker's `MALACHI_MAX_CONN_PER_IP` or `MALACHI_MAX_TOTAL_CONN`.",
-    /// The next records are lost, and `MALACHI_STOP_AT_DATA_LOSS` forbids skipping them.
+    /// The next records are lost, and the response cannot say so or `MALACHI_STOP_AT_DATA_LOSS` is set.
     DataLoss = "data_loss", Retry::Never, Effect::None, closes: false =>
         "See `malachi explain range`. Restore a replica, or move past the gap with `malachi group reset \
          --to-time`.",

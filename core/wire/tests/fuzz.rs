@@ -115,6 +115,7 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::SeekTime => Request::SeekTime { topic: a, at_ms: x },
         ApiKey::ListGroups => Request::ListGroups { topic: a, after: b, max: n },
         ApiKey::DescribeGroup => Request::DescribeGroup { topic: a, group: b },
+        ApiKey::ClusterTime => Request::ClusterTime,
         ApiKey::DescribeLayout => Request::DescribeLayout { topic: a },
         ApiKey::FetchSpan => {
             let (cursor, until) = (b.unwrap_or_default(), c.map(|_| types::Offset(x)));

@@ -274,6 +274,7 @@ impl World {
                 wait_ms: 0,
                 format: FetchFormat::Records,
                 scan: None,
+                stops_at_loss: false,
             }),
         };
         self.send_request(id, op, request)

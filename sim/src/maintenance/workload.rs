@@ -185,6 +185,7 @@ impl World {
             wait_ms: 0,
             format: FetchFormat::Records,
             scan: None,
+            stops_at_loss: false,
         };
         let id = self.send(Request::Fetch(fetch))?;
         let mut tries = 0;

@@ -132,7 +132,17 @@ impl Topic {
 
     fn fetch(&self) -> Fetch {
         let (topic, format) = (self.name.clone(), FetchFormat::Records);
-        Fetch { topic, cursor: None, group: None, member: None, max: 0, wait_ms: 5000, format, scan: None }
+        Fetch {
+            topic,
+            cursor: None,
+            group: None,
+            member: None,
+            max: 0,
+            wait_ms: 5000,
+            format,
+            scan: None,
+            stops_at_loss: false,
+        }
     }
 
     /// Checks that the reply has this topic's records from number `first` on.

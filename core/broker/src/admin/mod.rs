@@ -249,6 +249,10 @@ impl Admin {
                 scan::describe_layout(ctx, id, session, topic.as_ref());
                 PENDING
             }
+            R::ClusterTime => {
+                ctx.reply(id, Ok(Payload::Time(ctx.rt.wall.0)));
+                PENDING
+            }
             R::SeekTime { topic, at_ms } => {
                 let lower = &mut consume::Deps { ctx, writer: deps.writer, reader: deps.reader };
                 deps.consumers.seek(lower, id, session, &topic.unwrap_or_default(), at_ms);

@@ -47,7 +47,7 @@ pub(super) fn check_after_wait(ctx: &Context, session: &Session, request: &Reque
 fn required_role(request: &R) -> Option<Role> {
     match request {
         R::CreateTopic { .. } | R::ListTopics { .. } | R::DescribeTopic { .. } | R::Routes { .. } => None,
-        R::DescribeLayout { .. } | R::SeekTime { .. } => None,
+        R::DescribeLayout { .. } | R::SeekTime { .. } | R::ClusterTime => None,
         R::CreateTopicWith { settings, .. } if settings.0.is_empty() => Some(Role::Operator),
         R::ListGroups { .. } | R::DescribeGroup { .. } | R::GroupLag { .. } => None,
         R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => None,

@@ -156,7 +156,17 @@ fn verify_batch(batch: ProduceBatch, sequence: Option<ProducerSequence>) -> Resu
 
 fn fetch(fetch: wire::request::Fetch, format: FetchFormat) -> Request {
     let wire::request::Fetch { topic, cursor, group, member, max, wait_ms } = fetch;
-    Request::Fetch(Fetch { topic, cursor, group, member, max, wait_ms, format, scan: None })
+    Request::Fetch(Fetch {
+        topic,
+        cursor,
+        group,
+        member,
+        max,
+        wait_ms,
+        format,
+        scan: None,
+        stops_at_loss: false,
+    })
 }
 
 /// The span comes from the cursor, which the node checks against the topic's ranges.
@@ -167,12 +177,28 @@ fn fetch_span(fetch: FetchSpan) -> Result<Request, Reason> {
     let scan = Some(Scan { span: Some(position.span), until });
     let wait_ms = if until.is_some() { 0 } else { wait_ms };
     let (cursor, format) = (Some(cursor), FetchFormat::Compressed);
-    Ok(Request::Fetch(Fetch { topic, cursor, group: None, member: None, max, wait_ms, format, scan }))
+    Ok(Request::Fetch(Fetch {
+        topic,
+        cursor,
+        group: None,
+        member: None,
+        max,
+        wait_ms,
+        format,
+        scan,
+        stops_at_loss: false,
+    }))
 }
 
 fn subscribe(subscribe: wire::request::Subscribe) -> Subscribe {
     let wire::request::Subscribe { topic, group, member, window, max } = subscribe;
-    Subscribe { consumer: Membership { topic, group, member }, window, max, notices: false }
+    Subscribe {
+        consumer: Membership { topic, group, member },
+        window,
+        max,
+        notices: false,
+        stops_at_loss: false,
+    }
 }
 
 /// The form by which failed logins are keyed.

@@ -114,6 +114,8 @@ pub struct Fetch {
     pub wait_ms: u32,
     pub format: FetchFormat,
     pub scan: Option<Scan>,
+    /// Set if the response cannot report lost records. The read then fails with `data_loss` at the gap.
+    pub stops_at_loss: bool,
 }
 
 /// How records are encoded in a fetch response.
@@ -165,6 +167,8 @@ pub struct Subscribe {
     pub max: u32,
     /// Whether the client has [`wire::features::READER_NOTICES`].
     pub notices: bool,
+    /// See [`Fetch::stops_at_loss`].
+    pub stops_at_loss: bool,
 }
 
 /// Whose password is set, and why.

@@ -54,7 +54,7 @@ pub(crate) fn node_view(rt: &Runtime, meta: &Catalog) -> NodeView {
         if node.state == NodeState::Active && liveness.is_usable(id) {
             view.eligible.insert(id);
         }
-        let since = liveness.dead_since(id);
+        let since = liveness.unreachable_since(id);
         if since.is_some_and(|since| now.since(since) >= rt.config.replace_after) {
             view.lost.insert(id);
         }

@@ -67,9 +67,14 @@ impl Inbound {
 }
 
 impl Gate {
+    /// Whether no request has to wait.
+    pub(super) fn is_open(&self, ctx: &Context) -> bool {
+        !ctx.follower.tracks_interest() && self.queues.is_empty()
+    }
+
     /// Returns the request unless it has to wait.
     pub(super) fn admit(&mut self, ctx: &mut Context, request: Inbound) -> Option<Inbound> {
-        if !ctx.follower.tracks_interest() && self.queues.is_empty() {
+        if self.is_open(ctx) {
             return Some(request);
         }
         let Some(topic) = request.topic() else { return Some(request) };

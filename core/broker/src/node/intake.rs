@@ -5,6 +5,8 @@
 
 use super::gate::{Gate, Inbound};
 use super::recheck::Recheck;
+use crate::api::request::Request;
+use crate::api::session::Session;
 use crate::context::Context;
 use crate::runtime::InternalEvent;
 
@@ -18,6 +20,13 @@ pub(super) struct Intake {
 impl Intake {
     pub(super) fn new() -> Self {
         Self { access: Recheck::of_access(), gate: Gate::default(), names: Recheck::of_names() }
+    }
+
+    /// Whether [`admit`](Self::admit) would certainly return the request. Spares it the moves from stage to stage.
+    pub(super) fn passes(&self, ctx: &mut Context, session: &Session, request: &Request) -> bool {
+        self.gate.is_open(ctx)
+            && self.access.passes(ctx, session, request)
+            && self.names.passes(ctx, session, request)
     }
 
     /// Returns the request unless it has to wait.

@@ -64,6 +64,11 @@ impl Recheck {
         }
     }
 
+    /// Whether [`admit`](Self::admit) would certainly return the request.
+    pub(super) fn passes(&self, ctx: &mut Context, session: &Session, request: &Request) -> bool {
+        self.queues.is_empty() && self.needs(ctx, session, request).is_none()
+    }
+
     /// Returns the request unless it has to wait.
     pub(super) fn admit(&mut self, ctx: &mut Context, inbound: Inbound) -> Option<Inbound> {
         let Inbound::Client(id, session, request) = inbound else { return Some(inbound) };

@@ -175,6 +175,16 @@ impl Liveness {
         Some(peer.disconnected_at.map_or(reported_at, |at| at.max(reported_at)))
     }
 
+    /// Like [`dead_since`](Self::dead_since), but also for a node that answers only the failure detector. Its
+    /// small packets can pass where no connection works, directly or through a relay.
+    pub(crate) fn unreachable_since(&self, node: NodeId) -> Option<Instant> {
+        self.dead_since(node).or_else(|| {
+            let peer = self.peers.get(&node).filter(|peer| !peer.is_up && node != self.local)?;
+            let (.., reported_at) = peer.report.filter(|_| self.health(node) == Health::Alive)?;
+            Some(peer.disconnected_at.unwrap_or(reported_at))
+        })
+    }
+
     /// Whether `node` can be given new work: it is connected and not suspected.
     pub(crate) fn is_usable(&self, node: NodeId) -> bool {
         self.is_up(node) && self.health(node) == Health::Alive

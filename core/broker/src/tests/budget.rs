@@ -17,7 +17,7 @@ fn send_greedy(broker: &mut TestBroker, request: Request) -> RequestId {
 
 fn stream() -> Request {
     let consumer = Membership { member: None, ..member("g", "") };
-    Request::Subscribe(Subscribe { consumer, window: 0, max: 1, notices: false })
+    Request::Subscribe(Subscribe { consumer, window: 0, max: 1, notices: false, stops_at_loss: false })
 }
 
 #[test]

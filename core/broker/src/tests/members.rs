@@ -50,7 +50,13 @@ fn delete() -> Request {
 }
 
 fn subscribe(member_id: &'static str) -> Request {
-    Request::Subscribe(Subscribe { consumer: member("g", member_id), window: 100, max: 10, notices: false })
+    Request::Subscribe(Subscribe {
+        consumer: member("g", member_id),
+        window: 100,
+        max: 10,
+        notices: false,
+        stops_at_loss: false,
+    })
 }
 
 /// Sets up a member fetch that is blocked on reading the topic's only record from disk.

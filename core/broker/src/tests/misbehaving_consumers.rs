@@ -57,6 +57,7 @@ fn a_stream_that_never_acknowledges_gets_its_window_and_no_more() {
         window: 2,
         max: 2,
         notices: false,
+        stops_at_loss: false,
     }));
     broker.run_to_idle();
     assert_eq!(broker.pushes.len(), 1);
@@ -85,6 +86,7 @@ fn an_acknowledgement_without_reading_counts_as_read() {
         window: 2,
         max: 2,
         notices: false,
+        stops_at_loss: false,
     }));
     broker.run_to_idle();
     broker.step(Event::Pushed { stream });

@@ -486,6 +486,7 @@ fn fetch(topic: &'static str) -> Fetch {
         wait_ms: 0,
         format: FetchFormat::Records,
         scan: None,
+        stops_at_loss: false,
     }
 }
 

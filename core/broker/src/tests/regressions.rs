@@ -184,6 +184,7 @@ fn member_stream_cursors_carry_the_generation() {
         window: 0,
         max: 0,
         notices: false,
+        stops_at_loss: false,
     }));
     broker.run_to_idle();
     let (_, pushed) = broker.pushes.remove(0);
@@ -203,6 +204,7 @@ fn stream_on_an_invalid_topic_name_accepts_acks() {
             window: 0,
             max: 0,
             notices: false,
+            stops_at_loss: false,
         }));
         assert_eq!(broker.reply(stream), Some(Reply::Subscribed));
         assert_eq!(broker.call(stream_ack(membership, None, 0)), Reply::Acked);

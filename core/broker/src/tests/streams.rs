@@ -6,8 +6,13 @@ use super::*;
 
 impl TestBroker {
     fn subscribe(&mut self, membership: Membership, window: u32, max: u32) -> RequestId {
-        let id =
-            self.send(Request::Subscribe(Subscribe { consumer: membership, window, max, notices: false }));
+        let id = self.send(Request::Subscribe(Subscribe {
+            consumer: membership,
+            window,
+            max,
+            notices: false,
+            stops_at_loss: false,
+        }));
         self.run_to_idle();
         assert_eq!(self.reply(id), Some(Reply::Subscribed));
         id
@@ -82,12 +87,23 @@ fn a_stream_waits_for_its_topic_and_ends_with_it() {
     assert_eq!(broker.node.gauges().streams, 0);
     let denied = broker.call_as(
         NO_PERMISSIONS,
-        Request::Subscribe(Subscribe { consumer: without_member(), window: 0, max: 0, notices: false }),
+        Request::Subscribe(Subscribe {
+            consumer: without_member(),
+            window: 0,
+            max: 0,
+            notices: false,
+            stops_at_loss: false,
+        }),
     );
     assert_eq!(denied, failed(Reason::PermissionDenied));
     let null = Membership { group: None, ..without_member() };
-    let reply =
-        broker.call(Request::Subscribe(Subscribe { consumer: null, window: 0, max: 0, notices: false }));
+    let reply = broker.call(Request::Subscribe(Subscribe {
+        consumer: null,
+        window: 0,
+        max: 0,
+        notices: false,
+        stops_at_loss: false,
+    }));
     assert_eq!(reply, failed(Reason::InvalidGroup));
 }
 

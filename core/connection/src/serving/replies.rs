@@ -128,9 +128,6 @@ impl<H: Host> Connection<H> {
             fetched.memory.resize(fetched.memory.amount() + self.unsent.amount());
             self.unsent = std::mem::take(&mut fetched.memory);
         }
-        if !self.has_feature(features::LOSS_REPORTING) {
-            fetched.lost = 0;
-        }
         if !self.has_feature(features::READER_NOTICES) {
             fetched.notices = wire::response::Notices::default();
         }

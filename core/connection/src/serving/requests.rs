@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use broker::budget::Charge;
 use broker::payload::Routes;
-use broker::{Dispatch, Event, NewPassword, Produce, Reply, Request, RequestId};
+use broker::{Dispatch, Event, FetchFormat, NewPassword, Produce, Reply, Request, RequestId};
 use bytes::BytesMut;
 use wire::request::Envelope;
 use wire::{ApiKey, Payload, Reason, Response, Str, features, frame};
@@ -250,8 +250,17 @@ impl<H: Host> Connection<H> {
     fn prepare_produce(&mut self, slot: Slot<H::Change>, mut produce: Produce) -> Step {
         let (routes, bytes) = (self.routes(&produce.topic), slot.bytes);
         if produce.compression.is_none() && bytes <= ORDINARY_REQUEST_BYTES_MAX {
-            self.next = Some(self.on_prepared(slot, Produced::prepare(&mut produce, &routes), produce));
-            return self.step();
+            match Produced::prepare(&mut produce, &routes) {
+                Ok(produced) => {
+                    self.submit(Slot { produced: Some(produced), ..slot }, Request::Produce(produce))
+                }
+                Err(reason) => self.next = Some(self.refusal(&slot, reason)),
+            }
+            return if self.buffer.is_empty() && self.next.is_none() {
+                Step::Blocked
+            } else {
+                Step::Progress
+            };
         }
         self.next = Some(Next::Running(Some(slot)));
         Step::Run(Job(Work::Prepare { produce, bytes, routes }))
@@ -277,8 +286,17 @@ impl<H: Host> Connection<H> {
         if let Err(reason) = self.streams.admit(slot.correlation_id, &mut request) {
             return self.refusal(&slot, reason);
         }
-        if let Request::OpenStream(stream) = &mut request {
-            stream.notices = self.has_feature(features::READER_NOTICES);
+        let hides_loss = !self.has_feature(features::LOSS_REPORTING);
+        match &mut request {
+            Request::Fetch(fetch) => {
+                fetch.stops_at_loss = hides_loss || fetch.format != FetchFormat::Compressed
+            }
+            Request::Subscribe(stream) => stream.stops_at_loss = true,
+            Request::OpenStream(stream) => {
+                (stream.notices, stream.stops_at_loss) =
+                    (self.has_feature(features::READER_NOTICES), hides_loss);
+            }
+            _ => {}
         }
         (slot.change, slot.format) = (self.host.describe_request(&request), request.fetch_format());
         Next::Submit(slot, request)

@@ -91,6 +91,8 @@ pub enum Payload {
     },
     /// The number of the range created by a merge.
     Merged(u64),
+    /// Unix milliseconds.
+    Time(u64),
     /// The result of a consumer group reset or its dry run.
     GroupReset {
         /// Upper bound on the lag before the reset, in records.

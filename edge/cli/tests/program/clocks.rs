@@ -213,3 +213,17 @@ fn majority_outvotes_one_wrong_clock() {
         broker.stop();
     }
 }
+
+#[test]
+#[ignore = "needs faketime"]
+fn seek_allows_for_a_clock_that_was_always_slow() {
+    let node = with_fake_clock(Node::new("a"));
+    write_clock(&node, -2);
+    let broker = node.start();
+    run(&node, &["topic", "create", "t"]);
+    produce(&node, "new");
+    assert_eq!(run(&node, &["consume", "t", "--since", "1h"]), "new\n");
+    assert_eq!(run(&node, &["consume", "t", "--since", "1h", "--last", "1"]), "new\n");
+    assert_eq!(run(&node, &["consume", "t", "--since", "+1h"]), "");
+    broker.stop();
+}

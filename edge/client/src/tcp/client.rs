@@ -143,7 +143,10 @@ impl Client {
 
     /// Returns a cursor at the first record in each range that was appended at or after `at_ms` (Unix
     /// milliseconds). Pass 0 for the beginning of the topic and `u64::MAX` for the end.
+    ///
+    /// If the cluster's clock is more than 5 s behind this machine's, the seek starts that much earlier.
     pub async fn seek_time(&self, topic: &str, at_ms: u64) -> Result<Bytes, Error> {
+        let at_ms = in_cluster_time(at_ms, self.call(Request::ClusterTime)).await?;
         let payload = self.call(Request::SeekTime { topic: string(topic.as_bytes()), at_ms }).await?;
         let Payload::Cursor(cursor) = payload else { return Err(unexpected_payload()) };
         Ok(cursor)
@@ -244,4 +247,27 @@ async fn await_payload(pending: PendingResponse) -> Result<Payload, Error> {
 
 pub(super) fn string(bytes: &[u8]) -> Str {
     Some(Bytes::copy_from_slice(bytes))
+}
+
+/// Moves the start of a read back by as much as the cluster's clock is behind ours. A cluster cannot notice that
+/// all its clocks are slow, and the read would pass the records that it has dated too early.
+pub(super) async fn in_cluster_time(
+    at_ms: u64,
+    cluster_time: impl Future<Output = Result<Payload, Error>>,
+) -> Result<u64, Error> {
+    const TOLERANCE_MS: u64 = 5_000;
+    if at_ms == 0 || at_ms == u64::MAX {
+        return Ok(at_ms);
+    }
+    let now_ms = || std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    // A slow response must neither look like a slow clock, nor make the correction too small.
+    let asked_ms = now_ms();
+    match cluster_time.await {
+        Ok(Payload::Time(time_ms)) if asked_ms.saturating_sub(time_ms) > TOLERANCE_MS => {
+            Ok(at_ms.saturating_sub(now_ms().saturating_sub(time_ms)))
+        }
+        // Release 0.2.0 does not tell its time.
+        Ok(_) | Err(Error::Refused(wire::Reason::UnknownApiKey)) => Ok(at_ms),
+        Err(error) => Err(error),
+    }
 }

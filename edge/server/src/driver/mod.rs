@@ -391,14 +391,19 @@ impl Driver {
     }
 
     /// Handles client input in every batch, whatever triggered it, so that appends join the batch's flush.
-    /// Stops after the first event that ends beyond `time`.
+    /// Stops once `time` has passed.
     async fn serve_clients(&mut self, intake: &mut Intake, time: Duration) {
         let deadline = std::time::Instant::now() + time;
         loop {
             intake.take_clients();
             while let Some(input) = intake.backlog.pop() {
+                // Reading the clock would be a noticeable part of a small produce.
+                let is_small = matches!(&input, Input::Event(Event::Request { request: broker::Request::Produce(it), .. })
+                    if it.count == 1 && it.compression.is_none());
                 self.handle_input(input);
-                if std::time::Instant::now() >= deadline {
+                if (!is_small || intake.backlog.len().is_multiple_of(16))
+                    && std::time::Instant::now() >= deadline
+                {
                     return intake.backlog.take_turns();
                 }
             }

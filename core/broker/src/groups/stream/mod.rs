@@ -74,6 +74,7 @@ struct Stream {
     ack_state: AckState,
     /// Present if the client takes notices.
     notifier: Option<Notifier>,
+    stops_at_loss: bool,
     _slot: Charge,
 }
 
@@ -290,6 +291,7 @@ impl Streams {
         let mut read =
             CursorRead::new(topic, group, positions.clone(), deps.reader.next_rotation(), count, caller);
         (read.member, read.reset_epoch) = (member.clone(), *reset_epoch);
+        read.stops_at_loss = stream.stops_at_loss;
         if let Some(notifier) = &stream.notifier {
             read.enable_notices(notifier.ticket);
         }
@@ -559,7 +561,7 @@ fn open_stream(
     ctx: &mut Context,
     slots: &mut ConsumerSlots,
     session: &Session,
-    Subscribe { consumer, window, max, notices }: Subscribe,
+    Subscribe { consumer, window, max, notices, stops_at_loss }: Subscribe,
     bytes_max: usize,
 ) -> Result<Stream, Reason> {
     let name = consumer.topic.clone().unwrap_or_default();
@@ -595,6 +597,7 @@ fn open_stream(
         reassigned: false,
         ack_state: AckState::Idle,
         notifier: notices.then(|| Notifier::new(ctx.rt.now)),
+        stops_at_loss,
         _slot: slot,
     })
 }

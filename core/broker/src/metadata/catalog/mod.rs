@@ -15,6 +15,7 @@
 mod coverage;
 mod update;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -42,6 +43,8 @@ pub(crate) struct Catalog {
     /// The vnode that owns each topic. May still contain deleted topics, so lookups check the vnode.
     topics: BTreeMap<TopicId, VnodeId>,
     in_transit: BTreeMap<TopicId, InTransit>,
+    /// Resolving the name each time would take a tenth of a small produce. Every change of the above clears it.
+    last_lookup: RefCell<Option<(TopicName, TopicId, Option<RangeId>)>>,
     /// Returned by lookups for a topic that no vnode has.
     empty_vnode: Vnode,
     settings: ClusterSettings,
@@ -79,6 +82,7 @@ impl Catalog {
             vnodes: BTreeMap::new(),
             topics: BTreeMap::new(),
             in_transit: BTreeMap::new(),
+            last_lookup: RefCell::default(),
             empty_vnode: Vnode::default(),
             settings: config.into(),
             loaded: Loaded::Nothing,
@@ -140,12 +144,21 @@ impl Catalog {
 
     /// Resolves a topic name. Invalid names count as unknown.
     pub(crate) fn topic(&self, name: &Bytes) -> Option<TopicId> {
-        self.topic_by_name(&TopicName::new(name).ok()?).map(|(id, _)| id)
+        self.topic_and_only_range(name).map(|(id, _)| id)
     }
 
     /// Resolves a topic name, and also returns the topic's active range if it has exactly one.
     pub(crate) fn topic_and_only_range(&self, name: &Bytes) -> Option<(TopicId, Option<RangeId>)> {
-        self.topic(name).map(|id| (id, self.state_for(id).only_active_range_of(id)))
+        let look_up = || {
+            let (id, topic) = self.topic_by_name(&TopicName::new(name).ok()?)?;
+            Some((topic.name.clone(), id, self.state_for(id).only_active_range_of(id)))
+        };
+        let mut last = self.last_lookup.borrow_mut();
+        if last.as_ref().is_none_or(|(last, ..)| last.as_str().as_bytes() != name) {
+            *last = look_up();
+        }
+        debug_assert_eq!(*last, look_up(), "a change did not clear the last lookup");
+        last.as_ref().map(|(_, id, range)| (*id, *range))
     }
 
     /// Resolves a topic name, and also returns a copy of it that does not pin the receive buffer.

@@ -18,11 +18,13 @@ const DELETED_TOPICS_MAX: usize = 1024;
 
 impl Catalog {
     pub(in crate::metadata) fn cluster_machine_mut(&mut self) -> &mut StateMachine<Cluster> {
+        self.last_lookup.take();
         &mut self.cluster
     }
 
     /// Creates the state machine if the vnode has none.
     pub(in crate::metadata) fn machine_mut(&mut self, vnode: VnodeId) -> &mut StateMachine<Vnode> {
+        self.last_lookup.take();
         self.vnodes.entry(vnode).or_default()
     }
 
@@ -32,6 +34,7 @@ impl Catalog {
         on_cluster: impl FnOnce(&mut StateMachine<Cluster>),
         on_vnode: impl FnOnce(&mut StateMachine<Vnode>),
     ) {
+        self.last_lookup.take();
         if group == CLUSTER {
             on_cluster(&mut self.cluster);
         } else if let Some(machine) = self.vnodes.get_mut(&group) {
@@ -62,6 +65,7 @@ impl Catalog {
         group: VnodeId,
         version: Option<Version>,
     ) {
+        self.last_lookup.take();
         if let (None, Some(version)) = (self.left_behind, version) {
             self.left_behind = Some(version);
             rt.report_metadata(Lifecycle::UnsupportedVersion { group, version });
@@ -99,6 +103,7 @@ impl Catalog {
         command: &Bytes,
         reply: &Reply,
     ) {
+        self.last_lookup.take();
         match reply {
             // A vnode that is still loading may replay the creation of a topic that has since moved.
             Reply::TopicCreated { root } => self.on_topic_seen(rt, root.topic, vnode),
@@ -135,6 +140,7 @@ impl Catalog {
 
     /// Adds all topics of `vnode` to the topic-to-vnode map.
     pub(in crate::metadata) fn index_topics(&mut self, rt: &mut Runtime, vnode: VnodeId) {
+        self.last_lookup.take();
         let topics: Vec<TopicId> = self.vnode_state(vnode).topic_ids().collect();
         for topic in topics {
             // Only a topic that has moved needs the slower comparison of its two states.
@@ -151,6 +157,7 @@ impl Catalog {
         vnode: VnodeId,
         before: &Vnode,
     ) {
+        self.last_lookup.take();
         self.index_topics(rt, vnode);
         let current = self.vnode_state(vnode);
         let missing = before
@@ -168,6 +175,7 @@ impl Catalog {
 
     /// Records `vnode` as the owner of `topic`, unless a more recent state of the topic is known.
     pub(in crate::metadata) fn on_topic_seen(&mut self, rt: &mut Runtime, topic: TopicId, vnode: VnodeId) {
+        self.last_lookup.take();
         let Some(name) = self.vnode_state(vnode).topic(topic).map(|row| row.name.clone()) else { return };
         if self
             .in_transit
@@ -206,6 +214,7 @@ impl Catalog {
         before: &Vnode,
         topics: &[TopicId],
     ) {
+        self.last_lookup.take();
         for export in topics.iter().filter_map(|topic| before.export(*topic)) {
             let was_owner = before.owns(&export.topic().1.name);
             let ring_version = before.ring_version() + u64::from(was_owner);
@@ -222,6 +231,7 @@ impl Catalog {
         ring_version: u64,
         is_partial: bool,
     ) {
+        self.last_lookup.take();
         let (topic, row) = export.topic();
         if self.owner_of(topic) != Some(vnode) {
             return;
@@ -257,6 +267,7 @@ impl Catalog {
 
     /// Drops in-transit topics that turn out to have been deleted.
     pub(in crate::metadata) fn prune_in_transit(&mut self, rt: &mut Runtime) {
+        self.last_lookup.take();
         if self.in_transit.is_empty() {
             return;
         }
@@ -281,6 +292,7 @@ impl Catalog {
     }
 
     pub(in crate::metadata) fn on_evicted(&mut self, rt: &mut Runtime, vnode: VnodeId, topic: TopicId) {
+        self.last_lookup.take();
         if self.owner_of(topic) == Some(vnode) {
             self.topics.remove(&topic);
             rt.report_metadata(InternalEvent::TopicEvicted(topic));
@@ -289,6 +301,7 @@ impl Catalog {
 
     /// Drops the state of a vnode that has left the ring.
     pub(in crate::metadata) fn drop_vnode(&mut self, rt: &mut Runtime, vnode: VnodeId) {
+        self.last_lookup.take();
         self.selections.remove(&vnode);
         self.observed.remove(&vnode);
         if let Some(machine) = self.vnodes.remove(&vnode) {

@@ -54,6 +54,8 @@ pub(crate) struct CursorRead {
     pub(super) filtered_bytes_max: u64,
     /// Whether skipped offsets are reported at once, even without records.
     pub(super) reports_gaps: bool,
+    /// Whether the client cannot be told of lost records, and so must not pass them.
+    pub(crate) stops_at_loss: bool,
     pub(super) scan: Scan,
     failed: Option<Reason>,
     /// Ranges that were unavailable on the last attempt.
@@ -89,6 +91,7 @@ impl CursorRead {
             count_max,
             filtered_bytes_max: u64::MAX,
             reports_gaps: false,
+            stops_at_loss: false,
             scan: Scan::default(),
             failed: None,
             unavailable: BTreeSet::new(),
@@ -282,7 +285,7 @@ impl CursorRead {
     }
 
     fn skip(&mut self, ctx: &mut Context, skips: &mut SkipTracker, gap: Gap) {
-        if gap.is_loss() && ctx.rt.config.retention.stop_at_loss {
+        if gap.is_loss() && (self.stops_at_loss || ctx.rt.config.retention.stop_at_loss) {
             return self.fail_range(Reason::DataLoss);
         }
         self.report_gap(ctx, skips, self.positions[self.index], gap);

@@ -144,6 +144,7 @@ impl Fetches {
             CursorRead::new((name, topic), group, positions, reader.next_rotation(), count, caller);
         // A member that does not commit the gap would get it again at once.
         read.reports_gaps = takes_notices(request) && request.member.is_none();
+        read.stops_at_loss = request.stops_at_loss;
         read.filtered_bytes_max = limits::FETCH_FILTERED_BYTES_MAX;
         (read.scan, read.reset_epoch) = (request.scan.unwrap_or_default(), reset_epoch);
         let since = Instant(deadline.0.saturating_sub(wait_time(request).as_micros() as u64));

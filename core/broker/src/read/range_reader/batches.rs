@@ -26,7 +26,7 @@ pub(crate) struct Batches {
     segment: SegmentId,
     /// What an earlier caller left of a batch. If there is one, `stored` is empty.
     remainder: Option<BatchSlice>,
-    stored: Arc<[Batch]>,
+    stored: Arc<Vec<Batch>>,
     /// How many of `stored` have been yielded.
     yielded: usize,
     is_sealed: bool,
@@ -112,7 +112,7 @@ impl RangeReader {
         ctx: &mut Context,
         writer: &Writer,
         key @ (segment, from): Key,
-        stored: Arc<[Batch]>,
+        stored: Arc<Vec<Batch>>,
         buffer_bytes: usize,
     ) -> Option<ReadResult> {
         let end = self.readable_until(ctx, writer, key)?;

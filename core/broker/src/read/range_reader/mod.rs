@@ -135,7 +135,7 @@ pub(super) enum Answer {
     Admitted,
     Watermark { succeeded: bool },
     Barrier { confirmed: bool },
-    Stored(SegmentId, Result<Arc<[Batch]>, StoreFailure>),
+    Stored(SegmentId, Result<Arc<Vec<Batch>>, StoreFailure>),
 }
 
 impl RangeReader {
@@ -192,7 +192,7 @@ impl RangeReader {
             Answer::Watermark { succeeded: true } => {}
             Answer::Barrier { confirmed } => caller.bounds_barrier = Some(confirmed),
             Answer::Stored(segment, stored) => {
-                let bytes = stored.as_deref().map_or(0, stored_bytes);
+                let bytes = stored.as_deref().map_or(0, |batches| stored_bytes(batches));
                 let may_keep = self.budget.may_keep(&mut caller.allowance, at.range.topic, bytes, ctx.rt.now);
                 let result = match stored {
                     Ok(_) if !may_keep => None,

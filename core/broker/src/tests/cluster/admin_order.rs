@@ -40,7 +40,8 @@ fn topic_requests() -> Vec<Request> {
         force: false,
         dry_run: true,
     };
-    let stream = Subscribe { consumer: member("g", "m"), window: 0, max: 0, notices: false };
+    let stream =
+        Subscribe { consumer: member("g", "m"), window: 0, max: 0, notices: false, stops_at_loss: false };
     let operations = [
         R::NewProducer { topic: t() },
         R::Routes { topic: t() },

@@ -87,6 +87,22 @@ fn dead_member_is_kept_without_a_replacement() {
 }
 
 #[test]
+fn node_that_answers_only_gossip_is_replaced() {
+    let mut cluster = cluster_with_timeout(4, Duration::from_secs(20));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(leader, produce("t", &["a"])), produced(1));
+    let replicas = |cluster: &Cluster| cluster.segments(leader, "t")[0].1.replicas.to_vec();
+    let cut_off = (0..4).find(|node| *node != leader && replicas(&cluster).contains(&id(*node))).unwrap();
+    gossip_status(&mut cluster, cut_off, Status::Alive);
+    cluster.isolate(cut_off);
+    cluster.advance(Duration::from_secs(15));
+    assert!(replicas(&cluster).contains(&id(cut_off)), "it may come back");
+    cluster.wait_until("it is replaced", |cluster| !replicas(cluster).contains(&id(cut_off)));
+    assert_eq!(replicas(&cluster).len(), 3);
+}
+
+#[test]
 fn lease_expiry_ignores_wall_clocks() {
     for step_ms in [-3_600_000, 0, 3_600_000_i64] {
         let mut cluster = cluster_with_timeout(3, Duration::from_secs(300));

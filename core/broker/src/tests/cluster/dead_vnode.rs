@@ -110,6 +110,7 @@ impl Outage {
                 window: 1,
                 max: 1,
                 notices: false,
+                stops_at_loss: false,
             }),
             Request::Wire(wire::Request::DescribeTopic { topic: name(topic), from_range: 0, max: 1 }),
             Request::Wire(wire::Request::DeleteTopic { topic: name(topic) }),

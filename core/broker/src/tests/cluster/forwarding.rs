@@ -125,6 +125,7 @@ fn long_poll_wakes_on_a_remote_append() {
         max: 0,
         format: FetchFormat::Records,
         scan: None,
+        stops_at_loss: false,
     }));
     cluster.advance(Duration::from_millis(200));
     assert_eq!(values(cluster.nodes[(other + 1) % 3].reply(pending).unwrap()), ["first", "late"]);
@@ -158,6 +159,7 @@ fn stream_survives_a_restart_of_the_remote_primary() {
         window: 100,
         max: 10,
         notices: false,
+        stops_at_loss: false,
     });
     let stream = cluster.nodes[other].send(subscribe);
     cluster.advance(Duration::from_millis(100));

@@ -23,7 +23,13 @@ struct Subscriber {
 
 impl Subscriber {
     fn open(cluster: &mut Cluster, node: usize, name: &'static str) -> Self {
-        let request = Subscribe { consumer: member("g", name), window: 1000, max: 1000, notices: true };
+        let request = Subscribe {
+            consumer: member("g", name),
+            window: 1000,
+            max: 1000,
+            notices: true,
+            stops_at_loss: false,
+        };
         let stream = cluster.nodes[node].send(Request::OpenStream(request));
         let mut new = Self {
             node,

@@ -434,6 +434,8 @@ fn range_resumes_after_its_only_replica_is_force_removed() {
     let lag = wire::Request::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 };
     let Reply::Ok(Payload::GroupLag(lag)) = cluster.call(other, lag) else { panic!("no lag") };
     assert_eq!(lag.records, 1, "reserved offsets are not records");
+    let cannot_report = Request::Fetch(crate::Fetch { stops_at_loss: true, ..fetch("t") });
+    assert_eq!(cluster.call(other, cannot_report), failed(Reason::DataLoss));
     cluster.nodes[other].node.ctx.rt.config.retention.stop_at_loss = true;
     assert_eq!(cluster.call(other, Request::Fetch(fetch("t"))), failed(Reason::DataLoss));
 }

@@ -12,6 +12,7 @@ fn open(cluster: &mut Cluster, node: usize, member: wire::Str) -> RequestId {
         window: 100,
         max: 100,
         notices: false,
+        stops_at_loss: false,
     }));
     cluster.advance(Duration::from_secs(1));
     stream

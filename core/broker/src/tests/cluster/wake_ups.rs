@@ -47,7 +47,13 @@ impl Fixture {
         let reader = cluster.nodes[node].send(match kind {
             Kind::LongPoll => Request::Fetch(Fetch { cursor: Some(cursor), wait_ms: 20_000, ..fetch("t") }),
             Kind::MemberPoll => Request::Fetch(Fetch { wait_ms: 20_000, ..as_member("a") }),
-            Kind::Stream => Request::OpenStream(Subscribe { consumer, window: 0, max: 0, notices: false }),
+            Kind::Stream => Request::OpenStream(Subscribe {
+                consumer,
+                window: 0,
+                max: 0,
+                notices: false,
+                stops_at_loss: false,
+            }),
         });
         cluster.advance(SECOND);
         assert_eq!(cluster.nodes[node].node.gauges().pending_fetches, 1);

@@ -56,7 +56,7 @@ impl Client {
         let client = Self::open(self.options().clone()).await?;
         let follows = selection.wait().is_some();
         let mut source = Source::new(client, topic, selection);
-        let start = source.seek(source.selection.since_ms.unwrap_or(0)).await?;
+        let start = source.seek_start().await?;
         let (layout, mut plan) = plan(&mut source, &start).await?;
         if let Some(count) = source.selection.last {
             plan = Merge::new(layout.clone(), plan, Direction::Backward).last(&mut source, count).await?;

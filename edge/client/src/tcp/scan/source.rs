@@ -71,6 +71,15 @@ impl Source {
         }
     }
 
+    /// Where the selection begins.
+    pub(super) async fn seek_start(&mut self) -> Result<Cursor, Error> {
+        let since_ms = self.selection.since_ms.unwrap_or(0);
+        let cluster_time = self.call(Request::ClusterTime, Duration::ZERO);
+        let at_ms = crate::tcp::client::in_cluster_time(since_ms, cluster_time).await?;
+        self.selection.since_ms = Some(at_ms);
+        self.seek(at_ms).await
+    }
+
     pub(super) async fn seek(&mut self, at_ms: u64) -> Result<Cursor, Error> {
         let request = Request::SeekTime { topic: self.topic.clone(), at_ms };
         let Payload::Cursor(token) = self.call(request, Duration::ZERO).await? else {

@@ -289,6 +289,7 @@ fn handle(request: Request, state: &mut State) -> Response {
             .map_or_else(Response::Error, |()| {
                 Response::Ok(Payload::GroupReset { lag_before: 0, lag_after: 0 })
             }),
+        Request::ClusterTime => Response::Error(Reason::UnknownApiKey),
         Request::SeekTime { topic, at_ms } => {
             let Some(len) = state.topics.get(&topic.unwrap_or_default()).map(Vec::len) else {
                 return Response::Error(Reason::NoSuchTopic);

@@ -270,8 +270,17 @@ impl World {
         let (request, wait_ms) = match op {
             ConsumerOp::Fetch => {
                 let format = FetchFormat::Records;
-                let fetch =
-                    Fetch { topic, cursor: None, group: name, member, max, wait_ms, format, scan: None };
+                let fetch = Fetch {
+                    topic,
+                    cursor: None,
+                    group: name,
+                    member,
+                    max,
+                    wait_ms,
+                    format,
+                    scan: None,
+                    stops_at_loss: false,
+                };
                 (Request::Fetch(fetch), wait_ms)
             }
             ConsumerOp::Commit => {
@@ -286,6 +295,7 @@ impl World {
                         window: streams::WINDOW,
                         max: max.max(20),
                         notices: false,
+                        stops_at_loss: false,
                     }),
                     0,
                 )

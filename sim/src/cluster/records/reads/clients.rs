@@ -195,7 +195,8 @@ impl World {
                 let (max, notices) =
                     ([3, 100][rng.random_range(0..2)], role == Role::Observer || rng.random());
                 let window = if role == Role::Member { 40 } else { u32::MAX };
-                let subscribe = Subscribe { consumer: client.membership(), window, max, notices };
+                let subscribe =
+                    Subscribe { consumer: client.membership(), window, max, notices, stops_at_loss: false };
                 self.call(index, Call::Open, Request::OpenStream(subscribe))
             }
             _ => self.fetch_page(index),
@@ -234,8 +235,17 @@ impl World {
         let Membership { topic, group, member } = client.membership();
         let cursor = client.session.as_ref().and_then(|session| Some(session.cursor.clone()?.0));
         let (max, wait_ms) = ([4, 200, 200][rng.random_range(0..3)], [0, 0, 10, 200][rng.random_range(0..4)]);
-        let fetch =
-            Fetch { topic, cursor, group, member, max, wait_ms, format: FetchFormat::Records, scan: None };
+        let fetch = Fetch {
+            topic,
+            cursor,
+            group,
+            member,
+            max,
+            wait_ms,
+            format: FetchFormat::Records,
+            scan: None,
+            stops_at_loss: false,
+        };
         self.call(index, Call::Fetch, Request::Fetch(fetch))
     }
 

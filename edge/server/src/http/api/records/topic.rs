@@ -77,7 +77,17 @@ impl Topic {
     /// A fetch that has no group and does not wait.
     pub(super) fn scan(&self, cursor: Option<Bytes>, max: u32, scan: Scan) -> Fetch {
         let (topic, format) = (self.name.clone(), FetchFormat::Compressed);
-        Fetch { topic, cursor, group: None, member: None, max, wait_ms: 0, format, scan: Some(scan) }
+        Fetch {
+            topic,
+            cursor,
+            group: None,
+            member: None,
+            max,
+            wait_ms: 0,
+            format,
+            scan: Some(scan),
+            stops_at_loss: false,
+        }
     }
 
     pub(super) async fn fetch(&mut self, fetch: Fetch) -> Result<Fetched, ApiError> {
