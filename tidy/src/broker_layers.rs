@@ -34,6 +34,8 @@ const CLOSED_TYPES: &[(&str, &str)] = &[
     ("Applier<'_>", "metadata/apply.rs"),
     ("Dispatcher<'_>", "metadata/dispatcher.rs"),
 ];
+/// The driver's queries, which do not fit beside the dispatch in `node.rs`.
+const NODE_QUERIES: &str = "node/queries.rs";
 
 pub(crate) fn layer(module: &str) -> Option<usize> {
     LAYERS.iter().position(|modules| modules.contains(&module))
@@ -43,7 +45,8 @@ pub(crate) fn layer(module: &str) -> Option<usize> {
 fn violations(path: &str, text: &str) -> Vec<String> {
     let (code, mut found) = (strip_comments_and_strings(text), Vec::new());
     for (name, home) in CLOSED_TYPES {
-        if !path.starts_with(home) && code.contains(&format!("impl {name} {{")) {
+        let is_home = path.starts_with(home) || (*name, path) == ("Node", NODE_QUERIES);
+        if !is_home && code.contains(&format!("impl {name} {{")) {
             found.push(format!("{path}: `impl {name}` belongs in {home}"));
         }
     }

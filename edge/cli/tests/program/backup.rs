@@ -63,7 +63,9 @@ fn history(fixture: &Fixture, group: Option<&'static str>) -> BTreeMap<u8, Vec<(
         loop {
             let (topic, group) = (Some("t".into()), group.map(Into::into));
             let fetch = Fetch { topic, cursor, group, member: None, max: 1000, wait_ms: 0 };
-            let Payload::Batches(page) = client.call(Request::FetchBatches(fetch)).await.unwrap() else {
+            let Payload::CompressedBatches(page) =
+                client.call(Request::FetchCompressed(fetch)).await.unwrap()
+            else {
                 panic!("no page")
             };
             if page.batches.is_empty() {

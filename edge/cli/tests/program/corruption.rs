@@ -8,7 +8,8 @@ use crate::policies::malachi;
 use crate::process::Fixture;
 use crate::process::node::Node;
 use crate::process::raw::{self, RawClient};
-use wire::{ApiKey, Payload, Request, Response};
+use client::Fetch;
+use wire::{ApiKey, Payload, Reason, Request, Response};
 
 #[test]
 fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
@@ -40,17 +41,19 @@ fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
         assert!(stderr.contains("warning: topic t: 1 unread record was lost"), "{output:?}");
     }
 
-    // A client that does not opt in through `hello` gets no loss count.
+    // A client that does not opt in through `hello` cannot be told the count, so it stops at the gap.
     let mut raw = RawClient::logged_in(&fixture, "admin");
     let Request::Fetch(fetch) = raw::fetch("t", 0) else { unreachable!() };
-    raw.request(1, &Request::FetchCompressed(fetch));
+    raw.request(1, &Request::FetchCompressed(fetch.clone()));
     let Ok(Response::Ok(Payload::CompressedBatches(page))) = raw.reply().decode(ApiKey::FetchCompressed)
     else {
         panic!("no page")
     };
-    assert_eq!((page.count(), page.lost), (3, 0));
+    assert_eq!((page.count(), page.lost), (1, 0));
+    raw.request(2, &Request::FetchCompressed(Fetch { cursor: Some(page.next_cursor), ..fetch }));
+    assert_eq!(raw.reply().decode(ApiKey::FetchCompressed), Ok(Response::Error(Reason::DataLoss)));
 
-    // With the setting, it gets an error at the gap.
+    // With the setting, every client does.
     assert!(broker.stop().success());
     let fixture = fixture.with("MALACHI_STOP_AT_DATA_LOSS", "true");
     let mut broker = fixture.start();

@@ -5,6 +5,8 @@ use crate::process::Fixture;
 /// Runs the CLI as `user`. Returns stdout on success, or `Error: CODE` from stderr.
 pub(crate) fn malachi(fixture: &Fixture, user: &str, args: &[&str]) -> Result<String, String> {
     let mut command = fixture.command(args);
+    // A fake clock is for the broker alone.
+    command.env_remove("LD_PRELOAD");
     command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", fixture.port.to_string());
     let output =
         command.env("MALACHI_USER", user).env("MALACHI_PASS", format!("{user}123")).output().unwrap();

@@ -265,14 +265,19 @@ impl Drop for Broker {
         }
         let is_problem =
             |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ") || line.contains("panicked");
-        let is_allowed = |line: &str| {
-            if line.contains(TARGET_FAILED) {
+        let mut is_previous_release = false;
+        let mut is_allowed = |line: &str| {
+            if line.contains(": starting node=") {
+                is_previous_release = line.contains(r#"release="0.2.0""#);
+            }
+            // Release 0.2.0 also gives this reason when the target merely restarts.
+            if line.contains(TARGET_FAILED) && !is_previous_release {
                 return self.allowed_logs.contains(&TARGET_FAILED);
             }
             self.allowed_logs.iter().any(|pattern| line.contains(pattern))
         };
         let unexpected: Vec<&str> =
-            output.lines().filter(is_problem).filter(|line| !is_allowed(line)).collect();
+            output.lines().filter(|line| !is_allowed(line)).filter(is_problem).collect();
         assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
     }
 }

@@ -1,0 +1,200 @@
+//! Queries for the driver: readiness, metrics, logs and traces.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use peer::Message;
+use storage::store;
+use types::{NodeId, TopicId, VnodeId};
+use wire::Reason;
+
+use super::{Node, stats};
+use crate::admin::{self, RangeOutline};
+use crate::api::event::Volume;
+use crate::api::session::{LockedUser, Permissions, Session, UserInfo};
+use crate::api::stats::{Gauges, QuorumStats, TopicStats};
+use crate::api::trace::TraceEvent;
+use crate::auth;
+use crate::control::{self, JoinCheck, Registration, recovery};
+use crate::groups::lag::GroupLags;
+use crate::metadata::CLUSTER;
+
+impl Node {
+    /// The RPC that asks the cluster Raft group's leader to confirm its quorum.
+    pub const QUORUM_PROBE: Message = Message::ReadIndex { vnode: CLUSTER };
+
+    /// This node's registration, according to its local metadata.
+    pub fn registration(&self) -> Registration {
+        control::registration(&self.ctx)
+    }
+
+    /// Whether the local replica of the cluster Raft group leads or hears from a leader. That implies a
+    /// recent quorum, because a leader without one steps down. Always `false` on a node without a replica.
+    pub fn has_cluster_leader(&self) -> bool {
+        self.ctx.raft.has_cluster_leader()
+    }
+
+    /// The connected peers, with the likeliest leader of the cluster Raft group first.
+    pub fn cluster_leader_candidates(&self) -> Vec<NodeId> {
+        self.ctx.raft.candidates(&self.ctx.meta, CLUSTER)
+    }
+
+    /// Whether every vnode is unloaded or lacks a quorum, as this node sees it.
+    pub fn has_no_usable_vnode(&self) -> bool {
+        self.ctx.raft.has_no_usable_vnode(&self.ctx.meta)
+    }
+
+    /// Whether the Raft log has stopped accepting writes after a disk error.
+    pub fn has_raft_log_failed(&self) -> bool {
+        self.ctx.raft.has_log_failed()
+    }
+
+    /// Runs a round of `check` and adds its requests to `queries`. Returns what the node is waiting for.
+    pub fn poll_join(&self, check: &mut JoinCheck, queries: &mut Vec<(NodeId, Message)>) -> Option<String> {
+        check.poll(&self.ctx, queries)
+    }
+
+    /// Starts the `request`, if there is one, by the next flush. Returns its outcome once.
+    pub fn poll_recovery(&mut self, request: Option<recovery::Request>) -> Option<recovery::Outcome> {
+        self.recovery.poll(&mut self.ctx, request)
+    }
+
+    /// Whether this node has left its work to the others, so that its clients must move to them.
+    pub fn is_withdrawn(&self) -> bool {
+        self.health.is_withdrawn()
+    }
+
+    /// Whether a disk job on `volume` is stuck.
+    pub fn is_volume_hung(&self, volume: Volume) -> bool {
+        self.health.is_volume_hung(volume)
+    }
+
+    /// Names this node's unusable data directories and their faults.
+    pub fn storage_fault(&self) -> Option<&str> {
+        self.health.fault_of(self.ctx.rt.config.node)
+    }
+
+    /// The other nodes that are registered in the local metadata.
+    pub fn registered_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.ctx.meta.cluster().nodes().map(|(id, _)| id).filter(|id| *id != self.ctx.rt.config.node)
+    }
+
+    /// The settings for which this node uses the cluster's value instead of its own.
+    pub fn overridden_settings(&self) -> Vec<crate::api::cluster_settings::OverriddenSetting> {
+        self.ctx.meta.settings().overridden().to_vec()
+    }
+
+    /// The number of vnodes on the ring, or `None` before the cluster has one.
+    pub fn vnode_count(&self) -> Option<usize> {
+        self.ctx.meta.cluster().topology().map(|topology| topology.ring.len())
+    }
+
+    /// The client addresses of the nodes that follow this one in id order, for clients to fail over to.
+    /// Unreachable nodes are included, because this node may be the one that is cut off.
+    pub fn other_brokers(&self) -> Vec<Bytes> {
+        admin::other_brokers(&self.ctx)
+    }
+
+    /// All ranges of a topic, in order, or `None` if there is no such topic. The caller checks access.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node has not loaded the topic, which it then starts to do.
+    pub fn topic_outline(&mut self, name: &str) -> Result<Option<Vec<RangeOutline>>, Reason> {
+        admin::topic_outline(&mut self.ctx, &self.writer, &self.reader, name)
+    }
+
+    /// A user's password hash and global permissions, as this node knows them.
+    pub fn stored_user(&self, name: &str) -> Option<(Arc<str>, Permissions)> {
+        self.ctx.meta.cluster().user(name).map(|user| (user.hash.shared(), user.permissions))
+    }
+
+    /// The session's current permissions and role, or `None` if it was revoked.
+    pub fn user_info(&self, session: &Session) -> Option<UserInfo> {
+        auth::user_info(&self.ctx.meta, session)
+    }
+
+    /// The lockouts in force, sorted by user and address.
+    pub fn locked_users(&self) -> impl Iterator<Item = LockedUser<'_>> {
+        auth::locked_users(&self.ctx)
+    }
+
+    /// The number of (user, address) pairs that are locked out now.
+    pub fn active_lockout_count(&self) -> usize {
+        self.ctx.meta.cluster().locked_count(self.ctx.rt.wall)
+    }
+
+    /// Describes at most `max` topics in id order, starting at `first`, and returns where the next page
+    /// starts. Covers only the topics in the local metadata.
+    pub fn topic_stats(&self, first: TopicId, max: usize) -> (Vec<TopicStats>, Option<TopicId>) {
+        stats::topic_stats(self, first, max)
+    }
+
+    /// The name, applied index and state hash of each Raft group that it holds in full. Equal indexes must
+    /// have equal hashes on all nodes. The iterator does the hashing, so consume it off the core thread.
+    pub fn state_hashes(&self) -> impl Iterator<Item = (String, types::RaftIndex, u64)> + use<> {
+        stats::state_hashes(&self.ctx.meta)
+    }
+
+    /// What the segment store has flushed and found corrupt since startup. Takes constant time.
+    pub fn store_totals(&self) -> store::Totals {
+        let mut totals = self.ctx.replicas.store().totals();
+        totals.damaged.truncated += self.maintenance.scrubber().mismatches();
+        totals
+    }
+
+    /// Append outcomes since startup. Takes constant time.
+    pub fn quorum_totals(&self) -> QuorumStats {
+        self.writer.quorum_totals()
+    }
+
+    /// The most lagging groups coordinated by this node, as of the last sweep.
+    pub fn group_lags(&self) -> Arc<GroupLags> {
+        self.groups.group_lags()
+    }
+
+    /// Up to `max` of the consumer groups that this node knows of, as (topic, group).
+    pub fn group_names(&self, max: usize) -> Vec<(String, String)> {
+        self.groups.group_names(&self.ctx, max)
+    }
+
+    /// Collects statistics in time linear in the number of ranges and replicas. Call it at most a few times a
+    /// minute.
+    pub fn gauges(&self) -> Gauges {
+        stats::gauges(self)
+    }
+
+    /// The topic's name in the local metadata. `None` if the topic was deleted or is not known here yet.
+    pub fn lookup_topic_name(&self, id: TopicId) -> Option<&str> {
+        self.ctx.meta.state_for(id).topic(id).map(|topic| topic.name.as_str())
+    }
+
+    /// The node's registered name. `None` if the node was removed or is not known here yet.
+    pub fn lookup_node_name(&self, id: NodeId) -> Option<&str> {
+        self.ctx.meta.cluster().node(id).map(|node| node.name.as_str())
+    }
+
+    /// The user's password hash, according to the local metadata.
+    pub fn lookup_password_hash(&self, user: &str) -> Option<&str> {
+        self.ctx.meta.cluster().user(user).map(|user| user.hash.as_str())
+    }
+
+    /// The Raft groups that this node leads.
+    pub fn led_raft_groups(&self) -> impl Iterator<Item = VnodeId> {
+        self.ctx.raft.led_groups()
+    }
+
+    /// Names the first few of `groups` and counts the rest.
+    pub fn raft_group_names(groups: impl Iterator<Item = VnodeId>) -> String {
+        admin::raft_group_names(groups)
+    }
+
+    /// Starts collecting trace events. The driver must then drain them before it performs any actions.
+    pub fn enable_trace_events(&mut self) {
+        self.ctx.rt.trace_events = Some(Vec::new());
+    }
+
+    /// The trace events since the previous call, in order.
+    pub fn take_trace_events(&mut self) -> Vec<TraceEvent> {
+        self.ctx.rt.trace_events.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}
