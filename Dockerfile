@@ -32,12 +32,13 @@ COPY --from=rootfs --chown=10001:10001 /rootfs/state /var/lib
 ENV PATH=/usr/local/bin \
     MALACHI_CONFIG_ENV=prod \
     MALACHI_BIND_ADDRESS=0.0.0.0 \
+    MALACHI_KAFKA_PORT=9092 \
     MALACHI_LOG_DATA_DIR=/var/lib/malachi/log \
     MALACHI_RAFT_DATA_DIR=/var/lib/malachi/raft \
     MALACHI_AUDIT_LOG_OUTPUT=stdout
 USER 10001:10001
 VOLUME /var/lib/malachi
-EXPOSE 4040 4041 4042 4043
+EXPOSE 4040 4041 4042 4043 9092
 HEALTHCHECK --interval=10s --timeout=10s --start-period=5m CMD ["malachi", "health"]
 ENTRYPOINT ["malachi"]
 CMD ["server"]

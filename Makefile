@@ -7,6 +7,8 @@ make test           Everything that CI runs. Lists the tests that this machine c
                     Or only some stages: STAGES=name,name
 make test-console   All browser tests of the web console; make test runs a short form
 make test-python    Only the Python package's checks and tests: ARGS="-k name"
+make test-kafka     Kafka clients' own test suites and Kafka's tools (see compat/README.md for what they need):
+                    ALL=1 ONLY=name,name TESTS=pattern BINARY=path RECORD=kafka|malachi|page
 make screenshots    Capture every page of the console in both themes, into console/screenshots
 make certify        Fresh seeds in every world, the mutants, all drills and rustdoc (needs root and minio):
                     SIM_SECONDS=n DRILL_SECONDS=n. Continue a run: RESUME=1, or STAGES=name,name
@@ -21,6 +23,7 @@ make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_
 make drill-config   Roll out a good setting and several bad ones under load: SEED=n
 make drill-upgrade  Upgrade, roll back and finalize under load: FROM=commit SEED=n
 make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n
+make drill-kafka    Run Kafka's verifiable clients on five nodes through faults: SEED=n DRILL_SECONDS=n
 make drill-restore  Back up to S3 under load, and restore to one node and five (needs minio): DRILL_SECONDS=n
 make drill-overload Run hostile clients against a broker with 512 MB: DRILL_SECONDS=n DRILL_BINARY=path
 make audit          Check the dependencies' licences and security advisories (needs cargo-deny)
@@ -44,7 +47,7 @@ NAME = speed
 
 .PHONY: help run check check-deploy test test-console screenshots certify fix dist sim mutants
 .PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
-.PHONY: compare test-python drill-restore drill-config drill-upgrade
+.PHONY: compare test-python test-kafka drill-kafka drill-restore drill-config drill-upgrade
 
 help:
 	@:$(info $(HELP))
@@ -52,13 +55,16 @@ help:
 run check test test-console screenshots certify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
 	@$(CARGO) xtask $@
 
-proptest audit drill-overload drill-restore drill-config drill-upgrade:
+proptest audit drill-overload drill-kafka drill-restore drill-config drill-upgrade:
 	@$(CARGO) xtask $@
 
 test-python:
 	@$(CARGO) xtask $@ $(ARGS)
 
-BINARY = target/dist/package/malachi
+test-kafka:
+	@python3 -B compat/main.py
+
+BINARY ?= target/dist/package/malachi
 
 check-deploy:
 	@unshare --net --mount python3 -B deploy/check/main.py $(BINARY)

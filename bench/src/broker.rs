@@ -49,6 +49,7 @@ impl Broker {
         let child = Command::new(&self.program)
             .arg("server")
             .env("MALACHI_CONFIG_ENV", "dev")
+            .env("MALACHI_KAFKA_PORT", "0")
             .env("MALACHI_TCP_PORT", self.ports[0].to_string())
             .env("MALACHI_DASHBOARD_PORT", self.ports[1].to_string())
             .env("MALACHI_CONSOLE_ENABLED", "false")

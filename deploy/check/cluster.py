@@ -5,6 +5,7 @@ import json
 import os
 import re
 import secrets
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -13,6 +14,8 @@ from tools import create, get, run, wait
 API_HOST = "10.77.0.1"
 # Three nodes share a zone, so that a spread over hosts does not pass for a spread over zones.
 ZONES = {"k0": "a", "k1": "a", "k2": "a", "k3": "b", "k4": "c"}
+# These replace the images of the init container and of clients, so that the check needs no registry.
+HOST_TOOLS = [f"--volume={path}:{path}:ro" for path in ["/usr", "/lib", "/lib64"] if os.path.exists(path)]
 
 
 def start_control_plane(cleanup):
@@ -123,15 +126,22 @@ def start_pod(pod):
     name, spec = pod["metadata"]["name"], pod["spec"]
     volumes = {volume["name"]: prepare_volume(pod, volume) for volume in spec["volumes"]}
     [broker] = spec["containers"]
-    # The host's tools replace the init container's image, so that the check needs no registry.
-    tools = [f"--volume={path}:{path}:ro" for path in ["/usr", "/lib", "/lib64"] if os.path.exists(path)]
     for container in spec.get("initContainers", []):
         arguments = podman_arguments(pod, {**container, "image": broker["image"]}, volumes)
-        run("podman run --rm --env=PATH=/usr/bin", *tools, *arguments)
+        run("podman run --rm --env=PATH=/usr/bin", *HOST_TOOLS, *arguments)
     names = [f"{name}.{spec['subdomain']}.malachi.svc.cluster.local", f"{name}.brokers.example.com"]
     aliases = [f"--network-alias={alias}" for alias in names]
     run(f"podman run --detach --name={name}", *aliases, *podman_arguments(pod, broker, volumes))
     return run("podman inspect --format={{.NetworkSettings.Networks.pods.IPAddress}}", name).strip()
+
+
+def kcat(address, arguments):
+    """Runs a Kafka client as `admin` in the pods' network, and returns its output."""
+    image = get("pod malachi-0")["spec"]["containers"][0]["image"]
+    return run(f"""podman run --rm --network=pods --no-healthcheck --entrypoint={shutil.which("kcat")}
+        {" ".join(HOST_TOOLS)} --volume=./certs/ca.crt:/ca.crt:ro {image} -b {address} -m 30 {arguments}
+        -X security.protocol=SASL_SSL -X ssl.ca.location=/ca.crt -X sasl.mechanism=PLAIN
+        -X sasl.username=admin -X sasl.password={secret("malachi-auth")["admin-password"]}""")
 
 
 def passes(container, probe, address):

@@ -18,7 +18,7 @@ from tools import get, run, wait
 
 ROOT = Path(__file__).resolve().parents[2]
 TOOLS = """podman runc helm kubectl etcd kube-apiserver kube-controller-manager kube-scheduler promtool
-    curl openssl ip strip""".split()
+    curl openssl ip strip kcat""".split()
 # These settings also work inside a container, without systemd or the right to raise limits.
 CONTAINERS_CONF = """
 [containers]
@@ -88,10 +88,19 @@ def check_image():
     [image] = json.loads(run(f"podman image inspect malachi:{version}"))
     print(f"the image has {image['Size'] / 1e6:.1f} MB")
     assert image["Size"] < 50e6, "the image is too large; is this a debug build?"
-    assert "hello" in follow("containers.md", "Run one broker")
+    assert follow("containers.md", "Run one broker").count("hello") == 2, "each protocol reads the record"
     run("podman healthcheck run malachi")
     run("podman stop malachi")
     assert run("podman inspect --format={{.State.ExitCode}},{{.Config.User}} malachi") == "0,10001:10001\n"
+
+
+def check_kafka(service, port_name, domain, size):
+    """Checks that a service's port gives Kafka clients an address in `domain` for each pod, and the records."""
+    [port] = [port["port"] for port in get(f"service {service}")["spec"]["ports"] if port["name"] == port_name]
+    addresses = [f"malachi-{number}.{domain}:{port}" for number in range(size)]
+    brokers = json.loads(cluster.kcat(addresses[0], "-L -J"))["brokers"]
+    assert sorted(broker["name"] for broker in brokers) == addresses, brokers
+    assert len(cluster.kcat(addresses[0], "-C -t orders -e").splitlines()) == 1000
 
 
 def check_cluster(size):
@@ -104,11 +113,13 @@ def check_cluster(size):
     for name in zones:
         run(f"podman exec {name} malachi health")
         assert len(shell(f"pod={name} admin consume orders").splitlines()) == 1000
+    check_kafka("malachi", "kafka", "malachi-headless.malachi.svc.cluster.local", size)
     return {pod["metadata"]["uid"] for pod in pods}
 
 
 def check_chart(cleanup):
     run("helm lint --strict deploy/helm/malachi")
+    assert "9092" not in run("helm template deploy/helm/malachi --set kafka.enabled=false")
     cluster.start_control_plane(cleanup)
     stop = threading.Event()
     kubelet = threading.Thread(target=cluster.kubelet, args=[stop])
@@ -129,6 +140,7 @@ def check_chart(cleanup):
     follow("kubernetes.md", "Clients outside Kubernetes")
     assert first_pods.isdisjoint(check_cluster(3)), "the rollout skipped a pod"
     shell("admin topic list --host malachi-2.brokers.example.com")
+    check_kafka("malachi-0-external", "kafka-external", "brokers.example.com", 3)
     follow("kubernetes.md", "Monitor")
     Path("rules.json").write_text(json.dumps(get("prometheusrule malachi")["spec"]))
     run("promtool check rules rules.json")

@@ -19,6 +19,8 @@ x-settings: &settings
   MALACHI_METRICS_TOKEN: ${METRICS_TOKEN:?see docs/operators/compose.md}
   MALACHI_REQUIRE_TLS: "false"
   MALACHI_PEER_TLS: "false"
+  # For Kafka clients in other containers, which cannot reach the published ports.
+  MALACHI_KAFKA_INTERNAL_PORT: "19092"
 
 services:
   n1:
@@ -27,7 +29,8 @@ services:
     environment:
       <<: *settings
       MALACHI_ADVERTISED_ADDRESS: 127.0.0.1:5010
-    ports: ["127.0.0.1:5010-5012:4040-4042"]
+      MALACHI_KAFKA_ADVERTISED_ADDRESS: 127.0.0.1:5019
+    ports: ["127.0.0.1:5010-5012:4040-4042", "127.0.0.1:5019:9092"]
     volumes: ["n1:/var/lib/malachi"]
 
   n2:
@@ -36,7 +39,8 @@ services:
     environment:
       <<: *settings
       MALACHI_ADVERTISED_ADDRESS: 127.0.0.1:5020
-    ports: ["127.0.0.1:5020-5022:4040-4042"]
+      MALACHI_KAFKA_ADVERTISED_ADDRESS: 127.0.0.1:5029
+    ports: ["127.0.0.1:5020-5022:4040-4042", "127.0.0.1:5029:9092"]
     volumes: ["n2:/var/lib/malachi"]
 
   n3:
@@ -45,7 +49,8 @@ services:
     environment:
       <<: *settings
       MALACHI_ADVERTISED_ADDRESS: 127.0.0.1:5030
-    ports: ["127.0.0.1:5030-5032:4040-4042"]
+      MALACHI_KAFKA_ADVERTISED_ADDRESS: 127.0.0.1:5039
+    ports: ["127.0.0.1:5030-5032:4040-4042", "127.0.0.1:5039:9092"]
     volumes: ["n3:/var/lib/malachi"]
 
   prometheus:

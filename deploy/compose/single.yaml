@@ -10,7 +10,9 @@ services:
       MALACHI_ADMIN_PASS: ${ADMIN_PASSWORD:?see docs/operators/compose.md}
       MALACHI_REQUIRE_TLS: "false"
       MALACHI_ADVERTISED_ADDRESS: 127.0.0.1:4040
-    ports: ["127.0.0.1:4040-4042:4040-4042"]
+      # For Kafka clients in other containers, which cannot reach the published ports.
+      MALACHI_KAFKA_INTERNAL_PORT: "19092"
+    ports: ["127.0.0.1:4040-4042:4040-4042", "127.0.0.1:9092:9092"]
     volumes: ["data:/var/lib/malachi"]
     read_only: true
     cap_drop: [ALL]

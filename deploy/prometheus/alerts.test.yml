@@ -523,3 +523,63 @@ tests:
               summary: "a lost audit events"
               runbook: docs/operators/alerts.md#malachiauditeventsdropped
       - { eval_time: 30m, alertname: MalachiAuditEventsDropped }
+
+  - interval: 1m
+    input_series:
+      - series: malachi_kafka_errors_total{job="malachi",api="Fetch",error="KAFKA_STORAGE_ERROR"}
+        values: 0x2 9x6 10+5x30
+      - series: malachi_kafka_errors_total{job="malachi",api="JoinGroup",error="MEMBER_ID_REQUIRED"}
+        values: 0+5x40
+    alert_rule_test:
+      - { eval_time: 18m, alertname: MalachiKafkaRequestsFailing }
+      - eval_time: 22m
+        alertname: MalachiKafkaRequestsFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, api: Fetch, error: KAFKA_STORAGE_ERROR }
+            exp_annotations:
+              summary: Kafka Fetch requests keep failing with KAFKA_STORAGE_ERROR
+              runbook: docs/operators/alerts.md#malachikafkarequestsfailing
+
+  - interval: 1m
+    input_series:
+      - series: malachi_kafka_group_rebalances_total{job="malachi",instance="a",cause="session_expired"}
+        values: 0x9 1+1x60
+      - series: malachi_kafka_group_rebalances_total{job="malachi",instance="b",cause="member_joined"}
+        values: 0+1x70
+    alert_rule_test:
+      - { eval_time: 38m, alertname: MalachiKafkaMembersTimingOut }
+      - eval_time: 42m
+        alertname: MalachiKafkaMembersTimingOut
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, instance: a }
+            exp_annotations:
+              summary: Kafka groups on a keep losing members
+              runbook: docs/operators/alerts.md#malachikafkamemberstimingout
+
+  - interval: 1m
+    input_series:
+      - series: malachi_kafka_groups_rebalancing{job="malachi",instance="a"}
+        values: 1x6 0x2 1x60
+    alert_rule_test:
+      - { eval_time: 23m, alertname: MalachiKafkaGroupRebalancing }
+      - eval_time: 26m
+        alertname: MalachiKafkaGroupRebalancing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, instance: a }
+            exp_annotations:
+              summary: Kafka groups on a have been rebalancing for 15 minutes
+              runbook: docs/operators/alerts.md#malachikafkagrouprebalancing
+
+  - interval: 1m
+    input_series:
+      - series: malachi_kafka_errors_total{job="malachi",instance="a",api="Fetch",error="OFFSET_OUT_OF_RANGE"}
+        values: 0x9 1x60
+    alert_rule_test:
+      - { eval_time: 9m, alertname: MalachiKafkaOffsetOutOfRange }
+      - eval_time: 11m
+        alertname: MalachiKafkaOffsetOutOfRange
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, instance: a, api: Fetch, error: OFFSET_OUT_OF_RANGE }
+            exp_annotations:
+              summary: A Kafka consumer on a lost its position
+              runbook: docs/operators/alerts.md#malachikafkaoffsetoutofrange

@@ -269,3 +269,43 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lost audit events"
           runbook: docs/operators/alerts.md#malachiauditeventsdropped
+
+  - name: malachi-kafka
+    rules:
+      # Clients retry most of these without telling the application. A failover causes them for seconds only.
+      - alert: MalachiKafkaRequestsFailing
+        expr: |
+          sum by (job, api, error) (rate(malachi_kafka_errors_total{
+            error=~"KAFKA_STORAGE_ERROR|NOT_ENOUGH_REPLICAS|COORDINATOR_.*|GROUP_MAX_.*|INVALID_COMMIT_.*"
+          }[2m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Kafka {{ $labels.api }} requests keep failing with {{ $labels.error }}"
+          runbook: docs/operators/alerts.md#malachikafkarequestsfailing
+
+      - alert: MalachiKafkaOffsetOutOfRange
+        expr: increase(malachi_kafka_errors_total{api="Fetch",error="OFFSET_OUT_OF_RANGE"}[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A Kafka consumer on {{ $labels.instance }} lost its position"
+          runbook: docs/operators/alerts.md#malachikafkaoffsetoutofrange
+
+      - alert: MalachiKafkaMembersTimingOut
+        expr: |
+          sum by (job, instance) (
+            increase(malachi_kafka_group_rebalances_total{cause=~"session_expired|rebalance_timeout"}[10m])
+          ) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Kafka groups on {{ $labels.instance }} keep losing members"
+          runbook: docs/operators/alerts.md#malachikafkamemberstimingout
+
+      - alert: MalachiKafkaGroupRebalancing
+        expr: malachi_kafka_groups_rebalancing > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Kafka groups on {{ $labels.instance }} have been rebalancing for 15 minutes"
+          runbook: docs/operators/alerts.md#malachikafkagrouprebalancing

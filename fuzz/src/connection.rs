@@ -19,12 +19,14 @@ use crate::cursor;
 
 /// In no seed, so that no input locks this user out or changes its password.
 const USER: &str = "fuzz-7c1e04b9";
+const TIMEOUT: Duration = Duration::from_secs(45);
 const FRAME_BYTES: usize = types::limits::FRAME_BYTES_DEFAULT;
 /// Where a cursor's body holds the topic id.
 const TOPIC_ID: std::ops::Range<usize> = 1..17;
 
 struct Server {
     port: u16,
+    kafka_port: u16,
     bystander: TcpStream,
     /// The body of a cursor of topic `t`.
     cursor: Vec<u8>,
@@ -34,17 +36,22 @@ static SERVER: LazyLock<Server> = LazyLock::new(|| {
     let dir = std::env::current_exe().unwrap().with_extension("data");
     drop(std::fs::remove_dir_all(&dir));
     std::fs::create_dir(&dir).unwrap();
-    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [port, dashboard, console] = listeners.map(|listener| listener.local_addr().unwrap().port());
+    let listeners = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [port, kafka_port, dashboard, console] =
+        listeners.map(|listener| listener.local_addr().unwrap().port());
     let (file, log, raft) = (dir.join("malachi.toml"), dir.join("log"), dir.join("raft"));
     let settings = format!(
         "config_env = 'dev'
          tcp_port = {port}
+         kafka_port = {kafka_port}
+         kafka_anonymous_user = '{USER}-admin'
+         kafka_group_initial_delay_ms = 0
+         kafka_group_retention_ms = 1000
          dashboard_port = {dashboard}
          console_port = {console}
          log_data_dir = {log:?}
          ra_data_dir = {raft:?}
-         default_users = '{USER}:{USER}:produce,consume'
+         default_users = '{USER}:{USER}:produce,consume;{USER}-admin:{USER}:admin;ann:ann-secret:consume'
          audit_log_output = 'none'
          rate_limit_enabled = false
          connection_limit_enabled = false"
@@ -62,7 +69,7 @@ static SERVER: LazyLock<Server> = LazyLock::new(|| {
     let bystander = connect(port, true);
     call(&bystander, &Request::CreateTopic { topic: text("t"), keyspace_bits: 16 });
     let Payload::Page(page) = call(&bystander, &Request::Fetch(fetch())) else { panic!("not a page") };
-    Server { port, bystander, cursor: cursor::body(&page.next_cursor) }
+    Server { port, kafka_port, bystander, cursor: cursor::body(&page.next_cursor) }
 });
 
 fn text(text: &'static str) -> Option<Bytes> {
@@ -81,7 +88,7 @@ fn encode(requests: &[Request]) -> BytesMut {
 
 fn connect(port: u16, logs_in: bool) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(45))).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     if logs_in {
         call(&stream, &Request::Auth { username: text(USER), password: text(USER) });
     }
@@ -133,20 +140,29 @@ pub(crate) fn run(input: &[u8]) -> bool {
         rest = after;
     }
     sent.extend_from_slice(rest);
-    let (mut stream, mut received) = (connect(SERVER.port, mode % 8 != 0), Vec::new());
+    let replies = finish(connect(SERVER.port, mode % 8 != 0), &sent, Vec::new());
+    replies.iter().for_each(|body| drop(Reply::split(body.clone()).unwrap()));
+    !replies.is_empty()
+}
+
+pub(crate) fn connect_to_kafka_port() -> TcpStream {
+    connect(SERVER.kafka_port, false)
+}
+
+/// Sends the client's last bytes. Returns the bodies of the frames in `received`, and of those that the server
+/// sends until it closes the connection.
+pub(crate) fn finish(mut stream: TcpStream, sent: &[u8], mut received: Vec<u8>) -> Vec<Bytes> {
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     // The server may close the connection at any point.
-    drop(stream.write_all(&sent));
+    drop(stream.write_all(sent));
     drop(stream.shutdown(Shutdown::Write));
     let ending = stream.read_to_end(&mut received).map_err(|error| error.kind());
     assert_ne!(ending, Err(std::io::ErrorKind::WouldBlock), "the server never closed the connection");
-    let (mut received, mut replies) = (BytesMut::from(&received[..]), 0);
-    while let Some(body) = frame::take(&mut received, FRAME_BYTES).unwrap() {
-        Reply::split(body).unwrap();
-        replies += 1;
-    }
+    let mut received = BytesMut::from(&received[..]);
+    let replies = std::iter::from_fn(|| frame::take(&mut received, FRAME_BYTES).unwrap()).collect();
     assert!(ending.is_err() || received.is_empty(), "the last frame is incomplete");
     call(&SERVER.bystander, &Request::ListTopics { prefix: None, after: None, max: 1 });
-    replies > 0
+    replies
 }
 
 /// Typical sessions, and one session for each of the protocol's golden vectors.
@@ -175,10 +191,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             }),
         ]),
     ];
-    let golden = include_str!("../../core/wire/tests/golden.txt").lines().filter_map(|line| {
-        let hex = line.split_once(' ')?.1;
-        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
-    });
+    let golden = include_str!("../../core/wire/tests/golden.txt")
+        .lines()
+        .filter_map(|line| Some(BytesMut::from(&crate::from_hex(line.split_once(' ')?.1)?[..])));
     let hello = encode(&[Request::Hello { client: text("fuzz"), features: u64::MAX }]);
     sessions.into_iter().chain(golden).map(|frames| [&[1], &hello[..], &frames[..]].concat()).collect()
 }

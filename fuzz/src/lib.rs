@@ -6,6 +6,9 @@
 
 mod connection;
 mod cursor;
+mod kafka_batch;
+mod kafka_connection;
+mod kafka_request;
 mod peer_handshake;
 mod segment_recovery;
 
@@ -25,9 +28,16 @@ pub struct Target {
 pub const TARGETS: &[Target] = &[
     Target { name: "connection", run: connection::run, seeds: connection::seeds },
     Target { name: "cursor", run: cursor::run, seeds: cursor::seeds },
+    Target { name: "kafka-batch", run: kafka_batch::run, seeds: kafka_batch::seeds },
+    Target { name: "kafka-connection", run: kafka_connection::run, seeds: kafka_connection::seeds },
+    Target { name: "kafka-request", run: kafka_request::run, seeds: kafka_connection::frames },
     Target { name: "peer-handshake", run: peer_handshake::run, seeds: peer_handshake::seeds },
     Target { name: "segment-recovery", run: segment_recovery::run, seeds: segment_recovery::seeds },
 ];
+
+fn from_hex(hex: &str) -> Option<Vec<u8>> {
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
+}
 
 /// A target whose seeds are rejected would fuzz only the first check.
 #[test]

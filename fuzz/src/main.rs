@@ -2,22 +2,56 @@
 
 #![no_main]
 
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use kafka::batch::NATIVE_BYTES_MAX;
 use malachi_fuzz::{TARGETS, Target};
+use types::limits::FRAME_BYTES_DEFAULT;
 
 static TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = std::env::var("FUZZ_TARGET").unwrap_or_default();
     TARGETS.iter().find(|target| target.name == name).expect("FUZZ_TARGET names a target")
 });
 
-fn write_seeds() {
+/// Fails oversized allocations, which aborts the process. libFuzzer's own limits need a sanitizer, or see
+/// only the memory that is touched.
+struct Limited {
+    bytes_max: AtomicUsize,
+}
+
+#[global_allocator]
+static ALLOCATOR: Limited = Limited { bytes_max: AtomicUsize::new(usize::MAX) };
+
+#[allow(unsafe_code, reason = "each call is passed on to the system allocator, or fails")]
+unsafe impl GlobalAlloc for Limited {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.size() > self.bytes_max.load(Relaxed) {
+            std::ptr::null_mut()
+        } else {
+            unsafe { System.alloc(layout) }
+        }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
+
+fn prepare() {
+    if TARGET.name.starts_with("kafka-") {
+        // A connection may reserve a whole frame.
+        let has_frames = TARGET.name == "kafka-connection";
+        let largest = if has_frames { FRAME_BYTES_DEFAULT } else { NATIVE_BYTES_MAX };
+        ALLOCATOR.bytes_max.store(2 * largest, Relaxed);
+    }
     let Ok(corpus) = std::env::var("FUZZ_CORPUS") else { return };
     for (index, seed) in (TARGET.seeds)().iter().enumerate() {
         std::fs::write(format!("{corpus}/seed-{index}"), seed).expect("the corpus directory is writable");
     }
 }
 
-libfuzzer_sys::fuzz_target!(init: write_seeds(), |input: &[u8]| {
+libfuzzer_sys::fuzz_target!(init: prepare(), |input: &[u8]| {
     (TARGET.run)(input);
 });

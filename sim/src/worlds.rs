@@ -25,6 +25,7 @@ pub const WORLDS: &[World] = &[
     World("reads", records::reads::run),
     World("loss", records::run_loss),
     World("histories", records::run_histories),
+    World("kafka", records::kafka::run),
     World("fault-sweep", records::fault_sweep::run),
 ];
 

@@ -15,9 +15,11 @@ const LAYERS: &[&[&str]] = &[
     &["auth"],
     &["write"],
     &["read"],
-    &["native"],
+    &["skips"],
+    &["native", "kafka"],
     &["health"],
     &["groups", "maintenance", "control"],
+    &["kafka_groups"],
     &["admin"],
     &["node"],
 ];

@@ -2,6 +2,7 @@
 //!
 //! - `types` depends only on `derive`, whose macro it re-exports.
 //! - The crates in `SIBLINGS` depend only on `types`. The broker passes messages between them.
+//! - `kafka` also depends on `compression`.
 //! - `consensus` also depends on `storage` and `raft`, and `broker` on all of these.
 //! - `connection` speaks the client protocol to `broker`.
 //! - The server and the simulator drive the core.
@@ -34,12 +35,14 @@ const IO_CRATES: [&str; 14] = [
 
 /// The crates that `name` may depend on, or `None` for an unknown crate.
 fn allowed(name: &str) -> Option<Vec<&'static str>> {
-    let core = || ["types"].into_iter().chain(SIBLINGS).chain(["consensus", "broker", "connection"]);
+    let core = || ["types"].into_iter().chain(SIBLINGS).chain(["kafka", "consensus", "broker", "connection"]);
     let allowed = match name {
         "derive" | "load" | "tidy" | "xtask" => vec![],
         "types" => vec!["derive"],
         "broker" => core().filter(|name| !["broker", "connection"].contains(name)).collect(),
-        "connection" => vec!["types", "wire", "broker"],
+        "kafka" => vec!["types", "compression"],
+        // Only its tests use `storage`, to run a node.
+        "connection" => vec!["types", "wire", "storage", "kafka", "broker"],
         "views" => vec!["types", "wire"],
         "server" => core().chain(["views", "client"]).collect(),
         // Connects Raft groups to their log storage.
@@ -47,7 +50,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "client" => vec!["types", "compression", "wire"],
         // Every crate may use `types`.
         "cli" => vec!["types", "views", "server", "client", "backup", "load"],
-        "backup" => vec!["types", "wire", "storage", "metadata", "client"],
+        "backup" => vec!["types", "wire", "kafka", "storage", "metadata", "client"],
         "sim" => core().chain(["client"]).collect(),
         "fuzz" => core().chain(["server", "client"]).collect(),
         "bench" => vec!["types", "client", "load"],

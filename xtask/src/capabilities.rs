@@ -7,6 +7,8 @@ const PROBES: &[(&str, &str)] = &[
     ("faketime", FAKETIME),
     ("haproxy", "haproxy -v"),
     ("ipv6", "grep -q ' lo$' /proc/net/if_inet6"),
+    ("java", "javac --release 17 --version; mvn --version"),
+    ("kcat", "kcat -V"),
     ("minio", "minio --version"),
     ("netns", NETNS),
     (

@@ -13,13 +13,14 @@ use crate::stage::{self, Stage};
 use crate::target_dir;
 
 /// They run one at a time: the first two use every processor, and the drills have deadlines.
-const STAGES: [Stage; 10] = [
+const STAGES: [Stage; 11] = [
     Stage::new("seeds", "certify seeds"),
     Stage::new("mutants", "mutants"),
     Stage::new("drill-chaos", "certify drill-chaos"),
     Stage::new("drill-storage", "certify drill-storage"),
     Stage::new("drill-disks", "certify drill-disks"),
     Stage::new("drill-config", "certify drill-config"),
+    Stage::new("drill-kafka", "certify drill-kafka"),
     Stage::new("drill-restore", "certify drill-restore"),
     Stage::new("drill-overload", "certify drill-overload"),
     Stage::new("drill-upgrade", "certify drill-upgrade"),
@@ -152,7 +153,7 @@ fn record_survives_a_resume_and_claims_only_what_ran_on_the_commit() {
         summary: String::new(),
     };
     let mut rows: Vec<Row> = STAGES.iter().map(row).collect();
-    assert!(render(&rows, "abc").contains("abc: passed. The stages took 5 minutes"));
+    assert!(render(&rows, "abc").contains("abc: passed. The stages took 6 minutes"));
     assert!(render(&rows, "def").contains("def: passed, but"));
     assert!(render(&rows[1..], "abc").contains("abc: incomplete"));
     (rows[1].passed, rows[1].summary) = (false, "3 of 4 | caught".to_owned());

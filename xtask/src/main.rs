@@ -48,6 +48,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["dist"] => dist(),
         ["drill-chaos"] => drill::under("process_and_network_faults", &[]),
         ["drill-storage"] => drill::under("storage_faults", &[]),
+        ["drill-kafka"] => drill::under("faults_with_kafka_clients", &[]),
         ["drill-overload"] => drill::overload(),
         ["drill-config"] => drill::under("configuration_changes", &[]),
         ["drill-upgrade"] => upgrade_drill::build_and_run(),
@@ -57,6 +58,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["proptest"] => proptest(),
         ["audit"] => audit(),
         ["fuzz-http"] => fuzz_http(),
+        ["kafka-schema", jar] => run(command("python3", "xtask/kafka_schema.py").arg(jar)),
         ["bench", name, arguments @ ..] => bench(name, arguments),
         _ => Err("unknown task; see `make help`".into()),
     }
@@ -81,6 +83,10 @@ Starting a broker on port 4040 with its data in ./data. Ctrl-C stops it. In anot
     {malachi} topic create events
     {malachi} produce events --file README.md
     {malachi} consume events
+
+Kafka clients connect to 127.0.0.1:9092 without a login, unless the log names another port:
+
+    kcat -b 127.0.0.1:9092 -t events
 
 {}
 ",
@@ -123,7 +129,8 @@ fn audit() -> Result {
 }
 
 fn proptest() -> Result {
-    let crates = ["types", "compression", "wire", "storage", "raft", "consensus", "metadata", "peer"];
+    let crates =
+        ["types", "compression", "wire", "kafka", "storage", "raft", "consensus", "metadata", "peer"];
     run(cargo("test --release --locked")
         .args(crates.map(|name| format!("--package=malachi-{name}")))
         .env("PROPTEST_CASES", variable("CASES").as_deref().unwrap_or("100000")))

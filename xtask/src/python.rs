@@ -9,7 +9,8 @@ use crate::target_dir;
 
 const REQUIREMENTS: &str = "edge/python/tests/requirements.txt";
 const PROGRAMS: &str = "examples";
-const RUFF: &str = "--no-cache --config edge/python/pyproject.toml edge/python";
+const RUFF: &str = "--no-cache --config edge/python/pyproject.toml edge/python compat \
+    edge/cli/tests/program/kafka_clients";
 
 /// Runs the checks and the tests, or prints why they were skipped.
 pub(crate) fn test_if_possible() -> Result {

@@ -131,7 +131,7 @@ impl Trial<'_> {
     /// Of the servers, of the driver, and of the JIT compilers in both.
     fn cpu_seconds(&self) -> [f64; 3] {
         let driver = self.driver.group.process();
-        let jvms = self.servers.processes().chain([driver]).filter(|_| self.arm.system() == System::Kafka);
+        let jvms = self.servers.processes().chain([driver]).filter(|_| self.arm.client() == System::Kafka);
         [
             self.servers.processes().map(Process::cpu_seconds).sum(),
             driver.cpu_seconds(),
@@ -147,7 +147,7 @@ impl Trial<'_> {
         job.counts = counts.iter().map(|count| count.to_string() + ",").collect();
         let cost = |side: usize| (after[side] - before[side]) * 1e6 / records;
         let mut costs: Figures = [(Metric::ServerMicros, cost(0)), (Metric::ClientMicros, cost(1))].into();
-        if self.arm.system() == System::Kafka {
+        if self.arm.client() == System::Kafka {
             costs.insert(Metric::JitPercent, (100.0 * cost(2) / (cost(0) + cost(1))).max(0.0));
         }
         Ok(Produced { records, samples: self.driver.reply().await?, costs })

@@ -92,7 +92,7 @@ impl Plan<'_> {
 
     async fn deployment(&mut self, arm: Arm, nodes: usize) -> Result<Contender> {
         // Neither of these may count as the server's start-up time.
-        self.driver(arm.system()).await?;
+        self.driver(arm.client()).await?;
         load::baseline::sync_file_system(self.dir)?;
         let servers =
             Deployment::start(&self.programs, arm, nodes, self.dir.join(format!("{arm:?}"))).await?;
@@ -137,7 +137,7 @@ impl Plan<'_> {
             let (metric, sign) =
                 if cell == Cell::Latency { (Metric::P99Ms, -1.0) } else { (Metric::RecordsPerSecond, 1.0) };
             let mut scores = Vec::new();
-            for &tuning in arm.system().tunings(cell) {
+            for &tuning in arm.client().tunings(cell) {
                 contender.tunings.insert(cell, tuning);
                 let figures = self.measure(&contender, cell, self.cli.seconds, 1).await;
                 self.log(&format!("{cell:?} with tuning {tuning}"), nodes, arm, &figures);
@@ -166,7 +166,7 @@ impl Plan<'_> {
     async fn trial<'a>(&'a mut self, contender: &'a Contender, seconds: f64) -> Result<Trial<'a>> {
         let (dir, micros) = (self.dir, (seconds * 1e6) as u64);
         let &Contender { arm, ref tunings, ref servers } = contender;
-        Ok(Trial { arm, tunings, servers, driver: self.driver(arm.system()).await?, dir, micros })
+        Ok(Trial { arm, tunings, servers, driver: self.driver(arm.client()).await?, dir, micros })
     }
 
     async fn measure(
@@ -179,7 +179,7 @@ impl Plan<'_> {
         let figures = self.trial(contender, seconds).await?.run(cell, rounds).await;
         if figures.is_err() && cell != Cell::Fsyncs {
             // It may still be generating load. A missing `perf` is no reason to lose a warm JVM.
-            self.drivers.remove(&contender.arm.system());
+            self.drivers.remove(&contender.arm.client());
         }
         figures
     }

@@ -16,13 +16,18 @@ use crate::workload::{Arm, Cell, System};
 const CONCURRENT: &[Cell] = &[Cell::Small, Cell::Batches, Cell::Topics];
 const DURABLE_RIVALS: &[Arm] = &[Arm::KafkaFsync, Arm::NatsFsync];
 /// Bounds on Malachi's figure divided by a rival's: a minimum for throughput, and otherwise a maximum.
-const TARGETS: [(&[Arm], &[Cell], Metric, f64); 6] = [
+type Target = (&'static [Arm], &'static [Cell], Metric, f64);
+const TARGETS: [Target; 6] = [
     (DURABLE_RIVALS, CONCURRENT, Metric::RecordsPerSecond, 2.0),
     (DURABLE_RIVALS, &[Cell::Small, Cell::Batches, Cell::Topics, Cell::Latency], Metric::P99Ms, 1.0),
     (&[Arm::Kafka], &[Cell::Small, Cell::Topics], Metric::RecordsPerSecond, 1.0),
     (&[Arm::Kafka], &[Cell::Batches], Metric::RecordsPerSecond, 0.8),
     (&[Arm::Kafka], &[Cell::Lifecycle], Metric::MemoryMib, 0.2),
     (&[Arm::Kafka], &[Cell::Lifecycle], Metric::PauseMs, 0.2),
+];
+const KAFKA_CLIENT_TARGETS: [Target; 2] = [
+    (&[Arm::KafkaFsync], CONCURRENT, Metric::RecordsPerSecond, 1.5),
+    (&[Arm::Kafka], &[Cell::CatchUp], Metric::RecordsPerSecond, 0.9),
 ];
 
 /// Writes `performance/comparison.md` and `images/comparison*.svg` under `docs`.
@@ -38,13 +43,18 @@ pub(crate) fn write(results: &Results, docs: &Path) -> anyhow::Result<()> {
     let (rounds, disk) = (results.rounds(), results.disk);
     let mut versions = Table::new(["system", "versions"]);
     results.versions.iter().for_each(|(system, version)| versions.row([system, version]));
+    let mut verdicts = targets(results, Arm::Malachi, &TARGETS).to_string();
+    if results.entries.iter().any(|entry| entry.arm == Arm::MalachiKafka) {
+        let table = targets(results, Arm::MalachiKafka, &KAFKA_CLIENT_TARGETS);
+        verdicts += &format!("\nWith Kafka's client on both brokers (*Malachi, Java*):\n\n{table}");
+    }
     let page = format!(
         include_str!("report/page.txt"),
         cores = results.machine.cores,
         warning =
             if rounds < 3 { "**With fewer than three rounds, these figures mean little.**\n\n" } else { "" },
         charts = links,
-        targets = targets(results),
+        targets = verdicts,
         losses = losses(results),
         figures = Cell::value_variants().iter().map(|&cell| figures(results, cell)).collect::<String>(),
         machine = results.machine,
@@ -59,14 +69,14 @@ pub(crate) fn write(results: &Results, docs: &Path) -> anyhow::Result<()> {
     Ok(fs::write(pages.join("comparison.md"), page + include_str!("../method.md"))?)
 }
 
-fn targets(results: &Results) -> Table {
+fn targets(results: &Results, ours: Arm, targets: &[Target]) -> Table {
     let sizes = results.cluster_sizes();
     let headings = ["against", "load", "figure", "target"].map(String::from).into_iter();
     let mut table = Table::new(headings.chain(sizes.iter().copied().map(nodes_label)));
-    for (rivals, cells, metric, bound) in TARGETS {
+    for &(rivals, cells, metric, bound) in targets {
         let target = format!("{} {bound}", if metric.higher_is_better() { "≥" } else { "≤" });
         for (&rival, &cell) in rivals.iter().flat_map(|rival| cells.iter().map(move |cell| (rival, cell))) {
-            let verdict = |&nodes: &usize| match results.series(cell, nodes).ratio(rival, metric) {
+            let verdict = |&nodes: &usize| match results.series(cell, nodes).ratio([ours, rival], metric) {
                 Ok(ratio) if metric.is_worse(ratio.median, bound) => format!("**missed**: {ratio}"),
                 Ok(ratio) => format!("met: {ratio}"),
                 Err(reason) => reason,
@@ -86,7 +96,7 @@ fn losses(results: &Results) -> Table {
         for metric in series.metrics().into_iter().filter(|metric| metric.ranks(series.cell)) {
             let loss = |arm: Arm| {
                 series.stat(arm, metric).ok()?;
-                let margin = match series.ratio(arm, metric) {
+                let margin = match series.ratio([Arm::Malachi, arm], metric) {
                     Ok(ratio) => metric.is_worse(ratio.median, 1.0).then(|| number(ratio.median))?,
                     Err(reason) => format!("({reason})"),
                 };
@@ -137,7 +147,7 @@ fn figures(results: &Results, cell: Cell) -> String {
 }
 
 fn ratio(series: &Series<'_>, arm: Arm, metric: Metric) -> String {
-    series.ratio(arm, metric).map(|ratio| ratio.to_string()).unwrap_or_default()
+    series.ratio([Arm::Malachi, arm], metric).map(|ratio| ratio.to_string()).unwrap_or_default()
 }
 
 #[cfg(test)]

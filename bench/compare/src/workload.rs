@@ -39,6 +39,8 @@ pub(crate) enum Arm {
     MalachiAgain,
     KafkaFsync,
     Kafka,
+    /// Malachi's Kafka port, with the driver that Kafka's arms have warmed up
+    MalachiKafka,
     NatsFsync,
     Nats,
 }
@@ -46,10 +48,15 @@ pub(crate) enum Arm {
 impl Arm {
     pub(crate) fn system(self) -> System {
         match self {
-            Self::Malachi | Self::MalachiAgain => System::Malachi,
+            Self::Malachi | Self::MalachiAgain | Self::MalachiKafka => System::Malachi,
             Self::KafkaFsync | Self::Kafka => System::Kafka,
             Self::NatsFsync | Self::Nats => System::Nats,
         }
+    }
+
+    /// The system whose driver generates the load.
+    pub(crate) fn client(self) -> System {
+        if self == Self::MalachiKafka { System::Kafka } else { self.system() }
     }
 
     /// Whether an acknowledgement follows an fsync.
@@ -58,7 +65,11 @@ impl Arm {
     }
 
     pub(crate) fn runs(self, cell: Cell) -> bool {
-        !matches!((self, cell), (Self::KafkaFsync | Self::NatsFsync, Cell::CatchUp | Cell::Lifecycle))
+        !matches!(
+            (self, cell),
+            (Self::KafkaFsync | Self::NatsFsync, Cell::CatchUp | Cell::Lifecycle)
+                | (Self::MalachiKafka, Cell::Lifecycle)
+        )
     }
 }
 

@@ -11,7 +11,7 @@ import type { Schema } from "@/api/client";
 const CONSOLE = resolve(import.meta.dirname, "../..");
 const BINARY = resolve(process.env.MALACHI_BIN ?? join(CONSOLE, "../target/debug/malachi"));
 const NODES = [1, 2, 3];
-const LISTENERS = ["client", "dashboard", "console", "peer"] as const;
+const LISTENERS = ["client", "dashboard", "console", "peer", "kafka"] as const;
 
 export const ADMIN = { username: "admin", password: "admin123" };
 
@@ -92,6 +92,19 @@ export class Cluster {
     return this.spawn("clients", args, { MALACHI_PORT: this.port(1, "client") });
   }
 
+  kafkaAddress(): string {
+    return `127.0.0.1:${this.port(1, "kafka")}`;
+  }
+
+  /** Runs a Kafka client until it ends or the cluster stops. */
+  kcat(...args: string[]): ChildProcess {
+    const child = spawn("kcat", ["-q", "-b", this.kafkaAddress(), ...args], {
+      stdio: ["pipe", "ignore", "inherit"],
+    });
+    this.children.push(child);
+    return child;
+  }
+
   log(node: number): string {
     return readFileSync(join(this.dir, `n${node}.log`), "utf8");
   }
@@ -124,6 +137,7 @@ export class Cluster {
       MALACHI_DASHBOARD_PORT: this.port(node, "dashboard"),
       MALACHI_CONSOLE_PORT: this.port(node, "console"),
       MALACHI_PEER_PORT: this.port(node, "peer"),
+      MALACHI_KAFKA_PORT: this.port(node, "kafka"),
       MALACHI_LOG_DATA_DIR: `n${node}/log`,
       MALACHI_RAFT_DATA_DIR: `n${node}/raft`,
       // Unset, the tests run against the bundle that is embedded in the binary.

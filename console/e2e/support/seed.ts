@@ -3,13 +3,14 @@ import type { Cluster } from "./cluster";
 export const VIEWER = { username: "vera", password: "look-but-do-not-touch" };
 
 const TOPICS = ["orders", "payments", "inventory.updates", "shipments", "web.clicks", "audit.log"];
+const FIXED = { fixed: true, ranges: 3, settings: { "max.message.bytes": "65536" } };
 
 /** A small shop. `orders` has been split unevenly and merged, and its group `billing` lags behind. */
 export async function seed(cluster: Cluster) {
   const post = (path: string, body: unknown) => cluster.api("POST", path, body);
   await Promise.all(
     TOPICS.map(async (topic, index) => {
-      await post("/topics", { topic });
+      await post("/topics", { topic, ...(topic === "web.clicks" && FIXED) });
       await produce(cluster, topic, 300 - 45 * index);
     }),
   );

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{TopicName, limits};
+use types::{TopicName, VnodeId, limits};
 
 use crate::api::event::{ConnectionId, RequestId};
 use crate::context::Context;
@@ -21,6 +21,7 @@ pub(crate) enum Freshness<'a> {
     Topic(Option<&'a [u8]>),
     ClusterAndTopic(Option<&'a [u8]>),
     Cluster,
+    Vnode(VnodeId),
     /// The vnodes of which this node has all topics.
     CompleteVnodes,
     Everything,
@@ -65,11 +66,15 @@ impl<T> Deferred<T> {
             Freshness::Topic(topic) => (topic, false, false),
             Freshness::ClusterAndTopic(topic) => (topic, true, false),
             Freshness::Cluster => (None, true, false),
+            Freshness::Vnode(_) => (None, false, false),
             Freshness::CompleteVnodes => (None, false, true),
             Freshness::Everything => (None, true, true),
         };
         let topic = topic.and_then(|name| TopicName::new(name).ok());
-        let vnode = topic.as_ref().map(|name| ctx.meta.vnode_for_name(name));
+        let vnode = match needs {
+            Freshness::Vnode(vnode) => Some(vnode),
+            _ => topic.as_ref().map(|name| ctx.meta.vnode_for_name(name)),
+        };
         let skips_partial = matches!(needs, Freshness::CompleteVnodes);
         let scope = Scope { vnode, cluster, all_vnodes, skips_partial };
         probe!("read: a deferred request waits for the next barrier", self.rounds.contains_key(&scope));

@@ -11,11 +11,13 @@
 //! |---|---|
 //! | `node` | The step function, which only dispatches. |
 //! | `admin` | One handler per admin operation, and `explain`. |
+//! | `kafka_groups` | The coordinator of Kafka groups. |
 //! | [`control`] | Cluster bootstrap, Raft group membership, the ring and upgrades. |
 //! | `maintenance` | Failover, repair, retention, scrubbing and automatic split/merge. |
 //! | `groups` | Consumer groups: membership, assignment, push streams, commits and lag. |
 //! | `health` | Detects sick nodes and volumes. |
 //! | `native` | The native protocol: names, permissions, cursors and replies of produce and fetch. |
+//! | `kafka` | The same for the Kafka protocol: partitions and their offsets. |
 //! | `read` | Fetch, long polls, high watermarks and seek. |
 //! | `write` | Append: admission, forwarding, offset assignment, replication and sealing. |
 //! | `auth` | Logins and permission checks. |
@@ -40,6 +42,8 @@ pub mod control;
 mod deferred;
 mod groups;
 mod health;
+mod kafka;
+mod kafka_groups;
 mod maintenance;
 pub mod metadata;
 mod native;
@@ -49,6 +53,7 @@ pub mod probe;
 mod read;
 mod replica;
 mod runtime;
+mod skips;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;

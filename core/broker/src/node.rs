@@ -18,6 +18,7 @@ use crate::api::action::{Action, Actions, LogEvent, StopReason};
 use crate::api::config::Config;
 use crate::api::event::{CallId, Event, PeerEvent, RequestId, RpcId, Volume};
 use crate::api::health_log::HealthLogEvent;
+use crate::api::kafka::Request as KafkaRequest;
 use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::api::session::Session;
@@ -28,6 +29,8 @@ use crate::control::Control;
 use crate::control::recovery::Recovery;
 use crate::groups::{self, Groups};
 use crate::health::Health;
+use crate::kafka::{self, Kafka};
+use crate::kafka_groups::KafkaGroups;
 use crate::maintenance::{self, Maintenance};
 use crate::metadata::group_name;
 use crate::native::consume::{self, Consumers};
@@ -59,11 +62,13 @@ pub struct Node {
     pub(crate) writer: Writer,
     pub(crate) reader: Reader,
     consumers: Consumers,
+    pub(crate) kafka: Kafka,
     pub(crate) health: Health,
     pub(crate) groups: Groups,
     pub(crate) maintenance: Maintenance,
     pub(crate) control: Control,
     recovery: Recovery,
+    pub(crate) kafka_groups: KafkaGroups,
     pub(crate) admin: Admin,
     intake: Intake,
     wake_at: Option<Instant>,
@@ -102,11 +107,13 @@ impl Node {
             writer: Writer::new(&config),
             reader: Reader::new(&config),
             consumers: Consumers::new(),
+            kafka: Kafka::default(),
             health: Health::new(&config),
             groups: Groups::new(&config),
             maintenance: Maintenance::default(),
             control: Control::new(&config),
             recovery: Recovery::default(),
+            kafka_groups: KafkaGroups::default(),
             admin: Admin::new(),
             intake: Intake::new(),
             wake_at: None,
@@ -272,7 +279,24 @@ impl Node {
             | Request::Wire(Wire::Commit { .. } | Wire::LeaveGroup { .. } | Wire::StreamAck { .. }) => {
                 self.groups.on_request(deps!(self, groups), id, session, request);
             }
+            Request::Kafka(request) => self.on_kafka_request(id, session, *request),
             _ => self.admin.on_request(deps!(self, admin), id, session, request),
+        }
+    }
+
+    fn on_kafka_request(&mut self, id: RequestId, session: &Session, request: KafkaRequest) {
+        if !self.serves_kafka() {
+            return self.ctx.reply(id, Err(Reason::UpgradePending));
+        } else if !admin::kafka_needs::is_permitted(&self.ctx, session, request.needs()) {
+            return self.ctx.reply(id, Err(Reason::PermissionDenied));
+        }
+        match request {
+            KafkaRequest::Scram(it) => self.admin.on_request(deps!(self, admin), id, session, it.into()),
+            KafkaRequest::Produce(it) => self.kafka.produces.on_request(deps!(self, kafka), id, session, it),
+            KafkaRequest::Offsets(it) => self.admin.on_offsets_request(deps!(self, admin), id, session, it),
+            KafkaRequest::Groups(it) => self.kafka_groups.on_request(&mut self.ctx, id, session, it),
+            KafkaRequest::Admin(it) => self.admin.on_request(deps!(self, admin), id, session, it.into()),
+            KafkaRequest::Fetch(it) => self.kafka.fetches.on_request(deps!(self, kafka), id, session, it),
         }
     }
 
@@ -318,10 +342,14 @@ impl Node {
             Message::Watermark(poll) => self.reader.on_watermark_request(ctx, &self.writer, node, call, poll),
             Message::MemberHeartbeats(_)
             | Message::MemberCommit(_)
+            | Message::OffsetCommit(_)
             | Message::Members(_)
             | Message::Positions(_)
             | Message::Readers(_) => {
                 self.groups.on_peer_request(deps!(self, groups), node, call, message);
+            }
+            Message::KafkaGroup { group, topic } => {
+                ctx.rt.respond(node, call, self.kafka_groups.report(ctx, &group, &topic))
             }
             Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),
             Message::Forward(forward) => self.admin.on_forward(deps!(self, admin), node, call, forward),
@@ -354,9 +382,12 @@ impl Node {
             Timer::SeedUsers => self.auth.seeder.propose_missing(ctx),
             Timer::Write(tag) => self.writer.on_timer(ctx, tag),
             Timer::Read(tag) => self.reader.on_timer(ctx, &self.writer, tag),
+            Timer::KafkaProduce => self.kafka.produces.on_timer(deps!(self, kafka)),
+            Timer::KafkaFetch(tag) => self.kafka.fetches.on_timer(deps!(self, kafka), tag.0),
             Timer::Health => {
                 self.health.on_timer(ctx).into_iter().for_each(|(node, it)| self.on_peer_event(node, it))
             }
+            Timer::KafkaGroups(tag) => self.kafka_groups.on_timer(ctx, tag),
             Timer::Groups(tag) => self.groups.on_timer(deps!(self, groups), tag),
             // Nothing may be sealed or deleted because of metadata that no longer advances.
             Timer::Maintenance(_) if ctx.rt.is_suspended() => {}
@@ -386,16 +417,22 @@ impl Node {
                 Io::Maintenance(tag) => {
                     self.maintenance.on_replica(deps!(self, maintenance), node, tag, response)
                 }
-                Io::Recovery => self.recovery.on_replica_opened(),
+                Io::Recovery(segment) => self.recovery.on_replica(segment, &response.into_store_reply()),
                 Io::Admin(tag) => self.admin.on_replica(ctx, node, tag, response),
             },
             Completion::Append(Requester::Client(id), result) => produce::on_appended(ctx, id, result),
+            Completion::Append(Requester::Kafka { id, index }, result) => {
+                self.kafka.produces.on_appended(ctx, (id, index), result)
+            }
             Completion::Append(Requester::Peer { node, call, index }, result) => {
                 self.writer.on_forwarded_result(ctx, (node, call), index, result)
             }
             Completion::Proposal(tag, result) => match tag {
                 Proposal::Ignore => {}
                 Proposal::Write(tag) => self.writer.on_proposal(ctx, tag, result),
+                Proposal::KafkaGroups(tag) => self.kafka_groups.on_proposal(ctx, tag, result),
+                Proposal::Trim(tag) => self.kafka.fetches.on_trimmed(ctx, tag.0, &result),
+                Proposal::Pin(tag) => self.kafka.produces.pins.on_proposal(ctx, tag, result),
                 Proposal::Groups(tag) => self.groups.on_proposal(deps!(self, groups), tag, result),
                 Proposal::Maintenance(tag) => {
                     self.maintenance.on_proposal(deps!(self, maintenance), tag, result)
@@ -413,17 +450,22 @@ impl Node {
             Completion::LocalResponse(rpc, it) => self.on_rpc(self.ctx.rt.config.node, rpc, Some(*it)),
             Completion::Call(call) => match *call {
                 (Call::Metadata(tag), result) => ctx.dispatcher().on_call(tag, result),
+                (Call::KafkaGroups(tag), result) => self.kafka_groups.on_call(ctx, tag, result),
                 (Call::Groups(tag), result) => self.groups.on_call(deps!(self, groups), tag, result),
-                (Call::Admin(tag), result) => admin::on_call(deps!(self, admin), tag, result),
+                (Call::Admin(tag), result) => self.admin.on_call(deps!(self, admin), tag, result),
             },
             Completion::Read(tag, outcome) => match tag {
                 ReadTag::Native(tag) => self.consumers.on_read(deps!(self, consume), tag, outcome),
+                ReadTag::Kafka(id, tag) => self.kafka.fetches.on_read(deps!(self, kafka), id, tag, outcome),
                 ReadTag::Groups(tag) => self.groups.on_read(deps!(self, groups), tag, outcome),
             },
             Completion::Commit(id, result) => self.groups.on_commit(deps!(self, groups), id, result),
             Completion::Barrier { tag, confirmed } => match tag {
                 Barrier::Quorum(_) => {}
                 Barrier::Access(scope) => self.intake.access.on_barrier(ctx, scope, confirmed),
+                Barrier::KafkaCommit(scope) => self.kafka_groups.on_commit_barrier(ctx, scope, confirmed),
+                Barrier::KafkaSequence(scope) => self.kafka.produces.on_barrier(ctx, scope, confirmed),
+                Barrier::KafkaGroupAccess(scope) => self.kafka_groups.on_barrier(ctx, scope, confirmed),
                 Barrier::Name(scope) => self.intake.names.on_barrier(ctx, scope, confirmed),
                 Barrier::Login(scope) => self.auth.logins.on_barrier(ctx, scope, confirmed),
                 Barrier::Report(scope) => self.admin.on_report_barrier(deps!(self, admin), scope),
@@ -451,10 +493,12 @@ impl Node {
         self.writer.on_event(&mut self.ctx, event);
         self.reader.on_event(&mut self.ctx, &self.writer, event);
         self.consumers.on_event(deps!(self, consume), event);
+        self.kafka.on_event(deps!(self, kafka), event);
         self.health.on_event(&mut self.ctx, event);
         self.groups.on_event(deps!(self, groups), event);
         self.maintenance.on_event(deps!(self, maintenance), event);
         self.control.on_event(&mut self.ctx, event);
+        self.kafka_groups.on_event(&mut self.ctx, event);
         self.admin.on_event(deps!(self, admin), event);
         self.intake.on_event(&mut self.ctx, event);
     }

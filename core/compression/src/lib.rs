@@ -13,6 +13,9 @@
 //! - Decompressed data has exactly the declared length, and a checked batch has exactly the declared record
 //!   count.
 
+#[cfg(feature = "kafka")]
+pub mod kafka;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use types::Compression;
 use types::limits;

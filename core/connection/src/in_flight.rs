@@ -15,7 +15,7 @@ use crate::Produced;
 /// Maximum in-flight produce requests per connection.
 pub const IN_FLIGHT_MAX: usize = 1024;
 /// In-flight produce bytes per connection at which no further request starts. A single request may exceed it.
-const IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// An in-flight request.
 pub(crate) struct Slot<C> {

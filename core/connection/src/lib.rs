@@ -7,11 +7,18 @@
 //!
 //! The driver (the server or the simulator) moves the bytes, keeps the timeouts, verifies credentials and
 //! runs the slow work that [`Step`] hands it. Its [`Host`] supplies budgets and receives metrics.
+//!
+//! [`kafka`](mod@crate::kafka) is the same for clients of the Kafka protocol.
 
 mod handshake;
 mod hello;
 mod host;
 mod in_flight;
+pub mod kafka;
+#[cfg(test)]
+#[allow(dead_code, reason = "the broker's tests use more of it")]
+#[path = "../../broker/src/tests/disk.rs"]
+mod memory_disk;
 mod parse;
 mod serving;
 mod streams;

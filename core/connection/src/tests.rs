@@ -285,3 +285,22 @@ fn older_client_sees_a_deleting_topic_as_sealed() {
         assert_eq!(client.response(ApiKey::ListTopics), (ID, Response::Ok(page(state))));
     }
 }
+
+#[test]
+fn older_client_gets_no_layout_in_which_it_would_miss_a_key() {
+    let (topic, keyspace, hash) =
+        (types::TopicId(1), types::Keyspace::FIXED, types::keyspace::KeyHash::Xxh32);
+    let layout = wire::scan::Layout { topic, keyspace, hash, ranges: [].into(), has_unrouted_keys: true };
+    let layout = Payload::Layout(Box::new(layout));
+    for (features, expected) in [
+        (wire::features::UNROUTED_KEYS, Response::Ok(layout.clone())),
+        (0, Response::Error(Reason::Unsupported)),
+    ] {
+        let mut client = Client::new();
+        client.send(&Request::Hello { client: None, features });
+        client.response(ApiKey::Hello);
+        client.send(&Request::DescribeLayout { topic: None });
+        client.reply(Reply::Ok(layout.clone()));
+        assert_eq!(client.response(ApiKey::DescribeLayout), (ID, expected));
+    }
+}

@@ -160,7 +160,7 @@ impl Transfer {
 
     /// The vnode's topics in the token range, sorted by name.
     fn topics<'a>(&'a self, vnode: &'a Vnode) -> impl Iterator<Item = (TopicId, &'a Topic)> {
-        vnode.topics().filter(|(_, topic)| self.contains(topic))
+        vnode.all_topics().filter(|(_, topic)| self.contains(topic))
     }
 
     fn has_ownership(&self, vnode: &Vnode, ownership: Ownership) -> bool {

@@ -12,7 +12,8 @@ use peer::message::{
     ClockSample, DiskSpeed, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose,
     ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
-        self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
+        self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
+        MembersReply, OffsetCommit,
     },
     load::Load,
     primary::{
@@ -241,7 +242,7 @@ fn message() -> impl Strategy<Value = Message> {
                 };
                 let sequence = (b % 3 > 0 && sequence.is_valid_for(count)).then_some(sequence);
                 let sub_batch = SubBatch {
-                    compression: types::Compression::None,
+                    encoding: types::Encoding::PLAIN,
                     count,
                     crc: b as u32,
                     records: long.into(),
@@ -342,6 +343,21 @@ fn message() -> impl Strategy<Value = Message> {
             }),
             Kind::TopicName => Message::TopicName(segment(a, b).range.topic),
             Kind::TopicNameReply => Message::TopicNameReply(types::TopicName::new(&short).ok()),
+            Kind::OffsetCommit => Message::OffsetCommit(Box::new(OffsetCommit {
+                key: key(a, &short),
+                user: b.to_string().into(),
+                is_from_member: a < b,
+                changes: short,
+            })),
+            Kind::OffsetCommitReply => Message::OffsetCommitReply(CommitReply::Unknown),
+            Kind::KafkaGroup => Message::KafkaGroup {
+                group: key(a, &short).group,
+                topic: types::TopicName::new(b"t").unwrap(),
+            },
+            Kind::KafkaGroupReply => Message::KafkaGroupReply(match variant {
+                0 => KafkaGroupReply::NoSuchGroup,
+                _ => KafkaGroupReply::Group(short),
+            }),
             Kind::Readers => Message::Readers(key(a, &short)),
             Kind::ReadersReply => Message::ReadersReply(variant == 0),
             Kind::Loads => Message::Loads(vec![

@@ -14,7 +14,8 @@ use peer::message::{
     ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
     follow::{Changes, Follow, FollowReply, TopicKey},
     group::{
-        self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
+        self, AssignmentChanged, CommitReply, KafkaGroupReply, MemberCommit, MemberHeartbeat, MemberStatus,
+        MembersReply, OffsetCommit,
     },
     load::Load,
     primary::{
@@ -235,12 +236,15 @@ fn primary_vectors() -> Vec<(Message, String)> {
     let not_stored = |refusal| reply(Outcome::NotStored(refusal));
     let unknown = |cause| reply(Outcome::Unknown(cause));
     let sub_batch = |sequence| SubBatch {
-        compression: types::Compression::None,
+        encoding: types::Encoding::PLAIN,
         count: 2,
         crc: 3,
         records: b("rec").into(),
         sequence,
     };
+    let wrapped = ProducerSequence::kafka(ProducerId(9), ProducerEpoch(1), 0);
+    let wrapped = ProducerSequence { after: Some(ProducerSequence::KAFKA_END - 1), ..wrapped };
+    let kafka = SubBatch { encoding: types::Encoding::Kafka, ..sub_batch(Some(wrapped)) };
     vec![
         (
             Message::Append(Append {
@@ -253,6 +257,16 @@ fn primary_vectors() -> Vec<(Message, String)> {
                 n(9)
             ),
         ),
+        (
+            Message::Append(Append { range: RANGE, sub_batches: vec![kafka] }),
+            format!(
+                "{RANGE_HEX}000000014000000002000000030000000372656301{}00000001{}{}7fffffff",
+                n(9),
+                n(0),
+                n(0)
+            ),
+        ),
+        (not_stored(Refusal::WrongSequence), "00000001010b".to_owned()),
         (
             Message::AppendReply(AppendReply(vec![Outcome::Stored { count: 2 }; 2])),
             "0000000200000000020000000002".to_owned(),
@@ -351,6 +365,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (refused(group::Refusal::Overloaded), "0203".to_owned()),
         (refused(group::Refusal::Unavailable), "0204".to_owned()),
         (refused(group::Refusal::Migrating), "0205".to_owned()),
+        (refused(group::Refusal::GroupActive), "0206".to_owned()),
         (Message::CommitReply(CommitReply::Unknown), "03".to_owned()),
         (Message::Positions(key()), key_hex.clone()),
         (Message::PositionsReply(None), "00".to_owned()),
@@ -372,6 +387,21 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
                 1, 4, 8, 7, 9, 2, 3
             ),
         ),
+        (
+            Message::OffsetCommit(Box::new(OffsetCommit {
+                key: key(),
+                user: "u".into(),
+                is_from_member: true,
+                changes: "c".into(),
+            })),
+            format!("{key_hex}0000000175010000000163"),
+        ),
+        (Message::OffsetCommitReply(CommitReply::Unknown), "03".to_owned()),
+        (
+            Message::KafkaGroup { group: key().group, topic: types::TopicName::new(b"t").unwrap() },
+            "00000001670000000174".to_owned(),
+        ),
+        (Message::KafkaGroupReply(KafkaGroupReply::Group("g".into())), "000000000167".to_owned()),
         (Message::Readers(key()), key_hex.clone()),
         (Message::ReadersReply(true), "01".to_owned()),
         (Message::Members(key()), key_hex),

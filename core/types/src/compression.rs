@@ -1,4 +1,4 @@
-//! Compression codec identifiers. The codecs themselves are in `core/compression`.
+//! Identifiers of compression codecs and batch encodings. The codecs themselves are in `core/compression`.
 
 /// The compression codec of a batch, both on the wire and on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -51,6 +51,52 @@ impl Compression {
 }
 
 crate::encode_as!(Compression => u8, |codec| codec.id(), Self::from_id);
+
+/// How a stored or forwarded batch holds its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoding {
+    /// Concatenated [records](crate::record), compressed as a whole.
+    Native(Compression),
+    /// A Kafka record batch, which names its own codec.
+    Kafka,
+}
+
+impl Encoding {
+    /// Records that can be read in place.
+    pub const PLAIN: Self = Self::Native(Compression::None);
+    /// The bits of a batch's flags that hold the encoding's id.
+    pub const MASK: u8 = Compression::MASK | Self::KAFKA_ID;
+    /// Bit 5 is free, but release 0.2.0 ignores it and would misread the batch.
+    const KAFKA_ID: u8 = 1 << 6;
+
+    /// The id between nodes and on disk.
+    #[must_use]
+    pub const fn id(self) -> u8 {
+        match self {
+            Self::Native(codec) => codec.id(),
+            Self::Kafka => Self::KAFKA_ID,
+        }
+    }
+
+    /// Returns the encoding with this id, or `None` if this build does not support it.
+    #[must_use]
+    pub fn from_id(id: u8) -> Option<Self> {
+        if id == Self::KAFKA_ID { Some(Self::Kafka) } else { Compression::from_id(id).map(Self::Native) }
+    }
+
+    #[must_use]
+    pub fn is_plain(self) -> bool {
+        self == Self::PLAIN
+    }
+}
+
+impl From<Compression> for Encoding {
+    fn from(codec: Compression) -> Self {
+        Self::Native(codec)
+    }
+}
+
+crate::encode_as!(Encoding => u8, |encoding| encoding.id(), Self::from_id);
 
 #[cfg(test)]
 mod tests {

@@ -105,7 +105,7 @@ pub struct InvalidName;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicName(Arc<str>);
 
-encode_as!(TopicName => blob, |name| name.0.as_bytes(), |bytes| Self::new(&bytes).ok());
+encode_as!(TopicName => blob, |name| name.0.as_bytes(), |bytes| Self::new(&bytes).ok().or_else(|| Self::internal(&bytes)));
 
 impl std::borrow::Borrow<str> for TopicName {
     fn borrow(&self) -> &str {
@@ -123,6 +123,23 @@ impl TopicName {
         }
         let name = std::str::from_utf8(name).map_err(|_| InvalidName)?;
         Ok(Self(name.into()))
+    }
+
+    /// The internal topic that stores the Kafka groups with this hash. [`new`](Self::new) rejects its name.
+    #[must_use]
+    pub fn coordinator(hash: u32) -> Self {
+        Self(format!("@kafka-{}", hash % limits::COORDINATOR_TOPICS).into())
+    }
+
+    fn internal(name: &[u8]) -> Option<Self> {
+        let index = std::str::from_utf8(name).ok()?.strip_prefix("@kafka-")?.parse().ok()?;
+        Some(Self::coordinator(index)).filter(|it| it.0.as_bytes() == name)
+    }
+
+    /// Whether the topic is hidden from clients.
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        self.0.starts_with('@')
     }
 
     #[must_use]
@@ -172,6 +189,14 @@ bytes_name! {
 bytes_name! {
     /// A group member's name as stored: any 0 to 255 bytes. New names also follow [`crate::name`].
     MemberName
+}
+
+impl GroupName {
+    /// The internal topic that stores the Kafka group of this name.
+    #[must_use]
+    pub fn coordinator_topic(&self) -> TopicName {
+        TopicName::coordinator(crate::keyspace::KeyHash::Xxh32.of(&self.0))
+    }
 }
 
 #[cfg(test)]

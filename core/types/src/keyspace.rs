@@ -2,31 +2,48 @@
 //!
 //! The key hash is **xxHash32 with seed 0 over the raw key bytes** ([`KeyHash::Xxh32`], identifier 1). It
 //! must never change, because both routing and the filtering of an ancestor range's records depend on it. A
-//! different hash would need a new identifier, stored in the topics that use it.
+//! fixed topic uses the partitioner of Kafka's Java client instead ([`KeyHash::Murmur2`], identifier 2).
 
 use std::fmt;
+use std::num::NonZeroU16;
 
 use xxhash_rust::xxh32::xxh32;
 
-use crate::codec::Codec;
+use crate::codec::{self, Codec, Reader, Writer};
 
 /// The hash function that partitions a topic's keys. It is stored with the topic and never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeyHash {
     /// xxHash32, seed 0.
     Xxh32,
+    /// `(murmur2(key) & 0x7fffffff) % partitions`, which is the partition that Kafka's Java client chooses.
+    Murmur2 {
+        /// The count at creation. If it grew with the topic, a retry could reach another range.
+        partitions: NonZeroU16,
+    },
 }
 
 impl KeyHash {
+    /// The identifier of [`Self::Murmur2`].
+    pub const MURMUR2_ID: u8 = 2;
+
+    /// The hash of a fixed topic. `None` unless it can have that many partitions.
+    #[must_use]
+    pub fn murmur2(partitions: u64) -> Option<Self> {
+        let count = u16::try_from(partitions).ok().filter(|_| partitions <= Keyspace::FIXED.size())?;
+        NonZeroU16::new(count).map(|partitions| Self::Murmur2 { partitions })
+    }
+
     /// The stored identifier.
     #[must_use]
     pub fn id(self) -> u8 {
         match self {
             Self::Xxh32 => 1,
+            Self::Murmur2 { .. } => Self::MURMUR2_ID,
         }
     }
 
-    /// Returns the hash with this identifier, or `None` if this build does not support it.
+    /// Returns the hash with this identifier, or `None` if it is unknown or needs a partition count.
     #[must_use]
     pub fn from_id(id: u8) -> Option<Self> {
         (id == 1).then_some(Self::Xxh32)
@@ -37,8 +54,43 @@ impl KeyHash {
     pub fn of(self, bytes: &[u8]) -> u32 {
         match self {
             Self::Xxh32 => xxh32(bytes, 0),
+            Self::Murmur2 { partitions } => (murmur2(bytes) & 0x7fff_ffff) % u32::from(partitions.get()),
         }
     }
+}
+
+impl Codec for KeyHash {
+    const BYTES_MIN: usize = u8::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        self.id().encode_to(out);
+        if let Self::Murmur2 { partitions } = self {
+            partitions.get().encode_to(out);
+        }
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let hash = match reader.u8()? {
+            Self::MURMUR2_ID => Self::murmur2(reader.u16()?.into()),
+            id => Self::from_id(id),
+        };
+        hash.ok_or(codec::Error::Invalid("KeyHash"))
+    }
+}
+
+/// Austin Appleby's 32-bit MurmurHash2, with Kafka's seed.
+fn murmur2(bytes: &[u8]) -> u32 {
+    let mix = |value: u32| value.wrapping_mul(0x5bd1_e995);
+    let (words, tail) = bytes.as_chunks();
+    let mut hash = 0x9747_b28c ^ bytes.len() as u32;
+    for word in words.iter().map(|word| mix(u32::from_le_bytes(*word))) {
+        hash = mix(hash) ^ mix(word ^ (word >> 24));
+    }
+    if !tail.is_empty() {
+        hash = mix(hash ^ tail.iter().rev().fold(0, |word, byte| (word << 8) | u32::from(*byte)));
+    }
+    hash = mix(hash ^ (hash >> 13));
+    hash ^ (hash >> 15)
 }
 
 /// A hash slot in a keyspace: `0 <= position < size`.
@@ -54,6 +106,8 @@ pub struct Keyspace {
 impl Keyspace {
     /// Width used when the create request does not specify one.
     pub const DEFAULT_BITS: u8 = 16;
+    /// The keyspace of a fixed topic, whose partition `p` has the position `p`.
+    pub const FIXED: Self = Self { bits: 14 };
 
     /// A keyspace of `2^bits` positions; `None` unless `bits` is 1 to 32.
     #[must_use]
@@ -79,13 +133,22 @@ impl Keyspace {
         1 << self.bits
     }
 
+    /// The number of positions, from 0, to which native producers write. Keyless records stay below it too.
+    #[must_use]
+    pub fn routed_size(self, hash: KeyHash) -> u64 {
+        match hash {
+            KeyHash::Xxh32 => self.size(),
+            KeyHash::Murmur2 { partitions } => partitions.get().into(),
+        }
+    }
+
     /// The span that covers every position.
     #[must_use]
     pub fn full_span(self) -> KeySpan {
         KeySpan { start: 0, end: self.size() }
     }
 
-    /// Hashes a key to its position. For null keys, see [`KeySpan::keyless_position`].
+    /// Hashes a key to its position. For null keys, see [`KeySpan::stored_position`].
     #[must_use]
     pub fn position(self, hash: KeyHash, key: &[u8]) -> Position {
         let mask = u32::try_from(self.size() - 1).expect("a keyspace has at most 2^32 positions");
@@ -168,12 +231,14 @@ impl KeySpan {
             .then(|| Self { start: self.start.min(other.start), end: self.end.max(other.end) })
     }
 
-    /// The position assigned to a keyless record when filtering after a split. It depends only on this span
-    /// and the record's offset, both of which are persistent, so exactly one descendant range owns the
-    /// record.
+    /// The position of a record that is stored at `offset` of the range with this span. All inputs are
+    /// persistent, so after a split exactly one descendant range owns the record.
+    ///
+    /// A Kafka producer chooses the range itself, so its key may hash outside the span and is folded into it.
+    /// For any other key, this is [`Keyspace::position`].
     #[must_use]
-    pub fn keyless_position(self, hash: KeyHash, offset: crate::Offset) -> Position {
-        let slot = u64::from(hash.of(&offset.0.to_be_bytes())) % self.size();
+    pub fn stored_position(self, hash: KeyHash, key: Option<&[u8]>, offset: crate::Offset) -> Position {
+        let slot = u64::from(hash.of(key.unwrap_or(&offset.0.to_be_bytes()))) & (self.size() - 1);
         Position(u32::try_from(self.start + slot).expect("a position is below 2^32"))
     }
 }
@@ -184,7 +249,6 @@ impl fmt::Debug for KeySpan {
     }
 }
 
-crate::encode_as!(KeyHash => u8, |hash| hash.id(), Self::from_id);
 crate::encode_as!(Keyspace => u8, |keyspace| keyspace.bits, Self::from_bits);
 crate::encode_as!(KeySpan => (u64, u64), |span| (span.start, span.end), |(start, end)| Self::new(start, end));
 
@@ -211,6 +275,25 @@ mod tests {
         for (bytes, hash) in vectors {
             assert_eq!(KeyHash::Xxh32.of(bytes), hash, "{}", bytes.escape_ascii());
         }
+    }
+
+    #[test]
+    fn fixed_topics_hash_like_kafka_clients() {
+        let vectors: [(&[u8], u32); 6] = [
+            (b"", 0x106e_08d9),
+            (b"a", 0xa2d0_b27c),
+            (b"21", 0xc5f2_f8ec),
+            (b"abc", 0x1c94_221b),
+            (b"four", 0x11dc_003e),
+            (b"a-longer-key-42", 0x73a9_855e),
+        ];
+        let hash = KeyHash::murmur2(1000).unwrap();
+        for (key, expected) in vectors {
+            assert_eq!(murmur2(key), expected);
+            assert_eq!(Keyspace::FIXED.position(hash, key), Position(expected % (1 << 31) % 1000));
+        }
+        assert_eq!(KeyHash::from_bytes(hash.to_bytes()), Ok(hash));
+        assert_eq!([0, 16_385, 65_537].map(KeyHash::murmur2), [None; 3]);
     }
 
     #[test]
@@ -302,7 +385,7 @@ mod tests {
         // A keyless record's position is inside its range, so exactly one child owns it after each split.
         #[test]
         fn a_keyless_record_has_one_owner_at_every_level(span in span(), offset in any::<u64>()) {
-            let position = span.keyless_position(KeyHash::Xxh32, Offset(offset));
+            let position = span.stored_position(KeyHash::Xxh32, None, Offset(offset));
             let mut owner = span;
             while let Some((low, high)) = owner.split() {
                 prop_assert!(low.contains(position) != high.contains(position));

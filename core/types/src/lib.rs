@@ -30,7 +30,7 @@ mod vectored;
 
 pub use backoff::Backoff;
 pub use codec::Codec;
-pub use compression::Compression;
+pub use compression::{Compression, Encoding};
 pub use counters::{Epoch, FenceToken, Generation, Incarnation, RaftIndex, ResetEpoch, Term};
 pub use ids::{
     ControlPlaneId, GroupName, MemberName, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId,

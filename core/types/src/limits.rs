@@ -32,6 +32,12 @@ pub const FETCH_FILTERED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 pub const MEMBERS_PER_GROUP_MAX: usize = 1000;
 /// Consumer groups with members on one node, across all topics.
 pub const GROUPS_COORDINATED_MAX: usize = 100_000;
+/// Internal topics that store Kafka groups. Changing this would move every group.
+pub const COORDINATOR_TOPICS: u32 = 64;
+/// Members of one Kafka group.
+pub const KAFKA_GROUP_MEMBERS_MAX: usize = 4096;
+/// Memory of the Kafka groups in one coordinator topic. One user gets half of what the others leave.
+pub const COORDINATOR_TOPIC_BYTES_MAX: usize = 40 * 1024 * 1024;
 /// Push streams open at one time, per node.
 pub const STREAMS_MAX: usize = 100_000;
 /// Push streams that share one connection.

@@ -5,7 +5,7 @@
 
 use crate::WallTime;
 use crate::codec::Codec;
-use crate::keyspace::{Keyspace, Position};
+use crate::keyspace::{KeyHash, Keyspace, Position};
 
 /// Identifies a producer. Ids are random so that they cannot be guessed; 0 means no producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
@@ -36,7 +36,37 @@ pub struct ProducerSequence {
 }
 
 impl ProducerSequence {
-    /// Whether the fields are valid for a request of `count` records.
+    /// Kafka's sequence numbers wrap to 0 here.
+    pub const KAFKA_END: u32 = 1 << 31;
+    /// The `after` of a Kafka batch whose predecessor may be in flight on another connection.
+    pub const KAFKA_UNSEEN: u32 = u32::MAX;
+
+    /// Identifies a Kafka batch. Kafka numbers the records of each partition, allows the producer id 0, and has
+    /// neither `resolved_below` nor `first_sent_at`.
+    #[must_use]
+    pub fn kafka(producer: ProducerId, epoch: ProducerEpoch, first: u32) -> Self {
+        Self { producer, epoch, first, resolved_below: 0, first_sent_at: WallTime(0), after: None }
+    }
+
+    /// The `first` of the Kafka batch that follows this one, which has `count` records.
+    #[must_use]
+    pub fn kafka_next(&self, count: u32) -> u32 {
+        self.first.wrapping_add(count) % Self::KAFKA_END
+    }
+
+    /// Whether this Kafka batch starts before the sequence number `other`, allowing for a wrap.
+    #[must_use]
+    pub fn kafka_precedes(&self, other: u32) -> bool {
+        (1..Self::KAFKA_END / 2).contains(&(other.wrapping_sub(self.first) % Self::KAFKA_END))
+    }
+
+    /// Whether the fields are valid for a Kafka batch.
+    #[must_use]
+    pub fn is_valid_for_kafka(&self) -> bool {
+        self.first < Self::KAFKA_END && self.resolved_below == 0 && self.first_sent_at == WallTime(0)
+    }
+
+    /// Whether the fields are valid for a native request of `count` records.
     #[must_use]
     pub fn is_valid_for(&self, count: u32) -> bool {
         self.producer.0 != 0
@@ -49,13 +79,15 @@ impl ProducerSequence {
     /// The keyspace position for the request's keyless records. It is the same on every retry and on every
     /// node.
     #[must_use]
-    pub fn keyless_position(&self, keyspace: Keyspace) -> Position {
+    pub fn keyless_position(&self, keyspace: Keyspace, hash: KeyHash) -> Position {
         // The SplitMix64 finalizer spreads adjacent sequence numbers across the keyspace.
         let mut mixed = self.producer.0 ^ u64::from(self.first).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^= mixed >> 31;
-        Position(u32::try_from(mixed % keyspace.size()).expect("a keyspace has at most 2^32 positions"))
+        Position(
+            u32::try_from(mixed % keyspace.routed_size(hash)).expect("a keyspace has at most 2^32 positions"),
+        )
     }
 }
 
@@ -90,10 +122,10 @@ mod tests {
         let keyspace = Keyspace::from_bits(3).unwrap();
         let mut hits = [0; 8];
         for first in 0..8000 {
-            let at = sequence(first).keyless_position(keyspace);
+            let at = sequence(first).keyless_position(keyspace, KeyHash::Xxh32);
             let retry =
                 ProducerSequence { resolved_below: first, first_sent_at: WallTime(9), ..sequence(first) };
-            assert_eq!(retry.keyless_position(keyspace), at);
+            assert_eq!(retry.keyless_position(keyspace, KeyHash::Xxh32), at);
             hits[usize::try_from(at.0).unwrap()] += 1;
         }
         assert!(hits.iter().all(|hits| (800..1200).contains(hits)), "{hits:?}");

@@ -75,6 +75,9 @@ pub const STALE_PERMISSIONS: u64 = 1 << 48;
 /// The topic state `deleting` and the error `topic_deleting`, which only the client advertises. Other clients
 /// get `sealed` and `unavailable` instead.
 pub const TOPIC_DELETING: u64 = 1 << 47;
+/// The layouts of topics in which any range may hold any key, which only the client advertises. Other clients get
+/// `unsupported`, because they would search one range for a key and miss records.
+pub const UNROUTED_KEYS: u64 = 1 << 52;
 
 /// What every broker since release 0.2.0 announces after the login, and so what our clients require. Do not add
 /// to it: a client must check for each later bit.

@@ -337,6 +337,23 @@ operations! {
     112 "preview_retention" PreviewRetention(PreviewRetention) -> Policies, ADMIN;
     /// Lists the topics with records whose limits a `define_policy` would lower.
     113 "preview_policy" PreviewPolicy { name: Str, json: Bytes } -> Policies, ADMIN;
+    /// Creates a topic whose ranges are Kafka's partitions, and neither split nor merge.
+    114 "create_fixed_topic" CreateFixedTopic {
+        topic: Str,
+        partitions: u32,
+        settings: SettingChanges,
+        dry_run: bool,
+    } -> Empty;
+    /// Adds empty partitions to a fixed topic, until it has `total`.
+    115 "add_partitions" AddPartitions { topic: Str, total: u32, dry_run: bool } -> Empty;
+    /// Pins a topic's ranges, or makes the topic elastic again.
+    116 "pin_topic" PinTopic { topic: Str, pinned: bool } -> Empty;
+    /// Like `split_range`, also in a pinned topic.
+    117 "force_split_range" ForceSplitRange { topic: Str, range: u64 } -> Split;
+    /// Returns a topic's kind, partition count, pin and own settings.
+    118 "describe_setup" DescribeSetup { topic: Str } -> Setup;
+    /// Returns what a consumer group's Kafka coordinator knows of it.
+    120 "describe_kafka_group" DescribeKafkaGroup { topic: Str, group: Str } -> KafkaGroup;
 
     aliases:
     /// A `ProduceIdempotent` that is appended only if a given earlier request is stored.
@@ -399,6 +416,6 @@ mod tests {
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
         let expected = (0..=16).chain(31..=38).chain(40..=79).chain([84, 85, 90]).chain(95..=97);
-        assert_eq!(actual, expected.chain(110..=113).collect::<Vec<_>>());
+        assert_eq!(actual, expected.chain(110..=118).chain([120]).collect::<Vec<_>>());
     }
 }

@@ -105,11 +105,14 @@ reasons! {
         "Connect to another broker, or raise `MALACHI_MAX_TOTAL_CONN`.",
     /// The consumer group has running consumers.
     GroupActive = "group_active", Retry::AfterChange, Effect::None, closes: false =>
-        "Stop its consumers; see `malachi group describe TOPIC GROUP`. If all are members, a reset can use \
-         `--force`.",
+        "Stop its consumers; see `malachi group describe TOPIC GROUP`. If all are native members, a reset can \
+         use `--force`.",
     /// The consumer group was reset or deleted after this consumer started to read.
     GroupReset = "group_reset", Retry::Never, Effect::None, closes: false =>
         "Discard the cursor, and read again from the group's committed position.",
+    /// `message.timestamp.type` cannot change, because it applies to the stored records too.
+    ImmutableTopicSetting = "immutable_topic_setting", Retry::Never, Effect::None, closes: false =>
+        "Create a new topic with that setting.",
     /// The available nodes cannot meet the topic's placement constraints or minimum of failure domains.
     InsufficientDomains = "insufficient_domains", Retry::AfterChange, Effect::Unknown, closes: false =>
         "Restore missing nodes (`malachi cluster status`), or relax the rules (`malachi policy get`).",
@@ -133,9 +136,12 @@ reasons! {
     /// The consumer group or member name is missing or invalid.
     InvalidGroup = "invalid_group", Retry::Never, Effect::None, closes: false =>
         "Use at most 255 characters from `A-Z a-z 0-9 . _ @ : / + -`, other than `.` and `..`.",
-    /// The ACL entry has an invalid operation (allowed: produce, consume, group).
+    /// The ACL entry has an invalid operation (allowed: produce, consume, manage, group).
     InvalidOperation = "invalid_operation", Retry::Never, Effect::None, closes: false =>
         "Use one of the allowed operations.",
+    /// The partition count is not above the current one, or exceeds the limit.
+    InvalidPartitions = "invalid_partitions", Retry::Never, Effect::None, closes: false =>
+        "Ask for at most 16,384 partitions as an operator, or 1,024 as another user.",
     /// The new password is empty, too short or too common.
     InvalidPassword = "invalid_password", Retry::Never, Effect::None, closes: false =>
         "Use at least 8 characters, or the broker's `MALACHI_MIN_PASSWORD_LEN`. Avoid the user name, common \
@@ -309,9 +315,19 @@ reasons! {
     TopicDeleting = "topic_deleting", Retry::BackOff, Effect::Unknown, closes: false =>
         "Restore the nodes that `malachi explain range TOPIC RANGE` names, then retry. If they are stopped, \
          `malachi topic delete TOPIC --force` is safe.",
+    /// The topic has fixed partitions, which neither split nor merge.
+    TopicFixed = "topic_fixed", Retry::Never, Effect::None, closes: false =>
+        "Add partitions with `malachi topic alter TOPIC --partitions N`.",
     /// The topic has no policy to unbind, and keeps its own limits.
     TopicHasOwnLimits = "topic_has_own_limits", Retry::Never, Effect::None, closes: false =>
         "Remove a limit with `malachi topic alter TOPIC --retention default`, in release 0.3 or later.",
+    /// Only a fixed topic can be given empty partitions.
+    TopicNotFixed = "topic_not_fixed", Retry::Never, Effect::None, closes: false =>
+        "Divide a partition with `malachi range split TOPIC RANGE`.",
+    /// The topic's ranges are pinned for Kafka producers, which choose the range of each key themselves.
+    TopicPinned = "topic_pinned", Retry::Never, Effect::None, closes: false =>
+        "Use `malachi range split --force` or `malachi topic alter TOPIC --unpin`; a split remaps those \
+         producers' keys. Start a read by key again.",
     /// A topic's metadata does not fit in one Raft entry, so it cannot move to another metadata shard.
     TopicTooLarge = "topic_too_large", Retry::AfterChange, Effect::None, closes: false =>
         "Delete unused consumer groups or shorten retention on the largest topics in `malachi topic list`.",

@@ -32,6 +32,9 @@ pub struct Layout {
     pub keyspace: Keyspace,
     pub hash: KeyHash,
     pub ranges: BTreeMap<RangeSeq, RangeLayout>,
+    /// Whether any range may hold any key, because Kafka producers choose the range themselves.
+    #[codec(trailing)]
+    pub has_unrouted_keys: bool,
 }
 
 /// One range of a [`Layout`].
@@ -49,11 +52,11 @@ pub struct RangeLayout {
 }
 
 impl Layout {
-    /// The span of the one key position that `key` hashes to.
+    /// The span of the one key position that `key` hashes to. `None` if all ranges must be read for it.
     #[must_use]
-    pub fn slot_of(&self, key: &[u8]) -> KeySpan {
+    pub fn slot_of(&self, key: &[u8]) -> Option<KeySpan> {
         let slot = u64::from(self.keyspace.position(self.hash, key).0);
-        KeySpan::new(slot, slot + 1).expect("a single position is an aligned block")
+        KeySpan::new(slot, slot + 1).filter(|_| !self.has_unrouted_keys)
     }
 
     /// Moves the ends of the open ranges up to `latest`, an earlier seek to the end of the topic. Returns
@@ -84,7 +87,8 @@ mod tests {
             holes: vec![Offset(0)..Offset(3), Offset(5)..Offset(6)],
         };
         let ranges = [(RangeSeq(3), range)].into();
-        let layout = Layout { topic: TopicId(7), keyspace, hash: KeyHash::Xxh32, ranges };
+        let layout =
+            Layout { topic: TopicId(7), keyspace, hash: KeyHash::Xxh32, ranges, has_unrouted_keys: false };
         let bytes = layout.to_bytes();
         let decode = |len| Layout::from_bytes(bytes.slice(..len)).ok();
         assert_eq!(decode(bytes.len()), Some(layout));

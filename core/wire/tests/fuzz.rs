@@ -56,6 +56,14 @@ fn request() -> impl Strategy<Value = Request> {
             let settings = SettingChanges(vec![(b.unwrap_or_default(), c)]);
             Request::CreateTopicWith { topic: a, keyspace_bits: n as u8, ranges: m, settings }
         }
+        ApiKey::CreateFixedTopic => {
+            let settings = SettingChanges(vec![(b.unwrap_or_default(), c)]);
+            Request::CreateFixedTopic { topic: a, partitions: m, settings, dry_run: n % 2 == 0 }
+        }
+        ApiKey::AddPartitions => Request::AddPartitions { topic: a, total: m, dry_run: n % 2 == 0 },
+        ApiKey::PinTopic => Request::PinTopic { topic: a, pinned: n % 2 == 0 },
+        ApiKey::ForceSplitRange => Request::ForceSplitRange { topic: a, range: x },
+        ApiKey::DescribeSetup => Request::DescribeSetup { topic: a },
         ApiKey::AlterTopic => {
             Request::AlterTopic { topic: a, settings: SettingChanges(vec![(b.unwrap_or_default(), c)]) }
         }
@@ -115,6 +123,7 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::SeekTime => Request::SeekTime { topic: a, at_ms: x },
         ApiKey::ListGroups => Request::ListGroups { topic: a, after: b, max: n },
         ApiKey::DescribeGroup => Request::DescribeGroup { topic: a, group: b },
+        ApiKey::DescribeKafkaGroup => Request::DescribeKafkaGroup { topic: a, group: b },
         ApiKey::ClusterTime => Request::ClusterTime,
         ApiKey::DescribeLayout => Request::DescribeLayout { topic: a },
         ApiKey::FetchSpan => {
@@ -261,6 +270,7 @@ fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
         page.prop_map(Payload::Batches).prop_map(ok(ApiKey::FetchBatches)),
         bytes(40).prop_map(Payload::Cursor).prop_map(ok(ApiKey::SeekTime)),
         groups::names().prop_map(Payload::Groups).prop_map(ok(ApiKey::ListGroups)),
+        groups::kafka().prop_map(Payload::KafkaGroup).prop_map(ok(ApiKey::DescribeKafkaGroup)),
         groups::info().prop_map(Payload::Group).prop_map(ok(ApiKey::DescribeGroup)),
     ]
 }

@@ -14,10 +14,11 @@ use wire::request::{
 };
 use wire::response::{
     Batch, BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, GroupInfo,
-    GroupLag, GroupNames, Hello, MemberInfo, NodeChanged, NodeHealth, NodeState, Page, RaftGroupStatus,
-    RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, ReplicaHealth,
-    ReplicaInfo, Reply, Resharding, RingPage, RingStep, Route, Routes, SegmentInfo, SegmentPage, TopicInfo,
-    TopicState, TopicSummaries, TopicSummary, User, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
+    GroupLag, GroupNames, Hello, KafkaGroup, KafkaMember, MemberInfo, NodeChanged, NodeHealth, NodeState,
+    Page, PinInfo, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState,
+    Rebalancing, ReplicaHealth, ReplicaInfo, Reply, Resharding, RingPage, RingStep, Route, Routes,
+    SegmentInfo, SegmentPage, TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummaries, TopicSummary,
+    User, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 use wire::{ApiKey, Payload, Reason, Request, Response, Str, VectoredBuf, frame};
 
@@ -167,6 +168,19 @@ fn policies() {
     let (change, active) = (RetentionChange::Alter(settings()), vec![(1, 2, 3)]);
     check_request("PS3", 29, Request::PreviewRetention(PreviewRetention { topic: topic(), change, active }));
     check_request("PS4", 29, Request::PreviewPolicy { name: name(), json: "{}".into() });
+    check_request(
+        "PS5",
+        29,
+        Request::CreateFixedTopic { topic: topic(), partitions: 3, settings: settings(), dry_run: true },
+    );
+    check_request("PS6", 29, Request::AddPartitions { topic: topic(), total: 5, dry_run: false });
+    check_request("PS7", 29, Request::PinTopic { topic: topic(), pinned: true });
+    check_request("PS8", 29, Request::ForceSplitRange { topic: topic(), range: 2 });
+    check_request("PS9", 29, Request::DescribeSetup { topic: topic() });
+    let pin = Some(PinInfo { user: "u".into(), at_ms: 7, is_implicit: true });
+    let setup =
+        TopicSetup { kind: TopicKind::Pinned, partitions: 3, pin, settings: vec![("a".into(), "b".into())] };
+    check_response("PS10", 29, ApiKey::DescribeSetup, Response::Ok(Payload::Setup(Box::new(setup))));
     let json = Bytes::from_static(br#"{"policies":[]}"#);
     check_response("P7", 28, ApiKey::ListPolicies, Response::Ok(Payload::Policies(json)));
 }
@@ -565,4 +579,20 @@ fn group_reset_delete_and_lag() {
         more: true,
     };
     check_response("H62", 28, ApiKey::GroupLag, Response::Ok(Payload::GroupLag(lag)));
+}
+
+#[test]
+fn kafka_group() {
+    check_request("KG1", 29, Request::DescribeKafkaGroup { topic: s("orders"), group: s("workers") });
+    let [id, client_id, host] = ["m", "c", "h"].map(String::from);
+    let (instance_id, partitions, ranges) = (Some("i".into()), vec![1], [2].into());
+    let members = vec![KafkaMember { id, instance_id, client_id, host, partitions, ranges, idle_ms: 9 }];
+    let [state, protocol, assignor] = ["Stable", "classic", "range"].map(String::from);
+    let group = KafkaGroup { state, protocol, assignor, generation: 3, members };
+    check_response(
+        "KG2",
+        29,
+        ApiKey::DescribeKafkaGroup,
+        Response::Ok(Payload::KafkaGroup(Some(Box::new(group)))),
+    );
 }

@@ -56,13 +56,17 @@ zones:
 # Two brokers on one machine fail together. Turn this off only to try the chart on a small cluster.
 onePodPerNode: true
 
-# The bootstrap service, for the client port only.
+kafka:
+  # Serves Kafka clients: on port 9092 those inside Kubernetes, and on 9094 those that use external.domain.
+  enabled: true
+
+# The bootstrap service, for the client and Kafka ports only.
 service:
   type: ClusterIP
   annotations: {}
 
 external:
-  # Gives each pod a load balancer, and makes it advertise POD.DOMAIN:4040.
+  # Gives each pod a load balancer, and makes it advertise POD.DOMAIN, with the ports 4040 and 9094.
   domain: ""
   annotations: {}
   # The networks that may connect to any of the chart's load balancers. Empty allows all.

@@ -19,6 +19,10 @@ impl views::Source for Remote<'_> {
         self.0.explain(subject).await
     }
 
+    async fn kafka_group(&mut self, topic: &str, group: &[u8]) -> Result<Option<client::KafkaGroup>, Error> {
+        self.0.describe_kafka_group(topic, group).await
+    }
+
     async fn segments(
         &mut self,
         topic: &str,

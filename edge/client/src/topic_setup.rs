@@ -11,13 +11,15 @@ use bytes::Bytes;
 use serde_json::Value;
 use types::Keyspace;
 use types::limits::{ACTIVE_RANGES_PER_TOPIC_MAX, LIST_ITEMS_MAX};
-use types::topic_settings::{OFF, REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::topic_settings::{
+    self, CLEANUP_POLICY, OFF, REPLICAS, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES,
+};
 use wire::request::{Depth, PreviewRetention, RetentionChange, SettingChanges};
 use wire::response::{RangeState, TopicState, TopicSummary};
 use wire::{Payload, Reason, Request, Str};
 
 /// What to set on a topic. `None` leaves a setting as it is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicSettings {
     /// Number of active ranges, from 1 to 16,384. Ranges split in half, so unless this is a power of two,
     /// some are twice as wide as others.
@@ -30,6 +32,12 @@ pub struct TopicSettings {
     pub replicas: Option<u8>,
     /// Returns to the cluster's replication factor.
     pub default_replicas: bool,
+    /// Creates the ranges as Kafka's partitions, which can be added but neither split nor merge.
+    pub fixed: bool,
+    /// Pins the ranges of an existing topic for Kafka producers, or makes it elastic again.
+    pub pinned: Option<bool>,
+    /// Further settings by Kafka's names, such as `cleanup.policy`. `None` returns one to its default.
+    pub named: Vec<(String, Option<String>)>,
 }
 
 /// A retention limit.
@@ -98,7 +106,7 @@ pub trait Requester: Send {
 }
 
 impl TopicSettings {
-    fn changes(self) -> SettingChanges {
+    fn changes(&self) -> SettingChanges {
         let replicas = self
             .replicas
             .map(|count| Limit::Max(count.into()))
@@ -111,16 +119,23 @@ impl TopicSettings {
         let given = all
             .into_iter()
             .filter_map(|(name, limit)| Some((name.into(), limit?.to_setting().map(Bytes::from))));
-        SettingChanges(given.collect())
+        let named = self.named.iter().cloned().map(|(name, value)| (name.into(), value.map(Bytes::from)));
+        SettingChanges(given.chain(named).collect())
     }
 
-    fn check<E>(self, keyspace_bits: u8) -> Result<(), SetupError<E>> {
+    fn check<E>(&self, keyspace_bits: u8) -> Result<(), SetupError<E>> {
+        for (name, value) in &self.named {
+            topic_settings::check(name, value.as_deref())
+                .map_err(|it| SetupError::<E>::Invalid(it.to_string()))?;
+        }
         let keyspace = Keyspace::requested(keyspace_bits);
         let max = keyspace.map_or(0, |keyspace| keyspace.size().min(ACTIVE_RANGES_PER_TOPIC_MAX as u64));
         Err(SetupError::Invalid(if keyspace.is_none() {
             "keyspace_bits must be between 0 and 32".to_owned()
         } else if self.ranges.is_some_and(|count| !(1..=max).contains(&count.into())) {
             format!("this topic can have 1 to {max} ranges")
+        } else if self.fixed && keyspace_bits != 0 {
+            "only a new topic without keyspace_bits can be fixed".to_owned()
         } else if self.replicas.is_some_and(|count| !(1..=16).contains(&count)) {
             "a topic can have 1 to 16 replicas".to_owned()
         } else if self.replicas.is_some() && self.default_replicas {
@@ -133,8 +148,8 @@ impl TopicSettings {
     }
 }
 
-/// Creates a topic. Any setting but a single range needs an administrator. `on_split` receives the range
-/// count after each split.
+/// Creates a topic. Any setting but a single range or fixed partitions needs an administrator. `on_split`
+/// receives the range count after each split.
 pub async fn create<R: Requester>(
     broker: &mut R,
     topic: &str,
@@ -145,6 +160,18 @@ pub async fn create<R: Requester>(
     settings.check::<R::Error>(keyspace_bits)?;
     let (ranges, mut changes) = (settings.ranges.unwrap_or(1), settings.changes());
     changes.0.retain(|(_, value)| value.is_some());
+    if settings.pinned.is_some() {
+        return Err(SetupError::Invalid("only an existing topic can be pinned".to_owned()));
+    }
+    if settings.fixed {
+        let request = Request::CreateFixedTopic {
+            topic: text(topic),
+            partitions: ranges,
+            settings: changes,
+            dry_run: false,
+        };
+        return Ok(send_new(broker, request).await.map(drop)?);
+    }
     let has_limits = !changes.0.is_empty();
     if ranges > 1 || has_limits {
         let request =
@@ -182,10 +209,10 @@ pub async fn alter<R: Requester>(
     settings: TopicSettings,
     on_split: impl FnMut(u32),
 ) -> Result<Vec<String>, SetupError<R::Error>> {
-    let (summary, _) = active_ranges(broker, topic).await?;
+    let (summary, ranges) = active_ranges(broker, topic).await?;
     settings.check::<R::Error>(summary.keyspace_bits)?;
-    if settings.ranges.is_some() && summary.state != TopicState::Active {
-        return Err(SetupError::Invalid("a sealed topic cannot be split".to_owned()));
+    if (settings.ranges.is_some() || settings.pinned == Some(true)) && summary.state != TopicState::Active {
+        return Err(SetupError::Invalid("a sealed topic cannot be split or pinned".to_owned()));
     }
     if settings.ranges.is_some_and(|count| count < summary.active_ranges) {
         let count = summary.active_ranges;
@@ -195,6 +222,7 @@ pub async fn alter<R: Requester>(
     }
     let (changes, get) = (settings.changes(), Request::GetPolicy { topic: text(topic) });
     let mut overridden = Vec::new();
+    let has_limits = !changes.0.is_empty();
     if changes.0.is_empty() {
         // A missing permission is not a partial change.
         broker.send(get).await?;
@@ -203,8 +231,30 @@ pub async fn alter<R: Requester>(
         // The topic is altered, even if it cannot be read back.
         overridden = strings(&read_json(broker, get).await.unwrap_or_default()["overridden"]);
     }
-    if let Some(count) = settings.ranges {
-        split(broker, topic, count, on_split).await.map_err(SetupError::Incomplete)?;
+    let failure = |error, is_partial| {
+        if is_partial { SetupError::Incomplete(error) } else { SetupError::Failed(error) }
+    };
+    let pin = |pinned| Request::PinTopic { topic: text(topic), pinned };
+    if settings.pinned == Some(false) {
+        send_new(broker, pin(false)).await.map_err(|error| failure(error, has_limits))?;
+    }
+    let total = settings.ranges.filter(|count| *count > summary.active_ranges);
+    match total {
+        // Only a fixed topic has room for more ranges although none can split.
+        Some(total) if ranges.peek().is_some_and(|(width, _)| *width == 1) => {
+            let request = Request::AddPartitions { topic: text(topic), total, dry_run: false };
+            broker.send(request).await.map_err(|error| failure(error, has_limits))?;
+        }
+        Some(total) => {
+            split(broker, topic, total, on_split).await.map_err(|error| {
+                let is_partial = has_limits || !R::is_refusal(&error, Reason::TopicPinned);
+                failure(error, is_partial)
+            })?;
+        }
+        None => {}
+    }
+    if settings.pinned == Some(true) {
+        send_new(broker, pin(true)).await.map_err(|error| failure(error, has_limits || total.is_some()))?;
     }
     Ok(overridden)
 }
@@ -265,7 +315,7 @@ async fn active_ranges<R: Requester>(
 #[derive(Clone, Copy, Debug)]
 pub enum Change<'a> {
     /// Alters the named topic.
-    Alter(&'a str, TopicSettings),
+    Alter(&'a str, &'a TopicSettings),
     /// Binds the named topic to a policy, or unbinds it.
     Bind(&'a str, Option<&'a str>),
     /// Defines the named policy from this JSON.
@@ -293,7 +343,8 @@ pub async fn preview<R: Requester>(
     let (topics, change) = match change {
         Change::Alter(topic, settings) => {
             settings.check::<R::Error>(32)?;
-            if settings.retention_ms.or(settings.retention_bytes).is_none() {
+            let limits = [RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES, CLEANUP_POLICY];
+            if !settings.changes().0.iter().any(|(name, _)| limits.iter().any(|limit| name == limit)) {
                 return Ok(Vec::new());
             }
             (vec![topic.to_owned()], RetentionChange::Alter(settings.changes()))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Literal, TypeAlias, cast
 
@@ -16,7 +16,8 @@ from .results import AclEntry, Cluster, Group, Topic, User
 
 Age: TypeAlias = timedelta | Literal["off"] | None
 Size: TypeAlias = int | Literal["off"] | None
-Operation: TypeAlias = Literal["produce", "consume", "group"]
+Named: TypeAlias = Mapping[str, str | None] | None
+Operation: TypeAlias = Literal["produce", "consume", "manage", "group"]
 
 
 class Admin:
@@ -41,15 +42,18 @@ class Admin:
         retention: Age = None,
         retention_bytes: Size = None,
         replicas: int | None = None,
+        settings: Named = None,
+        fixed: bool = False,
         exist_ok: bool = False,
     ) -> None:
         """Creates a topic, with the cluster's defaults for what is left out. `"off"` lifts a retention limit.
 
+        `settings` has Kafka's names. The ranges of a `fixed` topic are Kafka's kind of partitions.
         An existing topic is left as it is, and raises `AlreadyExistsError` unless `exist_ok`.
         """
-        settings = _topic_settings(ranges, retention, retention_bytes, replicas)
+        values = _topic_settings(ranges, retention, retention_bytes, replicas, settings)
         try:
-            await self._result(self._native().create_topic(topic, settings), topic=topic)
+            await self._result(self._native().create_topic(topic, values, fixed), topic=topic)
         except AlreadyExistsError:
             if not exist_ok:
                 raise
@@ -62,13 +66,16 @@ class Admin:
         retention: Age = None,
         retention_bytes: Size = None,
         replicas: int | None = None,
+        settings: Named = None,
+        pinned: bool | None = None,
     ) -> None:
         """Changes the given settings. `ranges` splits the topic until it has that many.
 
+        `None` in `settings` removes that one. The ranges of a `pinned` topic neither split nor merge.
         A lower limit also deletes existing records. Warns of each limit that the topic's policy overrides.
         """
-        settings = _topic_settings(ranges, retention, retention_bytes, replicas)
-        for note in await self._result(self._native().alter_topic(topic, settings), topic=topic):
+        values = _topic_settings(ranges, retention, retention_bytes, replicas, settings)
+        for note in await self._result(self._native().alter_topic(topic, values, pinned), topic=topic):
             warnings.warn(note, stacklevel=2)
 
     async def delete_topic(self, topic: str) -> None:
@@ -150,7 +157,9 @@ class Admin:
         return cast(Cluster, await self._result(self._native().describe_cluster()))
 
 
-def _topic_settings(ranges: int | None, age: Age, size: Size, replicas: int | None) -> _native._TopicSettings:
+def _topic_settings(
+    ranges: int | None, age: Age, size: Size, replicas: int | None, named: Named
+) -> _native._TopicSettings:
     def limit(name: str, value: Size) -> int | None:
         return None if value is None else U64_MAX if value == "off" else integer(name, value, 0)
 
@@ -162,4 +171,5 @@ def _topic_settings(ranges: int | None, age: Age, size: Size, replicas: int | No
         limit("retention", age // timedelta(milliseconds=1) if isinstance(age, timedelta) else age),
         limit("retention_bytes", size),
         None if replicas is None else integer("replicas", replicas, 1, 255),
+        list((named or {}).items()),
     )

@@ -17,10 +17,16 @@ class Range(TypedDict):
 
 
 class Topic(TypedDict):
-    """A topic. `range_list` includes the ranges that were split or merged."""
+    """A topic. `range_list` includes the ranges that were split or merged.
+
+    `partitions` is the number that Kafka clients see. Brokers of release 0.2 omit it, `kind` and `settings`.
+    """
 
     topic: str
     state: Literal["active", "sealed", "deleting"]
+    kind: Literal["elastic", "pinned", "fixed"]
+    partitions: int
+    settings: dict[str, str]
     active_ranges: int
     groups: int
     range_list: list[Range]

@@ -18,19 +18,21 @@ use crate::runtime::ProcessLocal;
 #[pyclass(frozen, module = "malachi._native")]
 pub(crate) struct Admin(ProcessLocal<Client>);
 
-/// Ranges, retention in milliseconds, retention in bytes, and replicas. A limit of `u64::MAX` means none.
+/// Ranges, retention in milliseconds, retention in bytes, replicas, and settings by name.
+/// A limit of `u64::MAX` means none.
 #[derive(FromPyObject)]
-struct Settings(Option<u32>, Option<u64>, Option<u64>, Option<u8>);
+struct Settings(Option<u32>, Option<u64>, Option<u64>, Option<u8>, Vec<(String, Option<String>)>);
 
 impl From<Settings> for TopicSettings {
-    fn from(Settings(ranges, age_ms, bytes, replicas): Settings) -> Self {
+    fn from(Settings(ranges, age_ms, bytes, replicas, named): Settings) -> Self {
         let limit = |max| if max == u64::MAX { Limit::Off } else { Limit::Max(max) };
         Self {
             ranges,
             retention_ms: age_ms.map(limit),
             retention_bytes: bytes.map(limit),
             replicas,
-            default_replicas: false,
+            named,
+            ..Self::default()
         }
     }
 }
@@ -51,12 +53,14 @@ impl Admin {
 
 #[pymethods]
 impl Admin {
-    fn create_topic(&self, topic: String, settings: Settings) -> Result<Call> {
-        self.run(|client| async move { Ok(client.create_topic_with(&topic, 0, settings.into()).await?) })
+    fn create_topic(&self, topic: String, settings: Settings, fixed: bool) -> Result<Call> {
+        let settings = TopicSettings { fixed, ..settings.into() };
+        self.run(|client| async move { Ok(client.create_topic_with(&topic, 0, settings).await?) })
     }
 
-    fn alter_topic(&self, topic: String, settings: Settings) -> Result<Call> {
-        self.run(|client| async move { Ok(client.alter_topic(&topic, settings.into()).await?) })
+    fn alter_topic(&self, topic: String, settings: Settings, pinned: Option<bool>) -> Result<Call> {
+        let settings = TopicSettings { pinned, ..settings.into() };
+        self.run(|client| async move { Ok(client.alter_topic(&topic, settings).await?) })
     }
 
     fn delete_topic(&self, topic: String) -> Result<Call> {
@@ -72,8 +76,9 @@ impl Admin {
     fn describe_topic(&self, topic: String) -> Result<Call> {
         self.run(|client| async move {
             let (summary, ranges) = client.topic(&topic).await?;
+            let setup = client.describe_setup(&topic).await?.map(Into::into);
             let range_list = Range::gather(&mut Remote(client), &topic, &ranges).await;
-            Ok(TopicWithRanges { topic: Topic::from(&summary), range_list })
+            Ok(TopicWithRanges { topic: Topic::from(&summary), setup, range_list })
         })
     }
 
@@ -181,6 +186,10 @@ impl views::Source for Remote {
 
     async fn explain(&mut self, subject: Subject) -> Result<Explanation, Error> {
         self.0.explain(subject).await
+    }
+
+    async fn kafka_group(&mut self, topic: &str, group: &[u8]) -> Result<Option<client::KafkaGroup>, Error> {
+        self.0.describe_kafka_group(topic, group).await
     }
 
     async fn segments(

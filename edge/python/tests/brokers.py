@@ -60,6 +60,7 @@ class Broker(ExitStack):
         return holder.getsockname()[1]
 
     def start(self, **settings):
+        settings.setdefault("KAFKA_PORT", "0")
         settings |= self.ports | {"CONFIG_ENV": "dev", "LOG_DATA_DIR": "log", "RAFT_DATA_DIR": "raft"}
         # The threading mode of a server with many CPUs, however many this machine has.
         settings.setdefault("CONNECTION_THREADS", 2)

@@ -3,6 +3,7 @@ import inspect
 import uuid
 
 import pytest
+
 from brokers import Broker
 
 

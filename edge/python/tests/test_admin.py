@@ -2,9 +2,9 @@ import typing
 from datetime import timedelta
 
 import pytest
-from brokers import fill, stored, until
 
 import malachi
+from brokers import fill, stored, until
 from malachi import results
 
 
@@ -36,6 +36,17 @@ def test_topics(client):
     assert admin.list_topics("manage") == ["managed"]
     admin.delete_topic("managed")
     assert admin.list_topics("manage") == []
+
+
+def test_topic_kinds_and_settings(client, topic):
+    admin = client.admin
+    for pinned, kind in [(True, "pinned"), (False, "elastic")]:
+        admin.alter_topic(topic, pinned=pinned)
+        assert admin.describe_topic(topic)["kind"] == kind
+    admin.create_topic("fixed", ranges=3, fixed=True, settings={"segment.ms": "5000", "flush.ms": "1"})
+    admin.alter_topic("fixed", ranges=5, settings={"flush.ms": None})
+    fixed = admin.describe_topic("fixed")
+    assert (fixed["kind"], fixed["partitions"], fixed["settings"]) == ("fixed", 5, {"segment.ms": "5000"})
 
 
 def test_groups(client, topic):

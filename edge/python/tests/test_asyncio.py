@@ -2,9 +2,9 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from brokers import fill, numbers, stored
 
 import malachi
+from brokers import fill, numbers, stored
 
 
 async def test_gathered_sends_keep_their_order_through_a_full_buffer(broker, topic):

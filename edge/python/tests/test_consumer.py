@@ -2,9 +2,9 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
 import pytest
-from brokers import PATIENCE, Broker, fill, numbers, stored, until
 
 import malachi
+from brokers import PATIENCE, Broker, fill, numbers, stored, until
 
 
 def test_a_group_resumes_exactly_after_a_limit(client, topic):

@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 import pytest
+
 from brokers import ROOT
 
 PIPELINE = ROOT / "examples/flights/pipeline.py"

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import jwt
 import pytest
-from brokers import BINARY, Broker, until
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 import malachi
+from brokers import BINARY, Broker, until
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 

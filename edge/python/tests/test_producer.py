@@ -3,9 +3,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from brokers import stored, until
 
 import malachi
+from brokers import stored, until
 from malachi import Record
 
 

@@ -8,6 +8,8 @@ mod output;
 
 use std::net::IpAddr;
 
+use broker::api::kafka::groups::{self, GroupError, GroupOp, GroupReply};
+use broker::api::kafka::{Reply as KafkaReply, Request as KafkaRequest, admin, fetch, scram};
 use broker::api::session::{parse_permissions, permission_names};
 use broker::{NewPassword, Reply, Request};
 use serde_json::Value;
@@ -43,6 +45,7 @@ pub(crate) enum Kind {
     TopicSealed,
     TopicAltered,
     TopicDeleted,
+    RecordsDeleted,
     RangeSplit,
     RangesMerged,
     PolicyDefined,
@@ -64,7 +67,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 40] = [
+    pub(crate) const ALL: [Self; 41] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -87,6 +90,7 @@ impl Kind {
         Self::TopicSealed,
         Self::TopicAltered,
         Self::TopicDeleted,
+        Self::RecordsDeleted,
         Self::RangeSplit,
         Self::RangesMerged,
         Self::PolicyDefined,
@@ -132,6 +136,7 @@ impl Kind {
             Self::TopicSealed => "topic_sealed",
             Self::TopicAltered => "topic_altered",
             Self::TopicDeleted => "topic_deleted",
+            Self::RecordsDeleted => "records_deleted",
             Self::RangeSplit => "range_split",
             Self::RangesMerged => "ranges_merged",
             Self::PolicyDefined => "policy_defined",
@@ -167,6 +172,7 @@ impl Change {
     pub(crate) fn from_request(request: &Request) -> Option<Self> {
         match request {
             Request::Wire(request) => Self::from_wire(request),
+            Request::Kafka(request) => Self::from_kafka(request),
             // The actor is the target.
             Request::SetPassword { change: NewPassword::Own { .. }, .. } => Some(Self::password_changed(b"")),
             Request::SetPassword { change, .. } => Some(Self::of_password(change)),
@@ -180,6 +186,42 @@ impl Change {
             }
             _ => None,
         }
+    }
+
+    fn from_kafka(request: &KafkaRequest) -> Option<Self> {
+        match request {
+            KafkaRequest::Scram(scram::Request::Alter { user, changes }) => Some(
+                changes.verifiers.iter().fold(Self::password_changed(user), |change, (mechanism, new)| {
+                    change.with(mechanism.name(), if new.is_some() { "set" } else { "deleted" })
+                }),
+            ),
+            KafkaRequest::Groups(groups::Request::Group(request)) => Self::from_group(request),
+            KafkaRequest::Admin(admin::Request::DeleteTopic(topic, _)) => {
+                Some(Self::new(Kind::TopicDeleted, topic.as_str().as_bytes()))
+            }
+            KafkaRequest::Fetch(fetch::Request::DeleteRecords { topic, partitions }) => {
+                let offsets = partitions.iter().map(|(partition, below)| match below {
+                    Some(below) => format!("{partition}={below}"),
+                    None => format!("{partition}=end"),
+                });
+                let below = to_bounded_string(offsets.collect::<Vec<_>>().join(" ").as_bytes());
+                Some(Self::new(Kind::RecordsDeleted, topic.as_str().as_bytes()).with("below", below))
+            }
+            _ => None,
+        }
+    }
+
+    /// A group's deletion also sends a native request for each of its topics.
+    fn from_group(request: &groups::GroupRequest) -> Option<Self> {
+        let change = match &request.op {
+            GroupOp::Delete => Self::new(Kind::GroupDeleted, b""),
+            GroupOp::DeleteOffsets { topic, partitions } => {
+                Self::new(Kind::GroupReset, topic.as_str().as_bytes())
+                    .with("deleted_partitions", to_bounded_string(format!("{partitions:?}").as_bytes()))
+            }
+            _ => return None,
+        };
+        Some(change.with("group", to_bounded_string(&request.group)))
     }
 
     /// Reads, dry runs, commits and the creation of a group are not audited.
@@ -204,8 +246,22 @@ impl Change {
                     .with("ranges", *ranges)
                     .with("settings", changes(settings))
             }
-            Wire::AlterTopic { topic, settings } => {
+            Wire::AlterTopic { topic, settings } if !settings.0.is_empty() => {
                 Self::named(Kind::TopicAltered, topic).with("settings", changes(settings))
+            }
+            Wire::CreateFixedTopic { topic, partitions, settings, dry_run: false } => {
+                Self::named(Kind::TopicCreated, topic)
+                    .with("partitions", *partitions)
+                    .with("settings", changes(settings))
+            }
+            Wire::AddPartitions { topic, total, dry_run: false } => {
+                Self::named(Kind::TopicAltered, topic).with("partitions", *total)
+            }
+            Wire::PinTopic { topic, pinned } => {
+                Self::named(Kind::TopicAltered, topic).with("pinned", *pinned)
+            }
+            Wire::ForceSplitRange { topic, range } => {
+                Self::named(Kind::RangeSplit, topic).with("range", range.to_string()).with("force", true)
             }
             Wire::SealTopic { topic } => Self::named(Kind::TopicSealed, topic),
             Wire::DeleteTopic { topic } => Self::named(Kind::TopicDeleted, topic),
@@ -335,7 +391,27 @@ fn text(name: &Str) -> String {
 }
 
 fn failure_reason(reply: &Reply) -> Option<Reason> {
-    if let Reply::Failed(reason) = reply { Some(*reason) } else { None }
+    // A deletion counts as done if any partition's succeeded.
+    if let Reply::Kafka(reply) = reply
+        && let KafkaReply::Fetch(fetch::Reply::Offsets(results)) = &**reply
+        && results.iter().all(Result::is_err)
+    {
+        let is_unknown = results.contains(&Err(fetch::Error::Unavailable));
+        return Some(if is_unknown { Reason::Timeout } else { Reason::InvalidOperation });
+    }
+    match reply {
+        Reply::Failed(reason) => Some(*reason),
+        Reply::Kafka(reply) => {
+            let KafkaReply::Groups(GroupReply::Failed(error)) = &**reply else { return None };
+            Some(match error {
+                GroupError::Denied => Reason::PermissionDenied,
+                GroupError::NonEmpty | GroupError::Subscribed => Reason::GroupActive,
+                GroupError::UnknownPartition => Reason::NoSuchTopic,
+                _ => Reason::Unavailable,
+            })
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]

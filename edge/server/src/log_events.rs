@@ -5,6 +5,7 @@
 
 #![warn(clippy::wildcard_enum_match_arm, reason = "every event needs a log line")]
 
+mod kafka_groups;
 mod maintenance;
 pub(crate) mod names;
 mod repair;
@@ -82,6 +83,17 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             tracing::info!(topic, %range, "topic created");
         }
         LogEvent::TopicSealed { topic } => tracing::info!(topic, "topic sealed"),
+        LogEvent::TopicPinned { topic, user } => {
+            tracing::info!(topic, user, "a Kafka write pinned the topic, which no longer splits or merges");
+            audit::Event::new(Kind::TopicAltered, "kafka_produce")
+                .user(user)
+                .with("target", topic.as_str())
+                .with("pinned", true)
+                .emit();
+        }
+        LogEvent::PinRefused { topic, user, reason } => {
+            tracing::warn!(topic, user, reason, "refused a Kafka write")
+        }
         LogEvent::TopicDeleting { topic } => tracing::info!(topic, "topic deletion started"),
         LogEvent::TopicDeleted { topic, segments } => tracing::info!(topic, segments, "topic deleted"),
         LogEvent::RangeReplaced { range } => {
@@ -123,6 +135,9 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         ),
         LogEvent::SettingAgreed { name } => {
             tracing::info!(setting = format!("MALACHI_{name}"), "cluster-wide setting changed");
+        }
+        LogEvent::OffsetsExpired { topic, group } => {
+            tracing::info!(topic, group, "deleting the offsets of an expired Kafka group")
         }
         LogEvent::SeedFailed { detail } => tracing::warn!(reason = detail, "failed to create default users"),
         LogEvent::SegmentSealed { segment, end, cause } => {
@@ -212,6 +227,7 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
                 "Raft replica is corrupt or was rolled back; its Raft group will replace it"
             );
         }
+        LogEvent::KafkaGroup { group, change } => kafka_groups::log(group, change),
         LogEvent::Health(HealthLogEvent::Withdrew { reason }) => {
             tracing::error!(reason, "withdrawing from the cluster")
         }
@@ -378,6 +394,8 @@ fn kind(event: &LogEvent) -> &'static str {
     match event {
         LogEvent::TopicCreated { .. } => "topic_created",
         LogEvent::TopicSealed { .. } => "topic_sealed",
+        LogEvent::TopicPinned { .. } => "topic_pinned",
+        LogEvent::PinRefused { .. } => "pin_refused",
         LogEvent::TopicDeleting { .. } => "topic_deleting",
         LogEvent::TopicDeleted { .. } => "topic_deleted",
         LogEvent::RangeReplaced { .. } => "range_replaced",
@@ -387,6 +405,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::AccountLocked { .. } => "account_locked",
         LogEvent::SettingOverridden(_) => "setting_overridden",
         LogEvent::SettingAgreed { .. } => "setting_changed",
+        LogEvent::OffsetsExpired { .. } => "offsets_expired",
         LogEvent::SeedFailed { .. } => "default_users_failed",
         LogEvent::SegmentStuck { .. } => "segment_stuck",
         LogEvent::RangeStopped { .. } => "range_stopped",
@@ -401,6 +420,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::UnsupportedVersion { .. } => "version_mismatch",
         LogEvent::RaftReplicaLost { .. } => "raft_replica_lost",
         LogEvent::MetadataStopped { .. } => "metadata_stopped",
+        LogEvent::KafkaGroup { change, .. } => kafka_groups::kind(change),
         LogEvent::Health(_) => "node_health",
         LogEvent::RegistrationConflict(_) => "registration_conflict",
         LogEvent::Store(event) => match event {

@@ -126,6 +126,7 @@ async fn serve(config: Arc<Config>, options: &Options) -> Result<(), FatalError>
     let client = bind(config.bind.client, config.ports.tcp, "MALACHI_TCP_PORT")?;
     let dashboard = bind(config.bind.dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
     let sockets = Sockets::bind(&config)?;
+    let kafka = tcp::kafka::Ports::bind(&config.kafka, config.bind.client).map_err(FatalError::General)?;
     let auth =
         Auth::open(&config.identity, config.connections.publish, config.memory.password_hashing_bytes())
             .map_err(|error| FatalError::General(format!("cannot start the hashing threads: {error}")))?;
@@ -165,8 +166,17 @@ async fn serve(config: Arc<Config>, options: &Options) -> Result<(), FatalError>
     let key_refresher = tokio::spawn(auth.external.clone().run());
     let sweeper = tokio::spawn(sweep(auth.clone(), config.identity.sweep_interval));
     let sampler = tokio::spawn(history::record(metrics.clone(), queues.weak()));
-    let clients =
-        ClientPort { socket: client, budgets, cluster_id, auth, metrics, tls, certificates, stop_clients };
+    let clients = ClientPort {
+        socket: client,
+        kafka,
+        budgets,
+        cluster_id,
+        auth,
+        metrics,
+        tls,
+        certificates,
+        stop_clients,
+    };
     let result = serve_node(&config, queues, data_dirs, sockets, clients, &ready, stop).await;
     sweeper.abort();
     key_refresher.abort();
@@ -251,6 +261,7 @@ struct ClientPort {
     /// Shared with the HTTP API, which starts before the id is known.
     cluster_id: Arc<std::sync::OnceLock<types::ControlPlaneId>>,
     socket: TcpSocket,
+    kafka: tcp::kafka::Ports,
     auth: Arc<Auth>,
     metrics: Arc<Metrics>,
     tls: Option<Arc<Tls>>,
@@ -305,11 +316,15 @@ async fn serve_clients(
     if let Err(error) = mark_initialized(config, cluster_identity).await {
         return early_exit(Err(error));
     }
-    let ClientPort { socket, budgets, auth, metrics, tls, stop_clients, .. } = clients;
-    let listener = match listen(socket, config.ports.tcp, "MALACHI_TCP_PORT") {
-        Ok(listener) => listener,
-        Err(error) => return early_exit(Err(error)),
+    let ClientPort { socket, kafka, budgets, auth, metrics, tls, stop_clients, .. } = clients;
+    let mut ports = match kafka.listen() {
+        Ok(ports) => ports,
+        Err(problem) => return early_exit(Err(FatalError::General(problem))),
     };
+    match listen(socket, config.ports.tcp, "MALACHI_TCP_PORT") {
+        Ok(listener) => ports.push((tcp::Protocol::Native, listener)),
+        Err(error) => return early_exit(Err(error)),
+    }
     if cluster_identity.initialized || !cluster_identity.founded {
         tokio::spawn(config.initial_state.clone().report_drift(core.weak(), auth.clone()));
     }
@@ -330,8 +345,9 @@ async fn serve_clients(
         decompress_permits,
         tls,
         readiness: ready.clone(),
+        kafka: config.kafka.clone(),
     };
-    let mut clients = tokio::spawn(tcp::serve(listener, Arc::new(shared), clients_stopped));
+    let mut clients = tokio::spawn(tcp::serve(ports, Arc::new(shared), clients_stopped));
     ready.set_phase(Phase::Serving);
     tracing::info!(port = config.ports.tcp, "ready");
     let result = tokio::select! {
@@ -441,6 +457,7 @@ fn start_core(
     } else {
         BootstrapMode::Join
     };
+    node.kafka = clients.kafka.node_config(&config.kafka);
     node.accepts_peers = config.cluster.peering_enabled;
     node.directories =
         [&config.storage.log_dir, &config.storage.raft_dir].map(|dir| dir.display().to_string());

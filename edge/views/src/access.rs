@@ -33,6 +33,7 @@ pub enum Permission {
 pub enum AclOperation {
     Produce,
     Consume,
+    Manage,
     Group,
 }
 

@@ -9,7 +9,7 @@ use wire::response::Explanation;
 pub const FACT: &str = "checkup";
 
 /// The items of the production checklist, in display order.
-pub const CHECKS: [&str; 12] = [
+pub const CHECKS: [&str; 13] = [
     "cluster",
     "mode",
     "passwords",
@@ -19,6 +19,7 @@ pub const CHECKS: [&str; 12] = [
     "retention",
     "limits",
     "settings",
+    "kafka",
     "clock",
     "disk",
     "fsync",

@@ -160,10 +160,31 @@ pub struct Node {
     pub incarnation: u64,
     /// Placement attributes, such as the rack.
     pub attributes: BTreeMap<String, String>,
+    /// Absent if the node has no Kafka listener.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<KafkaBroker>,
+}
+
+/// How Kafka clients know a node.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct KafkaBroker {
+    /// The broker id. Never reused.
+    pub id: u32,
+    /// The advertised address of each listener, as `host:port`.
+    pub addresses: Vec<String>,
 }
 
 impl From<&ClusterNode> for Node {
     fn from(node: &ClusterNode) -> Self {
+        let mut attributes: BTreeMap<_, _> =
+            node.attributes.iter().map(|(key, value)| (lossy(key), lossy(value))).collect();
+        let kafka = attributes.remove(ClusterNode::KAFKA_ATTRIBUTE).and_then(|value| {
+            let mut words = value.split(' ');
+            Some(KafkaBroker {
+                id: words.next()?.parse().ok()?,
+                addresses: words.map(str::to_owned).collect(),
+            })
+        });
         Self {
             id: node.node.to_string(),
             name: lossy(&node.name),
@@ -174,7 +195,8 @@ impl From<&ClusterNode> for Node {
             peer: lossy(&node.peer),
             client: node.client.as_deref().map(lossy),
             incarnation: node.incarnation,
-            attributes: node.attributes.iter().map(|(key, value)| (lossy(key), lossy(value))).collect(),
+            attributes,
+            kafka,
         }
     }
 }

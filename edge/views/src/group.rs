@@ -46,6 +46,34 @@ pub struct Group {
     pub idle_members: usize,
     /// The ranges that the group is reading or has yet to reach, sorted by id.
     pub ranges: Vec<RangeLag>,
+    /// Absent unless Kafka clients use the group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<KafkaGroup>,
+}
+
+/// A consumer group's state in the Kafka protocol.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct KafkaGroup {
+    /// As in Kafka. `Unknown` if the coordinator did not answer, in which case members may be missing.
+    #[schema(example = "Stable")]
+    pub state: String,
+    /// `classic` or `consumer`; empty if the state is unknown.
+    pub protocol: String,
+    /// Empty if none has been chosen.
+    #[schema(example = "range")]
+    pub assignor: String,
+}
+
+/// The client behind a member that uses the Kafka protocol.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct KafkaMember {
+    pub client_id: String,
+    pub host: String,
+    /// The `group.instance.id` of a static member.
+    #[schema(required)]
+    pub instance_id: Option<String>,
+    /// The assigned partitions of this topic.
+    pub partitions: Vec<u32>,
 }
 
 /// A member of a consumer group.
@@ -59,6 +87,9 @@ pub struct Member {
     pub assignment: Option<Vec<u64>>,
     /// Time since the member's last heartbeat.
     pub idle_ms: u64,
+    /// Absent for a native member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<KafkaMember>,
 }
 
 /// A consumer group's lag on one range. The fields mean the same as in `Group`.
@@ -82,9 +113,13 @@ impl Group {
         info: &GroupInfo,
         lag: &GroupLag,
     ) -> Self {
+        let unknown = |_| Some(response::KafkaGroup { state: "Unknown".to_owned(), ..Default::default() });
+        let kafka = source.kafka_group(topic, group).await.unwrap_or_else(unknown);
+        let clients: BTreeMap<_, _> =
+            kafka.iter().flat_map(|it| &it.members).map(|it| (it.id.as_bytes(), it)).collect();
         let mut assignment = BTreeMap::<String, Vec<u64>>::new();
         let subject = Subject::Group { topic: wire_name(topic), group: wire_name(group) };
-        if !info.members.is_empty()
+        if info.members.len() > clients.len()
             && let Ok(explanation) = source.explain(subject).await
         {
             for fact in facts(&explanation, "assignment") {
@@ -96,12 +131,20 @@ impl Group {
             }
         }
         let member = |member: &MemberInfo| {
-            let assigned = assignment.remove(&lossy(&member.name)).unwrap_or_default();
+            let client = clients.get(&member.name[..]);
+            let mut assigned = assignment.remove(&lossy(&member.name)).unwrap_or_default();
+            assigned.extend(client.iter().flat_map(|it| &it.ranges));
             Member {
                 member: lossy(&member.name),
                 ranges: member.ranges,
                 assignment: (assigned.len() == member.ranges as usize).then_some(assigned),
                 idle_ms: member.idle_ms,
+                kafka: client.map(|it| KafkaMember {
+                    client_id: it.client_id.clone(),
+                    host: it.host.clone(),
+                    instance_id: it.instance_id.clone(),
+                    partitions: it.partitions.clone(),
+                }),
             }
         };
         let assigned: usize = info.members.iter().map(|member| member.ranges as usize).sum();
@@ -125,6 +168,11 @@ impl Group {
             // A new coordinator has assigned nothing yet.
             idle_members: if assigned == 0 { 0 } else { info.members.len().saturating_sub(assigned) },
             ranges: lag.ranges.iter().map(range).collect(),
+            kafka: kafka.map(|it| KafkaGroup {
+                state: it.state,
+                protocol: it.protocol,
+                assignor: it.assignor,
+            }),
         }
     }
 }

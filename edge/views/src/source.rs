@@ -1,7 +1,7 @@
 //! The queries behind the views that combine several responses.
 
 use wire::request::{Depth, Subject};
-use wire::response::{ClusterStatus, Explanation, RingPage, SegmentPage};
+use wire::response::{ClusterStatus, Explanation, KafkaGroup, RingPage, SegmentPage};
 
 /// A way to query a broker: the CLI's connection, or the caller of an HTTP request.
 pub trait Source: Send {
@@ -14,6 +14,13 @@ pub trait Source: Send {
     fn ring(&mut self) -> impl Future<Output = Result<RingPage, Self::Error>> + Send;
 
     fn explain(&mut self, subject: Subject) -> impl Future<Output = Result<Explanation, Self::Error>> + Send;
+
+    /// `None` if Kafka clients do not use the group.
+    fn kafka_group(
+        &mut self,
+        topic: &str,
+        group: &[u8],
+    ) -> impl Future<Output = Result<Option<KafkaGroup>, Self::Error>> + Send;
 
     /// At most `max` segments, starting at the range and segment number `from`.
     fn segments(

@@ -1,10 +1,12 @@
 //! Topics and their ranges.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use types::limits::LIST_ITEMS_MAX;
 use utoipa::ToSchema;
 use wire::request::Depth;
-use wire::response::{RangeInfo, SegmentInfo, TopicSummary};
+use wire::response::{PinInfo, RangeInfo, SegmentInfo, TopicSummary};
 
 use crate::{Source, lossy};
 
@@ -88,11 +90,67 @@ async fn segment_bounds(source: &mut impl Source, topic: &str, first: u64, last:
     bounds
 }
 
+wire_enum! {
+    /// Ranges split and merge if `elastic`, split only by force if `pinned`, and can only be added if `fixed`.
+    TopicKind: Elastic, Pinned, Fixed
+}
+
+/// A row of a topic list.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ListedTopic {
+    #[serde(flatten)]
+    pub topic: Topic,
+    /// Takes a query for each topic. Null if that failed, or if the list ran out of time for it.
+    #[schema(required)]
+    pub kind: Option<TopicKind>,
+}
+
+/// How a topic is partitioned, and what is set on it.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TopicSetup {
+    pub kind: TopicKind,
+    /// The number that Kafka clients see. It never falls.
+    pub partitions: u32,
+    /// Null unless the topic is pinned.
+    #[schema(required)]
+    pub pin: Option<Pin>,
+    /// The topic's own settings, by Kafka's names.
+    pub settings: BTreeMap<String, String>,
+}
+
+/// Who pinned a topic, and when.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Pin {
+    pub user: String,
+    /// Unix milliseconds.
+    pub at_ms: u64,
+    /// Whether a Kafka write caused it, and not an operator's request.
+    pub implicit: bool,
+}
+
+impl From<wire::response::TopicSetup> for TopicSetup {
+    fn from(setup: wire::response::TopicSetup) -> Self {
+        Self {
+            kind: setup.kind.into(),
+            partitions: setup.partitions,
+            pin: setup.pin.map(|PinInfo { user, at_ms, is_implicit }| Pin {
+                user,
+                at_ms,
+                implicit: is_implicit,
+            }),
+            settings: setup.settings.into_iter().collect(),
+        }
+    }
+}
+
 /// A topic with all its ranges.
 #[derive(Debug, Serialize)]
 pub struct TopicWithRanges {
     #[serde(flatten)]
     pub topic: Topic,
+    /// `None` from a broker of release 0.2.
+    #[serde(flatten)]
+    pub setup: Option<TopicSetup>,
     pub range_list: Vec<Range>,
 }
 

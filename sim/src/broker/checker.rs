@@ -155,7 +155,7 @@ impl super::client::Client {
         let granted = match operation {
             Operation::Produce => permissions.produce,
             Operation::Consume => permissions.consume,
-            Operation::Group => false,
+            Operation::Group | Operation::Manage => false,
         };
         permissions.admin || granted
     }

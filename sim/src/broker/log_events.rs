@@ -91,6 +91,7 @@ impl World {
                     format!("a single node disagrees with its own node list: {mismatch:?}"),
                 ));
             }
+            LogEvent::OffsetsExpired { .. } => {}
             LogEvent::SettingOverridden(_) | LogEvent::SettingAgreed { .. } => {
                 return Err(Violation::new("INV-50", "a single node does not use its own settings"));
             }
@@ -133,8 +134,12 @@ impl World {
                 })?;
                 self.logins.seed_failed = true;
             }
-            // This world performs no upgrades, and a single node never withdraws.
-            LogEvent::UnsupportedVersion { .. } | LogEvent::Health(_) => {
+            // This world has no upgrades or Kafka clients, and a single node never withdraws.
+            LogEvent::UnsupportedVersion { .. }
+            | LogEvent::Health(_)
+            | LogEvent::KafkaGroup { .. }
+            | LogEvent::TopicPinned { .. }
+            | LogEvent::PinRefused { .. } => {
                 return Err(Violation::new("P-37", format!("unexpected log event: {log_event:?}")));
             }
             LogEvent::ReplicaDeleteFailed { segment, detail } => {

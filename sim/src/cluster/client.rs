@@ -35,6 +35,8 @@ pub(super) enum Op {
     Delete(String),
     Split(String),
     Merge(String),
+    /// Pins or unpins a topic, or adds partitions.
+    Alter(wire::Request),
     /// Obtains a cursor for a topic, then commits it for the named group.
     Seek(String, String),
     Commit(String, String),
@@ -207,8 +209,15 @@ impl World {
                     return Ok(());
                 }
                 known.create_requests += 1;
-                Request::Wire(wire::Request::CreateTopic { topic: Some(bytes(topic)), keyspace_bits: 16 })
+                let (is_fixed, topic) = (self.records.kafka.is_fixed(topic), Some(bytes(topic)));
+                Request::Wire(if is_fixed {
+                    let settings = Default::default();
+                    wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false }
+                } else {
+                    wire::Request::CreateTopic { topic, keyspace_bits: 16 }
+                })
             }
+            Op::Alter(request) => Request::Wire(request.clone()),
             Op::Seal(topic) => Request::Wire(wire::Request::SealTopic { topic: Some(bytes(topic)) }),
             Op::Delete(topic) => {
                 // Never delete a topic that a second create request could recreate.
@@ -410,6 +419,7 @@ impl World {
                 true
             }
             Op::Seek(..)
+            | Op::Alter(_)
             | Op::Reshard(_)
             | Op::Recreate(_)
             | Op::RaftStatus { .. }
@@ -489,6 +499,7 @@ impl World {
                 Op::Administer(_),
                 Reply::DONE | Reply::Ok(Payload::Rebalancing(_) | Payload::FlagEnabled(_)),
             )
+            | (Op::Alter(_), Reply::DONE)
             | (Op::Produce(_), Reply::Ok(Payload::Stored(1)))
             | (Op::Fetch(_), Reply::Fetched(_)) => {}
             (op, reply) => {

@@ -110,6 +110,18 @@ summary! {
     calm_runs,
     /// Error replies to consumers.
     consumer_errors,
+    /// Kafka batches acknowledged, and those of them that an earlier attempt may have stored.
+    kafka_batches,
+    kafka_retries,
+    /// Records delivered to Kafka consumers.
+    kafka_delivered,
+    /// Ends of partitions that were confirmed.
+    kafka_ends,
+    /// Times a Kafka member entered a generation.
+    kafka_assignments,
+    /// Kafka commits acknowledged, and commits of former owners refused.
+    kafka_commits,
+    kafka_stale_commits,
     /// Replicas damaged by fault injection.
     damaged,
     /// Nodes with permanent `EIO` on a volume.

@@ -330,6 +330,7 @@ impl World {
     fn perform(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
         let process_id = (id, self.nodes[&id].boot_id);
         match action {
+            Action::Reply { id, reply } if Self::is_of_kafka_client(id) => self.on_kafka_reply(id, reply),
             Action::Reply { id: request, reply } if Self::is_on_socket(request) => {
                 return self.on_socket_reply(id, request, reply);
             }

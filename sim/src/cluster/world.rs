@@ -62,6 +62,10 @@ pub(super) enum SimEvent {
     /// A consumer group member takes its next action.
     ConsumerTick,
     Socket(super::records::sockets::SocketEvent),
+    /// Kafka clients take their next action.
+    KafkaTick,
+    /// The node's end of a Kafka connection has input.
+    KafkaServe(broker::ConnectionId),
     /// The next step of a targeted fault sequence.
     TargetedFault,
     /// The operator may add, drain or remove a node.
@@ -289,6 +293,8 @@ impl World {
             SimEvent::TopicCreated(topic) => self.use_new_topic(topic),
             SimEvent::RecordsTick => self.records_tick(),
             SimEvent::Socket(event) => self.on_socket_event(event),
+            SimEvent::KafkaTick => self.kafka_tick(),
+            SimEvent::KafkaServe(id) => self.serve_kafka(id),
             SimEvent::ConsumerTick => self.consumer_tick(),
             SimEvent::TargetedFault => self.advance_targeted_fault(),
             SimEvent::OperatorTick => self.operator_tick(),

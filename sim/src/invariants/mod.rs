@@ -4,6 +4,7 @@
 pub(crate) mod control;
 pub(crate) mod deletion;
 pub(crate) mod delivery;
+pub(crate) mod kafka;
 pub(crate) mod one_cluster;
 pub(crate) mod recovery;
 pub(crate) mod repair;

@@ -76,6 +76,14 @@ fn histories() {
 }
 
 #[test]
+fn kafka() {
+    let total = run("kafka", 0..7);
+    exceeds(&total, &[("kafka_batches", 700), ("kafka_retries", 50), ("kafka_delivered", 25_000)]);
+    exceeds(&total, &[("kafka_ends", 1200), ("kafka_assignments", 130), ("kafka_commits", 700)]);
+    exceeds(&total, &[("kafka_stale_commits", 30), ("ranges_removed", 0)]);
+}
+
+#[test]
 fn reads() {
     let total = run("reads", 0..12);
     exceeds(&total, &[("calm_runs", 8), ("delivered", 20_000), ("commits", 1000), ("group_resets", 0)]);
@@ -152,7 +160,7 @@ fn fault_sweep() {
 #[expect(clippy::disallowed_types, reason = "runs the simulator as a subprocess")]
 fn every_world_is_deterministic_across_processes() {
     for World(name, _) in WORLDS {
-        let is_slow = ["cluster", "records", "pipelines", "groups", "reads", "loss"].contains(name);
+        let is_slow = ["cluster", "records", "pipelines", "groups", "reads", "loss", "kafka"].contains(name);
         let seeds = if is_slow { 2 } else { 20 };
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_malachi-sim"));
         let output = command.args(["--world", name, "--seeds", &seeds.to_string()]).output().unwrap();

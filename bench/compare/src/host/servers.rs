@@ -55,7 +55,7 @@ impl Programs {
     pub(super) fn server(&self, arm: Arm, ports: &[[u16; 3]], node: usize, dir: &Path) -> Result<Command> {
         fs::create_dir_all(dir)?;
         let mut command = match arm.system() {
-            System::Malachi => self.malachi(ports, node, dir),
+            System::Malachi => self.malachi(arm, ports, node, dir)?,
             System::Kafka => self.kafka(ports, node, dir)?,
             System::Nats => self.nats(arm, ports, node, dir)?,
         };
@@ -63,12 +63,14 @@ impl Programs {
         Ok(command)
     }
 
-    fn malachi(&self, ports: &[[u16; 3]], node: usize, dir: &Path) -> Command {
+    fn malachi(&self, arm: Arm, ports: &[[u16; 3]], node: usize, dir: &Path) -> Result<Command> {
         let [client, peer, metrics] = ports[node];
+        let (native, kafka) = if arm == Arm::MalachiKafka { (super::port()?, client) } else { (client, 0) };
         let mut command = command(&self.malachi, "server");
         command
             .env("MALACHI_CONFIG_ENV", "dev")
-            .env("MALACHI_TCP_PORT", client.to_string())
+            .env("MALACHI_KAFKA_PORT", kafka.to_string())
+            .env("MALACHI_TCP_PORT", native.to_string())
             .env("MALACHI_CONSOLE_ENABLED", "false")
             .env("MALACHI_DASHBOARD_PORT", metrics.to_string())
             .env("MALACHI_LOG_DATA_DIR", dir.join("log"))
@@ -84,7 +86,7 @@ impl Programs {
                 .env("MALACHI_PEER_PORT", peer.to_string())
                 .env("MALACHI_PEER_ADDRESS", format!("127.0.0.1:{peer}"));
         }
-        command
+        Ok(command)
     }
 
     fn java(&self, log_level: &str, arguments: &str) -> Command {

@@ -34,12 +34,12 @@ impl Series<'_> {
         Ok(self.by_round(arm, metric)?.into_values().collect())
     }
 
-    /// Malachi's figure divided by `arm`'s, over the rounds that both ran.
-    pub(super) fn ratio(&self, arm: Arm, metric: Metric) -> Result<Stat, String> {
-        if let Some(failed) = [Arm::Malachi, arm].into_iter().find(|&arm| self.failure(arm).is_some()) {
+    /// The figure of `ours` divided by `arm`'s, over the rounds that both ran.
+    pub(super) fn ratio(&self, [ours, arm]: [Arm; 2], metric: Metric) -> Result<Stat, String> {
+        if let Some(failed) = [ours, arm].into_iter().find(|&arm| self.failure(arm).is_some()) {
             return Err(format!("{} failed", failed.system().name()));
         }
-        let (ours, theirs) = (self.by_round(Arm::Malachi, metric)?, self.by_round(arm, metric)?);
+        let (ours, theirs) = (self.by_round(ours, metric)?, self.by_round(arm, metric)?);
         let ratio: Stat = ours.iter().filter_map(|(round, ours)| Some(ours / theirs.get(round)?)).collect();
         if ratio.median.is_nan() { Err(NO_FIGURE.into()) } else { Ok(ratio) }
     }
@@ -118,6 +118,7 @@ impl Arm {
             Self::MalachiAgain => "Malachi again",
             Self::KafkaFsync => "Kafka, fsync",
             Self::Kafka => "Kafka, no fsync",
+            Self::MalachiKafka => "Malachi, Java",
             Self::NatsFsync => "NATS, fsync",
             Self::Nats => "NATS, no fsync",
         }

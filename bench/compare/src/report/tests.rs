@@ -42,6 +42,12 @@ fn targets_and_losses_follow_the_direction_of_each_metric() {
 }
 
 #[test]
+fn the_kafka_client_has_its_own_targets() {
+    let page = page(&[(Arm::Malachi, 0, 400.0), (Arm::MalachiKafka, 0, 280.0), (Arm::KafkaFsync, 0, 200.0)]);
+    assert_has(&page, "| Kafka, fsync | Small records | records/s | ≥ 1.5 | **missed**: 1.40");
+}
+
+#[test]
 fn ratios_pair_equal_rounds() {
     let page = page(&[(Arm::Malachi, 0, 100.0), (Arm::Malachi, 1, 600.0), (Arm::Kafka, 1, 200.0)]);
     assert_has(&page, "met: 3.00 (3.00 to 3.00)");

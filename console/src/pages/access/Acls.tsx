@@ -71,7 +71,7 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
           <Group align="end" gap="xs">
             <NativeSelect
               label="Operation"
-              data={["consume", "produce", "group"]}
+              data={["consume", "produce", "manage", "group"]}
               {...form.getInputProps("operation")}
             />
             <TextInput
@@ -92,6 +92,12 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
           <Notice tone="info">
             The user may use, reset and delete the matching consumer groups. Unless the pattern is just *,
             users without such a grant lose access to them at once.
+          </Notice>
+        )}
+        {form.values.operation === "manage" && (
+          <Notice tone="info">
+            The user may create, grow, configure and delete the matching topics, and delete their records.
+            This allows no reading or writing.
           </Notice>
         )}
         <ErrorNotice error={grant.error} />

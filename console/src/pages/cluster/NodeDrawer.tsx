@@ -19,6 +19,12 @@ export function NodeDrawer({ node, onClose }: { node: Schema<"Node">; onClose: (
             ["Id", node.id],
             ["Client address", node.client ?? "–"],
             ["Peer address", node.peer],
+            ...(node.kafka
+              ? ([
+                  ["Kafka broker id", node.kafka.id],
+                  ["Kafka addresses", node.kafka.addresses.join(", ")],
+                ] as const)
+              : []),
             ["Attributes", attributesOf(node).join(", ") || "None"],
             ...(detail.data?.disks ?? []).map(
               (disk) => [`${humanize(disk.directory)} disk`, <DiskBar disk={disk} />] as const,

@@ -28,7 +28,9 @@ const COLUMNS: ColumnDef<Node>[] = [
       <>
         <Link to={nodePath(node.id)}>{node.name}</Link>
         <Text size="xs" c="dimmed">
-          {[node.client, ...attributesOf(node)].filter(Boolean).join(" · ")}
+          {[node.client, node.kafka && `Kafka id ${node.kafka.id}`, ...attributesOf(node)]
+            .filter(Boolean)
+            .join(" · ")}
         </Text>
       </>
     ),
@@ -176,6 +178,7 @@ function JoinInstructions() {
               "MALACHI_PEER_TLS_KEYFILE=<its key>",
               "MALACHI_PEER_TLS_CACERTFILE=<the cluster's CA>",
               "MALACHI_CLUSTER_SECRET=<if the other nodes have one>",
+              "MALACHI_KAFKA_PORT=<if the other nodes have one>",
               `MALACHI_SEED_NODES=${seeds.join()}`,
             ].join("\n")}
           </Code>

@@ -1,4 +1,4 @@
-import { SimpleGrid } from "@mantine/core";
+import { SimpleGrid, Text } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { Users } from "lucide-react";
@@ -15,6 +15,7 @@ import {
   Panel,
   Stat,
   Stats,
+  Status,
   TimeChart,
   Verdict,
 } from "@/components";
@@ -46,17 +47,53 @@ function useGroup(path: GroupPath) {
   });
 }
 
+const listIds = (ids: number[]) =>
+  ids.length <= RANGES_LISTED_MAX ? ids.join(", ") || "None" : `${ids.length} in all`;
+
 const memberColumns: ColumnDef<Schema<"Member">>[] = [
-  { header: "Member", accessorKey: "member" },
+  {
+    header: "Member",
+    accessorKey: "member",
+    cell({ row }) {
+      const { member, kafka } = row.original;
+      return (
+        <>
+          {member}
+          {kafka && (
+            <Text size="xs" c="dimmed">
+              {kafka.client_id} · {kafka.host}
+              {kafka.instance_id && ` · static as ${kafka.instance_id}`}
+            </Text>
+          )}
+        </>
+      );
+    },
+  },
   {
     header: "Assigned ranges",
     cell({ row }) {
       const { assignment, ranges } = row.original;
-      return assignment && ranges <= RANGES_LISTED_MAX ? assignment.join(", ") || "None" : `${ranges} in all`;
+      return assignment ? listIds(assignment) : `${ranges} in all`;
     },
   },
   numberColumn("Since last heartbeat", (member) => member.idle_ms, formatDuration),
 ];
+
+const kafkaMemberColumns = memberColumns.toSpliced(1, 0, {
+  header: "Partitions",
+  cell: ({ row }) => (row.original.kafka ? listIds(row.original.kafka.partitions) : "–"),
+});
+
+function KafkaState({ state }: Schema<"KafkaGroup">) {
+  return <Status tone={state === "Stable" ? "good" : state === "Empty" ? "neutral" : "warn"}>{state}</Status>;
+}
+
+function describeKafka({ state, protocol, assignor }: Schema<"KafkaGroup">): string {
+  if (state === "Unknown") return "The Kafka coordinator did not answer, so members may be missing.";
+  return ["Kafka group", protocol && `${protocol} protocol`, assignor && `${assignor} assignor`]
+    .filter(Boolean)
+    .join(" · ");
+}
 
 function rangeColumns({ topic, members }: Group): ColumnDef<Schema<"RangeLag">>[] {
   const owners = new Map(
@@ -93,7 +130,9 @@ export function GroupPage() {
   const button = {
     needs: "operator",
     variant: "default",
-    disabledReason: !group && "The group has not loaded.",
+    disabledReason: group
+      ? group.members.some(({ kafka }) => kafka) && "Stop the group’s Kafka consumers first."
+      : "The group has not loaded.",
   } as const;
   const Dialog = dialog && { reset: ResetGroup, delete: DeleteGroup }[dialog];
   return (
@@ -103,6 +142,8 @@ export function GroupPage() {
         { label: "Consumer groups", to: "/groups" },
         { label: topic, to: topicPath(topic, "groups") },
       ]}
+      badge={group?.kafka && <KafkaState {...group.kafka} />}
+      description={group?.kafka && describeKafka(group.kafka)}
       actions={
         <>
           <ActionButton {...button} onClick={() => setDialog("reset")}>
@@ -122,7 +163,7 @@ export function GroupPage() {
           <Stat label="Time until data loss" {...headroom(group)} hint="when retention overtakes the group" />
         </Stats>
       )}
-      {group && group.idle_members > 0 && (
+      {group && !group.kafka && group.idle_members > 0 && (
         <Notice
           tone="warn"
           title={`More members than ranges: ${plural(group.idle_members, "member")} without work`}
@@ -165,7 +206,14 @@ export function GroupPage() {
           )
         }
       >
-        {({ members }) => <DataTable label="Members" columns={memberColumns} rows={members} pageSize={10} />}
+        {({ members, kafka }) => (
+          <DataTable
+            label="Members"
+            columns={kafka ? kafkaMemberColumns : memberColumns}
+            rows={members}
+            pageSize={10}
+          />
+        )}
       </Panel>
       {group && (
         <Panel title="Lag by range" flush>

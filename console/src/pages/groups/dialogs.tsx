@@ -172,8 +172,9 @@ export function DeleteGroup({ path, group, onClose }: Props) {
       onConfirm={remove.mutate}
       onClose={onClose}
     >
-      The group’s position in {group.topic} is lost, so its next consumer starts from the earliest record. If
-      the topic’s policy keeps unread records longer, it no longer waits for this group.
+      The group’s position in {group.topic} is lost, so its next consumer starts{" "}
+      {group.kafka ? "where its auto.offset.reset says" : "from the earliest record"}. If the topic’s policy
+      keeps unread records longer, it no longer waits for this group.
       {blocked && (
         <Notice tone="warn" title="Stop its consumers first">
           They would create the group again.

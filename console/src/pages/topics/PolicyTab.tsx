@@ -10,6 +10,7 @@ import { ConfirmRetention } from "./ConfirmRetention";
 import { LimitsEditor } from "./LimitsEditor";
 import { PolicyEditor } from "./PolicyEditor";
 import { describeOverrides, SETTINGS, type Setting } from "./policySettings";
+import { TopicSettings } from "./TopicSettings";
 
 type Policy = Schema<"Policy">;
 type Dialog = { kind: "bind" | "edit" | "limits"; policy?: Policy } | { kind: "delete"; policy: Policy };
@@ -141,6 +142,7 @@ export function PolicyTab() {
           <DataTable label="Settings in effect" columns={settingColumns(data)} rows={[...SETTINGS]} />
         )}
       </Panel>
+      <TopicSettings topic={topic} />
       <Panel
         flush
         title="Policies"

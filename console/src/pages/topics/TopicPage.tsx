@@ -9,7 +9,9 @@ import { formatBytes, plural } from "@/lib/format";
 import { topicPath } from "@/lib/url";
 import { totals } from "./keyspace/model";
 import { rangesQuery } from "./keyspace/rangesQuery";
+import { ChangePartitioning, describeKind } from "./partitioning";
 import { State } from "./State";
+import { topicQuery } from "./topicQuery";
 
 const TABS = { Keyspace: "", Records: "records", Segments: "segments", Groups: "groups", Policy: "policy" };
 
@@ -18,11 +20,7 @@ export function TopicPage() {
   const { topic = "" } = useParams();
   const [dialog, setDialog] = useState<"seal" | "delete">();
   const params = { path: { topic } };
-  const { data, error } = useQuery({
-    queryKey: ["topic", topic],
-    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/topics/{topic}", { params, signal })),
-    refetchInterval: POLL_MS,
-  });
+  const { data, error } = useQuery({ ...topicQuery(topic), refetchInterval: POLL_MS });
   const seal = useMutation({
     mutationFn: () => unwrap(api.POST("/api/v1/topics/{topic}/seal", { params })),
     meta: { success: "Topic sealed" },
@@ -47,8 +45,10 @@ export function TopicPage() {
       title={topic}
       crumbs={crumbs}
       badge={data && <State state={data.state} />}
+      description={data && describeKind(data)}
       actions={
         <>
+          {data && <ChangePartitioning topic={data} />}
           <ActionButton
             needs="operator"
             variant="default"

@@ -1,4 +1,4 @@
-import { NumberInput, TextInput } from "@mantine/core";
+import { NativeSelect, NumberInput, TextInput } from "@mantine/core";
 import { keepPreviousData, useMutation, useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { Layers, Plus } from "lucide-react";
@@ -17,16 +17,18 @@ import {
   Panel,
   SearchInput,
 } from "@/components";
-import { formatBytes } from "@/lib/format";
+import { formatBytes, humanize } from "@/lib/format";
 import { topicPath, usePaging, useUrlState } from "@/lib/url";
+import { RANGES_MAX } from "./partitioning";
 import { State } from "./State";
 
-const columns: ColumnDef<Schema<"Topic">>[] = [
+const columns: ColumnDef<Schema<"ListedTopic">>[] = [
   {
     header: "Topic",
     cell: ({ row }) => <Link to={topicPath(row.original.topic)}>{row.original.topic}</Link>,
   },
   { header: "State", cell: ({ row }) => <State state={row.original.state} /> },
+  { header: "Kind", cell: ({ row }) => humanize(row.original.kind ?? "–") },
   numberColumn("Active ranges", (topic) => topic.active_ranges),
   numberColumn("Segments", (topic) => topic.segments),
   numberColumn("Size", (topic) => topic.bytes, formatBytes),
@@ -86,7 +88,13 @@ function CreateTopic({ onClose }: { onClose: () => void }) {
   const [topic, setTopic] = useState("");
   const [ranges, setRanges] = useState<string | number>(1);
   const [retention, setRetention] = useState("");
-  const body = { topic, ranges: Number(ranges) || undefined, retention: retention.trim() || undefined };
+  const [fixed, setFixed] = useState(false);
+  const body = {
+    topic,
+    fixed,
+    ranges: Number(ranges) || undefined,
+    retention: retention.trim() || undefined,
+  };
   const navigate = useNavigate();
   const create = useMutation({
     mutationFn: () => unwrap(api.POST("/api/v1/topics", { body })),
@@ -109,11 +117,19 @@ function CreateTopic({ onClose }: { onClose: () => void }) {
         onChange={(event) => setTopic(event.target.value)}
         data-autofocus
       />
+      <NativeSelect
+        label="Kind"
+        data={[
+          { value: "elastic", label: "Elastic: ranges split and merge with the load" },
+          { value: "fixed", label: "Fixed: Kafka’s partitions, for Kafka producers" },
+        ]}
+        onChange={(event) => setFixed(event.target.value === "fixed")}
+      />
       <NumberInput
-        label="Initial ranges"
-        description="One for each consumer of a group. Busy ranges also split automatically"
+        label={fixed ? "Partitions" : "Initial ranges"}
+        description="At least one for each consumer of a group"
         min={1}
-        max={16384}
+        max={RANGES_MAX}
         allowDecimal={false}
         value={ranges}
         onChange={setRanges}

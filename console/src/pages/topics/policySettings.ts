@@ -100,7 +100,7 @@ export const SETTINGS = [
   {
     key: "auto_split",
     label: "Automatic splits",
-    effect: "Splits and merges ranges with their load",
+    effect: "Splits and merges ranges with their load, in elastic topics only",
     ...SWITCH,
   },
 ] as const;

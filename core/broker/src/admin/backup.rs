@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use metadata::machine::Version;
 use metadata::vnode::{Command, Export};
-use storage::format::batch::Seed;
+use storage::format::batch::{Flags, Seed};
 use storage::format::portable;
 use storage::store;
 use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, limits};
@@ -19,6 +19,7 @@ use crate::api::config::OrphanPolicy;
 use crate::api::event::RequestId;
 use crate::api::policy;
 use crate::context::Context;
+use crate::control::upgrade::enabled_format;
 use crate::maintenance::preview_expiry;
 use crate::metadata::{Catalog, placement_rules};
 use crate::replica::EPOCH_FIRST;
@@ -148,6 +149,10 @@ fn stage(ctx: &mut Context, id: RequestId, segment: SegmentId, node: NodeId, wri
         Write::Append { source, frames } => {
             let old = Seed::of(SegmentId { range: RangeId { topic: source, ..segment.range }, ..segment });
             let mut batches = portable::decode(frames, old).ok_or(Reason::MalformedRequest)?;
+            // Release 0.2.0 could not open this replica after a rollback.
+            if batches.iter().any(|batch| batch.header.flags.has(Flags::KAFKA)) && enabled_format(ctx) < 3 {
+                return Err(Reason::UpgradePending);
+            }
             portable::reseed(&mut batches, old, Seed::of(segment));
             store::Request::Append { segment, epoch, batches }
         }

@@ -32,6 +32,11 @@ pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Res
     let (meta, local) = (&ctx.meta, ctx.rt.config.node);
     let (state, group) = (meta.cluster(), ctx.raft.group(CLUSTER));
     let memberships = vnode_memberships(ctx);
+    let kafka = |id| {
+        let addresses: Vec<&str> = state.kafka_addresses(id)?.values().map(|it| it.as_str()).collect();
+        let value = format!("{} {}", state.broker_id(id)?, addresses.join(" "));
+        (!addresses.is_empty()).then(|| (text(ClusterNode::KAFKA_ATTRIBUTE), text(&value)))
+    };
     let node = |(id, node): (NodeId, &cluster::Node)| ClusterNode {
         node: id,
         name: text(node.name.as_str()),
@@ -51,7 +56,12 @@ pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Res
             Health::Unknown => NodeHealth::Unknown,
         },
         vnodes: count(memberships.get(&id).map_or(0, BTreeSet::len)),
-        attributes: node.attributes.iter().map(|(key, value)| (text(key), text(value))).collect(),
+        attributes: node
+            .attributes
+            .iter()
+            .map(|(key, value)| (text(key), text(value)))
+            .chain(kafka(id))
+            .collect(),
     };
     let nodes = state.nodes().filter(|(id, _)| after.is_none_or(|after| *id > after)).map(node);
     let budget = ctx.rt.config.frame_bytes_max.saturating_sub(STATUS_OVERHEAD_BYTES);

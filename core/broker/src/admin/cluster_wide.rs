@@ -31,8 +31,12 @@ const SUMMARY_AGE_MIN: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) enum Waiter {
     Client(RequestId, Box<Call>),
+    Offsets(RequestId, Box<super::group_offsets::Pending>),
     PolicyPurge,
     Summaries,
+    Directory,
+    /// The requests of this user.
+    TopicIds(std::sync::Arc<str>),
 }
 
 #[derive(Debug)]
@@ -158,8 +162,14 @@ impl Admin {
                     let outcome = self.resume(deps, id, *call, tally);
                     finish(deps.ctx, id, outcome);
                 }
+                Waiter::Offsets(id, pending) => {
+                    let outcome = pending.resume(deps.ctx, tally);
+                    finish(deps.ctx, id, outcome);
+                }
                 Waiter::PolicyPurge => self.policy_purge.on_tally(deps.ctx, tally),
                 Waiter::Summaries => {}
+                Waiter::Directory => self.directory.on_tally(deps.ctx, &mut self.census, tally),
+                Waiter::TopicIds(user) => self.topic_ids.on_tally(deps.ctx, &user, &tally),
             }
         }
     }

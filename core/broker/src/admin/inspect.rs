@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use metadata::vnode::{self, Sealed, SegmentState, Topic, Vnode};
 use types::{GroupName, Offset, RangeId, RangeSeq, TopicId, TopicName};
-use wire::response::{GroupNames, RangeInfo, RangeState, TopicInfo, TopicState, TopicSummary};
+use wire::response::{
+    GroupNames, PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummary,
+};
 use wire::{Payload, Reason, Str};
 
 use super::{Deps, Outcome, count, group_key, page, ready, resolve_topic, text};
@@ -71,6 +73,23 @@ pub(super) fn describe_topic(
     let mut summary = summary(vnode, topic, entry);
     summary.groups = groups.unwrap_or(summary.groups);
     ready(Payload::Topic(TopicInfo { summary, ranges, more }))
+}
+
+pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) -> Outcome {
+    let id = accessible_topic(ctx, session, topic)?;
+    let topic = ctx.meta.state_for(id).topic(id).ok_or(Reason::NoSuchTopic)?;
+    let pin =
+        |pin: &vnode::Pin| PinInfo { user: pin.user.clone(), at_ms: pin.at.0, is_implicit: pin.is_implicit };
+    ready(Payload::Setup(Box::new(TopicSetup {
+        kind: match topic.kind() {
+            vnode::TopicKind::Elastic => TopicKind::Elastic,
+            vnode::TopicKind::Pinned => TopicKind::Pinned,
+            vnode::TopicKind::Fixed => TopicKind::Fixed,
+        },
+        partitions: count(topic.partition_count()),
+        pin: topic.ext.pin.as_deref().map(pin),
+        settings: topic.ext.settings.iter().map(|(name, value)| (name.into(), value.into())).collect(),
+    })))
 }
 
 fn range_info(

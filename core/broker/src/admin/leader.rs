@@ -34,12 +34,12 @@ pub(super) fn start(deps: &mut Deps<'_>, id: RequestId, session: &Session, reque
         Target::Group(CLUSTER),
         forward(body.freeze()),
         Retry::IfNotExecuted,
-        AdminCall(id, Box::new(request)),
+        AdminCall::Leader(id, Box::new(request)),
     );
     PENDING
 }
 
-pub(crate) fn on_call(deps: &mut Deps<'_>, AdminCall(id, request): AdminCall, result: CallResult) {
+pub(super) fn on_call(deps: &mut Deps<'_>, id: RequestId, request: &Request, result: CallResult) {
     let decode = |body| match wire::response::Reply::split(body).and_then(|it| it.decode(request.api_key())) {
         Ok(Response::Ok(plan)) => Ok(plan),
         Ok(Response::Error(reason)) => Err(reason),
@@ -48,7 +48,7 @@ pub(crate) fn on_call(deps: &mut Deps<'_>, AdminCall(id, request): AdminCall, re
     let result = match result {
         Ok((_, response)) => response_body(response).and_then(decode),
         // Any node can show a dry run's plan, along with the refusal.
-        Err(CallError::NoLeader) => run(deps, &request),
+        Err(CallError::NoLeader) => run(deps, request),
         Err(CallError::Overloaded) => Err(Reason::Overloaded),
         Err(CallError::Unknown) => Err(Reason::Timeout),
     };

@@ -10,7 +10,10 @@ mod cluster;
 mod cluster_wide;
 mod explain;
 mod flags;
+mod group_offsets;
 mod inspect;
+mod kafka;
+pub(crate) mod kafka_needs;
 mod leader;
 mod page;
 mod policies;
@@ -39,7 +42,7 @@ use crate::api::event::{CallId, RequestId};
 use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::api::session::Session;
-use crate::budget::Reserve;
+use crate::budget::{Pool, Reserve};
 use crate::context::Context;
 use crate::control::{Control, JoinCheck};
 use crate::deferred::Deferred;
@@ -51,10 +54,11 @@ use crate::native::consume::{self, Consumers};
 use crate::native::scan;
 use crate::read::Reader;
 use crate::runtime::tags::admin::{
-    AdminClusterProposal, AdminIo, AdminRpc, AdminTimer, Closure, ClusterChange,
+    AdminCall, AdminClusterProposal, AdminIo, AdminRpc, AdminTimer, Closure, ClusterChange,
 };
+use crate::runtime::tags::groups::KafkaQuery;
 use crate::runtime::tags::{Barrier, Scope};
-use crate::runtime::{ClusterResult, InternalEvent, ProposalError, ReplicaResponse};
+use crate::runtime::{CallResult, ClusterResult, InternalEvent, ProposalError, ReplicaResponse};
 use crate::write::Writer;
 use cluster_wide::Waiter;
 use raft_status::PartialReply;
@@ -62,7 +66,6 @@ use raft_status::PartialReply;
 pub(crate) use explain::raft_group_names;
 pub use inspect::RangeOutline;
 pub(crate) use inspect::topic_outline;
-pub(crate) use leader::on_call;
 pub(crate) use requirements::{
     lacks_access, lacks_topic_or_range, may_load, needs_unavailable_vnode, topic_of, topic_of_forward,
 };
@@ -84,6 +87,11 @@ pub(crate) struct Admin {
     inspections: segments::Inspections,
     raft_queries: raft_status::Queries,
     census: census::Census<Waiter>,
+    directory: kafka::directory::Directory,
+    topic_ids: kafka::topic_ids::TopicIds,
+    native_members: kafka::native_members::Queries,
+    /// Each user's share of the queries about Kafka's groups.
+    group_queries: Pool,
     summaries_asked: cluster_wide::SummariesAsked,
     policy_purge: policy_purge::PolicyPurge,
     violations: violations::Violations,
@@ -123,6 +131,10 @@ impl Admin {
             inspections: segments::Inspections::default(),
             raft_queries: raft_status::Queries::default(),
             census: census::Census::new(),
+            directory: kafka::directory::Directory::default(),
+            topic_ids: kafka::topic_ids::TopicIds::default(),
+            native_members: kafka::native_members::Queries::default(),
+            group_queries: Pool::new(census::QUERIES_MAX / 2),
             summaries_asked: cluster_wide::SummariesAsked::new(),
             policy_purge: policy_purge::PolicyPurge::default(),
             violations: violations::Violations::default(),
@@ -149,7 +161,7 @@ impl Admin {
         session: &Session,
         request: Request,
     ) {
-        let outcome = requirements::authorize(&deps.ctx.meta, session, &request).and_then(|()| {
+        let outcome = requirements::authorize(deps.ctx, session, &request).and_then(|()| {
             let (queue, needs) = if let Some(needs) = requirements::freshness(deps.ctx, &request) {
                 (&mut self.deferred, needs)
             } else if let Some(needs) = requirements::reported_metadata(&deps.ctx.meta, &request) {
@@ -196,6 +208,7 @@ impl Admin {
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: AdminTimer) {
         match timer {
             AdminTimer::CensusStep => self.census.on_timer(deps.ctx),
+            AdminTimer::TopicIds => self.topic_ids.on_timer(deps.ctx, &mut self.census),
             _ if deps.ctx.rt.is_suspended() => {}
             AdminTimer::Summaries => self.refresh_oldest_summaries(deps.ctx),
             AdminTimer::PolicyPurge => self.policy_purge.start(deps.ctx, &mut self.census),
@@ -215,6 +228,7 @@ impl Admin {
         let ctx = &mut *deps.ctx;
         let request = match request {
             Request::Wire(request) => request,
+            Request::Kafka(request) => return self.dispatch_kafka(ctx, id, session, *request),
             Request::CheckAdmin => return ready(Payload::Empty),
             Request::DefinePolicy { name, policy } => return policies::define(ctx, id, name, policy),
             Request::SetPassword { change, hash } => {
@@ -226,16 +240,23 @@ impl Admin {
             return self.ask(ctx, id, cluster_wide::Call::new(session, request), inquiry);
         }
         match request {
-            R::CreateTopic { ref topic, keyspace_bits }
-            | R::CreateTopicWith { ref topic, keyspace_bits, .. } => {
+            R::CreateTopic { ref topic, .. }
+            | R::CreateTopicWith { ref topic, .. }
+            | R::CreateFixedTopic { ref topic, .. } => {
                 let setup = settings::initial(&request)?;
                 // The limit on topics must notice a vnode that is filling up.
                 let name = TopicName::new(topic.as_deref().unwrap_or_default());
                 let owner = name.ok().map(|name| ctx.meta.vnode_for_name(&name));
                 self.refresh_summaries(ctx, |vnode| Some(vnode) == owner);
-                topics::create(ctx, &mut self.topic_reserve, id, session, topic, keyspace_bits, setup)
+                topics::create(ctx, &mut self.topic_reserve, id, session, topic, setup)
             }
             R::AlterTopic { topic, settings } => settings::alter(ctx, id, &topic, &settings),
+            R::AddPartitions { topic, total, dry_run } => {
+                topics::add_partitions(ctx, id, session, &topic, total, dry_run)
+            }
+            R::PinTopic { topic, pinned } => topics::pin(ctx, id, session, &topic, pinned),
+            R::ForceSplitRange { topic, range } => topics::force_split(ctx, id, &topic, range),
+            R::DescribeSetup { topic } => inspect::describe_setup(ctx, session, &topic),
             R::SealTopic { topic } => topics::seal(ctx, id, &topic),
             R::DeleteTopic { topic } => topics::delete(ctx, id, &topic, Closure::Delete),
             R::ForceDeleteTopic { topic } => topics::delete(ctx, id, &topic, Closure::ForceDelete),
@@ -263,6 +284,11 @@ impl Admin {
             R::DescribeGroup { topic, group } => {
                 let key = inspect::describable_group(ctx, session, &topic, &group)?;
                 deps.delegate(|groups, deps| groups.describe_group(deps, id, key))
+            }
+            R::DescribeKafkaGroup { topic, group } => {
+                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                groups::kafka::query_kafka_group(ctx, key, KafkaQuery::Describe(id));
+                PENDING
             }
             R::GroupLag { topic, group, from_range, max } => {
                 let key = inspect::describable_group(ctx, session, &topic, &group)?;
@@ -327,8 +353,10 @@ impl Admin {
                 self.explainer.forget(*connection);
                 self.inspections.forget(*connection);
                 self.raft_queries.forget(*connection);
+                self.directory.forget(*connection);
+                self.topic_ids.forget(*connection);
                 self.census
-                    .forget(|waiter| matches!(waiter, Waiter::Client(id, _) if id.connection == *connection));
+                    .forget(|waiter| matches!(waiter, Waiter::Client(id, _) | Waiter::Offsets(id, _) if id.connection == *connection));
             }
             InternalEvent::Serving => {
                 deps.ctx.rt.after(deps.ctx.rt.config.retention.interval, AdminTimer::PolicyPurge);
@@ -343,8 +371,8 @@ impl Admin {
                 deps.ctx.rt.timers.set_earliest(AdminTimer::Summaries, at);
             }
             InternalEvent::MetadataAdvanced => violations::Violations::wake(deps.ctx),
-            InternalEvent::LagMeasured { requester, key, lag, past_end } => {
-                self.explainer.on_lag_measured(deps, requester, key, lag, *past_end)
+            InternalEvent::LagMeasured { requester, key, report, past_end } => {
+                self.explainer.on_lag_measured(deps, requester, key, report, *past_end)
             }
             _ => {}
         }
@@ -356,6 +384,8 @@ impl Admin {
             return leader::answer(deps, node, call, &forward.body);
         } else if forward.body.first() == Some(&census::TAG) {
             return self.census.answer(deps.ctx, node, call, forward.body);
+        } else if forward.body.first() == Some(&kafka::native_members::TAG) {
+            return kafka::native_members::answer(deps, node, call, forward.body);
         } else if forward.body.first() == Some(&JoinCheck::TAG) {
             let body = JoinCheck::answer_peer(deps.ctx, node, forward.body);
             return respond(deps.ctx, node, call, body);
@@ -365,6 +395,13 @@ impl Admin {
             return self.explainer.answer_peer(deps, node, call, forward.body);
         };
         respond(deps.ctx, node, call, Some(body));
+    }
+
+    pub(crate) fn on_call(&mut self, deps: &mut Deps<'_>, tag: AdminCall, result: CallResult) {
+        match tag {
+            AdminCall::Leader(id, request) => leader::on_call(deps, id, &request, result),
+            AdminCall::NativeMembers(id) => self.native_members.on_call(deps.ctx, id, result),
+        }
     }
 
     pub(crate) fn on_rpc(

@@ -213,6 +213,7 @@ fn with_own_settings(mut all: TopicPolicy, own: &Policy) -> TopicPolicy {
     let fields = [
         ("retention", apply(&mut all.age_ms_max, &own.age_ms_max) || has_other_ages),
         ("retention size", apply(&mut all.topic_bytes_max, &own.topic_bytes_max)),
+        ("size limit per range", apply(&mut all.bytes_max, &own.bytes_max)),
         ("replicas", apply(&mut all.replicas, &own.placement.replicas.map(|it| usize::from(*it)))),
     ];
     let (kind, name) =

@@ -13,7 +13,7 @@ use wire::backup::Request as Step;
 use wire::request::{Commit, Depth, PreviewRetention, ResetGroup, Subject};
 use wire::{Reason, Request as R, Str};
 
-use super::{group_key, resolve_topic};
+use super::{group_key, kafka_needs, resolve_topic};
 use crate::api::request::{NewPassword, Request};
 use crate::api::session::{Operation, Role, Session};
 use crate::auth;
@@ -22,11 +22,20 @@ use crate::deferred::Freshness;
 use crate::groups;
 use crate::metadata::Catalog;
 
-pub(super) fn authorize(meta: &Catalog, session: &Session, request: &Request) -> Result<(), Reason> {
+pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> Result<(), Reason> {
+    let meta = &ctx.meta;
     let is_allowed = match request {
+        Request::Wire(R::CreateFixedTopic { topic, settings, .. })
+            if super::settings::are_open_to_creators(ctx, settings) =>
+        {
+            auth::can_create_topic(ctx, session, topic.as_deref().unwrap_or_default())
+        }
         Request::Wire(request) => {
             required_role(request).is_none_or(|role| auth::has_role(meta, session, role))
+                || managed_topic(request)
+                    .is_some_and(|it| auth::is_authorized(ctx, session, Operation::Manage, it))
         }
+        Request::Kafka(request) => kafka_needs::is_permitted(ctx, session, request.needs()),
         Request::SetPassword { change: NewPassword::Own { .. }, .. } => {
             auth::user_info(meta, session).is_some()
         }
@@ -38,7 +47,7 @@ pub(super) fn authorize(meta: &Catalog, session: &Session, request: &Request) ->
 /// Repeats the checks of a request that has waited. Meanwhile its topic may have been evicted, or have moved to
 /// a vnode that is not loaded, and would then seem not to exist.
 pub(super) fn check_after_wait(ctx: &Context, session: &Session, request: &Request) -> Result<(), Reason> {
-    authorize(&ctx.meta, session, request)?;
+    authorize(ctx, session, request)?;
     if needs_unavailable_vnode(ctx, session, request) { Err(Reason::Unavailable) } else { Ok(()) }
 }
 
@@ -47,9 +56,12 @@ pub(super) fn check_after_wait(ctx: &Context, session: &Session, request: &Reque
 fn required_role(request: &R) -> Option<Role> {
     match request {
         R::CreateTopic { .. } | R::ListTopics { .. } | R::DescribeTopic { .. } | R::Routes { .. } => None,
-        R::DescribeLayout { .. } | R::SeekTime { .. } | R::ClusterTime => None,
+        R::DescribeLayout { .. } | R::DescribeSetup { .. } | R::SeekTime { .. } | R::ClusterTime => None,
         R::CreateTopicWith { settings, .. } if settings.0.is_empty() => Some(Role::Operator),
-        R::ListGroups { .. } | R::DescribeGroup { .. } | R::GroupLag { .. } => None,
+        R::ListGroups { .. }
+        | R::DescribeGroup { .. }
+        | R::DescribeKafkaGroup { .. }
+        | R::GroupLag { .. } => None,
         R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => None,
         // Verification reads whole replicas, which is too much load to allow a viewer.
         R::ListSegments { depth: Depth::Verify, .. }
@@ -57,6 +69,9 @@ fn required_role(request: &R) -> Option<Role> {
         | R::DeleteTopic { .. }
         | R::ForceDeleteTopic { .. }
         | R::SplitRange { .. }
+        | R::ForceSplitRange { .. }
+        | R::PinTopic { .. }
+        | R::AddPartitions { .. }
         | R::MergeRanges { .. }
         | R::BindTopicPolicy { .. }
         | R::FinalizeUpgrade => Some(Role::Operator),
@@ -75,6 +90,26 @@ fn required_role(request: &R) -> Option<Role> {
         | R::ListSegments { .. }
         | R::Explain(_) => Some(Role::Viewer),
         _ => Some(Role::Admin),
+    }
+}
+
+/// The topic on which a `manage` grant can stand in for the required role.
+fn managed_topic(request: &R) -> Option<&[u8]> {
+    match request {
+        R::ListSegments { depth: Depth::Verify, .. } => None,
+        R::CreateTopicWith { topic, .. }
+        | R::AlterTopic { topic, .. }
+        | R::SplitRange { topic, .. }
+| R::CreateFixedTopic { topic, .. }
+| R::AddPartitions { topic, .. }
+| R::PinTopic { topic, .. }
+| R::ForceSplitRange { topic, .. }
+        | R::DeleteTopic { topic }
+        // A client shows what a change would delete with these.
+        | R::GetPolicy { topic }
+        | R::ListSegments { topic, .. }
+        | R::PreviewRetention(PreviewRetention { topic, .. }) => topic.as_deref(),
+        _ => None,
     }
 }
 
@@ -102,30 +137,35 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
     match request {
         Request::Produce(produce) => produces(&produce.topic),
         Request::CheckProduce { topic } => produces(topic),
+        Request::Kafka(request) => kafka_needs::is_permitted(ctx, session, request.needs()),
         Request::Fetch(fetch) => consumes(&fetch.topic, &fetch.group),
         Request::Subscribe(it) | Request::OpenStream(it) => consumes(&it.consumer.topic, &it.consumer.group),
         // The stream was permitted when it opened.
         Request::AckStream { .. } | Request::CloseStream { .. } | Request::Wire(R::StreamAck(_)) => true,
         Request::Wire(operation) => match operation {
             R::NewProducer { topic } => produces(topic),
-            R::CreateTopic { topic, .. } | R::Routes { topic } => produces(topic) || operates(),
+            R::CreateTopic { topic, .. } | R::Routes { topic } => {
+                auth::can_create_topic(ctx, session, bytes(topic))
+            }
             R::DescribeLayout { topic } => consumes(topic, &None),
             R::SeekTime { topic, .. } => consumes(topic, &None) || operates(),
             R::Commit(Commit { topic, group, .. }) | R::LeaveGroup { topic, group, .. } => {
                 consumes(topic, group)
             }
-            R::DescribeTopic { topic, .. } | R::ListGroups { topic, .. } => sees_topic(topic),
-            R::DescribeGroup { topic, group } | R::GroupLag { topic, group, .. } => {
-                sees_topic(topic) && sees_group(group)
+            R::DescribeTopic { topic, .. } | R::DescribeSetup { topic } | R::ListGroups { topic, .. } => {
+                sees_topic(topic)
             }
+            R::DescribeGroup { topic, group }
+            | R::DescribeKafkaGroup { topic, group }
+            | R::GroupLag { topic, group, .. } => sees_topic(topic) && sees_group(group),
             R::DeleteGroup { topic, group, .. } => manages(topic, group),
             R::ResetGroup(to) => manages(&to.topic, &to.group) && sees_group(&to.source_group),
             R::CreateGroup(ResetGroup { topic, group, source_group, .. }) => {
                 (consumes(topic, group) || manages(topic, group)) && sees_group(source_group)
             }
-            _ => authorize(&ctx.meta, session, request).is_ok(),
+            _ => authorize(ctx, session, request).is_ok(),
         },
-        _ => authorize(&ctx.meta, session, request).is_ok(),
+        _ => authorize(ctx, session, request).is_ok(),
     }
 }
 
@@ -137,9 +177,18 @@ pub(crate) fn lacks_topic_or_range<'a>(
     request: &'a Request,
 ) -> Option<Freshness<'a>> {
     let (name, range) = match (request, need_of(request)) {
+        (Request::Kafka(request), _) => return kafka_needs::lacks_topic(ctx, session, request.needs()),
         // Readers wait for a missing topic, and run their own barrier when they give up.
         (Request::Fetch(_) | Request::Subscribe(_) | Request::OpenStream(_), _) => return None,
-        (Request::Wire(R::CreateTopicWith { .. } | R::CreateTopic { .. } | R::LeaveGroup { .. }), _) => {
+        (
+            Request::Wire(
+                R::CreateTopicWith { .. }
+                | R::CreateFixedTopic { .. }
+                | R::CreateTopic { .. }
+                | R::LeaveGroup { .. },
+            ),
+            _,
+        ) => {
             return None;
         }
         (
@@ -171,10 +220,14 @@ pub(crate) fn lacks_topic_or_range<'a>(
 /// state answers if it cannot be brought up to date. A seal or deletion is then refused if it resolves the name
 /// to a former topic.
 pub(super) fn reported_metadata<'a>(meta: &Catalog, request: &'a Request) -> Option<Freshness<'a>> {
+    if let Request::Kafka(request) = request {
+        return super::kafka::reported_metadata(request);
+    }
     let Request::Wire(request) = request else { return None };
     match request {
         R::DescribeTopic { topic, .. }
         | R::DescribeLayout { topic }
+        | R::DescribeSetup { topic }
         | R::ListSegments { topic, .. }
         | R::SealTopic { topic }
         | R::DeleteTopic { topic }
@@ -198,6 +251,9 @@ pub(super) fn reported_metadata<'a>(meta: &Catalog, request: &'a Request) -> Opt
 
 /// The metadata in which the request must see the changes that were acknowledged by other nodes.
 pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<Freshness<'a>> {
+    if let Request::Kafka(request) = request {
+        return super::kafka::freshness(request);
+    }
     if let Request::DefinePolicy { .. } = request {
         return Some(Freshness::Cluster);
     }
@@ -221,7 +277,18 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         | R::PreviewRetention(PreviewRetention { topic, .. }) => {
             Some(Freshness::ClusterAndTopic(topic.as_deref()))
         }
-        R::CreateTopicWith { .. } if ctx.require_version(Version::V3).is_err() => Some(Freshness::Cluster),
+        R::CreateTopicWith { .. }
+        | R::CreateFixedTopic { .. }
+        | R::PinTopic { .. }
+        | R::ForceSplitRange { .. }
+            if ctx.require_version(Version::V3).is_err() =>
+        {
+            Some(Freshness::Cluster)
+        }
+        // These are refused, or pass a dry run, by the local state.
+        R::CreateFixedTopic { topic, .. } | R::AddPartitions { topic, .. } => {
+            Some(Freshness::Topic(topic.as_deref()))
+        }
         R::PreviewPolicy { .. } | R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::Cluster),
         R::Backup(step) => match step {
             Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
@@ -241,12 +308,15 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
 
 /// Whether the request could only time out or get a wrong answer.
 pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request: &Request) -> bool {
+    if let Request::Kafka(request) = request {
+        return kafka_needs::is_unavailable(ctx, session, request.needs());
+    }
     let meta = &ctx.meta;
     // Explanations describe the outage instead.
     if meta.has_partial_views() && !matches!(request, Request::Wire(R::Explain(_)))
         || !meta.is_fully_loaded() && matches!(request, Request::Wire(R::Backup(_)))
     {
-        match topic_of(request).filter(|topic| may_load(ctx, session, topic)) {
+        match topic_of(request).filter(|topic| may_load(ctx, session, request, topic)) {
             Some(TopicKey::Name(name)) if !meta.is_name_loaded(&name) => return true,
             Some(TopicKey::Id(topic)) if !meta.is_topic_loaded(topic) => return true,
             _ => {}
@@ -274,6 +344,7 @@ pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request:
 pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
     let name = match (request, need_of(request)) {
         (_, Need::State(topic) | Need::Leader(topic)) => topic.as_ref()?,
+        (Request::Kafka(request), _) => return request.needs().topic.cloned().map(TopicKey::Name),
         (Request::Wire(R::Explain(Subject::Range { topic, .. } | Subject::Group { topic, .. })), _) => {
             topic.as_ref()?
         }
@@ -294,8 +365,9 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
 }
 
 /// Whether the session may make this node load the topic. Otherwise its request is denied without it.
-pub(crate) fn may_load(ctx: &Context, session: &Session, topic: &TopicKey) -> bool {
+pub(crate) fn may_load(ctx: &Context, session: &Session, request: &Request, topic: &TopicKey) -> bool {
     match topic {
+        _ if matches!(request, Request::Kafka(_)) => is_permitted(ctx, session, request),
         TopicKey::Name(name) => auth::can_access_topic(ctx, session, name.as_str().as_bytes()),
         TopicKey::Id(_) => auth::has_role(&ctx.meta, session, Role::Admin),
     }
@@ -329,7 +401,9 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::LeaveGroup { topic, .. }
             | R::DescribeTopic { topic, .. }
             | R::DescribeLayout { topic }
+            | R::DescribeSetup { topic }
             | R::ListGroups { topic, .. }
+            | R::DescribeKafkaGroup { topic, .. }
             | R::GroupLag { topic, .. },
         ) => Need::State(topic),
         Request::Wire(
@@ -344,6 +418,10 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::DeleteTopic { topic }
             | R::ForceDeleteTopic { topic }
             | R::SplitRange { topic, .. }
+            | R::CreateFixedTopic { topic, .. }
+            | R::AddPartitions { topic, .. }
+            | R::PinTopic { topic, .. }
+            | R::ForceSplitRange { topic, .. }
             | R::MergeRanges { topic, .. }
             | R::SeekTime { topic, .. }
             | R::DeleteGroup { topic, .. }

@@ -8,7 +8,7 @@ use wire::response::{Hello, Route, Routes};
 use wire::{Payload, Reason, Str};
 
 use super::{Outcome, ready, resolve_topic, text};
-use crate::api::session::{Operation, Role, Session};
+use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
 use crate::write::{PrimaryLocation, Writer};
@@ -25,9 +25,7 @@ pub(crate) fn other_brokers(ctx: &Context) -> Vec<Bytes> {
 
 pub(super) fn describe(ctx: &mut Context, writer: &Writer, session: &Session, topic: &Str) -> Outcome {
     // An operator needs the topic's key hash to split a range by key.
-    if !auth::is_authorized(ctx, session, Operation::Produce, topic.as_deref().unwrap_or_default())
-        && !auth::has_role(&ctx.meta, session, Role::Operator)
-    {
+    if !auth::can_create_topic(ctx, session, topic.as_deref().unwrap_or_default()) {
         return Err(Reason::PermissionDenied);
     }
     let topic = resolve_topic(&ctx.meta, topic)?;
@@ -36,7 +34,9 @@ pub(super) fn describe(ctx: &mut Context, writer: &Writer, session: &Session, to
     let mut routes =
         Routes { keyspace_bits: entry.keyspace.bits(), key_hash: entry.key_hash.id(), ..Routes::default() };
     let mut nodes: Vec<NodeId> = Vec::new();
-    for (range, entry) in vnode.active_ranges_of(topic).take(limits::ROUTES_MAX) {
+    let end = entry.keyspace.routed_size(entry.key_hash);
+    let routed = vnode.active_ranges_of(topic).take_while(|(_, range)| range.span.start() < end);
+    for (range, entry) in routed.take(limits::ROUTES_MAX) {
         let broker = broker_of(ctx, writer, range).map(|(node, address)| {
             nodes.iter().position(|other| *other == node).unwrap_or_else(|| {
                 nodes.push(node);
@@ -47,6 +47,10 @@ pub(super) fn describe(ctx: &mut Context, writer: &Writer, session: &Session, to
         // A broker whose index does not fit the wire format gets no direct route.
         let broker = broker.and_then(|index| u16::try_from(index).ok()).filter(|index| *index < u16::MAX);
         routes.routes.push(Route { key_end: entry.span.end(), broker });
+    }
+    // The client takes the modulus of the hash from the last route.
+    if entry.is_fixed() && routes.routes.last().is_some_and(|last| last.key_end < end) {
+        routes.routes.push(Route { key_end: end, broker: None });
     }
     ready(Payload::Routes(routes))
 }

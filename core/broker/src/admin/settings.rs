@@ -8,10 +8,11 @@ use metadata::cluster::{Policy, Setting};
 use metadata::machine::Version;
 use metadata::vnode::{Alteration, Command, Export, Settings, Topic};
 use serde_json::json;
-use types::{TopicId, TopicName};
+use types::{TopicId, TopicName, topic_settings};
 use wire::request::{PreviewRetention, RetentionChange, SettingChanges};
 use wire::{Payload, Reason, Str};
 
+use super::topics::Setup;
 use super::{Outcome, policies, ready, resolve_topic, topics};
 use crate::api::event::RequestId;
 use crate::api::policy;
@@ -25,12 +26,24 @@ use crate::runtime::tags::admin::TopicChange;
 /// A preview includes the records that would expire before an operator could undo the change.
 const PREVIEW_AHEAD_MIN: Duration = Duration::from_secs(60);
 
-/// The range count and the settings that a request creates its topic with, if it has any.
-pub(super) fn initial(request: &wire::Request) -> Result<Option<(u32, Settings)>, Reason> {
-    let wire::Request::CreateTopicWith { ranges, settings, .. } = request else { return Ok(None) };
-    let mut own = Settings::default();
-    own.merge(parse(settings)?);
-    Ok(Some((*ranges, own)))
+/// What a request creates its topic with.
+pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
+    use wire::Request as R;
+    let own = |changes: &SettingChanges| {
+        let mut own = Settings::default();
+        own.merge(parse(changes)?);
+        Ok::<_, Reason>(own)
+    };
+    Ok(match *request {
+        R::CreateTopic { keyspace_bits: bits, .. } => Setup::Plain { bits },
+        R::CreateTopicWith { keyspace_bits: bits, ranges, ref settings, .. } => {
+            Setup::Elastic { bits, ranges, settings: own(settings)? }
+        }
+        R::CreateFixedTopic { partitions, ref settings, dry_run, .. } => {
+            Setup::Fixed { partitions, settings: own(settings)?, dry_run }
+        }
+        _ => return Err(Reason::UnknownApiKey),
+    })
 }
 
 pub(super) fn alter(ctx: &mut Context, id: RequestId, topic: &Str, changes: &SettingChanges) -> Outcome {
@@ -64,12 +77,29 @@ fn alteration(ctx: &Context, row: &Topic, changes: &SettingChanges) -> Result<Al
 fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {
     let mut parsed = BTreeMap::new();
     for (name, value) in &changes.0 {
-        let (name, value) = (lossy(name), value.as_ref().map(lossy));
-        if !Settings::accepts(&name, value.as_deref()) || parsed.insert(name, value).is_some() {
+        let (name, value) = (lossy(name), value.as_ref().map(|it| lossy(it).trim().to_owned()));
+        if topic_settings::check(&name, value.as_deref()).is_err() || parsed.insert(name, value).is_some() {
             return Err(Reason::InvalidTopicSetting);
         }
     }
     Ok(parsed)
+}
+
+/// In Kafka, a user who may create a topic may choose its settings. Turning retention off, or raising a limit
+/// above the default, would let a producer fill the disks, so that is kept for those who manage the topic.
+pub(super) fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> bool {
+    // Invalid ones are refused as such.
+    let Ok(changes) = parse(changes) else { return true };
+    let (config, mut own) = (&ctx.rt.config, Settings::default());
+    own.merge(changes);
+    let is_kafka = |name: &str| topic_settings::definition(name).is_some_and(|it| it.is_kafka);
+    let is_within = |name: &str, default: Option<u64>| {
+        own.get(name).is_none() || own.limit(name).or(None).is_some_and(|it| it <= default.unwrap_or(it))
+    };
+    own.iter().all(|(name, _)| config.kafka.address.is_some() && is_kafka(name))
+        && own.expires_records()
+        && is_within(topic_settings::RETENTION_MS, config.retention.age_ms_max)
+        && is_within(topic_settings::RETENTION_BYTES, config.retention.bytes_max)
 }
 
 fn lossy(bytes: &Bytes) -> String {

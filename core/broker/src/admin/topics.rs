@@ -1,15 +1,15 @@
-//! Creates, seals and deletes topics, and splits and merges their ranges.
+//! Creates, pins, seals and deletes topics, and adds, splits and merges their ranges.
 
 use metadata::machine::Version;
-use metadata::vnode::{Command, CreateTopic, Refusal, Reply as Applied, Settings};
+use metadata::vnode::{Command, CreateTopic, Pin, Refusal, Reply as Applied, Settings, TopicState};
 use types::keyspace::{KeyHash, Keyspace};
 use types::{RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
 
-use super::{Outcome, PENDING, resolve_topic, text};
+use super::{Outcome, PENDING, ready, resolve_topic, settings, text};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
-use crate::api::session::{Operation, Role, Session};
+use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::budget::Reserve;
 use crate::context::Context;
@@ -17,42 +17,106 @@ use crate::metadata::{MetadataError, retriable_if_stale};
 use crate::runtime::tags::admin::{AdminProposal, Closure, TopicChange};
 use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
 
+/// Partitions that a user who is no operator may give a topic.
+const USER_PARTITIONS_MAX: u32 = 1024;
+/// New partitions are refused once the cluster has this many active ranges for each topic that it may have.
+const RANGES_PER_BUDGETED_TOPIC: usize = 8;
+
+/// What a topic is created with.
+pub(super) enum Setup {
+    Plain { bits: u8 },
+    Elastic { bits: u8, ranges: u32, settings: Settings },
+    Fixed { partitions: u32, settings: Settings, dry_run: bool },
+}
+
 pub(super) fn create(
     ctx: &mut Context,
     reserve: &mut Reserve<TopicName>,
     id: RequestId,
     session: &Session,
     topic: &Str,
-    bits: u8,
-    setup: Option<(u32, Settings)>,
+    setup: Setup,
 ) -> Outcome {
     let name = topic.as_deref().unwrap_or_default();
     let is_operator = auth::has_role(&ctx.meta, session, Role::Operator);
-    if !is_operator && !auth::is_authorized(ctx, session, Operation::Produce, name) {
+    if !auth::can_create_topic(ctx, session, name) {
         return Err(Reason::PermissionDenied);
     }
     let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
+    if let Setup::Fixed { partitions, .. } = setup {
+        ctx.require_version(Version::V3)?;
+        match resolve_topic(&ctx.meta, topic).ok().and_then(|topic| ctx.meta.topic_state(topic)) {
+            Some(TopicState::Deleting) => return Err(Reason::TopicDeleting),
+            Some(_) => return Err(Reason::AlreadyExists),
+            None => admit_partitions(ctx, session, 0, partitions)?,
+        }
+    }
+    let is_dry_run = matches!(setup, Setup::Fixed { dry_run: true, .. });
     // The last quarter of the limit is rationed, except to operators.
     let (count, max) = (ctx.summaries.cluster_topic_count(&ctx.meta), ctx.rt.config.budget.topics);
     let is_admitted = count < max / 4 * 3
         || resolve_topic(&ctx.meta, topic).is_ok()
-        || count < max && (is_operator || reserve.take(&session.user, &name, ctx.rt.now));
+        || count < max && (is_operator || is_dry_run || reserve.take(&session.user, &name, ctx.rt.now));
     if !is_admitted {
         return Err(Reason::TooManyTopics);
     }
+    let (bits, key_hash, setup) = match setup {
+        _ if is_dry_run => return ready(Payload::Empty),
+        Setup::Plain { bits } => (bits, KeyHash::Xxh32.id(), None),
+        Setup::Elastic { bits, ranges, settings } => (bits, KeyHash::Xxh32.id(), Some((ranges, settings))),
+        Setup::Fixed { partitions, settings, .. } => {
+            (Keyspace::FIXED.bits(), KeyHash::MURMUR2_ID, Some((partitions, settings)))
+        }
+    };
     let create = CreateTopic {
         name: text(name.as_str()),
         // Zero is reserved for cursors of topics that do not exist yet (`Cursor::for_missing_topic`).
         id: TopicId(ctx.rt.random().max(1)),
         // An invalid width does not fail, because existing clients send arbitrary values.
         keyspace_bits: Keyspace::requested(bits).map_or(Keyspace::DEFAULT_BITS, Keyspace::bits),
-        key_hash: KeyHash::Xxh32.id(),
+        key_hash,
     };
     let Some((ranges, settings)) = setup else {
         return propose(ctx, id, &Command::CreateTopic(create), TopicChange::Create(name));
     };
-    super::settings::require_version(ctx, &name)?;
+    settings::require_version(ctx, &name)?;
     propose(ctx, id, &Command::CreateTopicWith { create, ranges, settings }, TopicChange::Create(name))
+}
+
+fn admit_partitions(ctx: &Context, session: &Session, current: usize, total: u32) -> Result<(), Reason> {
+    let is_allowed = total <= USER_PARTITIONS_MAX || auth::has_role(&ctx.meta, session, Role::Operator);
+    if !is_allowed || !(1..=Keyspace::FIXED.size()).contains(&total.into()) {
+        return Err(Reason::InvalidPartitions);
+    }
+    let ranges = ctx.summaries.cluster_leaf_count(&ctx.meta) + (total as usize).saturating_sub(current);
+    let fits = ranges / RANGES_PER_BUDGETED_TOPIC <= ctx.rt.config.budget.topics;
+    if fits { Ok(()) } else { Err(Reason::TooManyTopics) }
+}
+
+pub(super) fn add_partitions(
+    ctx: &mut Context,
+    id: RequestId,
+    session: &Session,
+    topic: &Str,
+    total: u32,
+    dry_run: bool,
+) -> Outcome {
+    let (topic, row) = settings::row_of(&ctx.meta, topic)?;
+    row.check_growth(total.into())
+        .map_err(|it| reason(&TopicChange::Configure, ProposalError::Refused(it)))?;
+    admit_partitions(ctx, session, row.partition_count(), total)?;
+    if dry_run {
+        return ready(Payload::Empty);
+    }
+    propose(ctx, id, &Command::AddPartitions { topic, total }, TopicChange::Configure)
+}
+
+pub(super) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {
+    let (topic, row) = settings::row_of(&ctx.meta, topic)?;
+    settings::require_version(ctx, &row.name)?;
+    let pin = Pin { user: session.user.to_string(), at: ctx.rt.wall, is_implicit: false };
+    let command = if pinned { Command::PinTopic { topic, pin } } else { Command::UnpinTopic { topic } };
+    propose(ctx, id, &command, TopicChange::Configure)
 }
 
 pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
@@ -72,6 +136,13 @@ pub(super) fn split_range(ctx: &mut Context, id: RequestId, topic: &Str, range: 
     propose(ctx, id, &Command::SplitRange { range }, TopicChange::Split(range))
 }
 
+pub(super) fn force_split(ctx: &mut Context, id: RequestId, topic: &Str, range: u64) -> Outcome {
+    let (topic, row) = settings::row_of(&ctx.meta, topic)?;
+    settings::require_version(ctx, &row.name)?;
+    let range = RangeId { topic, seq: RangeSeq(range) };
+    propose(ctx, id, &Command::ForceSplit { range }, TopicChange::Split(range))
+}
+
 pub(super) fn merge_ranges(ctx: &mut Context, id: RequestId, topic: &Str, ranges: [u64; 2]) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     let [a, b] = ranges.map(|seq| RangeId { topic, seq: RangeSeq(seq) });
@@ -86,9 +157,6 @@ pub(super) fn propose(ctx: &mut Context, id: RequestId, command: &Command, chang
 pub(crate) fn on_proposal(ctx: &mut Context, AdminProposal(id, change): AdminProposal, result: VnodeResult) {
     if let TopicChange::AnnouncePolicy(has_failed) = change {
         return super::policies::on_announced(ctx, id, has_failed, &result);
-    }
-    if let Err(ProposalError::Refused(Refusal::InvalidSettings)) = result {
-        return super::finish(ctx, id, Err(Reason::InvalidTopicSetting));
     }
     match (&change, &result) {
         (&TopicChange::Close(topic, closure), Ok(applied)) => {
@@ -107,7 +175,7 @@ pub(crate) fn on_proposal(ctx: &mut Context, AdminProposal(id, change): AdminPro
         }
         _ => {}
     }
-    let result = result.map_err(|error| retriable_if_stale(reason(&change, error.into()))).map(|applied| {
+    let result = result.map_err(|error| retriable_if_stale(reason(&change, error))).map(|applied| {
         log_change(ctx, change, &applied);
         match applied {
             Applied::RangeSplit { left, right } => Payload::Split { left: left.seq.0, right: right.seq.0 },
@@ -140,7 +208,19 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
     }
 }
 
-fn reason(change: &TopicChange, error: MetadataError) -> Reason {
+fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
+    match error {
+        ProposalError::Refused(Refusal::InvalidSettings) => Reason::InvalidTopicSetting,
+        ProposalError::Refused(Refusal::ImmutableSetting) => Reason::ImmutableTopicSetting,
+        ProposalError::Refused(Refusal::InvalidPartitions) => Reason::InvalidPartitions,
+        ProposalError::Refused(Refusal::Pinned) => Reason::TopicPinned,
+        ProposalError::Refused(Refusal::Fixed) => Reason::TopicFixed,
+        ProposalError::Refused(Refusal::NotFixed) => Reason::TopicNotFixed,
+        error => general_reason(change, error.into()),
+    }
+}
+
+fn general_reason(change: &TopicChange, error: MetadataError) -> Reason {
     match error {
         MetadataError::AlreadyExists => Reason::AlreadyExists,
         MetadataError::Deleting => Reason::TopicDeleting,
@@ -150,7 +230,9 @@ fn reason(change: &TopicChange, error: MetadataError) -> Reason {
         MetadataError::Unavailable => Reason::Unavailable,
         MetadataError::UpgradePending => Reason::UpgradePending,
         MetadataError::Migrating => Reason::Migrating,
-        _ if !matches!(change, TopicChange::Split(_) | TopicChange::Merge(_)) => Reason::InternalError,
+        _ if !matches!(change, TopicChange::Split(_) | TopicChange::Merge(_) | TopicChange::Configure) => {
+            Reason::InternalError
+        }
         MetadataError::NoSuchRange => Reason::NoSuchRange,
         MetadataError::Sealed => Reason::Sealed,
         MetadataError::CannotSplit => Reason::CannotSplit,

@@ -9,7 +9,7 @@ use wire::response::{Grant, User, UserDetails, UserDetailsPage, UserPage, UserV2
 use wire::{Payload, Reason, Str};
 
 use super::{Outcome, page, ready, text};
-use crate::api::session::{Operation, UserInfo};
+use crate::api::session::UserInfo;
 use crate::context::Context;
 
 /// Size of a reply's envelope and item count.
@@ -66,7 +66,7 @@ pub(super) fn details(ctx: &Context, from: &Str, max: u32) -> Outcome {
 pub(super) fn grants(ctx: &Context, user: &Str) -> Outcome {
     let user = std::str::from_utf8(user.as_deref().unwrap_or_default()).unwrap_or_default();
     let grants = ctx.meta.cluster().grants_of(user).map(|(operation, pattern)| Grant {
-        operation: Some(text(operation_name(operation))),
+        operation: Some(text(operation.name())),
         pattern: Some(pattern.to_string().into()),
     });
     ready(Payload::Grants(take_all(ctx, grants, Grant::encoded_len)?))
@@ -93,12 +93,4 @@ fn listed((name, user): (&UserName, &cluster::User)) -> UserV2 {
 /// Counts every role as the longest one.
 fn max_encoded_len(user: &UserV2) -> usize {
     user.encoded_len() + user.role.as_ref().map_or(0, |role| ROLE_BYTES_MAX - role.len())
-}
-
-fn operation_name(operation: Operation) -> &'static str {
-    match operation {
-        Operation::Produce => "produce",
-        Operation::Consume => "consume",
-        Operation::Group => "group",
-    }
 }

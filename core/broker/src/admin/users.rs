@@ -13,8 +13,10 @@ use wire::{Payload, Reason, Str};
 use super::{Outcome, propose_cluster, ready, text};
 use crate::api::action::Action;
 use crate::api::event::RequestId;
+use crate::api::kafka::scram::{self, Mechanism};
 use crate::api::request::NewPassword;
 use crate::api::session::{Operation, Role, Session, parse_permissions};
+use crate::auth;
 use crate::context::Context;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::admin::ClusterChange;
@@ -26,6 +28,7 @@ pub(super) fn set_password(
     change: NewPassword,
     hash: &str,
 ) -> Outcome {
+    let hash = auth::storable_hash(ctx, hash);
     let (user, permissions, role) = match change {
         NewPassword::Create { username, permissions } => (username, permissions, None),
         NewPassword::Import { username, permissions, role } => (username, permissions, role),
@@ -55,6 +58,28 @@ pub(super) fn renew_session(ctx: &mut Context, id: RequestId, session: Session) 
     ready(Payload::Empty)
 }
 
+pub(super) fn on_scram_request(ctx: &mut Context, id: RequestId, request: scram::Request) -> Outcome {
+    let names = match request {
+        scram::Request::Describe(names) => names,
+        scram::Request::Alter { user, .. } if !types::name::is_valid(&user, limits::USER_NAME_BYTES_MAX) => {
+            return Err(Reason::InvalidUsername);
+        }
+        scram::Request::Alter { user, changes } => {
+            let command = Command::SetVerifiers { user, changes, at: ctx.rt.wall };
+            return propose_cluster(ctx, id, &command, ClusterChange::User);
+        }
+    };
+    let users =
+        ctx.meta.cluster().users().filter(|(name, _)| names.is_empty() || names.contains(name.as_str()));
+    let described = users.filter_map(|(name, user)| {
+        let iterations =
+            |it: Mechanism| it.verifier(user.hash.as_str())?.split(['$', ':']).nth(1)?.parse().ok();
+        let found: Vec<_> = Mechanism::ALL.into_iter().filter_map(|it| Some((it, iterations(it)?))).collect();
+        (!found.is_empty()).then(|| (name.as_str().to_owned(), found))
+    });
+    ready(scram::Reply(described.collect()))
+}
+
 pub(super) fn delete(ctx: &mut Context, id: RequestId, user: Str) -> Outcome {
     propose_cluster(ctx, id, &Command::DeleteUser { user: user.unwrap_or_default() }, ClusterChange::User)
 }
@@ -80,12 +105,8 @@ pub(super) fn change_acl(
     command: fn(Grant) -> Command,
     acl: Acl,
 ) -> Outcome {
-    let operation = match acl.operation.as_deref().unwrap_or_default() {
-        b"produce" => Operation::Produce,
-        b"consume" => Operation::Consume,
-        b"group" => Operation::Group,
-        _ => return Err(Reason::InvalidOperation),
-    };
+    let is_named = |operation: &Operation| acl.operation.as_deref() == Some(operation.name().as_bytes());
+    let operation = Operation::ALL.into_iter().find(is_named).ok_or(Reason::InvalidOperation)?;
     let [user, pattern] = [acl.username, acl.pattern].map(Option::unwrap_or_default);
     propose_cluster(ctx, id, &command(Grant { user, operation, pattern }), ClusterChange::Plain)
 }

@@ -161,16 +161,33 @@ pub enum LogEvent {
         range: RangeId,
     },
     /// A topic no longer accepts writes.
-    TopicSealed { topic: String },
+    TopicSealed {
+        topic: String,
+    },
+    /// A Kafka producer's write has pinned the topic's ranges.
+    TopicPinned {
+        topic: String,
+        user: String,
+    },
+    /// A Kafka producer cannot write, because the topic cannot be pinned.
+    PinRefused {
+        topic: String,
+        user: String,
+        reason: &'static str,
+    },
     /// A topic no longer accepts writes, and will be removed once its segments are fenced.
-    TopicDeleting { topic: String },
+    TopicDeleting {
+        topic: String,
+    },
     TopicDeleted {
         topic: String,
         /// Number of segments whose replicas will be deleted.
         segments: usize,
     },
     /// A range was split or merged.
-    RangeReplaced { range: RangeId },
+    RangeReplaced {
+        range: RangeId,
+    },
     /// A segment now accepts writes.
     SegmentOpened {
         segment: SegmentId,
@@ -205,9 +222,18 @@ pub enum LogEvent {
     /// The cluster's value of a setting replaces the one that this node was started with.
     SettingOverridden(super::cluster_settings::OverriddenSetting),
     /// The value that this node was started with is no longer overridden.
-    SettingAgreed { name: Arc<str> },
+    SettingAgreed {
+        name: Arc<str>,
+    },
+    /// An abandoned Kafka group is losing its offsets on a topic.
+    OffsetsExpired {
+        topic: String,
+        group: String,
+    },
     /// Users could not be seeded.
-    SeedFailed { detail: String },
+    SeedFailed {
+        detail: String,
+    },
     SegmentSealed {
         segment: SegmentId,
         /// End offset, exclusive.
@@ -215,9 +241,15 @@ pub enum LogEvent {
         cause: SealCause,
     },
     /// Sealing failed and will be retried. Until then, writes to the range fail with `storage`.
-    SegmentStuck { segment: SegmentId, detail: String },
+    SegmentStuck {
+        segment: SegmentId,
+        detail: String,
+    },
     /// A range no longer accepts writes because its replica is corrupt or the device failed.
-    RangeStopped { range: RangeId, detail: String },
+    RangeStopped {
+        range: RangeId,
+        detail: String,
+    },
     /// Any records in `end..resumes_at` are lost, because no replica has them intact.
     RecordsLost {
         segment: SegmentId,
@@ -228,7 +260,9 @@ pub enum LogEvent {
     },
     /// A segment's local replica is missing. The segment is sealed empty, which is correct only if it never
     /// held a record.
-    SegmentMissing { segment: SegmentId },
+    SegmentMissing {
+        segment: SegmentId,
+    },
     /// Records could not be read.
     ReadFailed {
         segment: SegmentId,
@@ -260,7 +294,10 @@ pub enum LogEvent {
     /// An event from failover or replica repair.
     Repair(super::repair_log::RepairLogEvent),
     /// Deleting an orphaned replica failed. The deletion is retried unless `copy.meta` is unreadable.
-    ReplicaDeleteFailed { segment: SegmentId, detail: String },
+    ReplicaDeleteFailed {
+        segment: SegmentId,
+        detail: String,
+    },
     /// A Raft group upgraded to a metadata version that this build does not support. The node stops serving
     /// until it is upgraded.
     UnsupportedVersion {
@@ -278,9 +315,15 @@ pub enum LogEvent {
         group: String,
     },
     /// The metadata log rejects writes until the node restarts.
-    MetadataStopped { detail: String },
+    MetadataStopped {
+        detail: String,
+    },
     /// A node left or returned to service.
     Health(super::health_log::HealthLogEvent),
+    KafkaGroup {
+        group: types::GroupName,
+        change: Box<super::kafka::groups::Change>,
+    },
     /// The cluster's node registry conflicts with this node's identity. Logged once.
     RegistrationConflict(RegistrationConflict),
 }

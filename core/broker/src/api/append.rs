@@ -62,6 +62,8 @@ pub enum Cause {
     Fenced,
     /// The preceding request has not been stored.
     OutOfOrder,
+    /// A Kafka batch is neither its producer's next one nor a recent one.
+    WrongSequence,
 }
 
 impl Cause {
@@ -79,7 +81,8 @@ impl Cause {
             | Self::ProducerForgotten
             | Self::ClockAhead(_)
             | Self::Fenced
-            | Self::OutOfOrder => Outcome::NotStored,
+            | Self::OutOfOrder
+            | Self::WrongSequence => Outcome::NotStored,
         }
     }
 
@@ -100,7 +103,7 @@ impl Cause {
             // The producer reacts by requesting a new id and time base.
             Self::ProducerForgotten | Self::ClockAhead(_) => Reason::ProducerForgotten,
             Self::Fenced => Reason::ProducerFenced,
-            Self::OutOfOrder => Reason::OutOfOrder,
+            Self::OutOfOrder | Self::WrongSequence => Reason::OutOfOrder,
         }
     }
 }

@@ -96,6 +96,17 @@ const FIELDS: &[Field] = &[
         get: |config| value(config.placement.spread_by.as_ref(), 0),
         set: |config, text| config.placement.spread_by = (!text.is_empty()).then(|| text.into()),
     },
+    Field {
+        name: "KAFKA_GROUP_RETENTION_MS",
+        get: |config| {
+            let ms = u64::try_from(config.kafka.group_retention.as_millis()).unwrap_or(u64::MAX);
+            value(Some(ms), ms)
+        },
+        set: |config, text| {
+            let retention = &mut config.kafka.group_retention;
+            *retention = text.parse().map_or(*retention, Duration::from_millis);
+        },
+    },
     // A stricter placement is not safer: one that cannot be met stops all writes.
     Field {
         name: "MIN_DOMAINS",

@@ -130,6 +130,7 @@ pub struct Config {
     pub permissions_age_max: Duration,
     /// When failed logins lock an account.
     pub lockout: LockoutRules,
+    pub kafka: super::kafka::Config,
     pub store: storage::store::Config,
     pub raft_log: storage::raft_log::Config,
 }
@@ -272,6 +273,7 @@ impl Config {
             seed_users: Vec::new(),
             acl_strict: false,
             group_acl_strict: false,
+            kafka: super::kafka::Config::default(),
             permissions_age_max: Duration::from_secs(30),
             lockout: LOCKOUT_RULES,
             store: storage::store::Config::default(),

@@ -136,8 +136,14 @@ impl Produce {
     /// total length of the values. The time that this takes grows with the request.
     pub fn prepare(&mut self, routes: &Routes) -> Result<usize, Reason> {
         let Self { compression, count, crc, sequence, .. } = *self;
-        let records =
-            Records { records: self.records.clone(), compression, count, crc, sequence, sample: None };
+        let records = Records {
+            records: self.records.clone(),
+            encoding: compression.into(),
+            count,
+            crc,
+            sequence,
+            sample: None,
+        };
         let (decoded, value_bytes) = Decoded::of_request(&records).map_err(|_| Reason::MalformedRequest)?;
         self.partitioned = routes.partition(&records, &decoded).map(Box::new);
         Ok(value_bytes)

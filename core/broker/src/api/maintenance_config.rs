@@ -104,10 +104,22 @@ pub enum SplitLimit {
     Cluster,
     /// The topic keeps so many ranges that the remaining ones are reserved for manual splits.
     History,
+    /// The topic is pinned for Kafka producers.
+    Pinned,
+    /// The topic has fixed partitions.
+    Fixed,
 }
 
 impl SplitLimit {
-    pub const ALL: [Self; 5] = [Self::OneKey, Self::SingleSlot, Self::Topic, Self::Cluster, Self::History];
+    pub const ALL: [Self; 7] = [
+        Self::OneKey,
+        Self::SingleSlot,
+        Self::Topic,
+        Self::Cluster,
+        Self::History,
+        Self::Pinned,
+        Self::Fixed,
+    ];
 
     /// A stable identifier for scripts and metric labels.
     #[must_use]
@@ -118,6 +130,8 @@ impl SplitLimit {
             Self::Topic => "topic_full",
             Self::Cluster => "cluster_full",
             Self::History => "topic_history",
+            Self::Pinned => "pinned",
+            Self::Fixed => "fixed",
         }
     }
 }

@@ -8,6 +8,7 @@ pub mod config;
 pub mod dispatch;
 pub mod event;
 pub(crate) mod health_log;
+pub mod kafka;
 pub mod maintenance_config;
 pub mod policy;
 pub mod repair_log;

@@ -31,6 +31,7 @@ pub enum Reply {
     Policy(Box<TopicPolicy>),
     /// All storage policies, sorted by name.
     Policies(Vec<ListedPolicy>),
+    Kafka(Box<super::kafka::Reply>),
 }
 
 impl From<Payload> for Reply {
@@ -56,7 +57,7 @@ impl Reply {
             Self::Ok(payload) => Response::Ok(payload),
             Self::Failed(reason) => Response::Error(reason),
             Self::Fetched(fetched) => fetched.into_response(format),
-            Self::Subscribed | Self::Acked | Self::Routes(_) => return None,
+            Self::Subscribed | Self::Acked | Self::Routes(_) | Self::Kafka(_) => return None,
             // The handshake consumes all login replies.
             Self::Credentials(_) | Self::Authenticated(_) => Response::Error(Reason::InternalError),
             Self::Policy(effective) => Response::Ok(policy::encode_effective(*effective)),

@@ -56,6 +56,7 @@ pub enum Request {
         name: Bytes,
         policy: Policy,
     },
+    Kafka(Box<super::kafka::Request>),
 }
 
 impl From<wire::Request> for Request {

@@ -32,6 +32,7 @@ pub struct Gauges {
     pub streams: usize,
     /// Number of consumer groups with members, and total number of members.
     pub groups: (usize, usize),
+    pub kafka_groups: super::kafka::groups::Stats,
     /// Number of idempotent producers and of their requests in the deduplication tables.
     pub producers: (usize, usize),
     /// Idempotent produce counters since startup.

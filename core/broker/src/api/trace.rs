@@ -31,6 +31,12 @@ pub enum TraceEvent {
 pub enum Requester {
     /// A native client of this node.
     Client(RequestId),
+    /// A Kafka client of this node.
+    Kafka {
+        id: RequestId,
+        /// Zero-based index of the batch within the request.
+        index: u32,
+    },
     /// A peer that forwarded a sub-batch on behalf of its client.
     Peer {
         node: NodeId,

@@ -19,6 +19,7 @@ pub(crate) fn is_authorized(ctx: &Context, session: &Session, operation: Operati
     let on_all_topics = match operation {
         Operation::Produce => user.permissions.produce,
         Operation::Consume => user.permissions.consume,
+        Operation::Manage => false,
         Operation::Group => return user.permissions.admin || is_granted(&acl_name(name)),
     };
     user.permissions.admin
@@ -36,7 +37,17 @@ pub(crate) fn has_role(meta: &Catalog, session: &Session, role: Role) -> bool {
 pub(crate) fn can_access_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
     is_authorized(ctx, session, Operation::Consume, name)
         || is_authorized(ctx, session, Operation::Produce, name)
+        || is_authorized(ctx, session, Operation::Manage, name)
         || has_role(&ctx.meta, session, Role::Viewer)
+}
+
+/// Whether the session may grow, configure or delete the topic, or delete its records.
+pub(crate) fn can_manage_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
+    is_authorized(ctx, session, Operation::Manage, name) || has_role(&ctx.meta, session, Role::Operator)
+}
+
+pub(crate) fn can_create_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
+    is_authorized(ctx, session, Operation::Produce, name) || can_manage_topic(ctx, session, name)
 }
 
 /// Whether the session may read `topic`, and fetch, commit, join or leave as `group` if there is one.

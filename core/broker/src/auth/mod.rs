@@ -10,7 +10,8 @@ mod seed;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metadata::cluster::Command;
+use metadata::cluster::{Command, scram};
+use metadata::machine::Version;
 
 use crate::api::action::Action;
 use crate::api::reply::Reply;
@@ -21,11 +22,17 @@ use crate::runtime::tags::{ClusterProposal, Timer};
 use crate::runtime::{ClusterResult, InternalEvent};
 
 pub(crate) use access::{
-    can_access_topic, can_consume, can_describe_group, can_manage_group, has_role, is_authorized, user_info,
+    can_access_topic, can_consume, can_create_topic, can_describe_group, can_manage_group, can_manage_topic,
+    has_role, is_authorized, user_info,
 };
 pub(crate) use login::locked_users;
 
 const LOCKOUT_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Drops the SCRAM verifiers while the cluster may have nodes that would take them for a corrupt hash.
+pub(crate) fn storable_hash<'a>(ctx: &Context, hash: &'a str) -> &'a str {
+    if ctx.require_version(Version::V3).is_ok() { hash } else { scram::without_verifiers(hash) }
+}
 
 #[derive(Debug)]
 pub(crate) struct Auth {

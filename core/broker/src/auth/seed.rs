@@ -6,9 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metadata::cluster::scram::without_verifiers;
 use metadata::cluster::{Command, CreateUser, PasswordHash, Refusal, Role};
 use types::Instant;
 
+use super::storable_hash;
 use crate::api::action::{Action, LogEvent};
 use crate::api::config::SeedUser;
 use crate::context::Context;
@@ -44,7 +46,10 @@ impl Seeder {
             return;
         }
         ctx.rt.after(RETRY_INTERVAL, Timer::SeedUsers);
-        if self.in_flight > 0 {
+        // A new cluster has its machine version before its ring, and SCRAM verifiers need that version.
+        let awaits_version = ctx.meta.cluster().topology().is_none()
+            && self.missing.iter().any(|seed| *storable_hash(ctx, &seed.hash) != *seed.hash);
+        if self.in_flight > 0 || awaits_version {
             return;
         }
         self.missing.retain(|seed| {
@@ -56,7 +61,7 @@ impl Seeder {
                 log_failure(ctx, &seed.name, "it was deleted; only `malachi user create` brings it back");
                 return false;
             }
-            let Ok(hash) = PasswordHash::new(seed.hash.as_bytes()) else {
+            let Ok(hash) = PasswordHash::new(storable_hash(ctx, &seed.hash).as_bytes()) else {
                 log_failure(ctx, &seed.name, "its password hash is not a PHC string");
                 return false;
             };
@@ -100,7 +105,7 @@ impl Seeder {
     fn remove_existing(&mut self, ctx: &mut Context) {
         self.missing.retain(|seed| {
             let Some(user) = ctx.meta.cluster().user(&seed.name) else { return true };
-            if user.hash.shared() == seed.hash {
+            if without_verifiers(user.hash.as_str()) == without_verifiers(&seed.hash) {
                 ctx.rt.out.push(Action::UserSeeded { user: Arc::clone(&seed.name) });
             }
             false

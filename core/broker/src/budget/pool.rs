@@ -81,6 +81,12 @@ impl Account {
         self.0.own.held.load(Relaxed)
     }
 
+    /// The size of the whole pool.
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        self.0.capacity
+    }
+
     fn free(&self) -> usize {
         self.0.capacity.saturating_sub(self.0.total.held.load(Relaxed))
     }

@@ -11,7 +11,7 @@ use types::{NodeId, VnodeId};
 use crate::api::action::{LogEvent, RegistrationConflict};
 use crate::api::config::{BootstrapMode, NodeIdentity};
 use crate::context::Context;
-use crate::metadata::{CLUSTER, FIRST_VNODE};
+use crate::metadata::{CLUSTER, FIRST_VNODE, brokers};
 use crate::runtime::tags::control::ControlClusterProposal;
 
 /// Whether the cluster metadata lists this node.
@@ -110,6 +110,10 @@ fn next_registration_command(ctx: &Context) -> Option<Command> {
     }
     if let Some(declaration) = ctx.meta.settings().missing_declaration(ctx.meta.cluster()) {
         return Some(declaration);
+    }
+    let (addresses, incarnation) = (brokers::addresses_of(&ctx.rt.config.kafka), local.incarnation);
+    if incarnation >= entry.incarnation && state.kafka_addresses(node).is_some_and(|old| *old != addresses) {
+        return Some(Command::SetKafkaAddresses { node, incarnation, addresses });
     }
     // No node serves without a ring, so it comes after the versions and the format. A ring at a lower version
     // would also look like a cluster whose upgrade was never finalized.

@@ -6,6 +6,8 @@
 //! A topic may use as much of the budget as remains free, so one topic gets at most half of it. The last
 //! quarter of that allowance is a reserve, from which each user may take a few groups per hour.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use peer::message::group::GroupKey;
 use types::{GroupName, limits, name};
@@ -22,7 +24,7 @@ impl Committer {
     pub(super) fn admit_group(
         &mut self,
         ctx: &Context,
-        session: &Session,
+        user: &Arc<str>,
         key: &GroupKey,
     ) -> Result<(), Reason> {
         if has_positions(ctx, key) {
@@ -34,7 +36,7 @@ impl Committer {
             bytes < ctx.rt.config.position_bytes_max as u64 / 4 * quarters
                 && groups < limits::GROUPS_PER_TOPIC_MAX as u64 / 4 * quarters
         };
-        if is_below(3) || (is_below(4) && self.reserve.take(&session.user, key, ctx.rt.now)) {
+        if is_below(3) || (is_below(4) && self.reserve.take(user, key, ctx.rt.now)) {
             return Ok(());
         }
         Err(Reason::TooManyGroups)

@@ -62,6 +62,7 @@ pub(super) enum Origin {
     Client,
     Reset { lag_before: u64, lag_after: u64 },
     Peer(NodeId, CallId, TopicId),
+    KafkaCoordinator(NodeId, CallId, TopicId),
     Stream(StreamCommit),
 }
 
@@ -115,7 +116,7 @@ impl Committer {
         let name = request.topic.clone().unwrap_or_default();
         let group = authorize_consumer(deps.ctx, session, &name, request.group.as_deref(), None)?;
         let key = GroupKey { topic: deps.ctx.meta.topic(&name).ok_or(Reason::NoSuchTopic)?, group };
-        self.admit_group(deps.ctx, session, &key)?;
+        self.admit_group(deps.ctx, &session.user, &key)?;
         self.submit(deps, members, (id, Origin::Client), key, request.cursor.as_ref());
         Ok(())
     }
@@ -131,15 +132,35 @@ impl Committer {
     ) {
         let reply = if let Err(hint) = members.accept_call(deps.ctx, &key) {
             CommitReply::NotCoordinator { hint }
-        } else if self.forwarded_pending >= limits::GROUP_RPCS_MAX {
-            CommitReply::Refused(Refusal::Overloaded)
-        } else {
-            self.forwarded += 1;
-            self.forwarded_pending += 1;
-            let id = RequestId { connection: PEER_CONNECTION, number: self.forwarded };
+        } else if let Some(id) = self.next_forwarded() {
             return self.submit(deps, members, (id, Origin::Peer(node, call, key.topic)), key, Some(&cursor));
+        } else {
+            CommitReply::Refused(Refusal::Overloaded)
         };
         deps.ctx.rt.respond(node, call, Message::CommitReply(reply));
+    }
+
+    /// Proposes the offsets that a Kafka coordinator has sent.
+    pub(super) fn propose_offsets(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        call: CallId,
+        commit: vnode::Commit,
+    ) -> Result<(), CommitReply> {
+        let id = self.next_forwarded().ok_or(CommitReply::Refused(Refusal::Overloaded))?;
+        self.pending.insert(id, Origin::KafkaCoordinator(node, call, commit.topic));
+        ctx.proposals.commit_positions(&mut ctx.rt, &ctx.meta, id, commit);
+        Ok(())
+    }
+
+    /// Counts a forwarded commit and gives it an id, unless too many are in progress.
+    fn next_forwarded(&mut self) -> Option<RequestId> {
+        (self.forwarded_pending < limits::GROUP_RPCS_MAX).then(|| {
+            self.forwarded += 1;
+            self.forwarded_pending += 1;
+            RequestId { connection: PEER_CONNECTION, number: self.forwarded }
+        })
     }
 
     pub(super) fn is_committing(&self, id: RequestId) -> bool {
@@ -264,13 +285,15 @@ impl Committer {
         } else {
             result
         };
+        let is_kafka = matches!(origin, Origin::KafkaCoordinator(..));
         match (origin, result) {
             (Origin::Stream(commit), _) => self.stream_results.push_back((id, commit, result)),
-            (Origin::Peer(node, call, topic), _) => {
+            (Origin::Peer(node, call, topic) | Origin::KafkaCoordinator(node, call, topic), _) => {
                 self.forwarded_pending -= 1;
                 let stored =
                     |()| CommitReply::Stored { as_of: ctx.raft.topic_applied_index(&ctx.meta, topic) };
-                ctx.rt.respond(node, call, Message::CommitReply(result.map_or_else(error_to_reply, stored)));
+                let reply = if is_kafka { Message::OffsetCommitReply } else { Message::CommitReply };
+                ctx.rt.respond(node, call, reply(result.map_or_else(error_to_reply, stored)));
             }
             (_, Err(error)) => ctx.reply(id, Err(retriable_if_stale(error.reason()))),
             (Origin::Client, Ok(())) => ctx.reply(id, Reply::DONE),
@@ -380,7 +403,7 @@ fn refusal_to_error(refusal: Refusal) -> Error {
         Refusal::NoSuchTopic => Error::Meta(MetadataError::NoSuchTopic),
         Refusal::TooManyGroups => Error::Meta(MetadataError::TooManyGroups),
         Refusal::Overloaded => Error::Overloaded,
-        Refusal::Unavailable => Error::Meta(MetadataError::Unavailable),
+        Refusal::Unavailable | Refusal::GroupActive => Error::Meta(MetadataError::Unavailable),
         Refusal::Migrating => Error::Meta(MetadataError::Migrating),
     }
 }

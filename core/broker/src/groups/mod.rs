@@ -20,6 +20,7 @@ mod coordinator;
 mod coordinator_proxy;
 mod eviction;
 mod fetch;
+pub(crate) mod kafka;
 pub(crate) mod lag;
 mod local_consumers;
 mod members;
@@ -57,7 +58,9 @@ use crate::context::Context;
 use crate::deferred::{Deferred, Freshness};
 use crate::native::fetch::{ActiveFetch, PollInfo};
 use crate::read::Reader;
-use crate::runtime::tags::groups::{GroupsCall, GroupsIo, GroupsProposal, GroupsRpc, GroupsTimer};
+use crate::runtime::tags::groups::{
+    GroupsCall, GroupsIo, GroupsProposal, GroupsRpc, GroupsTimer, KafkaAnswer,
+};
 use crate::runtime::tags::read::{GroupsRead, ReadOutcome, Refresh};
 use crate::runtime::tags::{Barrier, Scope};
 use crate::runtime::{CallResult, InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
@@ -77,8 +80,9 @@ pub(crate) struct Groups {
     streams: Streams,
     lags: LagTracker,
     probes: ReaderProbes,
-    /// Operations that wait for the coordinator to list the members.
-    operations: BTreeMap<RequestId, (GroupKey, GroupOperation)>,
+    /// Operations that wait for the coordinators to list the members.
+    operations: BTreeMap<RequestId, (GroupKey, GroupOperation, KafkaAnswer)>,
+    expiry: kafka::Expiry,
     deferred: Deferred<DeferredRequest>,
 }
 
@@ -101,6 +105,7 @@ impl Groups {
             lags: LagTracker::default(),
             probes: ReaderProbes::default(),
             operations: BTreeMap::new(),
+            expiry: kafka::Expiry::default(),
             deferred: Deferred::new(Barrier::DeferredGroups),
         }
     }
@@ -228,7 +233,10 @@ impl Groups {
             E::FirstFetch(connection) => _ = self.members.local.fetchers.insert(*connection),
             E::Started => self.members.evict_silent_members(deps.ctx),
             E::RoleChanged(vnode) => self.members.follow_term(deps.ctx, *vnode),
-            E::Serving => deps.ctx.rt.after(deps.ctx.rt.config.lag.interval, GroupsTimer::LagSweep),
+            E::Serving => {
+                deps.ctx.rt.after(deps.ctx.rt.config.lag.interval, GroupsTimer::LagSweep);
+                deps.ctx.rt.after(kafka::expiry_interval(deps.ctx), GroupsTimer::KafkaExpiry);
+            }
             E::Suspended => self.streams.end_all_streams(deps, &mut self.members),
             E::LeadershipsTransferred => {
                 self.members.hand_over_members(deps.ctx);
@@ -249,7 +257,9 @@ impl Groups {
                 self.streams.end_streams_of(deps, &mut self.members, *topic);
                 self.lags.remove_topic(*topic);
             }
-            E::TopicMigrated(topic) | E::TopicLoaded(topic) => self.reassign(deps.ctx, *topic),
+            E::TopicMigrated(topic) | E::TopicLoaded(topic) | E::PartitionsAdded(topic) => {
+                self.reassign(deps.ctx, *topic)
+            }
             E::RangesReplaced(ranges) => self.reassign(deps.ctx, ranges[0].topic),
             E::SnapshotInstalled(_) | E::OwnershipChanged => {
                 self.members.reassign(deps.ctx, self.members.coordinator.with_members().collect())
@@ -303,6 +313,7 @@ impl Groups {
             GroupsTimer::CatchUp => self.catch_up(deps.ctx),
             GroupsTimer::Heartbeats => self.members.send_due_heartbeats(deps.ctx),
             GroupsTimer::Measurement(number) => self.lags.on_measurement_timeout(deps, number),
+            GroupsTimer::KafkaExpiry => self.expiry.step(deps.ctx),
             GroupsTimer::LagSweep => self.lags.tick_lag_sweep(deps, &self.members.coordinator),
         }
         self.settle(deps);
@@ -331,6 +342,7 @@ impl Groups {
                     deps.ctx.reply(id, Err(reason));
                 }
             }
+            GroupsCall::Kafka(call) => self.on_kafka_group(deps.ctx, call.0, call.1, result),
             GroupsCall::Positions(key) => self.on_positions_reply(deps, key, result),
         }
         self.settle(deps);
@@ -351,6 +363,7 @@ impl Groups {
             Message::MemberCommit(commit) => {
                 self.commits.handle_forwarded_commit(deps, &mut self.members, node, call, commit)
             }
+            Message::OffsetCommit(commit) => self.on_offset_commit(deps.ctx, node, call, &commit),
             Message::Members(key) => {
                 deps.ctx.rt.respond(node, call, Message::MembersReply(self.members_reply(deps.ctx, &key)))
             }

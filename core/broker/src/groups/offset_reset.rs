@@ -1,10 +1,11 @@
 //! Describes, creates, resets and deletes consumer groups on request.
 //!
-//! The coordinator is first asked whether the group has members. A reset then goes through the
-//! coordinator. `reset_guard` describes what keeps consumers from undoing a reset or a deletion.
+//! The coordinators of both protocols are first asked whether the group has members. A reset then goes through
+//! the native one. `reset_guard` describes what keeps consumers from undoing a reset or a deletion.
 //!
 //! Invariants:
-//! - Only a forced reset changes a group that has members.
+//! - Only a forced reset changes a group that has members, and nothing changes one with Kafka members,
+//!   which cannot be made to seek.
 //! - Each request gets exactly one reply.
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use wire::{Payload, Reason};
 use super::admission::check_group_names;
 use super::bounds_check::Held;
 use super::commit::{Error, Origin, new_commit, stores_resets};
+use super::kafka::{add_members, query_kafka_group, serves_kafka};
 use super::lag::estimate_lag;
 use super::members::positions_of;
 use super::position_queries::Resume;
@@ -34,7 +36,7 @@ use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::{Catalog, MetadataError};
 use crate::native::positions;
 use crate::read::Reader;
-use crate::runtime::tags::groups::{GroupsCall, GroupsProposal, LagRequester};
+use crate::runtime::tags::groups::{GroupsCall, GroupsProposal, KafkaAnswer, KafkaQuery, LagRequester};
 use crate::runtime::{CallError, CallResult, VnodeResult};
 use crate::write::Writer;
 
@@ -87,7 +89,7 @@ impl Groups {
             (None, Some(like)) => reset_positions_from_group(deps.ctx, key.topic, like)?,
             (Some(_), Some(_)) | (None, None) => return Err(Reason::InvalidCursor),
         };
-        self.commits.admit_group(deps.ctx, session, &key)?;
+        self.commits.admit_group(deps.ctx, &session.user, &key)?;
         let reset = GroupOperation::Reset { positions: positions.clone(), dry_run: *dry_run, mode };
         self.commits.bounds.hold(deps, (id, &key), positions, Held::Reset(reset)).map_err(Error::reason)
     }
@@ -155,13 +157,27 @@ impl Groups {
         key: GroupKey,
         operation: GroupOperation,
     ) {
-        deps.ctx.call_leader(
+        let needs_kafka_members = serves_kafka(&deps.ctx.meta)
+            && !matches!(
+                operation,
+                GroupOperation::Lag { .. } | GroupOperation::Reset { mode: ResetMode::Missing, .. }
+            );
+        self.operations.insert(id, (key.clone(), operation, Ok(None)));
+        match needs_kafka_members {
+            true => query_kafka_group(deps.ctx, key, KafkaQuery::Operation(id)),
+            false => self.ask_native_coordinator(deps.ctx, id, Ok(None)),
+        }
+    }
+
+    pub(super) fn ask_native_coordinator(&mut self, ctx: &mut Context, id: RequestId, answer: KafkaAnswer) {
+        let (key, _, kafka) = self.operations.get_mut(&id).expect("an operation outlasts its calls");
+        *kafka = answer;
+        ctx.call_leader(
             Target::Topic(key.topic),
             Message::Members(key.clone()),
             Retry::Idempotent,
             GroupsCall::Members(id),
         );
-        self.operations.insert(id, (key, operation));
     }
 
     /// Runs the operation if the group is in the state that it requires.
@@ -171,7 +187,7 @@ impl Groups {
         id: RequestId,
         result: CallResult,
     ) -> Result<(), Reason> {
-        let (key, operation) = self.operations.remove(&id).expect("a call has one outcome");
+        let (key, operation, kafka) = self.operations.remove(&id).expect("a call has one outcome");
         let (generation, members, commit_rate) = match result {
             Ok((_, Message::MembersReply(MembersReply::Members { generation, members, commit_rate }))) => {
                 (generation, members, commit_rate)
@@ -183,6 +199,11 @@ impl Groups {
         };
         let committed = deps.ctx.positions.committed(&deps.ctx.meta, &key).ok_or(Reason::Unavailable)?;
         let exists = !members.is_empty() || !committed.is_empty();
+        // An outage of the other coordinator's vnode must not hide a group that is known to exist.
+        let is_optional = exists && matches!(operation, GroupOperation::Describe);
+        let kafka = if is_optional { kafka.unwrap_or_default() } else { kafka? };
+        let kafka = kafka.filter(|group| !group.members.is_empty());
+        let exists = exists || kafka.is_some();
         let creates = matches!(operation, GroupOperation::Reset { mode: ResetMode::Missing, .. });
         match operation {
             GroupOperation::Lag { from_range, page_size } => {
@@ -196,8 +217,12 @@ impl Groups {
             {
                 return Err(Reason::GroupActive);
             }
+            GroupOperation::Delete | GroupOperation::Reset { .. } if kafka.is_some() => {
+                return Err(Reason::GroupActive);
+            }
             GroupOperation::Describe => {
-                let info = info(deps.ctx, deps.writer, deps.reader, &key, (generation, members));
+                let mut info = info(deps.ctx, deps.writer, deps.reader, &key, (generation, members));
+                kafka.into_iter().for_each(|group| add_members(&mut info, *group));
                 deps.ctx.reply(id, Reply::Ok(Payload::Group(info)));
             }
             GroupOperation::Delete if stores_resets(&deps.ctx.meta, key.topic) => {
@@ -290,11 +315,15 @@ fn reset_positions_from_cursor(
     token: &Bytes,
 ) -> Result<Vec<SpanPosition>, Reason> {
     let cursor = Cursor::decode(token).map_err(|_| Reason::InvalidCursor)?;
-    let full_span = meta.state_for(topic).full_span_of(topic).ok_or(Reason::NoSuchTopic)?;
+    let vnode = meta.state_for(topic);
+    let row = vnode.topic(topic).ok_or(Reason::NoSuchTopic)?;
     let covered: u64 = cursor.positions.iter().map(|position| position.span.size()).sum();
-    let is_valid = cursor.topic == topic && cursor.member.is_none() && covered == full_span.size();
+    // A cursor of a fixed topic lacks the partitions that were added after it.
+    let is_whole = covered >= row.keyspace.routed_size(row.key_hash)
+        && cursor.positions.last().is_some_and(|last| last.span.end() == covered);
+    let is_valid = cursor.topic == topic && cursor.member.is_none() && is_whole;
     if is_valid && meta.could_issue_positions(topic, &cursor.positions) {
-        Ok(cursor.positions)
+        Ok(positions::complete(vnode, topic, &cursor.positions))
     } else {
         Err(Reason::InvalidCursor)
     }
@@ -312,7 +341,7 @@ fn reset_positions_from_group(
     let committed =
         ctx.positions.committed(&ctx.meta, &GroupKey { topic, group: source }).ok_or(Reason::Unavailable)?;
     let full_span = vnode.full_span_of(topic).filter(|_| !committed.is_empty()).ok_or(Reason::NoSuchGroup)?;
-    let positions = positions::resolve(committed, &[], &[full_span]);
+    let positions = positions::resolve_in((vnode, topic), committed, &[], &[full_span]);
     if positions.len() > types::limits::CURSOR_POSITIONS_MAX {
         Err(Reason::InvalidCursor)
     } else {

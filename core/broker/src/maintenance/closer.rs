@@ -16,7 +16,7 @@ use bytes::Bytes;
 use metadata::vnode::{Command, Reply as Applied, Segment, TopicState};
 use peer::Message;
 use peer::message::primary::{Append, AppendReply, Outcome, Refusal, SubBatch};
-use types::{Compression, Instant, NodeId, SegmentId, TopicId};
+use types::{Encoding, Instant, NodeId, SegmentId, TopicId};
 use wire::Reason;
 
 use crate::api::action::{LogEvent, SealCause};
@@ -198,6 +198,6 @@ fn probe(meta: &Catalog, topic: TopicId) -> Message {
     let records = Bytes::from_static(&[0; 32]);
     let crc = !crc32fast::hash(&records);
     let sub_batch =
-        SubBatch { compression: Compression::None, count: 1, crc, records: records.into(), sequence: None };
+        SubBatch { encoding: Encoding::PLAIN, count: 1, crc, records: records.into(), sequence: None };
     Message::Append(Append { range, sub_batches: vec![sub_batch] })
 }

@@ -62,7 +62,7 @@ pub(crate) fn preview_loss(
         let mut segment = segment.clone();
         if let Some(&(end, byte_size)) = active.get(&id.range.seq.0).filter(|_| segment.is_active()) {
             let length = end.saturating_sub(segment.start.0);
-            segment.state = SegmentState::Sealed(Sealed { length, byte_size, lost: 0, at });
+            segment.state = SegmentState::Sealed(Sealed { length, byte_size, lost: 0, at, summary: None });
         }
         segment
     };

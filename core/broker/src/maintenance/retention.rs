@@ -1,4 +1,4 @@
-//! Retention: deletes sealed segments that exceed an age or size limit.
+//! Retention: deletes sealed segments that exceed an age or size limit, or end below their range's start.
 //!
 //! The leader of each vnode proposes the deletions. Every node removes its own replica when it applies the
 //! entry.
@@ -296,7 +296,11 @@ impl Retention {
         let (vnode, defaults) = (ctx.meta.state_for(range.topic), &ctx.rt.config.retention);
         let Some(topic) = vnode.topic(range.topic) else { return Some(0) };
         let bounds = bounds(defaults, ctx.meta.cluster(), topic);
-        if bounds == Bounds::NONE || self.refused.contains(&range) || self.awaits_policy(topic) {
+        let start = vnode.range(range).map(|row| row.start).filter(|start| *start > Offset::ZERO);
+        if (bounds == Bounds::NONE && start.is_none())
+            || self.refused.contains(&range)
+            || self.awaits_policy(topic)
+        {
             return Some(0);
         }
         let evicted_end =
@@ -314,17 +318,20 @@ impl Retention {
             if ctx.rt.is_future(at) || self.future_since.contains_key(id) {
                 let since = *self.future_since.entry(*id).or_insert(ctx.rt.now);
                 let seen_ms = u64::try_from(ctx.rt.now.since(since).as_millis()).unwrap_or(u64::MAX);
-                least_ages.insert(index, confirmed_age_ms(ctx, next_seal.min(at)).map(|ms| ms.max(seen_ms)));
+                least_ages
+                    .insert(index, ctx.rt.confirmed_age_ms(next_seal.min(at)).map(|ms| ms.max(seen_ms)));
             } else {
                 next_seal = at;
             }
         }
         let age_ms = |index, at| {
-            least_ages.get(&index).copied().unwrap_or_else(|| confirmed_age_ms(ctx, at)).unwrap_or(0)
+            least_ages.get(&index).copied().unwrap_or_else(|| ctx.rt.confirmed_age_ms(at)).unwrap_or(0)
         };
         let count =
             count_expired(segments.iter().map(|(_, segment)| *segment), later_bytes, bounds, read, age_ms);
         let count = count.max(segments.partition_point(|(id, _)| id.seq < evicted_end));
+        let count =
+            count.max(segments.partition_point(|(_, it)| !it.is_active() && it.next_start() <= start));
         let oldest = segments[..count].iter().map(|(id, segment)| (*id, segment.sealed_bytes()));
         to_expire.extend(oldest.filter(|(id, _)| !self.expiring.contains_key(id)));
         Some(segments.len() + row.map_or(0, |_| vnode.groups_of(range.topic).count()))
@@ -388,13 +395,6 @@ pub(super) fn hasten_adoption(ctx: &mut Context) {
     }
 }
 
-/// The time that has certainly passed since `at`, or `None` while retention is held.
-fn confirmed_age_ms(ctx: &Context, at: WallTime) -> Option<u64> {
-    let now = ctx.rt.wall;
-    let Some(clock) = &ctx.rt.clock else { return Some(now.0.saturating_sub(at.0)) };
-    clock.is_confirmed.then(|| clock.history.age_ms(at, now))
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -409,7 +409,13 @@ mod tests {
         let segment =
             |state| Segment { start: Offset::ZERO, replicas: vec![NodeId(1)], opened_at: WallTime(0), state };
         let sealed = |&(at, byte_size): &(u64, u64)| {
-            segment(SegmentState::Sealed(Sealed { length: 1, byte_size, lost: 0, at: WallTime(at) }))
+            segment(SegmentState::Sealed(Sealed {
+                length: 1,
+                byte_size,
+                lost: 0,
+                at: WallTime(at),
+                summary: None,
+            }))
         };
         rows.iter().map(sealed).chain(active.then(|| segment(SegmentState::Active))).collect()
     }
@@ -450,7 +456,8 @@ mod tests {
         // Three segments of one record each, sealed at 100, 200 and 300.
         let segments: Vec<Segment> = (0..3)
             .map(|at| {
-                let sealed = Sealed { length: 1, byte_size: 10, lost: 0, at: WallTime(100 * (at + 1)) };
+                let sealed =
+                    Sealed { length: 1, byte_size: 10, lost: 0, at: WallTime(100 * (at + 1)), summary: None };
                 let state = SegmentState::Sealed(sealed);
                 Segment { start: Offset(at), replicas: vec![NodeId(1)], opened_at: WallTime(0), state }
             })

@@ -334,7 +334,7 @@ impl Applier<'_> {
         }
         let state = self.meta.machine_mut(vnode).state_mut();
         let added: Vec<TopicId> =
-            rows.topics().map(|(topic, _)| topic).filter(|topic| state.topic(*topic).is_none()).collect();
+            rows.all_topics().map(|(topic, _)| topic).filter(|topic| state.topic(*topic).is_none()).collect();
         let before = is_reset.then(|| {
             let tombstones = state.restricted_to(state.deleted_after(RaftIndex::ZERO));
             std::mem::replace(state, tombstones)
@@ -381,6 +381,9 @@ impl Applier<'_> {
 fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Option<InternalEvent> {
     let removed = match reply {
         Reply::Refused(_) | Reply::PositionsCommitted(_) => return None,
+        Reply::TopicPinned { replaced } if !replaced.is_empty() => {
+            return Some(InternalEvent::RangesReplaced(replaced.clone()));
+        }
         Reply::TopicDeleted { segments } => Some(segments.clone()),
         _ => None,
     };
@@ -400,7 +403,8 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
             };
             InternalEvent::TopicDeleted { topic, name, segments: removed }
         }
-        Command::SplitRange { range } | Command::SplitByLoad { range } => {
+        Command::AddPartitions { topic, .. } => InternalEvent::PartitionsAdded(topic),
+        Command::SplitRange { range } | Command::SplitByLoad { range } | Command::ForceSplit { range } => {
             InternalEvent::RangesReplaced(vec![range])
         }
         Command::MergeRanges { a, b } | Command::MergeByLoad { a, b } => {

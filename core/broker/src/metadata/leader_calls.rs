@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::Message;
-use peer::message::group::{CommitReply, MemberStatus, MembersReply};
+use peer::message::group::{CommitReply, KafkaGroupReply, MemberStatus, MembersReply};
 use peer::message::{ForwardReply, ProposeReply, ReadIndexReply};
 use types::{Instant, NodeId, TopicId, VnodeId, limits};
 
@@ -20,6 +20,7 @@ use super::{Catalog, Env};
 use crate::api::event::ConnectionId;
 use crate::probe::probe;
 use crate::runtime::tags::groups::GroupsCall;
+use crate::runtime::tags::kafka_groups::KafkaGroupsCall;
 use crate::runtime::tags::metadata::{MetadataCall, MetadataRpc, MetadataTimer};
 use crate::runtime::tags::{self, CallNumber};
 use crate::runtime::{CallError, CallResult, Completion};
@@ -59,6 +60,11 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         Groups(GroupsCall::Positions(_)) => (seconds(5), seconds(2)),
         // The client retries, perhaps through another node.
         Groups(GroupsCall::Commit(..) | GroupsCall::Members(_)) => (3 * BACKOFF, seconds(10)),
+        // Ends before a forwarded `explain` times out.
+        Groups(GroupsCall::Kafka(_)) => (5 * BACKOFF, seconds(1)),
+        tags::Call::KafkaGroups(KafkaGroupsCall::FindLeader(_)) => (3 * BACKOFF, seconds(2)),
+        // Outlasts most elections. The heartbeats of the connection wait meanwhile.
+        tags::Call::KafkaGroups(KafkaGroupsCall::Commit(_)) => (seconds(2), seconds(5)),
         Admin(_) => (3 * BACKOFF, seconds(2)),
     }
 }
@@ -286,6 +292,8 @@ fn check_executed(response: Message) -> Result<Message, Option<NodeId>> {
         Message::ProposeReply(ProposeReply::NotLeader { hint })
         | Message::ReadIndexReply(ReadIndexReply::NotLeader { hint })
         | Message::CommitReply(CommitReply::NotCoordinator { hint })
+        | Message::OffsetCommitReply(CommitReply::NotCoordinator { hint })
+        | Message::KafkaGroupReply(KafkaGroupReply::NotCoordinator { hint })
         | Message::MembersReply(MembersReply::NotCoordinator { hint })
         | Message::ForwardReply(ForwardReply::NotServed { hint }) => Err(hint),
         Message::PositionsReply(None) => Err(None),

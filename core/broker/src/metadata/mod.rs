@@ -17,6 +17,7 @@
 mod apply;
 mod barriers;
 mod bootstrap;
+pub(crate) mod brokers;
 mod catalog;
 mod cluster_settings;
 mod dispatcher;
@@ -49,6 +50,7 @@ mod startup_barrier;
 mod state_machine;
 mod stats;
 pub(crate) mod summaries;
+pub(crate) mod topic_settings;
 mod version_mismatch;
 
 use types::VnodeId;

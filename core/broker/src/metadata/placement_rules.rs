@@ -35,7 +35,7 @@ pub(crate) fn replication_factor(meta: &Catalog, topic: TopicId) -> usize {
     factor_of(meta, &policy_of(meta, topic))
 }
 
-fn factor_of(meta: &Catalog, policy: &Policy) -> usize {
+pub(crate) fn factor_of(meta: &Catalog, policy: &Policy) -> usize {
     policy
         .placement
         .replicas

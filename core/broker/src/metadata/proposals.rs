@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metadata::cluster;
 use metadata::machine::Version;
-use metadata::vnode::{Command, Commit, Refusal, Reply};
+use metadata::vnode::{Command, Commit, Refusal, Reply, SpanPosition};
 use peer::Message;
 use peer::message::ProposeReply;
 use raft::{ProposalId, Role};
@@ -141,7 +141,9 @@ impl Proposals {
         command: &Command,
         tag: impl Into<tags::Proposal>,
     ) {
-        match topic_of(command).and_then(|topic| env.raft.topic_leadership(env.meta, topic)) {
+        let by_name = name_of(command).map(|name| env.meta.vnode_for_name(&name));
+        let vnode = by_name.or_else(|| env.meta.owner_of(topic_of(command)?));
+        match vnode.and_then(|vnode| Some((vnode, env.raft.leader_term(vnode)?))) {
             Some((vnode, term)) => {
                 self.submit(env, vnode, Some(term), &command.encode(), Pending::Pinned(tag.into()))
             }
@@ -412,12 +414,17 @@ impl Proposals {
         let mut positions = 0;
         let fitting = queue.iter().take(COMMITS_PER_ENTRY_MAX).take_while(|(_, commit, _)| {
             positions += commit.positions.len();
+            positions +=
+                commit.kafka.as_ref().map_or(0, |changes| changes.bytes() / size_of::<SpanPosition>());
             positions <= POSITIONS_PER_ENTRY_MAX
         });
         let count = fitting.count().max(1);
         let (ids, commits): (_, Vec<Commit>) =
             queue.drain(..count).map(|(id, commit, deadline)| ((id, deadline), commit)).unzip();
-        let command = match commits.iter().any(|commit| commit.reset_epoch > ResetEpoch::ZERO) {
+        let command = match commits
+            .iter()
+            .any(|commit| commit.reset_epoch > ResetEpoch::ZERO || commit.kafka.is_some())
+        {
             true => Command::CommitWithEpochs { commits },
             false => Command::CommitPositions { commits },
         };

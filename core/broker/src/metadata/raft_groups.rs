@@ -202,7 +202,7 @@ impl RaftGroups {
     }
 
     /// The current term of `group`, if this node is its leader.
-    fn leader_term(&self, group: VnodeId) -> Option<Term> {
+    pub(super) fn leader_term(&self, group: VnodeId) -> Option<Term> {
         self.host.group(group).filter(|group| group.role() == Role::Leader).map(Group::term)
     }
 

@@ -51,8 +51,11 @@ impl SalvagedCatalog {
         let ring = &cluster.topology().ok_or("the ring is empty")?.ring;
         let mut vnodes: BTreeMap<VnodeId, Vnode> =
             ring.iter().map(|(id, _)| (id, Vnode::empty_at(version, sole_voter::INDEX))).collect();
-        let mut rows: Vec<_> =
-            self.vnodes.values().flat_map(|source| source.topics().map(move |row| (source, row))).collect();
+        let mut rows: Vec<_> = self
+            .vnodes
+            .values()
+            .flat_map(|source| source.all_topics().map(move |row| (source, row)))
+            .collect();
         // A migrating topic can be in two vnodes. The one that knows more of it goes first, and wins.
         rows.sort_by_cached_key(|(source, (id, row))| {
             let progress = source.ranges_of(*id).map(|(_, range)| 1 + u128::from(range.next_segment_seq.0));

@@ -65,24 +65,32 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
         | Command::BeginDeletion { topic }
         | Command::DeleteTopic { topic }
         | Command::RemoveRanges { topic, .. }
+        | Command::TrimRanges { topic, .. }
         | Command::AlterTopic { topic, .. }
+        | Command::PinTopic { topic, .. }
+        | Command::UnpinTopic { topic }
+        | Command::AddPartitions { topic, .. }
         | Command::BindTopicPolicy { topic, .. } => Some(*topic),
         Command::SplitRange { range }
         | Command::MergeRanges { a: range, .. }
         | Command::SplitByLoad { range }
+        | Command::ForceSplit { range }
         | Command::MergeByLoad { a: range, .. } => Some(range.topic),
         Command::RegisterSegment(register) => Some(register.segment.range.topic),
         Command::PrepareSegment(prepare) => Some(prepare.segment.range.topic),
+        Command::SummarizeSegment { segment, .. } => Some(segment.range.topic),
         Command::SealSegment(seal) => Some(seal.segment.range.topic),
         Command::SetSegmentReplicas(set) => Some(set.segment.range.topic),
         Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
             Some(segment.range.topic)
         }
         Command::ResetGroup(to) => Some(to.topic),
+        Command::StoreGroup(store) => Some(store.topic),
         Command::ExpireGroup(expire) => Some(expire.topic),
         Command::CreateTopic(_)
         | Command::CreateTopicWith { .. }
         | Command::PoliciesChanged
+        | Command::OpenCoordinator(_)
         | Command::CommitPositions { .. }
         | Command::CommitWithEpochs { .. }
         | Command::BeginMigration(_)
@@ -101,6 +109,7 @@ pub(super) fn name_of(command: &Command) -> Option<TopicName> {
         Command::CreateTopic(create) | Command::CreateTopicWith { create, .. } => {
             TopicName::new(&create.name).ok()
         }
+        Command::OpenCoordinator(open) => Some(open.name.clone()),
         Command::RestoreTopic(export) => Some(export.topic().1.name.clone()),
         _ => None,
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use metadata::cluster::{Cluster, Policy, Setting};
 use metadata::vnode::Topic;
 use types::TopicId;
+use types::topic_settings::{SEGMENT_BYTES, SEGMENT_MS};
 
 use super::catalog::Catalog;
 use crate::api::config::Config;
@@ -14,6 +15,9 @@ use crate::api::maintenance_config::RetentionConfig;
 const ROLL_DIVISOR: u64 = 4;
 /// The limit for consumed records is often zero, so it seals segments no more often than this.
 const READ_ROLL_MS_MIN: u64 = 60_000;
+/// Bounds on the effect of `segment.ms`. Each roll costs Raft entries, and a deadline must not overflow.
+const SEGMENT_MS_MIN: u64 = 1000;
+const SEGMENT_MS_MAX: u64 = 365 * 86_400_000;
 
 /// The budgets that apply to a topic, in bytes of sealed segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,7 +44,7 @@ pub(crate) fn bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topi
         None => policy_bounds(defaults, &topic.ext.settings.under(Policy::inherit())),
         Some(Some(policy)) => policy_bounds(defaults, &topic.ext.settings.under(policy)),
         Some(None) => {
-            let age_max = defaults.unresolved_age_ms_max;
+            let age_max = defaults.unresolved_age_ms_max.filter(|_| topic.ext.settings.expires_records());
             Bounds { age_max, read_age_max: age_max, ..Bounds::NONE }
         }
     }
@@ -100,7 +104,7 @@ pub(crate) fn retention_bounds(meta: &Catalog, config: &Config, topic: TopicId) 
 }
 
 /// The age and size at which an active segment must be sealed, so that retention can delete its records
-/// in time. `None` if segments do not roll by age.
+/// in time, or because the topic's settings ask for it. `None` if segments do not roll by age.
 pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Option<(Duration, u64)> {
     let vnode = meta.state_for(topic);
     let bounds = bounds(&config.retention, meta.cluster(), vnode.topic(topic)?);
@@ -110,5 +114,12 @@ pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Op
     let budget = bounds.budgets.topic.into_iter().chain(bounds.budgets.node).min();
     let bytes =
         budget.map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
-    Some((config.segment_age?.min(age), bytes))
+    let own_bytes = vnode.topic(topic)?.ext.settings.limit(SEGMENT_BYTES).or(None).unwrap_or(u64::MAX);
+    Some((own_segment_age(meta, topic).or(config.segment_age)?.min(age), bytes.min(own_bytes)))
+}
+
+/// The topic's `segment.ms`, which replaces the node's setting.
+pub(crate) fn own_segment_age(meta: &Catalog, topic: TopicId) -> Option<Duration> {
+    let ms = meta.state_for(topic).topic(topic)?.ext.settings.limit(SEGMENT_MS).or(None)?;
+    Some(Duration::from_millis(ms.clamp(SEGMENT_MS_MIN, SEGMENT_MS_MAX)))
 }

@@ -17,7 +17,7 @@ use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
 
 use crate::probe::probe;
 
-/// The initial range of every topic, which covers the entire keyspace. Its row may have been removed.
+/// The initial range, which covers the entire keyspace unless the topic is fixed. Its row may have been removed.
 const ROOT: RangeSeq = RangeSeq(0);
 
 /// Builds positions that cover `spans`, taking each key from `preferred`, else `fallback`, else the start of
@@ -38,6 +38,37 @@ pub(crate) fn resolve(
         });
     }
     coalesce(positions)
+}
+
+/// Like [`resolve`], for positions to read from. A fixed topic starts in one range per partition, and has no
+/// range for the rest of its keyspace.
+pub(crate) fn resolve_in(
+    (vnode, topic): (&Vnode, TopicId),
+    preferred: &[SpanPosition],
+    fallback: &[SpanPosition],
+    spans: &[KeySpan],
+) -> Vec<SpanPosition> {
+    let positions = resolve(preferred, fallback, spans);
+    let Some(row) = vnode.topic(topic).filter(|row| row.is_fixed()) else { return positions };
+    let divide = |at: SpanPosition| {
+        row.partitions_in(at.span).map(move |it| SpanPosition {
+            range: it.root,
+            span: it.span,
+            next: at.next,
+        })
+    };
+    positions.into_iter().flat_map(divide).collect()
+}
+
+/// `known`, and the start of the topic for all other keys. Empty for an unknown topic.
+pub(crate) fn complete(vnode: &Vnode, topic: TopicId, known: &[SpanPosition]) -> Vec<SpanPosition> {
+    resolve_in((vnode, topic), known, &[], vnode.full_span_of(topic).as_slice())
+}
+
+/// Whether some of the topic's keys have no position.
+pub(crate) fn is_partial(vnode: &Vnode, topic: TopicId, positions: &[SpanPosition]) -> bool {
+    let covered: u64 = positions.iter().map(|position| position.span.size()).sum();
+    vnode.topic(topic).is_some_and(|row| covered < row.covered_size())
 }
 
 /// Appends the parts of `known` that lie in `span`, and calls `missing` for each uncovered block.

@@ -42,8 +42,8 @@ fn submit(
 ) -> Result<(), Reason> {
     let Produce { topic, records, compression, count, crc, sequence, partitioned } = request;
     let (topic, only_range) = writable_topic(ctx, session, &topic.unwrap_or_default())?;
-    let (records, tag) =
-        (Records { records, compression, count, crc, sequence, sample: None }, Requester::Client(id));
+    let records = Records { records, encoding: compression.into(), count, crc, sequence, sample: None };
+    let tag = Requester::Client(id);
     if count == 0 {
         ctx.reply(id, Reply::Ok(Payload::Stored(0)));
     } else if let (Some(range), None) = (only_range, &partitioned) {

@@ -38,14 +38,21 @@ fn layout(vnode: &Vnode, topic: TopicId) -> Option<Layout> {
         };
         (id.seq, layout)
     });
-    Some(Layout { topic, keyspace: entry.keyspace, hash: entry.key_hash, ranges: ranges.collect() })
+    Some(Layout {
+        topic,
+        keyspace: entry.keyspace,
+        hash: entry.key_hash,
+        ranges: ranges.collect(),
+        has_unrouted_keys: entry.has_unrouted_keys(),
+    })
 }
 
 fn holes(vnode: &Vnode, range: RangeId, sealed_end: Offset) -> Vec<Range<Offset>> {
     let stored = vnode.segments_of(range).filter_map(|(_, segment)| Some(segment.start..segment.end()?));
-    let mut previous_end = Offset::ZERO;
+    let (start, mut previous_end) = (vnode.start_of(range), Offset::ZERO);
     stored
         .chain(std::iter::once(sealed_end..sealed_end))
+        .map(|stored| stored.start.max(start)..stored.end.max(start))
         .map(|stored| std::mem::replace(&mut previous_end, stored.end)..stored.start)
         .filter(|hole| !hole.is_empty())
         .collect()

@@ -80,7 +80,7 @@ impl Seeks {
             Ok(all) => all,
             Err(error) => return deps.ctx.reply(id, Err(reason_of(error))),
         };
-        let beginning = positions::resolve(&[], &[], &[all]);
+        let beginning = positions::resolve_in((vnode, seek.topic), &[], &[], &[all]);
         match seek.at {
             WallTime(0) => seek.found = beginning,
             Search::END => seek.pending.extend(writable_positions(vnode, seek.topic)),
@@ -166,5 +166,5 @@ fn writable_positions(vnode: &Vnode, topic: TopicId) -> Vec<SpanPosition> {
     active.sort_unstable_by_key(|position| position.span);
     leaves.sort_unstable_by_key(|position| position.span);
     probe!("read: a seek stops in an unsealed parent", active.iter().any(|it| !leaves.contains(it)));
-    positions::resolve(&active, &leaves, vnode.full_span_of(topic).as_slice())
+    positions::resolve_in((vnode, topic), &active, &leaves, vnode.full_span_of(topic).as_slice())
 }

@@ -78,7 +78,7 @@ impl Gate {
             return Some(request);
         }
         let Some(topic) = request.topic() else { return Some(request) };
-        if matches!(&request, Inbound::Client(_, session, _) if !admin::may_load(ctx, session, &topic)) {
+        if matches!(&request, Inbound::Client(_, session, it) if !admin::may_load(ctx, session, it, &topic)) {
             return Some(request);
         }
         let is_probe = matches!(&request, Inbound::Peer(_, _, Message::Replica(message))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use metadata::machine::Version;
 use peer::Message;
 use storage::store;
 use types::{NodeId, TopicId, VnodeId};
@@ -62,6 +63,11 @@ impl Node {
     /// Whether this node has left its work to the others, so that its clients must move to them.
     pub fn is_withdrawn(&self) -> bool {
         self.health.is_withdrawn()
+    }
+
+    /// Whether the cluster has the machine version and the format that Kafka's state needs.
+    pub fn serves_kafka(&self) -> bool {
+        self.ctx.require_version(Version::V3).is_ok() && control::upgrade::enabled_format(&self.ctx) >= 3
     }
 
     /// Whether a disk job on `volume` is stuck.

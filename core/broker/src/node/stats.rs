@@ -18,6 +18,7 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         pending_fetches: node.reader.pending_fetches(),
         streams: node.groups.stream_count(),
         groups: node.groups.coordinator().count(),
+        kafka_groups: node.kafka_groups.stats(),
         orphan_replicas: node.maintenance.orphans().count(),
         reads: node.reader.gauges(),
         bad_paths: node.admin.observations().bad_paths(&node.ctx.rt).count(),

@@ -4,8 +4,11 @@
 //! requests with [`Routes`], and decompress the [`BatchSlice`]s of a reply.
 //!
 //! All limits use the uncompressed size, so the sizes of a request's sub-batches add up to the size of the
-//! request.
+//! request. A [`KafkaBatch`] counts with its stored size when it is written, and with the size of its
+//! converted records when a native client reads it.
 
+mod kafka_batch;
+mod kafka_read;
 mod partition;
 mod routes;
 mod slice;
@@ -19,8 +22,12 @@ use bytes::Bytes;
 use storage::format::batch::Batch;
 use types::keyspace::KeyHash;
 use types::record::RecordScanner;
-use types::{Compression, KeySpan, Keyspace, Offset, Position, ProducerSequence, limits};
+use types::{Compression, Encoding, KeySpan, Keyspace, Offset, Position, ProducerSequence, limits};
 
+pub use kafka_batch::KafkaBatch;
+pub(crate) use kafka_batch::kafka_sequence;
+pub use kafka_read::{Frames, Served};
+pub(crate) use kafka_read::{Projection, declared_timestamp_max};
 pub(crate) use partition::{SubBatch, partition};
 pub use routes::{Partitioned, RouteTable, Routes};
 pub use slice::BatchSlice;
@@ -53,16 +60,16 @@ impl KeyLayout {
 
     /// The position of a record that is stored at `offset` of the range with the span `stored`.
     pub(crate) fn stored_position(self, stored: KeySpan, offset: Offset, record: &Record<'_>) -> Position {
-        self.position(record).unwrap_or_else(|| stored.keyless_position(self.hash, offset))
+        stored.stored_position(self.hash, record.key, offset)
     }
 }
 
 /// The records of one request or sub-batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Records {
-    /// Wire-encoded records, compressed according to `compression`.
+    /// The payload of the frame to store.
     pub(crate) records: Bytes,
-    pub(crate) compression: Compression,
+    pub(crate) encoding: Encoding,
     pub(crate) count: u32,
     /// CRC-32 over `records`, with no seed.
     pub(crate) crc: u32,
@@ -79,21 +86,29 @@ pub(crate) struct KeySample(Option<Position>);
 impl Records {
     /// The size that counts against admission limits.
     pub(crate) fn uncompressed_len(&self) -> usize {
-        uncompressed_len(self.compression, &self.records)
+        match self.encoding {
+            Encoding::Native(_) => uncompressed_len(self.encoding, &self.records),
+            // The write path never decompresses it.
+            Encoding::Kafka => self.records.len(),
+        }
     }
 
     /// The records have no offsets yet, and are numbered from 0.
     pub(crate) fn decode(&self) -> Result<Decoded, MalformedBatch> {
-        Decoded::new(self.compression, &self.records, Offset::ZERO, self.count)
+        Decoded::new(self.encoding, &self.records, Offset::ZERO, self.count)
     }
 
     /// The position of a sampled key: that of the record at `index`, unless a sample was taken already.
     pub(crate) fn sample_key(&self, layout: KeyLayout, index: usize) -> Option<Position> {
+        // A Kafka batch's keys did not choose its range, so they cannot show where to split it.
+        if self.encoding == Encoding::Kafka {
+            return None;
+        }
         self.sample.or_else(|| Some(self.decode().ok()?.sample(layout, index)))?.0
     }
 }
 
-/// Decompressed records.
+/// Uncompressed records in the native encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Decoded {
     bytes: Bytes,
@@ -112,19 +127,26 @@ pub(crate) struct Record<'a> {
 
 impl Decoded {
     /// Does not copy uncompressed records.
-    fn new(codec: Compression, records: &Bytes, first: Offset, count: u32) -> Result<Self, MalformedBatch> {
-        let bytes = compression::decompress(codec, records, limits::BATCH_UNCOMPRESSED_BYTES_MAX);
-        Ok(Self { bytes: bytes.map_err(|_| MalformedBatch)?, first, count })
+    fn new(encoding: Encoding, records: &Bytes, first: Offset, count: u32) -> Result<Self, MalformedBatch> {
+        let bytes = match encoding {
+            Encoding::Native(codec) => {
+                compression::decompress(codec, records, limits::BATCH_UNCOMPRESSED_BYTES_MAX).ok()
+            }
+            Encoding::Kafka => kafka::batch::to_native(records).ok(),
+        };
+        Ok(Self { bytes: bytes.ok_or(MalformedBatch)?, first, count })
     }
 
     pub(crate) fn of_batch(Batch { header, payload }: &Batch) -> Result<Self, MalformedBatch> {
-        Self::new(header.flags.compression(), payload, header.base_offset, header.record_count)
+        Self::new(header.flags.encoding(), payload, header.base_offset, header.record_count)
     }
 
     /// Decodes a client's records, and totals the lengths of their values. Validates compressed ones: the
     /// wire decoder has validated uncompressed ones.
     pub(crate) fn of_request(request: &Records) -> Result<(Self, usize), MalformedBatch> {
-        let Records { records, compression, count, .. } = request;
+        let Records { records, encoding: Encoding::Native(compression), count, .. } = request else {
+            return Err(MalformedBatch);
+        };
         if compression.is_none() {
             let decoded = request.decode()?;
             let value_bytes = decoded.records().flatten().map(|(_, record)| record.value_bytes).sum();
@@ -162,15 +184,25 @@ impl Decoded {
     }
 }
 
-/// The additional memory that decoding a batch takes.
-pub(crate) fn decoded_bytes(batch: &Batch) -> usize {
-    let compression = batch.header.flags.compression();
-    if compression.is_none() { 0 } else { uncompressed_len(compression, &batch.payload) }
+/// The records of a stored batch as a native reader gets them: uncompressed, and converted if need be.
+pub fn native_records(batch: &Batch) -> Result<Bytes, MalformedBatch> {
+    Ok(Decoded::of_batch(batch)?.bytes)
 }
 
-/// The uncompressed size, without decompressing. Falls back to the stored size if the data is malformed.
-pub(crate) fn uncompressed_len(compression: Compression, records: &[u8]) -> usize {
-    declared_len(compression, records, usize::MAX).unwrap_or(records.len())
+/// The additional memory that decoding a batch takes.
+pub(crate) fn decoded_bytes(batch: &Batch) -> usize {
+    let encoding = batch.header.flags.encoding();
+    if encoding.is_plain() { 0 } else { uncompressed_len(encoding, &batch.payload) }
+}
+
+/// The decoded size, without decoding. Falls back to the stored size if the data is malformed.
+pub(crate) fn uncompressed_len(encoding: Encoding, records: &[u8]) -> usize {
+    match encoding {
+        Encoding::Native(codec) => declared_len(codec, records, usize::MAX).unwrap_or(records.len()),
+        Encoding::Kafka => {
+            kafka::batch::Header::of(records).map_or(records.len(), |it| it.native_bytes as usize)
+        }
+    }
 }
 
 /// The uncompressed size that records declare. That of compressed ones must be plausible, and at most `max`.

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use bytes::BytesMut;
 use compression::Compressor;
-use types::{Compression, KeySpan, Offset, Position, RangeId};
+use types::{Encoding, KeySpan, Offset, Position, RangeId};
 
 use super::{Decoded, KeyLayout, KeySample, MalformedBatch, Records, SAMPLE_PREFIX_RECORDS};
 
@@ -44,7 +44,8 @@ pub(crate) fn partition(
     mut rotate: impl FnMut() -> Position,
     mut range_at: impl FnMut(Position) -> Option<(RangeId, KeySpan)>,
 ) -> Option<(Vec<SubBatch>, Vec<KeySpan>)> {
-    let mut keyless = request.sequence.map(|sequence| sequence.keyless_position(layout.keyspace));
+    let mut keyless =
+        request.sequence.map(|sequence| sequence.keyless_position(layout.keyspace, layout.hash));
     let (mut runs, mut last_span) = (Vec::<Run>::new(), None::<KeySpan>);
     for record in decoded.records() {
         let (_, record) = record.ok()?;
@@ -98,7 +99,7 @@ impl Records {
 
     /// These records, with a key sample if the node would have to decompress them to take one.
     pub(super) fn sampled(&self, decoded: &Decoded, layout: KeyLayout, seed: u32) -> Self {
-        Self { sample: (!self.compression.is_none()).then(|| sample(decoded, layout, seed)), ..self.clone() }
+        Self { sample: (!self.encoding.is_plain()).then(|| sample(decoded, layout, seed)), ..self.clone() }
     }
 }
 
@@ -119,7 +120,8 @@ struct Encoder<'a> {
 
 impl<'a> Encoder<'a> {
     fn new(request: &'a Records, layout: KeyLayout, seed: u32) -> Self {
-        let compressor = Compressor::new(request.compression);
+        let Encoding::Native(codec) = request.encoding else { unreachable!("a Kafka batch stays whole") };
+        let compressor = Compressor::new(codec);
         Self { request, layout, seed, compressor, plain: BytesMut::new(), out: BytesMut::new() }
     }
 
@@ -127,7 +129,7 @@ impl<'a> Encoder<'a> {
     fn encode<'p>(&mut self, parts: impl Iterator<Item = &'p [u8]> + Clone, count: u32) -> Records {
         let len = parts.clone().map(<[u8]>::len).sum();
         let (mut compressed, mut key_sample) = (None, None);
-        if !self.request.compression.is_none() && len >= COMPRESSED_BYTES_MIN {
+        if !self.request.encoding.is_plain() && len >= COMPRESSED_BYTES_MIN {
             self.plain.reserve(len);
             parts.clone().for_each(|part| self.plain.extend_from_slice(part));
             let plain = Decoded { bytes: self.plain.split().freeze(), first: Offset::ZERO, count };
@@ -147,7 +149,7 @@ impl<'a> Encoder<'a> {
         Records {
             crc: crc32fast::hash(&self.out),
             records: self.out.split().freeze(),
-            compression: compressed.map_or(Compression::None, |_| self.request.compression),
+            encoding: compressed.map_or(Encoding::PLAIN, |_| self.request.encoding),
             count,
             sequence: self.request.sequence,
             sample: key_sample,

@@ -43,7 +43,9 @@ impl RouteTable {
     #[must_use]
     pub fn of_topic(vnode: &Vnode, topic: TopicId) -> Option<Self> {
         let ranges = vnode.active_ranges_of(topic).map(|(id, range)| (range.span, id.seq));
-        Self::new(topic, KeyLayout::of(vnode.topic(topic)?), ranges.collect())
+        let layout = KeyLayout::of(vnode.topic(topic)?);
+        let end = layout.keyspace.routed_size(layout.hash);
+        Self::new(topic, layout, ranges.take_while(|(span, _)| span.start() < end).collect())
     }
 
     #[must_use]
@@ -89,7 +91,7 @@ impl Routes {
     pub(crate) fn partition(&self, request: &Records, decoded: &Decoded) -> Option<Partitioned> {
         let table = self.table()?;
         let Table { topic, layout, ref ranges, .. } = *table;
-        let seed = if request.compression.is_none() { 0 } else { table.samples.fetch_add(1, Relaxed) };
+        let seed = if request.encoding.is_plain() { 0 } else { table.samples.fetch_add(1, Relaxed) };
         let (sub_batches, spans) = if let [(span, seq)] = ranges[..] {
             let records = request.sampled(decoded, layout, seed);
             (vec![SubBatch { range: RangeId { topic, seq }, records }], vec![span])

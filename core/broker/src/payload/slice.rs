@@ -3,6 +3,8 @@
 //! The node passes on a batch that fits, and cuts a compressed one by its offsets alone. The connection then
 //! decompresses it, once for all its slices. The node decompresses only if the cursor depends on the records:
 //! to filter them by key, or to meet a byte limit that is smaller than the batch.
+//!
+//! A Kafka batch is treated like a compressed one, and is converted wherever that would be decompressed.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -10,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use storage::format::batch::{Batch, Seed};
 use types::keyspace::KeyHash;
-use types::{Compression, KeySpan, Keyspace, Offset, SegmentId, WallTime};
+use types::{Compression, Encoding, KeySpan, Keyspace, Offset, SegmentId, WallTime};
 
 use super::{Decoded, KeyLayout, MalformedBatch, Record, uncompressed_len};
 
@@ -22,7 +24,7 @@ const STORED_CRC_BYTES_MIN: u32 = 8 * 1024;
 pub struct BatchSlice {
     /// The slice's records, or the entire batch if `uncut` is set.
     records: Bytes,
-    compression: Compression,
+    encoding: Encoding,
     /// CRC-32 of `records`, computed when they were produced. Absent for partial or small batches.
     pub(crate) crc: Option<u32>,
     uncut: Option<Arc<Uncut>>,
@@ -91,7 +93,7 @@ impl BatchSlice {
         let full = Self {
             crc: (header.payload_len >= STORED_CRC_BYTES_MIN).then(crc),
             records: batch.payload.clone(),
-            compression: header.flags.compression(),
+            encoding: header.flags.encoding(),
             uncut: None,
             count: header.record_count,
             first: header.base_offset,
@@ -100,7 +102,7 @@ impl BatchSlice {
         };
         match u32::try_from(from.since(full.first)).map_err(|_| MalformedBatch)? {
             0 => Ok(full),
-            skip if !full.compression.is_none() => Ok(full.split_uncut(skip).1),
+            skip if !full.encoding.is_plain() => Ok(full.split_uncut(skip).1),
             _ => Ok(full.scan(Budget::records(0), |offset, _| offset >= from)?.rest),
         }
     }
@@ -109,7 +111,7 @@ impl BatchSlice {
     /// batches. Part of a compressed batch counts as all of it until it is [`cut`](Self::cut).
     #[must_use]
     pub fn uncompressed_len(&self) -> usize {
-        uncompressed_len(self.compression, &self.records)
+        uncompressed_len(self.encoding, &self.records)
     }
 
     /// The additional memory that decoding an entire batch takes. That covers the parts it is split into.
@@ -118,7 +120,7 @@ impl BatchSlice {
     }
 
     fn is_compressed_batch(&self) -> bool {
-        !self.compression.is_none() && self.uncut.is_none()
+        !self.encoding.is_plain() && self.uncut.is_none()
     }
 
     /// Splits off the prefix that fits `budget` and returns (taken, rest). Either may be empty.
@@ -136,7 +138,7 @@ impl BatchSlice {
             // Defer the batch to the next response, where it may fit without being decompressed.
             return Ok((self.empty_at(self.first), self));
         }
-        if bytes_fit && !self.compression.is_none() {
+        if bytes_fit && !self.encoding.is_plain() {
             return Ok(self.split_uncut(budget.count));
         }
         let Selection { mut slices, rest } = self.scan(budget, |_, _| true)?;
@@ -194,8 +196,8 @@ impl BatchSlice {
     }
 
     fn part(&self, records: Bytes, Range { start: first, end }: Range<Offset>, count: u32) -> Self {
-        let (compression, append_time) = (Compression::None, self.append_time);
-        Self { records, compression, crc: None, uncut: None, count, first, end, append_time }
+        let (encoding, append_time) = (Encoding::PLAIN, self.append_time);
+        Self { records, encoding, crc: None, uncut: None, count, first, end, append_time }
     }
 
     fn empty_at(&self, offset: Offset) -> Self {
@@ -228,8 +230,13 @@ impl BatchSlice {
     }
 
     pub(crate) fn into_wire(self, may_compress: bool) -> Result<wire::response::Batch, MalformedBatch> {
-        let slice = if may_compress || self.compression.is_none() { self.cut() } else { self.decompress() };
-        let Self { records, compression, crc, count, append_time, .. } = slice?;
+        let (slice, compression) = match self.encoding {
+            Encoding::Native(codec) if self.uncut.is_none() && (may_compress || codec.is_none()) => {
+                (self, codec)
+            }
+            _ => (self.decompress()?, Compression::None),
+        };
+        let Self { records, crc, count, append_time, .. } = slice;
         let crc = crc.unwrap_or_else(|| wire::request::checksum(&records));
         Ok(wire::response::Batch { append_time: append_time.0, count, crc, records, compression })
     }
@@ -239,7 +246,7 @@ impl BatchSlice {
     }
 
     fn decode(&self) -> Result<Decoded, MalformedBatch> {
-        let decode = |first, count| Decoded::new(self.compression, &self.records, first, count);
+        let decode = |first, count| Decoded::new(self.encoding, &self.records, first, count);
         let Some(uncut) = &self.uncut else { return decode(self.first, self.count) };
         let whole = uncut.decoded.get().cloned().map_or_else(|| decode(uncut.first, uncut.count), Ok)?;
         let whole = uncut.decoded.get_or_init(|| whole);

@@ -1,6 +1,7 @@
 //! Partitioning and slicing, as functions of bytes.
 
 use bytes::BytesMut;
+use kafka::batch::Codec;
 use proptest::prelude::*;
 use storage::format::batch::{Flags, Header};
 use types::{Epoch, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
@@ -32,7 +33,14 @@ fn request(codec: Compression, records: impl IntoIterator<Item = (Option<u8>, us
     }
     let compressed = compression::compress(codec, &out).map(|records| (records, codec));
     let (records, compression) = compressed.unwrap_or((out.freeze(), Compression::None));
-    Records { crc: crc32fast::hash(&records), records, compression, count, sequence: None, sample: None }
+    Records {
+        crc: crc32fast::hash(&records),
+        records,
+        encoding: compression.into(),
+        count,
+        sequence: None,
+        sample: None,
+    }
 }
 
 fn split(table: &RouteTable, request: &Records) -> Vec<SubBatch> {
@@ -51,8 +59,8 @@ proptest! {
             let own = records.iter().copied().filter(|(key, _)| u64::from(position(*key)) == range.seq.0);
             prop_assert_eq!(found.decode(), request(Compression::None, own).decode());
             prop_assert_eq!(found.crc, crc32fast::hash(&found.records));
-            prop_assert!(found.compression == codec || found.uncompressed_len() < 512);
-            prop_assert!(found.compression.is_none() || found.sample.is_some());
+            prop_assert!(found.encoding == codec.into() || found.uncompressed_len() < 512);
+            prop_assert!(found.encoding.is_plain() || found.sample.is_some());
             total += found.count as usize;
         }
         prop_assert_eq!(total, records.len());
@@ -74,9 +82,9 @@ fn growing(codec: Compression, indexes: Range<usize>) -> Records {
 }
 
 /// Stores `records` at offset 10, and reads them from `from`.
-fn stored(Records { records, compression, count, .. }: Records, from: u64) -> BatchSlice {
+fn stored(Records { records, encoding, count, .. }: Records, from: u64) -> BatchSlice {
     let header = Header {
-        flags: Flags::compressed(compression),
+        flags: Flags::of(encoding),
         payload_len: u32::try_from(records.len()).unwrap(),
         record_count: count,
         base_offset: Offset(10),
@@ -153,4 +161,54 @@ fn record_count_mismatch_is_rejected() {
         let all_but_one = budget(malformed.count - 1, ANY, true);
         assert_eq!(stored(malformed, 10).take(all_but_one), Err(MalformedBatch));
     }
+}
+
+/// The Kafka batch that converts to `request(_, records)`.
+fn kafka_request(codec: Codec, records: impl IntoIterator<Item = (Option<u8>, usize)>) -> Records {
+    let fields: Vec<_> =
+        records.into_iter().map(|(key, len)| (key.map(|key| vec![key]), vec![b'v'; len])).collect();
+    let records = fields.iter().map(|(key, value)| kafka::batch::Record::new(0, key.as_deref(), Some(value)));
+    let sent = kafka::client::batch(&records.collect::<Vec<_>>(), codec, None);
+    KafkaBatch::new(kafka::batch::validate(&sent, 11, ANY).unwrap()).into_records()
+}
+
+#[test]
+fn native_readers_get_any_part_of_a_kafka_batch_as_plain_records() {
+    let records = || (0..30).map(|index| (Some(index), 300));
+    for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+        for (from, count, bytes, taken) in
+            [(0, 30, ANY, 30), (0, 7, ANY, 7), (4, 30, ANY, 26), (4, 30, 700, 2)]
+        {
+            let slice = stored(kafka_request(codec, records()), 10 + from as u64);
+            let sent = slice.take(budget(count, bytes, true)).unwrap().0.into_wire(true).unwrap();
+            let expected = request(Compression::None, records().skip(from).take(taken));
+            assert_eq!(
+                (sent.compression, sent.crc, sent.records),
+                (Compression::None, expected.crc, expected.records)
+            );
+        }
+    }
+}
+
+#[test]
+fn kafka_batch_may_convert_to_more_than_a_native_batch_can_hold() {
+    let records = [(None, limits::BATCH_UNCOMPRESSED_BYTES_MAX); 2];
+    let (slice, plain) =
+        (stored(kafka_request(Codec::Zstd, records), 10), request(Compression::None, records));
+    assert_eq!([slice.uncompressed_len(), slice.decoded_bytes()], [plain.records.len(); 2]);
+    assert!(slice.decompressed() == Ok(plain.records));
+}
+
+#[test]
+fn keys_outside_the_span_of_their_range_belong_to_exactly_one_child() {
+    let slice = stored(kafka_request(Codec::None, (0..40).map(|key| (Some(key), 1))), 10);
+    let (span, KeyLayout { keyspace, hash }) = (KeySpan::new(4, 6).unwrap(), layout());
+    let of_child = |selected| {
+        let filter = KeyFilter { selected, stored: span, keyspace, hash };
+        slice.clone().select(budget(40, ANY, true), &filter).unwrap().slices
+    };
+    let children = <[KeySpan; 2]>::from(span.split().unwrap()).map(of_child);
+    let mut offsets: Vec<u64> = children.iter().flatten().flat_map(|it| it.first.0..it.end.0).collect();
+    offsets.sort_unstable();
+    assert_eq!(offsets, Vec::from_iter(10..50));
 }

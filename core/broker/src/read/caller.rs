@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use types::Instant;
+use types::{Instant, limits};
 
 use super::end_check::WATERMARK_WAIT;
 use super::range_reader::budget::Allowance;
@@ -21,6 +21,10 @@ pub(crate) struct Caller {
     pub(crate) waits: bool,
     /// Whether the caller reports the end even though it waits.
     pub(crate) announces_end: bool,
+    /// The size of a store read.
+    pub(crate) window_bytes: usize,
+    /// Whether what another caller has left of a batch will not do.
+    pub(crate) needs_whole_batches: bool,
     /// Set once the end is confirmed: how long the caller may still wait for an unavailable range.
     pub(super) final_deadline: Option<Instant>,
     /// Whether this pass has waited for a disk or a peer. No wake-up reaches a caller meanwhile.
@@ -42,6 +46,8 @@ impl Caller {
             ticket: 0,
             waits: true,
             announces_end: false,
+            window_bytes: limits::READ_WINDOW_BYTES,
+            needs_whole_batches: false,
             final_deadline: None,
             was_suspended: false,
             is_recheck: false,

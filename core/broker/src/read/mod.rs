@@ -22,11 +22,12 @@ mod readahead;
 mod search;
 mod waiting;
 
+use std::task::Poll;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::primary::WatermarkRequest;
-use types::{NodeId, Offset, RangeId, TopicId};
+use types::{Instant, NodeId, Offset, RangeId, TopicId};
 
 use self::high_watermark::locate::Location;
 use self::high_watermark::publisher::Publisher;
@@ -50,6 +51,9 @@ pub(crate) use range_reader::batches::Batches;
 pub(crate) use search::Search;
 
 const CACHE_TICK: Duration = Duration::from_millis(250);
+/// Limits paced decoding to 250 MB/s per node, which leaves most of the thread to other requests.
+const PACE_NANOS_PER_BYTE: u64 = 4;
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Owns the reads, waits and searches in progress, and the high watermarks that bound them.
 #[derive(Debug)]
@@ -61,6 +65,8 @@ pub(crate) struct Reader {
     /// Counts wake-ups, so that a caller whose wake-up was queued can tell that it has missed another.
     wakes: u64,
     rotation: usize,
+    /// When the decoding so far is paid for.
+    paced_until: Option<Instant>,
 }
 
 /// The readable offsets of a range: `start..committed`.
@@ -81,13 +87,35 @@ impl Reader {
             long_polls: LongPolls::new(config.long_polls_max),
             wakes: 0,
             rotation: 0,
+            paced_until: None,
         }
     }
 
     pub(crate) fn bounds(&self, ctx: &Context, writer: &Writer, range: RangeId) -> Bounds {
         let committed = self.ranges.watermarks.readable_end(ctx, writer, range);
-        let first = ctx.meta.state_for(range.topic).segments_of(range).next();
-        Bounds { start: first.map_or(committed, |(_, segment)| segment.start.min(committed)), committed }
+        let start = ctx.meta.state_for(range.topic).start_of(range);
+        Bounds { start, committed: committed.max(start) }
+    }
+
+    /// Keeps a remote primary's high watermark current, for a caller that reports it before reaching it.
+    pub(crate) fn follow_end(&mut self, ctx: &mut Context, range: RangeId) {
+        match self.is_watermark_stale(ctx, range, 0) {
+            true => _ = self.ranges.watermarks.query_watermark(ctx, range),
+            false => self.ranges.watermarks.poll_watermark(ctx, range),
+        }
+    }
+
+    /// Counts bytes that were decoded for no reply, so that no reply's size bounds the work. After `Pending`, the
+    /// tag comes back when it is the caller's turn again.
+    pub(crate) fn pace(&mut self, ctx: &mut Context, tag: ReadTag, bytes: usize) -> Poll<()> {
+        let from = self.paced_until.map_or(ctx.rt.now, |until| until.max(ctx.rt.now));
+        let until = from.plus(Duration::from_nanos(bytes as u64 * PACE_NANOS_PER_BYTE));
+        self.paced_until = Some(until);
+        if bytes == 0 || until.since(ctx.rt.now) < PAUSE_MIN {
+            return Poll::Ready(());
+        }
+        ctx.rt.timers.set(ReadTimer::Pace(tag), until);
+        Poll::Pending
     }
 
     /// Drops the tag's read or wait. An outcome that is already queued still arrives, so only the tag of a wait
@@ -141,7 +169,9 @@ impl Reader {
             E::TopicEvicted(topic) => {
                 self.revalidate_watermarks(ctx, writer, self.ranges.watermarks.ranges_of(*topic));
             }
-            E::TopicMigrated(topic) | E::TopicLoaded(topic) => self.wake_topic(ctx, *topic),
+            E::TopicMigrated(topic) | E::TopicLoaded(topic) | E::PartitionsAdded(topic) => {
+                self.wake_topic(ctx, *topic)
+            }
             E::RangesReplaced(ranges) => self.wake_topic(ctx, ranges[0].topic),
             E::OwnershipChanged => self.wake_all_readers(ctx, None),
             E::SnapshotInstalled(vnode) => {
@@ -160,6 +190,7 @@ impl Reader {
             }
             ReadTimer::LongPoll(tag) => self.end_waits(ctx, vec![tag], ReadOutcome::TimedOut),
             ReadTimer::Search(tag) => self.resume_search(ctx, writer, tag, false),
+            ReadTimer::Pace(tag) => complete(ctx, tag, ReadOutcome::Readable),
             ReadTimer::IdleCheck => self.check_idle_readers(ctx),
             ReadTimer::Admit => self.ranges.admit_queued(ctx),
             ReadTimer::RetryRanges => {

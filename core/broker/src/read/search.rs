@@ -86,6 +86,8 @@ impl Reader {
         mut search: Search,
         tag: ReadTag,
     ) -> Poll<Result<TimeOffset, ReadError>> {
+        let row = ctx.meta.state_for(search.range.topic).range(search.range);
+        search.next = row.map_or(search.next, |row| search.next.max(row.start));
         match next_step(ctx, writer, &self.ranges.watermarks, &search) {
             Step::Done(found) => return Poll::Ready(Ok(found)),
             Step::QueryReplica(segment, from) => {

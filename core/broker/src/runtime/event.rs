@@ -59,8 +59,10 @@ pub(crate) enum InternalEvent {
     TopicLoaded(TopicId),
     /// This node no longer keeps the topic's metadata. The topic still exists.
     TopicEvicted(TopicId),
-    /// One range was split, or two were merged.
+    /// One range was split, two were merged, or a pin split several. Never empty.
     RangesReplaced(Vec<RangeId>),
+    /// A fixed topic has more ranges.
+    PartitionsAdded(TopicId),
     SegmentRegistered(SegmentId),
     SegmentSealed(SegmentId),
     SegmentDeleted(SegmentId),
@@ -114,7 +116,7 @@ pub(crate) enum InternalEvent {
     LagMeasured {
         requester: tags::groups::LagRequester,
         key: peer::message::group::GroupKey,
-        lag: Box<wire::response::GroupLag>,
+        report: Box<(wire::response::GroupLag, tags::groups::KafkaAnswer)>,
         /// A committed position that is beyond the end of its range.
         past_end: Option<types::cursor::SpanPosition>,
     },

@@ -196,6 +196,12 @@ impl Runtime {
         self.out.push(Action::Log(event));
     }
 
+    /// The time that has certainly passed since `at`, or `None` while the clock is in doubt.
+    pub(crate) fn confirmed_age_ms(&self, at: WallTime) -> Option<u64> {
+        let Some(clock) = &self.clock else { return Some(self.wall.0.saturating_sub(at.0)) };
+        clock.is_confirmed.then(|| clock.history.age_ms(at, self.wall))
+    }
+
     /// Runs `work` off the core thread.
     pub(crate) fn compute(&mut self, work: impl Fn() -> Output + Send + Sync + 'static) {
         self.out.push(Action::Compute(Task::new(work)));

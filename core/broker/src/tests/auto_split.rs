@@ -179,3 +179,22 @@ fn policy_overrides_the_cluster_auto_split_setting() {
         "{events:?}"
     );
 }
+
+#[test]
+fn pinned_or_fixed_topic_reports_the_split_that_it_prevents() {
+    use super::topic_kinds::{create_fixed, pin};
+    let delete = wire::Request::DeleteTopic { topic: name("t") }.into();
+    for (requests, range, expected) in
+        [(vec![pin(true)], 0, SplitLimit::Pinned), (vec![delete, create_fixed(3)], 1, SplitLimit::Fixed)]
+    {
+        let mut broker = new_broker();
+        requests.into_iter().for_each(|request| assert_eq!(broker.call(request), Reply::DONE));
+        broker.load(60, 12, &["a"]);
+        let events = broker.take_split_merge_events();
+        assert!(
+            matches!(events[..], [MaintenanceEvent::RangeLimited { limit, .. }] if limit == expected),
+            "{events:?}"
+        );
+        assert_eq!(broker.explain_range(range).0, "split_limit");
+    }
+}

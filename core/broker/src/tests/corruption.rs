@@ -9,7 +9,7 @@ use wire::request::Subject;
 const BATCH: usize = 72 + 2 * 18;
 
 /// A topic with a sealed segment of five two-record batches, and one record in the next segment.
-fn broker_with_sealed_segment() -> TestBroker {
+pub(super) fn broker_with_sealed_segment() -> TestBroker {
     let mut broker = TestBroker::with_topic_on(OnDisk);
     for pair in ["ab", "cd", "ef", "gh", "ij"] {
         assert_eq!(broker.call(produce("t", &[&pair[..1], &pair[1..]])), produced(2));
@@ -23,7 +23,7 @@ fn broker_with_sealed_segment() -> TestBroker {
 
 impl TestBroker {
     /// Damages a byte of a batch of the first segment.
-    fn corrupt_batch(&mut self, batch: usize, byte: usize) {
+    pub(super) fn corrupt_batch(&mut self, batch: usize, byte: usize) {
         self.log.flip("s0/00000000000000000000.log", batch * BATCH + byte);
     }
 
@@ -40,7 +40,7 @@ impl TestBroker {
     }
 
     /// The half-open offset ranges that readers skipped as corrupt.
-    fn skipped_offsets(&self) -> Vec<(u64, u64)> {
+    pub(super) fn skipped_offsets(&self) -> Vec<(u64, u64)> {
         let skipped = |log_event: &LogEvent| match log_event {
             LogEvent::Maintenance(crate::api::maintenance_config::LogEvent::Skipped {
                 to,

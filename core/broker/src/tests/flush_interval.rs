@@ -93,7 +93,7 @@ fn backfill_at_a_later_epoch_skips_the_interval() {
         let mut broker = just_flushed(|_| {});
         let segment = broker.node.ctx.replicas.store().replicas().next().unwrap().0;
         let header = Header {
-            flags: Flags::compressed(types::Compression::None),
+            flags: Flags::default(),
             payload_len: 1,
             record_count: 1,
             base_offset: Offset(1),

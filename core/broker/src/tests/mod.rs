@@ -13,6 +13,7 @@ mod fetch;
 mod flush_interval;
 mod groups;
 mod idempotence;
+mod kafka_fetch;
 mod lag;
 mod late_replies;
 mod long_history;
@@ -33,6 +34,7 @@ mod scrub;
 mod segment_lifecycle;
 mod split_merge_model;
 mod streams;
+mod topic_kinds;
 mod users;
 mod version_mismatch;
 

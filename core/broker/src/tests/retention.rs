@@ -534,3 +534,23 @@ fn undefined_policy_suspends_the_own_limits_too() {
     broker.age(2 * MINUTE);
     assert_eq!(broker.expired(), 2);
 }
+
+#[test]
+fn compact_topic_is_exempt_from_each_limit_until_it_also_deletes() {
+    use types::topic_settings::{CLEANUP_POLICY, RETENTION_BYTES};
+    let check = |configure: fn(&mut Config), own: Option<&'static str>| {
+        let mut broker = new_broker(InMemory, configure);
+        own.into_iter().for_each(|key| assert_eq!(broker.call(policies::alter("t", key, "1")), Reply::DONE));
+        broker.produce_records(3);
+        for (policy, expires) in [("compact", false), ("", false), ("compact,delete", true)] {
+            assert_eq!(broker.call(policies::alter("t", CLEANUP_POLICY, policy)), Reply::DONE);
+            (0..3).for_each(|_| broker.age(MINUTE));
+            assert_eq!(broker.expired() > 0, expires, "{policy} {own:?}");
+        }
+    };
+    check(|config| config.retention.age_ms_max = Some(1), None);
+    check(|config| config.retention.node_bytes_max = Some(1), None);
+    [RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES]
+        .into_iter()
+        .for_each(|key| check(|_| {}, Some(key)));
+}

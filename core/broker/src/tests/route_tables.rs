@@ -4,7 +4,7 @@ use super::ranges::low_and_high_keys;
 use super::*;
 use crate::payload::Routes;
 
-fn routes(broker: &mut TestBroker) -> Routes {
+pub(super) fn routes(broker: &mut TestBroker) -> Routes {
     match broker.call(Request::CheckProduce { topic: name("t") }) {
         Reply::Routes(routes) => routes,
         reply => panic!("{reply:?}"),
@@ -21,7 +21,7 @@ fn partitioned(routes: &Routes) -> Produce {
     produce
 }
 
-fn records_per_range(broker: &mut TestBroker) -> Vec<u64> {
+pub(super) fn records_per_range(broker: &mut TestBroker) -> Vec<u64> {
     match broker.call(wire::Request::DescribeTopic { topic: name("t"), from_range: 0, max: 0 }) {
         Reply::Ok(Payload::Topic(info)) => info.ranges.iter().map(|range| range.records).collect(),
         reply => panic!("{reply:?}"),

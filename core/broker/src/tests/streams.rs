@@ -5,7 +5,7 @@ use crate::api::request::Subscribe;
 use super::*;
 
 impl TestBroker {
-    fn subscribe(&mut self, membership: Membership, window: u32, max: u32) -> RequestId {
+    pub(super) fn subscribe(&mut self, membership: Membership, window: u32, max: u32) -> RequestId {
         let id = self.send(Request::Subscribe(Subscribe {
             consumer: membership,
             window,
@@ -18,7 +18,7 @@ impl TestBroker {
         id
     }
 
-    fn take_push(&mut self) -> Option<Page> {
+    pub(super) fn take_push(&mut self) -> Option<Page> {
         if self.pushes.is_empty() { None } else { Some(Page::decode(self.pushes.remove(0).1)) }
     }
 

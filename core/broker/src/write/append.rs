@@ -19,7 +19,7 @@ impl Writer {
     /// `tag` comes back exactly once, in a [`Completion::Append`].
     ///
     /// The records of a key are stored in the order of the calls. If the range is split or merged while they
-    /// wait, they move to its successors.
+    /// wait, they move to its successors. A Kafka batch fails instead.
     pub(crate) fn append(&mut self, ctx: &mut Context, range: RangeId, records: Records, tag: Requester) {
         if self.admit(ctx, tag, records.count, records.uncompressed_len()) {
             self.route_sub_batch(ctx, range, PendingAppend { requester: tag, records });
@@ -133,11 +133,11 @@ impl Writer {
                         probe!("write: a forwarded sub-batch is handed back to its sender");
                         queued.complete(ctx, &mut self.admission, Err(Error::Unroutable))
                     }
-                    Requester::Client(_) if ctx.meta.is_range_active(id) => {
+                    _ if ctx.meta.is_range_active(id) => {
                         probe!("write: an active range hands a request back for another primary");
                         self.forwarders.insert(id, queued)
                     }
-                    Requester::Client(_) => self.repartition(ctx, id, queued),
+                    _ => self.repartition(ctx, id, queued),
                 }
             }
             self.drive_topic(ctx, id.topic);

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use metadata::vnode::Vnode;
-use types::{KeySpan, Position, RangeId, TopicId};
+use types::{Encoding, KeySpan, Position, RangeId, TopicId};
 
 use super::Error;
 use crate::payload::{self, KeyLayout, Partitioned, Records, RouteTable, Routes, SubBatch};
@@ -86,6 +86,11 @@ pub(super) fn repartition_records(
     original: RangeId,
     records: Records,
 ) -> Result<Vec<SubBatch>, Error> {
+    if records.encoding == Encoding::Kafka {
+        probe!("kafka: a batch has waited for a range that is now retired");
+        // Its producer expects consecutive offsets in the partition that it chose, and retries.
+        return Err(Error::Unavailable);
+    }
     if vnode.is_range_removed(original) {
         // Its descendants can no longer be told from other ranges.
         return Err(Error::Unavailable);
@@ -121,7 +126,7 @@ fn partition(
     let layout = KeyLayout::of(vnode.topic(topic).ok_or(Error::NoSuchTopic)?);
     vnode.active_ranges_of(topic).next().ok_or(Error::Unroutable)?;
     let rotate = || {
-        let position = *rotation % layout.keyspace.size();
+        let position = *rotation % layout.keyspace.routed_size(layout.hash);
         let position = Position(u32::try_from(position).expect("a keyspace has at most 2^32 positions"));
         *rotation = vnode.active_range_at(topic, position).map_or(0, |(_, range)| range.span.end());
         position

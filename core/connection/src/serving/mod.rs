@@ -36,11 +36,11 @@ use crate::{Host, Job, READ_BYTES_MIN, Settings};
 /// Maximum buffer growth per step. A frame's length prefix is untrusted until its bytes arrive.
 const READ_BYTES_MAX: usize = limits::RECEIVE_UNRESERVED_BYTES;
 /// A buffer is replaced after a larger frame, or an idle connection would keep that memory unaccounted.
-const KEPT_BUFFER_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
+pub(crate) const KEPT_BUFFER_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 /// Minimum free buffer capacity for a read.
 const READ_CAPACITY_MIN: usize = READ_BYTES_MIN / 4;
 /// How far to read ahead while requests are in flight, so that a disconnect is noticed.
-const READAHEAD_BYTES_MAX: usize = limits::RECEIVE_UNRESERVED_BYTES;
+pub(crate) const READAHEAD_BYTES_MAX: usize = limits::RECEIVE_UNRESERVED_BYTES;
 
 /// After any input, the driver calls [`step`](Self::step) until it is blocked, writes
 /// [`outgoing`](Self::outgoing), passes on the [`events`](Self::events), and checks [`exit`](Self::exit).
@@ -167,18 +167,7 @@ impl<H: Host> Connection<H> {
 
     /// Makes room for a read. `is_reserved` says that the current frame is already charged in full.
     pub fn grow_buffer(&mut self, is_reserved: bool) {
-        let needed = frame::missing_bytes(&self.buffer).unwrap_or(PREFIX_BYTES);
-        if self.buffer.capacity() - self.buffer.len() >= needed.clamp(READ_CAPACITY_MIN, READ_BYTES_MAX / 2) {
-            return;
-        }
-        if is_reserved {
-            // Allocate for the frame and the start of the next one, to avoid copying.
-            return self.buffer.reserve(needed + READ_CAPACITY_MIN);
-        }
-        // Reserve at most twice what has arrived, so memory use follows received bytes and not the length
-        // prefix.
-        let max = READ_BYTES_MAX.min((2 * self.buffer.len()).max(READ_BYTES_MIN));
-        self.buffer.reserve(needed.clamp(READ_BYTES_MIN, max));
+        grow_buffer(&mut self.buffer, is_reserved);
     }
 
     /// The buffer to append received bytes to. The host comes with it, so that a driver can wait for both.
@@ -267,4 +256,19 @@ impl<H: Host> Connection<H> {
         Response::Error(reason).encode(0, &mut self.out);
         Some(Exit::Close(Some(reason)))
     }
+}
+
+pub(crate) fn grow_buffer(buffer: &mut BytesMut, is_reserved: bool) {
+    let needed = frame::missing_bytes(buffer).unwrap_or(PREFIX_BYTES);
+    if buffer.capacity() - buffer.len() >= needed.clamp(READ_CAPACITY_MIN, READ_BYTES_MAX / 2) {
+        return;
+    }
+    if is_reserved {
+        // Allocate for the frame and the start of the next one, to avoid copying.
+        return buffer.reserve(needed + READ_CAPACITY_MIN);
+    }
+    // Reserve at most twice what has arrived, so memory use follows received bytes and not the length
+    // prefix.
+    let max = READ_BYTES_MAX.min((2 * buffer.len()).max(READ_BYTES_MIN));
+    buffer.reserve(needed.clamp(READ_BYTES_MIN, max));
 }

@@ -101,6 +101,11 @@ impl<H: Host> Connection<H> {
             self.permitted_topics.clear();
             self.host.on_denied(slot.bytes.max(slot.memory.amount()));
         }
+        if matches!(&reply, Reply::Ok(Payload::Layout(layout)) if layout.has_unrouted_keys)
+            && !self.has_feature(features::UNROUTED_KEYS)
+        {
+            reply = Reply::Failed(Reason::Unsupported);
+        }
         if let Reply::Failed(reason) = &mut reply {
             *reason = self.known_reason(*reason);
         }

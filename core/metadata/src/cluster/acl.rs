@@ -22,6 +22,21 @@ pub enum Operation {
     Consume = 2,
     /// Use, reset and delete a consumer group. The pattern matches group names, on every topic.
     Group = 3,
+    /// Create, grow, configure and delete the topic, and delete its records. Needs machine version 3.
+    Manage = 4,
+}
+
+impl Operation {
+    /// The name in requests and lists.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Produce => "produce",
+            Self::Consume => "consume",
+            Self::Group => "group",
+            Self::Manage => "manage",
+        }
+    }
 }
 
 /// The topics or consumer groups that a grant applies to.
@@ -43,8 +58,15 @@ impl Pattern {
     /// Parses a pattern for the kind of name that `operation` applies to. A trailing `*` makes it a prefix.
     pub fn new(operation: Operation, pattern: &[u8]) -> Result<Self, InvalidPattern> {
         let is_name = |name: &str| match operation {
-            Operation::Produce | Operation::Consume => TopicName::new(name.as_bytes()).is_ok(),
-            Operation::Group => types::name::is_valid(name.as_bytes(), limits::GROUP_NAME_BYTES_MAX),
+            Operation::Produce | Operation::Consume | Operation::Manage => {
+                TopicName::new(name.as_bytes()).is_ok()
+            }
+            Operation::Group => {
+                // An inner star is far more likely a mistaken wildcard than part of a name.
+                !matches!(name, "" | "." | "..")
+                    && !name.contains('*')
+                    && types::name::is_printable(name.as_bytes(), limits::GROUP_NAME_BYTES_MAX)
+            }
         };
         let pattern = std::str::from_utf8(pattern).map_err(|_| InvalidPattern)?;
         match pattern.strip_suffix('*') {
@@ -54,6 +76,12 @@ impl Pattern {
             }
             None | Some(_) => Err(InvalidPattern),
         }
+    }
+
+    /// Whether it has characters that only Kafka's groups can have. Those need machine version 3.
+    pub(super) fn is_extended(&self) -> bool {
+        let (Self::Exact(text) | Self::Prefix(text)) = self;
+        !text.as_bytes().iter().all(types::name::is_allowed_byte)
     }
 }
 
@@ -114,7 +142,8 @@ impl Patterns {
         loop {
             let up_to = (Bound::Unbounded, Bound::Included(rest));
             let Some(found) = self.prefixes.range::<str, _>(up_to).next_back() else { return false };
-            let shared = rest.bytes().zip(found.bytes()).take_while(|(a, b)| a == b).count();
+            let shared = rest.chars().zip(found.chars()).take_while(|(a, b)| a == b);
+            let shared: usize = shared.map(|(it, _)| it.len_utf8()).sum();
             if shared == found.len() {
                 return true;
             }
@@ -128,6 +157,7 @@ struct UserGrants {
     produce: Patterns,
     consume: Patterns,
     group: Patterns,
+    manage: Patterns,
     count: usize,
 }
 
@@ -137,6 +167,7 @@ impl UserGrants {
             Operation::Produce => &self.produce,
             Operation::Consume => &self.consume,
             Operation::Group => &self.group,
+            Operation::Manage => &self.manage,
         }
     }
 
@@ -145,6 +176,7 @@ impl UserGrants {
             Operation::Produce => &mut self.produce,
             Operation::Consume => &mut self.consume,
             Operation::Group => &mut self.group,
+            Operation::Manage => &mut self.manage,
         }
     }
 }
@@ -199,9 +231,9 @@ impl Grants {
     /// A user's grants, sorted by operation (`produce` first) and then by pattern.
     pub(super) fn for_user(&self, user: &str) -> impl Iterator<Item = (Operation, Pattern)> {
         self.by_user.get(user).into_iter().flat_map(|grants| {
-            [Operation::Produce, Operation::Consume, Operation::Group].into_iter().flat_map(
-                move |operation| grants.patterns(operation).iter().map(move |pattern| (operation, pattern)),
-            )
+            Operation::ALL.into_iter().flat_map(move |operation| {
+                grants.patterns(operation).iter().map(move |pattern| (operation, pattern))
+            })
         })
     }
 

@@ -10,8 +10,8 @@ use types::{FenceToken, Incarnation, NodeId, RaftIndex, WallTime};
 
 use super::users::OptionalRole;
 use super::{
-    AcquireLease, AddNode, ChangeNode, ChangeRing, Declaration, EnableFlag, LockoutRules, Operation,
-    PasswordHash, Permissions, Policy, Refusal, Role, SetNode,
+    AcquireLease, AddNode, ChangeNode, ChangeRing, Declaration, EnableFlag, KafkaAddresses, LockoutRules,
+    Operation, PasswordHash, Permissions, Policy, Refusal, Role, SetNode,
 };
 use crate::machine::{Envelope, Version};
 
@@ -96,6 +96,11 @@ pub enum Command {
         /// Remove the node even if it is not drained. For dead nodes.
         force: bool,
     } = 84,
+    /// Replaces a node's Kafka addresses. Proposed by that node.
+    SetKafkaAddresses { node: NodeId, incarnation: Incarnation, addresses: KafkaAddresses } = 85,
+    /// Changes a user's SCRAM verifiers, and creates a missing user without permissions. Replacing or deleting
+    /// one assigns a new revision. Refused as `NoSuchUser` if one to delete is missing.
+    SetVerifiers { user: Bytes, changes: super::scram::Changes, at: WallTime } = 86,
     /// Creates the initial ring.
     SeedRing {
         /// One member list per vnode, preferred leader first.
@@ -172,8 +177,14 @@ impl Command {
         match self {
             Self::DefinePolicy { policy, .. } if policy.is_extended() => Version(2),
             Self::RetirePolicy { .. } | Self::PurgePolicy { .. } => Version(2),
-            Self::Grant(grant) | Self::Revoke(grant) if grant.operation == Operation::Group => Version(2),
-            Self::DeclareSettings { .. } => Version::V3,
+            Self::Grant(grant) | Self::Revoke(grant) if grant.operation == Operation::Group => {
+                let pattern = super::Pattern::new(grant.operation, &grant.pattern);
+                if pattern.is_ok_and(|it| it.is_extended()) { Version::V3 } else { Version(2) }
+            }
+            Self::Grant(grant) | Self::Revoke(grant) if grant.operation == Operation::Manage => Version::V3,
+            Self::DeclareSettings { .. } | Self::SetVerifiers { .. } | Self::SetKafkaAddresses { .. } => {
+                Version::V3
+            }
             Self::Noop { version } => *version,
             _ => Version(1),
         }
@@ -195,9 +206,10 @@ impl Kind {
     /// Whether this machine version introduced a layout of the command.
     fn has_layout(self, Version(version): Version) -> bool {
         match self {
-            Self::Grant | Self::Revoke | Self::DefinePolicy => matches!(version, 1 | 2),
+            Self::Grant | Self::Revoke => matches!(version, 1..=3),
+            Self::DefinePolicy => matches!(version, 1 | 2),
             Self::RetirePolicy | Self::PurgePolicy => version == 2,
-            Self::DeclareSettings => version == 3,
+            Self::DeclareSettings | Self::SetVerifiers | Self::SetKafkaAddresses => version == 3,
             Self::Noop => version >= 2,
             _ => version == 1,
         }

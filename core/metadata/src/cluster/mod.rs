@@ -17,6 +17,7 @@
 //! - Derived indexes (lockout order, grant count) match a full rescan and are not stored in snapshots.
 
 mod acl;
+mod brokers;
 mod command;
 mod flags;
 mod lease;
@@ -27,6 +28,7 @@ mod read;
 mod recovery;
 mod reply;
 mod ring;
+pub mod scram;
 mod settings;
 mod snapshot;
 #[cfg(test)]
@@ -38,6 +40,7 @@ use bytes::Bytes;
 use types::RaftIndex;
 
 pub use acl::{InvalidPattern, Operation, Pattern};
+pub use brokers::KafkaAddresses;
 pub use command::{Attempt, Command, CreateUser, Grant};
 pub use flags::{EnableFlag, FlagName, InvalidFlagName, NodeCapabilities};
 pub use lease::{AcquireLease, Lease, Renewal};
@@ -70,6 +73,7 @@ pub struct Cluster {
     lockouts: lockout::Lockouts,
     policies: policy::Policies,
     nodes: nodes::Nodes,
+    brokers: brokers::Brokers,
     /// `None` until the ring is seeded.
     topology: Option<Topology>,
     lease: Lease,
@@ -91,6 +95,7 @@ impl Cluster {
             lockouts: lockout::Lockouts::default(),
             policies: policy::Policies::default(),
             nodes: nodes::Nodes::default(),
+            brokers: brokers::Brokers::default(),
             topology: None,
             lease: Lease::default(),
             flags: flags::Flags::default(),
@@ -148,6 +153,7 @@ impl Cluster {
             Command::DeleteUser { user } => Ok(self.delete_user(&user)),
             Command::ChangePassword { user, hash, at } => self.change_password(&user, hash, at),
             Command::SetPermissions { user, permissions, at } => self.set_permissions(&user, permissions, at),
+            Command::SetVerifiers { user, changes, at } => self.set_verifiers(user, &changes, at),
             Command::SetRole { user, role, at } => self.set_role(&user, role, at),
             Command::Grant(grant) => self.grant(&grant),
             Command::Revoke(grant) => self.revoke(&grant),
@@ -161,6 +167,9 @@ impl Cluster {
             Command::DeletePolicy { name } => self.delete_policy(&name),
             Command::AddNode(add) => self.add_node(&add),
             Command::SetNode(set) => self.set_node(&set),
+            Command::SetKafkaAddresses { node, incarnation, addresses } => {
+                self.set_kafka_addresses(node, incarnation, addresses)
+            }
             Command::DrainNode(change) => self.drain_node(change),
             Command::UndrainNode(change) => self.undrain_node(change),
             Command::RemoveNode { change, force } => self.remove_node(change, force),
@@ -175,6 +184,7 @@ impl Cluster {
             Command::Noop { .. } => Ok(Reply::Upgraded(self.version)),
             Command::Upgrade { to } => {
                 self.version = self.version.max(to);
+                self.assign_broker_ids();
                 Ok(Reply::Upgraded(self.version))
             }
         }

@@ -209,6 +209,7 @@ impl Cluster {
             incarnation: Incarnation::ZERO,
         };
         self.nodes.by_id.insert(add.node, node);
+        self.assign_broker_ids();
         Ok(self.nodes.bump_revision())
     }
 
@@ -273,6 +274,7 @@ impl Cluster {
         self.nodes.by_id.remove(&id);
         self.nodes.removed.insert(id);
         self.settle_settings();
+        self.assign_broker_ids();
         // Do not release the node's lease. The node may not know that it was removed, and may use the lease
         // until it expires.
         Ok(self.nodes.bump_revision())

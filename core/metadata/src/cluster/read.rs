@@ -79,6 +79,11 @@ impl Cluster {
         self.grants.for_user(user)
     }
 
+    /// The names that have grants, sorted bytewise.
+    pub fn grantees(&self) -> impl Iterator<Item = &str> {
+        self.grants.grantees()
+    }
+
     /// The names that have grants but no account.
     pub fn grantees_without_account(&self) -> impl Iterator<Item = &str> {
         self.grants.grantees().filter(|name| self.user(name).is_none())

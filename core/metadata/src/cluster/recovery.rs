@@ -36,6 +36,8 @@ impl Cluster {
         });
         let mut state = Self { version, applied, nodes, topology, lease: Lease::default(), ..self.clone() };
         state.settle_settings();
+        state.skip_lost_broker_ids();
+        state.assign_broker_ids();
         state
     }
 
@@ -51,6 +53,8 @@ impl Cluster {
         let mut state =
             Self { applied, nodes, lease: Lease { holder: None, fence, ..self.lease }, ..self.clone() };
         state.settle_settings();
+        state.skip_lost_broker_ids();
+        state.assign_broker_ids();
         state
     }
 

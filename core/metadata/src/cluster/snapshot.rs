@@ -44,9 +44,10 @@ const NODES: u8 = 5;
 const RING: u8 = 6;
 const LEASE: u8 = 7;
 const FLAGS: u8 = 8;
-/// This and the next exist from machine version 3 on.
+/// This and the later ones exist from machine version 3 on.
 const SETTINGS: u8 = 9;
 const DELETED_USERS: u8 = 10;
+const BROKERS: u8 = 11;
 /// The current format of every section.
 const SECTION_FORMAT: u8 = 1;
 
@@ -89,6 +90,7 @@ impl Cluster {
         if self.version >= Version::V3 {
             put_section(&mut out, SETTINGS, |out| self.settings.encode_to(out));
             put_section(&mut out, DELETED_USERS, |out| self.deleted_users.encode_to(out));
+            put_section(&mut out, BROKERS, |out| self.brokers.encode_to(out));
         }
         out.freeze()
     }
@@ -129,6 +131,7 @@ impl Cluster {
         if version >= Version::V3 {
             state.settings = read_section(&mut reader, SETTINGS, |reader| Ok(reader.read()?))?;
             state.deleted_users = read_section(&mut reader, DELETED_USERS, |reader| Ok(reader.read()?))?;
+            state.brokers = read_section(&mut reader, BROKERS, |reader| Ok(reader.read()?))?;
         }
         reader.finish()?;
         Ok(state)

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use types::codec::{self, Codec, Format, Reader, Writer};
 use types::{WallTime, limits};
 
+use super::scram::{Mechanism, SEPARATOR};
 use super::text::text;
 use super::{Cluster, CreateUser, Refusal, Reply};
 use crate::machine::Version;
@@ -36,7 +37,7 @@ impl UserName {
     }
 }
 
-/// A password hash as a PHC string. Redacted in `Debug` output.
+/// A password hash as a PHC string, followed by any [SCRAM verifiers](super::scram). Redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PasswordHash(Arc<str>);
 
@@ -51,7 +52,9 @@ pub struct InvalidPasswordHash;
 impl PasswordHash {
     /// Checks the prefix, length and character set. The password verifier parses the contents.
     pub fn new(hash: &[u8]) -> Result<Self, InvalidPasswordHash> {
-        let well_formed = hash.first() == Some(&b'$') && hash.len() <= limits::PASSWORD_HASH_BYTES_MAX;
+        let mut parts = hash.splitn(1 + Mechanism::ALL.len(), |byte| char::from(*byte) == SEPARATOR);
+        let well_formed =
+            hash.first() == Some(&b'$') && parts.all(|it| it.len() <= limits::PASSWORD_HASH_BYTES_MAX);
         if !well_formed || !hash.iter().all(u8::is_ascii_graphic) {
             return Err(InvalidPasswordHash);
         }
@@ -284,7 +287,7 @@ impl Cluster {
         Ok(Reply::UserChanged)
     }
 
-    fn existing(&mut self, name: &UserName) -> Result<&mut User, Refusal> {
+    pub(super) fn existing(&mut self, name: &UserName) -> Result<&mut User, Refusal> {
         self.users.by_name.get_mut(name).ok_or(Refusal::NoSuchUser)
     }
 }

@@ -29,7 +29,7 @@ pub enum Command {
     BeginDeletion { topic: TopicId } = 23,
     /// Sets or clears a topic's storage policy binding. The policy need not be defined.
     BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
-    /// Adds a topic with its settings, split into `ranges` active ranges.
+    /// Adds a topic with its settings, split into `ranges` active ranges. Key hash 2 makes a fixed topic.
     CreateTopicWith { create: CreateTopic, ranges: u32, settings: Settings } = 26,
     /// Changes some of a topic's own settings.
     AlterTopic { topic: TopicId, alteration: Alteration } = 27,
@@ -39,6 +39,14 @@ pub enum Command {
     PoliciesChanged = 36,
     /// Splits an active range into two halves.
     SplitRange { range: RangeId } = 8,
+    /// Like `SplitRange`, also in a pinned topic.
+    ForceSplit { range: RangeId } = 40,
+    /// Gives each partition a range of its own, and keeps it so. Changes nothing unless the topic is elastic.
+    PinTopic { topic: TopicId, pin: super::Pin } = 41,
+    /// Makes a pinned topic elastic. Idempotent.
+    UnpinTopic { topic: TopicId } = 42,
+    /// Adds empty partitions to a fixed topic, until it has `total`.
+    AddPartitions { topic: TopicId, total: u32 } = 43,
     /// Merges two active buddy ranges into one.
     MergeRanges { a: RangeId, b: RangeId } = 9,
     /// An automatic split. Its children are eligible for `MergeByLoad`.
@@ -51,12 +59,16 @@ pub enum Command {
         /// Spares the ranges that were retired after the topic's `next_range_seq` had this value.
         below: RangeSeq,
     } = 29,
+    /// Raises the start offsets of ranges. None may exceed its range's committed end. Idempotent.
+    TrimRanges { topic: TopicId, starts: Vec<(RangeSeq, types::Offset)> } = 60,
     /// Opens the next segment of a range.
     RegisterSegment(RegisterSegment) = 4,
     /// Registers the active segment's successor in advance.
     PrepareSegment(PrepareSegment) = 21,
     /// Seals a segment and records its length.
     SealSegment(SealSegment) = 5,
+    /// Gives a sealed segment its summary, unless it has one.
+    SummarizeSegment { segment: SegmentId, summary: super::Summary } = 61,
     /// Replaces a sealed segment's replica set.
     SetSegmentReplicas(SetSegmentReplicas) = 10,
     /// Deletes a sealed segment that is empty or the oldest of its range. Its replicas may be deleted once
@@ -67,7 +79,7 @@ pub enum Command {
         /// Applied in this order.
         commits: Vec<Commit>,
     } = 7,
-    /// Like `CommitPositions`, which does not encode the reset epochs.
+    /// Like `CommitPositions`, which encodes neither reset epochs nor Kafka's offsets.
     CommitWithEpochs {
         #[codec(with = Vec<super::reset::WithEpoch>)]
         commits: Vec<Commit>,
@@ -76,6 +88,10 @@ pub enum Command {
     ResetGroup(Commit) = 33,
     /// Deletes the positions of an idle consumer group.
     ExpireGroup(ExpireGroup) = 12,
+    /// Raises the epoch of a coordinator topic, which it creates if necessary.
+    OpenCoordinator(super::OpenCoordinator) = 110,
+    /// Creates, changes or deletes a Kafka group in a coordinator topic.
+    StoreGroup(super::StoreGroup) = 111,
     /// Fences a topic for migration. Idempotent.
     BeginMigration(Migration) = 13,
     /// Removes a migration fence. Idempotent.

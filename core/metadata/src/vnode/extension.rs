@@ -19,8 +19,14 @@ pub struct TopicExtension {
     pub settings: super::Settings,
     /// Keeps earlier reads from undoing a consumer group's reset or deletion.
     pub resets: super::Resets,
+    /// Present while the topic is pinned.
+    pub pin: Option<Box<super::Pin>>,
+    /// Outlasts the pin, as the records of Kafka producers do.
+    pub(super) was_pinned: bool,
     /// Follows from the rows until one is removed, so version 2 has it too.
     pub(super) history: History,
+    /// Present exactly in the topics with an internal name.
+    pub(super) coordinator: Option<Box<super::Coordinator>>,
 }
 
 impl Tables {
@@ -30,10 +36,14 @@ impl Tables {
             let mut plain = TopicExtension::default();
             plain.history.clone_from(&topic.ext.history);
             topic.ext == plain
+                && !topic.is_fixed()
                 && topic.removed_ranges() == 0
                 && [TopicState::Active, TopicState::Sealed].contains(&topic.state)
         };
-        self.topics.iter().any(|(_, topic)| !is_plain(topic))
+        self.positions.usage().offset_bytes > 0
+            || self.topics.iter().any(|(_, topic)| !is_plain(topic))
+            || self.ranges.iter().any(|(_, range)| range.start > types::Offset::ZERO)
+            || self.segments.iter().any(|(_, segment)| segment.summary().is_some())
     }
 
     /// The lowest machine version that can hold the rows.

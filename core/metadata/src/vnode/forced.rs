@@ -74,7 +74,9 @@ impl Vnode {
             let is_source = topology.transfer().is_some_and(|[source, _]| source == id);
             self.ring_view = RingView { ring_version, ownership: if is_source { new } else { old } };
         }
-        for (state, (topic, row)) in in_transit.iter().flat_map(|it| it.topics().map(move |row| (it, row))) {
+        for (state, (topic, row)) in
+            in_transit.iter().flat_map(|it| it.all_topics().map(move |row| (it, row)))
+        {
             let is_replaced = self.topic_by_name(&row.name).is_some_and(|(other, _)| other != topic);
             let belongs = (covers(old, &row.name) || covers(new, &row.name)) && !self.has_deleted(topic);
             if belongs && !is_replaced && state.progress(topic) > self.progress(topic) {
@@ -102,11 +104,12 @@ impl Vnode {
     fn progress(&self, topic: TopicId) -> Option<impl Ord + use<>> {
         let ranges = self.leaf_ranges_of(topic).map(|(_, it)| (it.next_segment_seq, it.sealed_end));
         let has_positions = self.tables.positions.groups(topic).next().is_some();
-        Some((self.topic(topic)?.next_range_seq, Vec::from_iter(ranges), has_positions))
+        let row = self.topic(topic)?;
+        Some((row.next_range_seq, Vec::from_iter(ranges), row.ext.was_pinned, has_positions))
     }
 
     fn remove_topics(&mut self, is_gone: impl Fn(TopicId, &TopicName) -> bool) {
-        let gone = self.topics().filter(|(topic, row)| is_gone(*topic, &row.name));
+        let gone = self.all_topics().filter(|(topic, row)| is_gone(*topic, &row.name));
         for topic in gone.map(|(topic, _)| topic).collect::<Vec<_>>() {
             self.migrating.remove(&topic);
             self.tables.remove_topic(topic);
@@ -117,13 +120,20 @@ impl Vnode {
     /// Topics that the `partner` has too must stay identical to its copies.
     pub fn adopt_replicas(&mut self, inventory: &Inventory, partner: Option<&Self>) -> BTreeSet<SegmentId> {
         let mut contradictions = BTreeSet::new();
-        for id in
-            inventory.best.keys().filter(|id| partner.is_none_or(|it| it.topic(id.range.topic).is_none()))
-        {
+        let own = inventory
+            .best
+            .iter()
+            .filter(|(id, _)| partner.is_none_or(|it| it.topic(id.range.topic).is_none()));
+        for (id, _) in own.clone() {
             if self.topic(id.range.topic).is_some() && self.tables.adopt_found(*id, inventory).is_none() {
                 contradictions.insert(*id);
             }
         }
+        // A pin can split ranges, whose numbers no replica may claim.
+        for (id, _) in own.filter(|(_, replica)| replica.has_kafka_batch) {
+            self.tables.recover_pin(id.range.topic, inventory.now);
+        }
+        self.version = self.version.max(self.tables.version());
         contradictions
     }
 
@@ -147,7 +157,10 @@ impl Vnode {
             }
             let end = active.map_or(row.sealed_end, |id| replicas[&id].end);
             let id = SegmentId { range, seq: row.next_segment_seq };
-            replicas.insert(id, LocalReplica { base: end, end, bytes: 0, sample_key: None });
+            replicas.insert(
+                id,
+                LocalReplica { base: end, end, bytes: 0, sample_key: None, has_kafka_batch: false },
+            );
             (row.state == RangeState::Active).then_some((id, replicas, nodes))
         });
         let tails: Vec<_> = tails.collect();
@@ -173,9 +186,10 @@ impl Tables {
         if self.is_removed(id.range) {
             return Some(());
         }
+        self.recover_partition(id.range);
         if self.ranges.get(id.range).is_none() {
             // A sole range can only have been split. With more, a guess could reorder keys.
-            self.split_range(self.ranges.only_leaf(id.range.topic)?, Trigger::Manual).ok()?;
+            self.split_range(self.ranges.only_leaf(id.range.topic)?, Trigger::Forced).ok()?;
         }
         if let Some(mut segment) = self.segments.get(id).cloned() {
             // A lost entry may have moved the segment.

@@ -11,7 +11,7 @@
 //!
 //! Invariants (the property tests check them after every step):
 //! - M-1, M-15: the active ranges of an active topic partition its keyspace, as do the leaf ranges of any
-//!   topic.
+//!   topic. In a fixed topic they cover only as many positions as it has partitions.
 //! - M-2, M-3: every range belongs to a topic and is numbered below its `next_range_seq`. Every segment
 //!   belongs to a range and is numbered below its `next_segment_seq`.
 //! - M-4: the derived indexes (names, leaves, children, segment starts) match a full rescan. They are rebuilt
@@ -28,9 +28,13 @@
 //! - A group's positions are sorted, disjoint and coalesced, and each is within the span of the range it
 //!   names.
 
+mod chain;
 mod command;
+mod coordinator;
 mod extension;
 mod forced;
+mod kafka_offsets;
+mod kind;
 mod migration;
 mod overlay;
 mod overview;
@@ -52,20 +56,26 @@ mod segment_table;
 mod settings;
 mod snapshot;
 mod split_merge;
+mod summary;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod topic;
+mod trim;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use types::{FenceToken, RaftIndex, TopicId, cursor};
 
+pub use chain::{Chain, Link};
 pub use command::Command;
+pub use coordinator::{Coordinator, OpenCoordinator, StoreGroup, StoredGroup};
 pub use cursor::SpanPosition;
 pub use extension::TopicExtension;
 pub use forced::Inventory;
+pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
+pub use kind::{Pin, TopicKind};
 pub use migration::{Export, Migration, MigrationId};
 pub use overview::{RangeDetail, SegmentDetail, TopicDetail, TopicOverview};
 pub use ownership::{Ownership, SetOwnership};
@@ -84,6 +94,7 @@ pub use segment::{
 pub use segment_table::RemovedSegments;
 pub use settings::{Alteration, ExpiryBasis, Settings};
 pub use snapshot::Error as SnapshotError;
+pub use summary::Summary;
 pub use topic::{CreateTopic, Topic, TopicState};
 pub use types::TokenRange;
 
@@ -235,6 +246,14 @@ impl Vnode {
             Command::SplitRange { range } => {
                 self.writable_tables(range.topic)?.split_range(range, Trigger::Manual)
             }
+            Command::ForceSplit { range } => {
+                self.writable_tables(range.topic)?.split_range(range, Trigger::Forced)
+            }
+            Command::PinTopic { topic, pin } => self.writable_tables(topic)?.pin_topic(topic, pin),
+            Command::UnpinTopic { topic } => self.writable_tables(topic)?.unpin_topic(topic),
+            Command::AddPartitions { topic, total } => {
+                self.writable_tables(topic)?.add_partitions(topic, total.into())
+            }
             Command::MergeRanges { a, b } => {
                 self.writable_tables(a.topic)?.merge_ranges(a, b, Trigger::Manual)
             }
@@ -244,6 +263,10 @@ impl Vnode {
             Command::MergeByLoad { a, b } => self.writable_tables(a.topic)?.merge_ranges(a, b, Trigger::Load),
             Command::RemoveRanges { topic, below } => {
                 self.writable_tables(topic)?.remove_ranges(topic, below)
+            }
+            Command::TrimRanges { topic, starts } => self.writable_tables(topic)?.trim_ranges(topic, &starts),
+            Command::SummarizeSegment { segment, summary } => {
+                self.writable_tables(segment.range.topic)?.summarize_segment(segment, summary)
             }
             Command::RegisterSegment(register) => {
                 self.writable_tables(register.segment.range.topic)?.register_segment(register)
@@ -264,6 +287,8 @@ impl Vnode {
                 Ok(Reply::PositionsCommitted(commits.into_iter().map(commit).collect()))
             }
             Command::ExpireGroup(expire) => self.writable_tables(expire.topic)?.expire_group(expire),
+            Command::OpenCoordinator(open) => self.open_coordinator(open),
+            Command::StoreGroup(store) => self.store_group(store),
             Command::BeginMigration(migration) => self.begin_migration(migration),
             Command::EndMigration(migration) => self.end_migration(migration),
             Command::ExtractTopic(migration) => self.extract_topic(migration),

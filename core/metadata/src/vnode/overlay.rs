@@ -38,14 +38,25 @@ pub(super) fn is_canonical(positions: &[SpanPosition]) -> bool {
 /// Returns `update` plus the parts of `base` that it does not cover, as sorted, aligned blocks.
 fn build_patch(base: &[SpanPosition], update: &[SpanPosition]) -> Vec<SpanPosition> {
     let mut all = update.to_vec();
+    append_uncovered(base, update, &mut all);
+    all.sort_unstable_by_key(|position| position.span.start());
+    all
+}
+
+/// The parts of `base` outside the spans of `removed`. Canonical if `base` is.
+pub(super) fn without(base: &[SpanPosition], removed: &[SpanPosition]) -> Vec<SpanPosition> {
+    let mut rest = Vec::with_capacity(base.len());
+    append_uncovered(base, removed, &mut rest);
+    rest
+}
+
+fn append_uncovered(base: &[SpanPosition], update: &[SpanPosition], out: &mut Vec<SpanPosition>) {
     for position in base {
         // Both lists are sorted, so the entries of `update` that overlap this one are contiguous.
         let first = update.partition_point(|o| o.span.end() <= position.span.start());
         let last = update.partition_point(|o| o.span.start() < position.span.end());
-        keep_uncovered(*position, &update[first..last], &mut all);
+        keep_uncovered(*position, &update[first..last], out);
     }
-    all.sort_unstable_by_key(|position| position.span.start());
-    all
 }
 
 /// Appends the aligned blocks of `position` that `update` does not overlap. Every entry of `update` must

@@ -46,7 +46,7 @@ impl Vnode {
     pub fn merge(&mut self, rows: &Self) {
         (self.version, self.applied) = (rows.version, rows.applied);
         (self.ring_view, self.lease) = (rows.ring_view, rows.lease);
-        rows.topics().for_each(|(topic, _)| self.copy_rows(rows, topic));
+        rows.topic_ids().for_each(|topic| self.copy_rows(rows, topic));
         self.tombstones.extend(&rows.tombstones);
         while self.tombstones.len() > TOMBSTONES_MAX {
             self.tombstones.pop_first();
@@ -104,6 +104,8 @@ impl Vnode {
         }
         let topic = match Command::read(entry)? {
             Command::ResetGroup(to) => to.topic,
+            Command::OpenCoordinator(open) => return Some(Audience::Topic(open.id, open.name)),
+            Command::StoreGroup(store) => store.topic,
             Command::CommitPositions { .. } | Command::CommitWithEpochs { .. } | Command::ExpireGroup(_) => {
                 return None;
             }
@@ -120,14 +122,20 @@ impl Vnode {
             | Command::BeginDeletion { topic }
             | Command::DeleteTopic { topic }
             | Command::RemoveRanges { topic, .. }
+            | Command::TrimRanges { topic, .. }
             | Command::AlterTopic { topic, .. }
+            | Command::PinTopic { topic, .. }
+            | Command::UnpinTopic { topic }
+            | Command::AddPartitions { topic, .. }
             | Command::BindTopicPolicy { topic, .. } => topic,
             Command::SplitRange { range }
             | Command::SplitByLoad { range }
+            | Command::ForceSplit { range }
             | Command::MergeRanges { a: range, .. }
             | Command::MergeByLoad { a: range, .. } => range.topic,
             Command::RegisterSegment(it) => it.segment.range.topic,
             Command::PrepareSegment(it) => it.segment.range.topic,
+            Command::SummarizeSegment { segment, .. } => segment.range.topic,
             Command::SealSegment(it) => it.segment.range.topic,
             Command::SetSegmentReplicas(it) => it.segment.range.topic,
             Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {

@@ -2,7 +2,8 @@
 //!
 //! A partition is a key span of the finest division that the topic's ranges have ever made, so every range
 //! covers whole partitions. The ranges that have covered one form a chain. A record's offset in its partition
-//! is its offset in its range, plus the `sealed_end` of all earlier ranges in that chain.
+//! is its offset in its range, plus the `sealed_end` of all earlier ranges in that chain. `chain` converts
+//! between the two.
 //!
 //! Until a row is removed, all of this follows from the rows and is not encoded. That is how snapshots and
 //! exports of machine version 2 get their partitions.
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use types::codec::{self, Codec, Reader, Writer};
 use types::{KeySpan, Offset, RangeSeq, limits};
 
+use super::kind::fixed_span;
 use super::{Range, SpanPosition, Topic};
 
 /// A key span with one order and one offset counter, as in Kafka.
@@ -27,6 +29,17 @@ pub struct Partition {
     pub root: RangeSeq,
     /// The newest removed range of the chain that had records.
     last_written: Option<RangeSeq>,
+    /// Caches the sum of `sealed_end` over the retired ranges of the chain that have a row. It wraps, so that a
+    /// decoder arrives at the same value in any order.
+    #[codec(absent = 0)]
+    pub(super) retired: u64,
+}
+
+impl Partition {
+    /// A partition whose chain is one range with the same number.
+    fn undivided(number: u64, span: KeySpan) -> Self {
+        Self { number: number as u32, span, base: 0, root: RangeSeq(number), last_written: None, retired: 0 }
+    }
 }
 
 /// Empty until the topic's first split.
@@ -45,6 +58,10 @@ struct Table {
     ends: BTreeMap<RangeSeq, (KeySpan, Offset)>,
     /// The highest range that was dropped from `ends`.
     forgotten: Option<RangeSeq>,
+    has_split_by_load: bool,
+    /// The start of each partition's span, by number. It never changes.
+    #[codec(absent = Vec::new())]
+    starts: Vec<u64>,
 }
 
 impl Table {
@@ -73,8 +90,12 @@ impl Codec for History {
     }
 
     fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
-        let stored: Option<Table> = reader.read()?;
+        let mut stored: Option<Table> = reader.read()?;
         codec::ensure(stored.as_ref().is_none_or(Table::is_valid), "a topic's partitions")?;
+        if let Some(Table { partitions, starts, .. }) = &mut stored {
+            starts.resize(partitions.len(), 0);
+            partitions.iter().for_each(|it| starts[it.number as usize] = it.span.start());
+        }
         Ok(Self(stored.map(Arc::new)))
     }
 }
@@ -83,15 +104,44 @@ impl Topic {
     /// The partitions that overlap `span`, sorted by span.
     pub fn partitions_in(&self, span: KeySpan) -> impl Iterator<Item = Partition> {
         let stored = self.table().map(|table| &table.partitions[table.overlapping(span)]);
-        let sole = self.sole_partition();
-        let sole = (stored.is_none() && span.start() < sole.span.end()).then_some(sole);
-        stored.into_iter().flatten().copied().chain(sole)
+        let numbers = match stored {
+            Some(_) => 0..0,
+            None if self.is_fixed() => span.start()..span.end().min(self.covered_size()),
+            None => 0..u64::from(span.start() < self.keyspace.size()),
+        };
+        stored
+            .into_iter()
+            .flatten()
+            .copied()
+            .chain(numbers.filter_map(|number| self.partition(number as u32)))
+    }
+
+    /// All partitions, sorted by span.
+    pub fn partitions(&self) -> impl Iterator<Item = Partition> {
+        self.partitions_in(self.keyspace.full_span())
+    }
+
+    #[must_use]
+    pub fn partition(&self, number: u32) -> Option<Partition> {
+        if let Some(table) = self.table() {
+            let start = *table.starts.get(number as usize)?;
+            return Some(table.partitions[table.partitions.partition_point(|it| it.span.start() < start)]);
+        }
+        let span = if self.is_fixed() { fixed_span(number.into()) } else { self.keyspace.full_span() };
+        ((number as usize) < self.partition_count()).then(|| Partition::undivided(number.into(), span))
+    }
+
+    /// Whether any range of the topic has ever split automatically.
+    #[must_use]
+    pub fn has_split_by_load(&self) -> bool {
+        self.table().is_some_and(|table| table.has_split_by_load)
     }
 
     /// The number of partitions, which never falls.
     #[must_use]
     pub fn partition_count(&self) -> usize {
-        self.table().map_or(1, |table| table.partitions.len())
+        let undivided = if self.is_fixed() { self.covered_size() as usize } else { 1 };
+        self.table().map_or(undivided, |table| table.partitions.len())
     }
 
     /// The number of ranges that have a row.
@@ -141,22 +191,59 @@ impl Topic {
         end.or((Some(range) > table.forgotten).then_some(Offset::ZERO))
     }
 
+    /// The removed ranges of a partition's chain that had records, newest first, each with the partition's offset
+    /// at which it started. Ends where older ranges may have been forgotten.
+    pub(super) fn removed_bases(&self, partition: Partition) -> impl Iterator<Item = (RangeSeq, u64)> {
+        let forgotten = self.table().and_then(|table| table.forgotten);
+        let ends = self.table().into_iter().flat_map(|table| table.ends.iter().rev());
+        ends.filter(move |(_, (span, _))| span.covers(partition.span))
+            .take_while(move |(seq, _)| Some(**seq) > forgotten || Some(**seq) == partition.last_written)
+            .scan(partition.base, |base, (seq, (_, end))| {
+                *base = base.saturating_sub(end.0);
+                Some((*seq, *base))
+            })
+    }
+
     /// Whether a range has, or had, exactly this span.
     pub(super) fn has_span(&self, span: KeySpan) -> bool {
         self.keyspace.full_span().covers(span)
+            && (!self.is_fixed() || span.size() == 1)
             && self.partitions_in(span).next().is_some_and(|first| span.covers(first.span))
     }
 
-    /// Accounts for a new range. The first half of a split divides a partition that has its parent's span.
-    pub(super) fn on_range_added(&mut self, span: KeySpan) {
-        if self.has_span(span) {
+    /// Accounts for a new or decoded range.
+    pub(super) fn on_range_added(&mut self, range: &Range) {
+        if self.is_fixed() {
             return;
         }
+        if !self.has_span(range.span) {
+            self.divide(range.span);
+        }
+        if range.load_splits > 0 {
+            self.table_mut().has_split_by_load = true;
+        }
+        if !range.is_leaf() {
+            self.count_retired(range.span, range.sealed_end.0);
+        }
+    }
+
+    /// Accounts for more sealed offsets of a retired range.
+    pub(super) fn count_retired(&mut self, span: KeySpan, offsets: u64) {
+        if offsets > 0 {
+            let table = self.table_mut();
+            let covered = table.overlapping(span);
+            table.partitions[covered].iter_mut().for_each(|it| it.retired = it.retired.wrapping_add(offsets));
+        }
+    }
+
+    /// Divides the partition of which `span` is one half.
+    fn divide(&mut self, span: KeySpan) {
         let table = self.table_mut();
         let (at, number) = (table.overlapping(span).start, table.partitions.len() as u32);
         let whole = table.partitions[at];
         let (low, high) = whole.span.split().expect("the partition is wider than the range");
         table.partitions[at].span = low;
+        table.starts.push(high.start());
         table.partitions.insert(at + 1, Partition { number, span: high, ..whole });
     }
 
@@ -171,6 +258,7 @@ impl Topic {
         let covered = table.overlapping(range.span);
         for partition in &mut table.partitions[covered] {
             partition.base = partition.base.saturating_add(range.sealed_end.0);
+            partition.retired = partition.retired.wrapping_sub(range.sealed_end.0);
             partition.last_written = Some(seq);
         }
     }
@@ -190,18 +278,13 @@ impl Topic {
         table.forgotten = table.forgotten.max(Some(newest));
     }
 
-    fn sole_partition(&self) -> Partition {
-        let span = self.keyspace.full_span();
-        Partition { number: 0, span, base: 0, root: RangeSeq(0), last_written: None }
-    }
-
     fn table(&self) -> Option<&Table> {
         self.ext.history.0.as_deref()
     }
 
     fn table_mut(&mut self) -> &mut Table {
-        let sole = self.sole_partition();
-        let unsplit = || Arc::new(Table { partitions: vec![sole], ..Table::default() });
+        let sole = Partition::undivided(0, self.keyspace.full_span());
+        let unsplit = || Arc::new(Table { partitions: vec![sole], starts: vec![0], ..Table::default() });
         Arc::make_mut(self.ext.history.0.get_or_insert_with(unsplit))
     }
 }

@@ -14,10 +14,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imbl::OrdMap;
-use types::codec::Codec;
-use types::{GroupName, ResetEpoch, TopicId, WallTime, limits};
+use imbl::{OrdMap, OrdSet};
+use types::codec::{self, Codec, Reader, Writer};
+use types::{GroupName, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
 
+use super::kafka_offsets::{KafkaOffsets, OffsetChanges};
 use super::overlay::overlay;
 use super::tables::Tables;
 use super::{Refusal, Reply, SpanPosition};
@@ -32,16 +33,19 @@ pub struct Commit {
     pub positions: Vec<SpanPosition>,
     /// The proposer's clock, used to expire idle groups.
     pub at: WallTime,
-    /// The epoch in which the consumer started to read.
+    /// The epoch in which the consumer started to read, or a Kafka coordinator accepted the commit.
     #[codec(absent = ResetEpoch::ZERO)]
     pub reset_epoch: ResetEpoch,
+    /// Takes the place of `positions`.
+    #[codec(absent = None)]
+    pub kafka: Option<Box<OffsetChanges>>,
 }
 
 impl Commit {
     /// A commit that precedes every reset.
     #[must_use]
     pub fn new(topic: TopicId, group: Bytes, positions: Vec<SpanPosition>, at: WallTime) -> Self {
-        Self { topic, group, positions, at, reset_epoch: ResetEpoch::ZERO }
+        Self { topic, group, positions, at, reset_epoch: ResetEpoch::ZERO, kafka: None }
     }
 }
 
@@ -55,12 +59,62 @@ pub struct ExpireGroup {
 }
 
 /// A consumer group's committed positions on one topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupPositions {
     /// The highest timestamp of any commit.
     pub(super) committed_at: WallTime,
     /// At least one, in canonical form.
     pub(super) positions: Vec<SpanPosition>,
+    pub(super) kafka: Option<Box<KafkaOffsets>>,
+}
+
+/// Announces Kafka's offsets, before the positions. Older builds refuse it as an impossible number of those.
+const KAFKA_MARKER: u32 = u32::MAX;
+
+impl Codec for GroupPositions {
+    const BYTES_MIN: usize = <(WallTime, Vec<SpanPosition>)>::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        self.committed_at.encode_to(out);
+        if let Some(kafka) = &self.kafka {
+            KAFKA_MARKER.encode_to(out);
+            kafka.encode_to(out);
+        }
+        self.positions.encode_to(out);
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let committed_at = reader.read()?;
+        let is_marked = reader.rest().starts_with(&KAFKA_MARKER.to_be_bytes());
+        let kafka = is_marked.then(|| reader.u32().and_then(|_| reader.read())).transpose()?;
+        Ok(Self { committed_at, kafka, positions: reader.read()? })
+    }
+}
+
+impl GroupPositions {
+    /// A copy in which no position is beyond the end that `end_of` returns for its range.
+    pub(super) fn rewound(&self, topic: TopicId, end_of: impl Fn(RangeId) -> Option<Offset>) -> Self {
+        let rewind = |at: &SpanPosition| {
+            let next = end_of(RangeId { topic, seq: at.range }).filter(|end| *end < at.next)?;
+            Some(SpanPosition { next, ..*at })
+        };
+        let (mut row, moved) = (self.clone(), self.positions.iter().filter_map(rewind).collect::<Vec<_>>());
+        row.merge(&moved, self.committed_at).expect("the group has committed the same spans before");
+        row
+    }
+
+    fn merge(&mut self, positions: &[SpanPosition], at: WallTime) -> Result<(), Refusal> {
+        if !overlay(&mut self.positions, positions, limits::CURSOR_POSITIONS_MAX) {
+            return Err(Refusal::TooManyPositions);
+        }
+        self.committed_at = self.committed_at.max(at);
+        self.kafka.iter_mut().for_each(|kafka| kafka.on_native_commit(positions));
+        Ok(())
+    }
+
+    fn offset_bytes(&self) -> usize {
+        self.kafka.as_deref().map_or(0, KafkaOffsets::bytes)
+    }
 }
 
 /// The size of a set of committed positions.
@@ -69,18 +123,29 @@ pub struct PositionUsage {
     pub groups: usize,
     /// Span positions, summed over the groups.
     pub positions: usize,
+    /// Estimated memory of Kafka's offsets and their metadata.
+    pub offset_bytes: usize,
 }
 
 impl PositionUsage {
     /// Estimated memory in bytes, assuming the longest group names.
     #[must_use]
     pub fn bytes(self) -> usize {
-        self.groups * (limits::GROUP_NAME_BYTES_MAX + 128) + self.positions * size_of::<SpanPosition>()
+        self.groups * (limits::GROUP_NAME_BYTES_MAX + 128)
+            + self.positions * size_of::<SpanPosition>()
+            + self.offset_bytes
+    }
+
+    fn add(&mut self, group: &GroupPositions) {
+        self.groups += 1;
+        self.positions += group.positions.len();
+        self.offset_bytes += group.offset_bytes();
     }
 
     fn subtract(&mut self, group: &GroupPositions) {
         self.groups -= 1;
         self.positions -= group.positions.len();
+        self.offset_bytes -= group.offset_bytes();
     }
 }
 
@@ -88,6 +153,8 @@ impl PositionUsage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Positions {
     by_topic: OrdMap<TopicId, OrdMap<GroupName, Arc<GroupPositions>>>,
+    /// An index, because a Kafka group spans topics.
+    by_name: OrdSet<(GroupName, TopicId)>,
     usage: PositionUsage,
 }
 
@@ -132,6 +199,27 @@ impl Positions {
         rest.into_iter().flatten().chain(others)
     }
 
+    pub(super) fn by_name(
+        &self,
+        from: Bound<(GroupName, TopicId)>,
+    ) -> impl Iterator<Item = &(GroupName, TopicId)> {
+        self.by_name.range((from, Bound::Unbounded))
+    }
+
+    /// Changes a group's row, if it has one.
+    pub(super) fn update<T>(
+        &mut self,
+        topic: TopicId,
+        group: &GroupName,
+        change: impl FnOnce(&mut GroupPositions) -> T,
+    ) -> Option<T> {
+        let row = Arc::make_mut(self.by_topic.get_mut(&topic)?.get_mut(group)?);
+        self.usage.subtract(row);
+        let result = change(row);
+        self.usage.add(row);
+        Some(result)
+    }
+
     pub(super) fn set(
         &mut self,
         topic: TopicId,
@@ -139,8 +227,8 @@ impl Positions {
         committed: impl Into<Arc<GroupPositions>>,
     ) {
         let committed = committed.into();
-        self.usage.groups += 1;
-        self.usage.positions += committed.positions.len();
+        self.usage.add(&committed);
+        self.by_name.insert((group.clone(), topic));
         if let Some(replaced) = self.by_topic.entry(topic).or_default().insert(group, committed) {
             self.usage.subtract(&replaced);
         }
@@ -153,12 +241,14 @@ impl Positions {
     }
 
     pub(super) fn remove_topic(&mut self, topic: TopicId) {
-        for (_, removed) in self.by_topic.remove(&topic).into_iter().flatten() {
+        for (group, removed) in self.by_topic.remove(&topic).into_iter().flatten() {
+            self.by_name.remove(&(group, topic));
             self.usage.subtract(&removed);
         }
     }
 
-    fn remove(&mut self, topic: TopicId, group: &GroupName) {
+    pub(super) fn remove(&mut self, topic: TopicId, group: &GroupName) {
+        self.by_name.remove(&(group.clone(), topic));
         if let Some(groups) = self.by_topic.get_mut(&topic) {
             if let Some(removed) = groups.remove(group) {
                 self.usage.subtract(&removed);
@@ -183,26 +273,14 @@ impl Tables {
         if positions.is_empty() {
             return Ok(());
         }
-        let merge_into = |committed: &mut GroupPositions| {
-            if !overlay(&mut committed.positions, &positions, limits::CURSOR_POSITIONS_MAX) {
-                return Err(Refusal::TooManyPositions);
-            }
-            committed.committed_at = committed.committed_at.max(at);
-            Ok(())
-        };
-        let groups = self.positions.by_topic.get_mut(&topic);
-        let group_count = groups.as_ref().map_or(0, |groups| groups.len());
-        if let Some(existing) = groups.and_then(|groups| groups.get_mut(&group)).map(Arc::make_mut) {
-            self.positions.usage.positions -= existing.positions.len();
-            let merged = merge_into(existing);
-            self.positions.usage.positions += existing.positions.len();
+        if let Some(merged) = self.positions.update(topic, &group, |row| row.merge(&positions, at)) {
             return merged;
         }
-        if group_count >= limits::GROUPS_PER_TOPIC_MAX {
+        if self.positions.group_count(topic) >= limits::GROUPS_PER_TOPIC_MAX {
             return Err(Refusal::TooManyGroups);
         }
         let mut committed = GroupPositions::default();
-        merge_into(&mut committed)?;
+        committed.merge(&positions, at)?;
         self.positions.set(topic, group, committed);
         Ok(())
     }

@@ -26,6 +26,9 @@ pub struct Range {
     pub next_segment_seq: SegmentSeq,
     /// Exclusive end of the last sealed segment, including lost offsets. Kept when that segment is deleted.
     pub sealed_end: Offset,
+    /// The records below this offset were deleted on request, even if a segment still holds them. It exceeds
+    /// `sealed_end` only while a segment is active.
+    pub start: Offset,
     /// The latest seal time of any deleted segment, also of a removed ancestor, or 0. No deleted record is newer.
     pub removed_until: WallTime,
     /// The number of consecutive automatic splits that led to this range. Automatic merges may undo only that
@@ -69,6 +72,7 @@ impl Range {
             parents,
             next_segment_seq: SegmentSeq(0),
             sealed_end: Offset::ZERO,
+            start: Offset::ZERO,
             removed_until: WallTime(0),
             load_splits: 0,
             prepared: None,

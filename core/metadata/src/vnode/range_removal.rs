@@ -88,7 +88,7 @@ impl Tables {
         if let Some(range) = self.ranges.get(RangeId { topic, seq: at.range }) {
             return range.span.covers(at.span);
         }
-        self.topics.get(topic).is_some_and(|row| row.keyspace.full_span().covers(at.span))
+        self.topics.get(topic).is_some_and(|row| at.span.end() <= row.covered_size())
             && self.roots_in(topic, at.span).all(|root| at.range < root.range)
     }
 }

@@ -39,8 +39,13 @@ impl Vnode {
         self.tables.topics.get(id)
     }
 
-    /// All topics, sorted bytewise by name.
+    /// The topics that clients see, sorted bytewise by name.
     pub fn topics(&self) -> impl Iterator<Item = (TopicId, &Topic)> {
+        self.topics_from("")
+    }
+
+    /// Like [`Vnode::topics`], with the internal ones. For code that moves or recovers rows.
+    pub fn all_topics(&self) -> impl Iterator<Item = (TopicId, &Topic)> {
         self.tables.topics.by_name()
     }
 
@@ -51,20 +56,26 @@ impl Vnode {
         })
     }
 
-    /// All topic ids, in ascending order. Faster than [`Vnode::topics`].
+    /// Changes when a topic is added or removed, and with the number of leaf ranges. O(1).
+    #[must_use]
+    pub fn topics_digest(&self) -> u128 {
+        self.tables.topics.id_digest.wrapping_add(self.leaf_count() as u128)
+    }
+
+    /// All topic ids, in ascending order. Faster than [`Vnode::all_topics`].
     pub fn topic_ids(&self) -> impl Iterator<Item = TopicId> {
         self.tables.topics.iter().map(|(id, _)| id)
     }
 
     /// The topics whose name is at least `first`, sorted bytewise. Seeks instead of scanning.
     pub fn topics_from(&self, first: &str) -> impl Iterator<Item = (TopicId, &Topic)> + use<'_> {
-        self.tables.topics.by_name_from(first)
+        self.tables.topics.by_name_from(first).filter(|(_, topic)| !topic.name.is_internal())
     }
 
-    /// Number of topics; at most [`types::limits::TOPICS_MAX`].
+    /// Number of topics that clients see; at most [`types::limits::TOPICS_MAX`].
     #[must_use]
     pub fn topic_count(&self) -> usize {
-        self.tables.topics.len()
+        self.tables.topics.len() - self.tables.topics.internal_count()
     }
 
     #[must_use]
@@ -90,7 +101,11 @@ impl Vnode {
     #[must_use]
     pub fn expected_position_usage(&self, topic: TopicId) -> super::PositionUsage {
         let groups = self.tables.positions.group_count(topic);
-        super::PositionUsage { groups, positions: groups * self.tables.ranges.leaf_count(topic) }
+        super::PositionUsage {
+            groups,
+            positions: groups * self.tables.ranges.leaf_count(topic),
+            offset_bytes: 0,
+        }
     }
 
     /// All ranges of a topic, sorted by number. Empty for an unknown topic.

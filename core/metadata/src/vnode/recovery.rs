@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use types::{NodeId, Offset, RaftIndex, RangeId, SegmentId, SegmentSeq, TopicId, WallTime};
+use types::{NodeId, Offset, RaftIndex, SegmentId, SegmentSeq, TopicId, WallTime};
 
 use super::tables::Tables;
-use super::{Commit, SealSegment, Segment, SegmentState, Vnode};
+use super::{SealSegment, Segment, SegmentState, Vnode};
 use crate::machine::Version;
 
 /// A replica on the survivor that holds records.
@@ -20,8 +20,10 @@ pub struct LocalReplica {
     pub end: Offset,
     /// Total size of the frames up to `end`.
     pub bytes: u64,
-    /// The key of any one record, if one was read.
+    /// The key of any one record from a native producer, if one was read.
     pub sample_key: Option<Bytes>,
+    /// Whether one of the batches that were read is from a Kafka producer.
+    pub has_kafka_batch: bool,
 }
 
 /// The node that is being recovered.
@@ -62,6 +64,9 @@ impl Vnode {
             tables.ranges.set_prepared(id, None);
         }
         tables.rewind_positions(replicas);
+        if replicas.values().any(|replica| replica.has_kafka_batch) {
+            tables.recover_pin(topic, survivor.now);
+        }
         self.version = self.version.max(tables.version());
         self.tables.extend(tables);
         true
@@ -75,6 +80,7 @@ impl Tables {
             return Some(());
         }
         let local = replicas.get(&id)?;
+        self.recover_partition(id.range);
         let (topic, range) = (self.topics.get(id.range.topic)?, self.ranges.get(id.range)?);
         // After a lost split or merge, later ones give their range numbers to other spans.
         let position = local.sample_key.as_ref().map(|key| topic.keyspace.position(topic.key_hash, key));
@@ -142,16 +148,12 @@ impl Tables {
     /// Moves positions beyond a range's surviving end back to it. They could otherwise skip new records.
     fn rewind_positions(&mut self, replicas: &Replicas) {
         for (topic, group, committed) in self.positions.clone().iter() {
-            let mut positions = committed.positions.clone();
-            for position in &mut positions {
-                let id = RangeId { topic, seq: position.range };
-                let Some(range) = self.ranges.get(id).filter(|range| range.is_leaf()) else { continue };
+            let row = committed.rewound(topic, |id| {
+                let range = self.ranges.get(id).filter(|range| range.is_leaf())?;
                 let active = self.segments.active(id).and_then(|(segment, _)| replicas.get(&segment));
-                position.next = position.next.min(active.map_or(range.sealed_end, |local| local.end));
-            }
-            let group = Bytes::copy_from_slice(group.as_bytes());
-            let commit = Commit::new(topic, group, positions, committed.committed_at);
-            self.commit(commit).expect("the group has committed the same spans before");
+                Some(active.map_or(range.sealed_end, |local| local.end))
+            });
+            self.positions.set(topic, group.clone(), row);
         }
     }
 }

@@ -134,10 +134,37 @@ pub enum Refusal {
     /// The limits under which the segment expired may no longer apply.
     #[error("limits_changed")]
     LimitsChanged = 51,
+    /// The topic is pinned, so only a forced split changes its ranges.
+    #[error("pinned")]
+    Pinned = 70,
+    /// The topic is fixed, so its ranges neither split nor merge.
+    #[error("fixed")]
+    Fixed = 71,
+    /// Only a fixed topic can be given more partitions.
+    #[error("not_fixed")]
+    NotFixed = 72,
+    /// The partition count is not above the current one, or is above the limit.
+    #[error("invalid_partitions")]
+    InvalidPartitions = 73,
+    /// The topic has split automatically, so only an operator may pin it.
+    #[error("split_by_load")]
+    SplitByLoad = 74,
+    /// The setting cannot change after the topic's creation.
+    #[error("immutable_setting")]
+    ImmutableSetting = 52,
     /// The name belongs to a topic that is being deleted.
     #[error("deleting")]
     Deleting = 45,
     /// The consumer group was reset or deleted after the commit's read had started.
     #[error("group_reset")]
     GroupReset = 60,
+    /// The group has stored offsets that its coordinator, or a newer one, accepted later.
+    #[error("stale_commit")]
+    StaleCommit = 90,
+    /// The coordinator topic was opened again since the proposer opened it.
+    #[error("coordinator_replaced")]
+    CoordinatorReplaced = 110,
+    /// The coordinator topic would become too large to migrate.
+    #[error("coordinator_full")]
+    CoordinatorFull = 111,
 }

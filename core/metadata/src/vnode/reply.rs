@@ -28,21 +28,33 @@ pub enum Reply {
         child: RangeId,
     },
     RangesRemoved,
+    RangesTrimmed,
     /// The segment is active.
     SegmentRegistered,
     SegmentPrepared,
     /// The segment is sealed with the values of the command.
     SegmentSealed,
+    SegmentSummarized,
     SegmentDeleted(Removed),
     ReplicasSet,
     /// The topic's policy binding was set or cleared.
     PolicyBound,
     TopicAltered,
+    /// The topic was elastic until now.
+    TopicPinned {
+        /// The merged ranges that were split again.
+        replaced: Vec<RangeId>,
+    },
     PolicyEpochRaised,
     /// One result per commit, in command order.
     PositionsCommitted(Vec<Result<(), Refusal>>),
     GroupExpired,
     GroupReset,
+    CoordinatorOpened {
+        topic: types::TopicId,
+        epoch: u64,
+    },
+    GroupStored,
     /// The topic is fenced for the migration.
     MigrationBegun,
     /// The topic is unfenced or absent.

@@ -62,10 +62,18 @@ impl Vnode {
         self.topic(topic)?.ext.resets.0.as_deref()
     }
 
-    pub(super) fn commit_unless_reset(&mut self, commit: Commit) -> Result<(), Refusal> {
+    /// Whether the group has been reset since it was last deleted.
+    pub(super) fn has_been_reset(&self, topic: TopicId, group: &GroupName) -> bool {
+        self.resets(topic).is_some_and(|table| table.reset.contains_key(group))
+    }
+
+    pub(super) fn commit_unless_reset(&mut self, mut commit: Commit) -> Result<(), Refusal> {
         let is_reset = |group| commit.reset_epoch < self.last_reset(commit.topic, &group);
         if self.resets(commit.topic).is_some() && GroupName::new(&commit.group).is_ok_and(is_reset) {
             return Err(Refusal::GroupReset);
+        }
+        if let Some(changes) = commit.kafka.take() {
+            return self.commit_offsets(&commit, *changes);
         }
         self.writable_tables(commit.topic)?.commit(commit)
     }
@@ -84,19 +92,20 @@ impl Vnode {
     }
 }
 
-/// A commit, and then its epoch.
+/// A commit, its epoch, and Kafka's offsets if it has any.
 pub(super) struct WithEpoch;
 
 impl Format<Commit> for WithEpoch {
-    const BYTES_MIN: usize = <(Commit, ResetEpoch)>::BYTES_MIN;
+    const BYTES_MIN: usize = <(Commit, ResetEpoch, bool)>::BYTES_MIN;
 
     fn encode_to(commit: &Commit, out: &mut impl Writer) {
         commit.encode_to(out);
         commit.reset_epoch.encode_to(out);
+        commit.kafka.encode_to(out);
     }
 
     fn decode_from(reader: &mut Reader) -> codec::Result<Commit> {
-        let (commit, reset_epoch) = reader.read()?;
-        Ok(Commit { reset_epoch, ..commit })
+        let (commit, reset_epoch, kafka) = reader.read()?;
+        Ok(Commit { reset_epoch, kafka, ..commit })
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use types::{RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, limits};
 
 use super::tables::Tables;
-use super::{Commit, Export, Range, Refusal, Reply, Segment, Topic, Vnode};
+use super::{Export, Range, Refusal, Reply, Segment, Topic, Vnode};
 use crate::cluster::PolicyName;
 
 impl Export {
@@ -65,19 +65,21 @@ impl Export {
                 next_segment_seq = next_segment_seq.max(SegmentSeq(id.seq.0 + 1));
                 tables.segments.insert(*id, segment.clone());
             }
-            tables
-                .ranges
-                .insert(range, Range { sealed_end, next_segment_seq, prepared: None, ..row.clone() });
+            tables.ranges.insert(
+                range,
+                Range {
+                    start: row.start.min(sealed_end),
+                    sealed_end,
+                    next_segment_seq,
+                    prepared: None,
+                    ..row.clone()
+                },
+            );
         }
         for (_, group, committed) in self.tables.positions.iter().take(limits::GROUPS_PER_TOPIC_MAX) {
-            let mut positions = committed.positions.clone();
-            for position in &mut positions {
-                let range = tables.ranges.get(RangeId { topic, seq: position.range });
-                position.next = range.map_or(position.next, |range| position.next.min(range.sealed_end));
-            }
-            let group = Bytes::copy_from_slice(group.as_bytes());
-            let commit = Commit::new(topic, group, positions, committed.committed_at);
-            tables.commit(commit).expect("the group has committed the same spans before");
+            let mut row = committed.rewound(topic, |range| Some(tables.ranges.get(range)?.sealed_end));
+            row.kafka.iter_mut().for_each(|kafka| kafka.on_restored());
+            tables.positions.set(topic, group.clone(), row);
         }
         Self { tables }.encode()
     }
@@ -86,6 +88,9 @@ impl Export {
 impl Vnode {
     pub(super) fn restore_topic(&mut self, export: Export) -> Result<Reply, Refusal> {
         let (id, topic) = export.topic();
+        if topic.name.is_internal() {
+            return Err(Refusal::InvalidTopicName);
+        }
         if !self.ring_view.covers(topic.name.as_str().as_bytes()) {
             return Err(Refusal::NotOwner);
         }

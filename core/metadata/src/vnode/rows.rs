@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! range = span state parents next_segment sealed_end load_splits flags:u8
-//!         [bit 1: removed_until] [bit 0: prepared]
-//! segment state = 1 | 2 sealed | 3 sealed lost:u64
+//!         [bit 1: removed_until] [bit 2: start] [bit 0: prepared]
+//! segment state = 1 | 2 sealed | 3 sealed lost:u64 | 4 sealed lost:u64 summary
 //! ```
 
 use types::codec::{self, Codec, Reader, Writer};
@@ -20,9 +20,14 @@ impl Codec for Range {
         self.parents.encode_to(out);
         (self.next_segment_seq, self.sealed_end, self.load_splits).encode_to(out);
         let has_removed = self.removed_until > WallTime(0);
-        (u8::from(self.prepared.is_some()) | u8::from(has_removed) << 1).encode_to(out);
+        let is_trimmed = self.start > Offset::ZERO;
+        (u8::from(self.prepared.is_some()) | u8::from(has_removed) << 1 | u8::from(is_trimmed) << 2)
+            .encode_to(out);
         if has_removed {
             self.removed_until.encode_to(out);
+        }
+        if is_trimmed {
+            self.start.encode_to(out);
         }
         self.prepared.iter().for_each(|prepared| prepared.encode_to(out));
     }
@@ -32,11 +37,23 @@ impl Codec for Range {
         let (next_segment_seq, sealed_end, load_splits) = reader.read()?;
         let flags = reader.u8()?;
         let removed_until = WallTime(if flags & 2 != 0 { reader.u64()? } else { 0 });
-        codec::ensure(flags >> 1 == u8::from(removed_until > WallTime(0)), "a range's flag byte")?;
+        let start = Offset(if flags & 4 != 0 { reader.u64()? } else { 0 });
+        let present = u8::from(removed_until > WallTime(0)) | u8::from(start > Offset::ZERO) << 1;
+        codec::ensure(flags >> 1 == present, "a range's flag byte")?;
         let prepared: Option<Box<Prepared>> = (flags & 1 != 0).then(|| reader.read()).transpose()?;
         let is_last = |it: &Prepared| it.seq.0.checked_add(1).map(SegmentSeq) == Some(next_segment_seq);
         codec::ensure(prepared.as_deref().is_none_or(is_last), "the number of a prepared segment")?;
-        Ok(Self { span, state, parents, next_segment_seq, sealed_end, removed_until, load_splits, prepared })
+        Ok(Self {
+            span,
+            state,
+            parents,
+            next_segment_seq,
+            sealed_end,
+            start,
+            removed_until,
+            load_splits,
+            prepared,
+        })
     }
 }
 
@@ -46,6 +63,9 @@ impl Codec for SegmentState {
     fn encode_to(&self, out: &mut impl Writer) {
         match *self {
             Self::Active => 1_u8.encode_to(out),
+            Self::Sealed(sealed @ Sealed { summary: Some(summary), .. }) => {
+                (4_u8, (sealed, sealed.lost, summary)).encode_to(out);
+            }
             Self::Sealed(sealed) if sealed.lost == 0 => (2_u8, sealed).encode_to(out),
             Self::Sealed(sealed) => (3_u8, sealed, sealed.lost).encode_to(out),
         }
@@ -59,6 +79,10 @@ impl Codec for SegmentState {
                 let (sealed, lost) = reader.read()?;
                 codec::ensure(lost > 0, "a lost-record count of zero")?;
                 Ok(Self::Sealed(Sealed { lost, ..sealed }))
+            }
+            4 => {
+                let (sealed, lost, summary) = reader.read()?;
+                Ok(Self::Sealed(Sealed { lost, summary: Some(summary), ..sealed }))
             }
             _ => Err(codec::Error::Invalid("a segment's state")),
         }

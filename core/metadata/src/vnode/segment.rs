@@ -46,6 +46,9 @@ pub struct Sealed {
     pub lost: u64,
     /// The seal time, by the proposer's clock.
     pub at: WallTime,
+    /// Added after the seal, at most once.
+    #[codec(absent = None)]
+    pub summary: Option<super::Summary>,
 }
 
 /// Arguments of [`Command::RegisterSegment`](super::Command::RegisterSegment).
@@ -230,7 +233,7 @@ impl Tables {
         let segment = self.segments.get(seal.segment).ok_or(Refusal::NoSuchSegment)?;
         match segment.state {
             // A retry after a lost reply. The original seal time is kept.
-            SegmentState::Sealed(Sealed { length, byte_size, lost, at: _ })
+            SegmentState::Sealed(Sealed { length, byte_size, lost, .. })
                 if (length, byte_size, lost) == (seal.length, seal.byte_size, seal.lost) =>
             {
                 return Ok(Reply::SegmentSealed);
@@ -241,10 +244,16 @@ impl Tables {
         let SealSegment { length, byte_size, lost, sealed_at: at, .. } = seal;
         let end = segment.start.checked_add(length).and_then(|end| end.checked_add(lost));
         let end = end.ok_or(Refusal::InvalidLength)?;
-        let state = SegmentState::Sealed(Sealed { length, byte_size, lost, at });
+        let state = SegmentState::Sealed(Sealed { length, byte_size, lost, at, summary: None });
         self.segments.insert(seal.segment, Segment { state, ..segment.clone() });
         let range = self.ranges.get_mut(seal.segment.range).expect("a segment's range exists");
+        if !range.is_leaf() {
+            let topic = self.topics.get_mut(seal.segment.range.topic).expect("a range's topic exists");
+            topic.count_retired(range.span, end.0.wrapping_sub(range.sealed_end.0));
+        }
         range.sealed_end = end;
+        // A recovery may shorten the segment, and the start must not hide the records that follow.
+        range.start = range.start.min(end);
         // A replaced or sealed range gets no more segments.
         let activates = seal.activate_prepared && range.state == RangeState::Active;
         if let Some(next) = self.ranges.set_prepared(seal.segment.range, None).filter(|_| activates) {

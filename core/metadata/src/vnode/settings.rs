@@ -6,8 +6,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use types::codec::Codec;
+use types::keyspace::KeyHash;
 use types::topic_settings::{
-    BYTES_MAX, COUNT_MAX, OFF, REPLICAS, REPLICAS_MAX, RETENTION_MS, RETENTION_TOPIC_BYTES,
+    self, BYTES_MAX, CLEANUP_POLICY, COUNT_MAX, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, OFF, REPLICAS,
+    RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES, TIMESTAMP_TYPE,
 };
 use types::{Keyspace, RangeId, RangeSeq, SegmentId, TopicId, limits};
 
@@ -59,15 +61,38 @@ impl Settings {
             && self.0.iter().all(|(name, value)| name.len().max(value.len()) <= BYTES_MAX)
     }
 
-    /// Whether this build knows the setting, and it can have that value.
     #[must_use]
-    pub fn accepts(name: &str, value: Option<&str>) -> bool {
-        let number = value.filter(|text| text.len() <= BYTES_MAX).and_then(|text| text.parse::<u64>().ok());
-        match name {
-            RETENTION_MS | RETENTION_TOPIC_BYTES => number.is_some() || value.is_none_or(|text| text == OFF),
-            REPLICAS => value.is_none() || number.is_some_and(|it| (1..=REPLICAS_MAX as u64).contains(&it)),
-            _ => false,
-        }
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// Names and values, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// The largest batch that a Kafka producer may send, as compressed.
+    #[must_use]
+    pub fn message_bytes_max(&self) -> usize {
+        self.get(MESSAGE_BYTES).and_then(|text| text.parse().ok()).unwrap_or(MESSAGE_BYTES_DEFAULT)
+    }
+
+    /// Whether Kafka consumers see append times in place of the producers' timestamps.
+    #[must_use]
+    pub fn uses_append_time(&self) -> bool {
+        self.get(TIMESTAMP_TYPE) == Some("LogAppendTime")
+    }
+
+    /// Whether the cleanup policy has `compact`.
+    #[must_use]
+    pub fn is_compacted(&self) -> bool {
+        self.get(CLEANUP_POLICY).is_some_and(|list| topic_settings::items(list).any(|it| it == "compact"))
+    }
+
+    /// Whether the cleanup policy has `delete`. If not, neither the topic's limits nor the defaults apply.
+    #[must_use]
+    pub fn expires_records(&self) -> bool {
+        self.get(CLEANUP_POLICY).is_none_or(|list| topic_settings::items(list).any(|it| it == "delete"))
     }
 
     /// A limit. Whatever is not a number turns it off, which deletes nothing.
@@ -79,7 +104,7 @@ impl Settings {
     /// The replication factor, if one is set.
     #[must_use]
     pub fn replicas(&self) -> Option<u8> {
-        self.0.get(REPLICAS).filter(|text| Self::accepts(REPLICAS, Some(text.as_str())))?.parse().ok()
+        self.get(REPLICAS).filter(|text| topic_settings::check(REPLICAS, Some(text)).is_ok())?.parse().ok()
     }
 
     /// `policy`, with these settings where it sets nothing.
@@ -94,8 +119,11 @@ impl Settings {
             return Cow::Borrowed(policy);
         }
         let mut policy = policy.clone();
-        fill(&mut policy.age_ms_max, self.limit(RETENTION_MS));
-        fill(&mut policy.topic_bytes_max, self.limit(RETENTION_TOPIC_BYTES));
+        let expires = self.expires_records();
+        let limit = |name| if expires { self.limit(name) } else { Setting::Off };
+        fill(&mut policy.age_ms_max, limit(RETENTION_MS));
+        fill(&mut policy.bytes_max, limit(RETENTION_BYTES));
+        fill(&mut policy.topic_bytes_max, limit(RETENTION_TOPIC_BYTES));
         fill(&mut policy.placement.replicas, self.replicas().map_or(Setting::Inherit, Setting::Value));
         Cow::Owned(policy)
     }
@@ -142,7 +170,7 @@ impl Alteration {
         Self { adopt: topic.policy.as_ref().and_then(adopt), changes: BTreeMap::new() }
     }
 
-    /// Changes the row, unless its settings would exceed their bounds.
+    /// Changes the row, unless its settings would exceed their bounds or change the timestamps of stored records.
     pub fn apply_to(self, topic: &mut Topic) -> Result<(), Refusal> {
         let (mut policy, mut settings) = (topic.policy.clone(), topic.ext.settings.clone());
         if let Some((_, adopted)) = self.adopt.filter(|(name, _)| topic.policy.as_ref() == Some(name)) {
@@ -152,6 +180,9 @@ impl Alteration {
         settings.merge(self.changes);
         if !settings.is_bounded() {
             return Err(Refusal::InvalidSettings);
+        }
+        if settings.uses_append_time() != topic.ext.settings.uses_append_time() {
+            return Err(Refusal::ImmutableSetting);
         }
         (topic.policy, topic.ext.settings) = (policy, settings);
         Ok(())
@@ -183,6 +214,9 @@ impl Vnode {
         let (topic, ranges) = (create.id, u64::from(ranges));
         if !(1..=keyspace.size().min(limits::ACTIVE_RANGES_PER_TOPIC_MAX as u64)).contains(&ranges) {
             return Err(Refusal::InvalidSettings);
+        }
+        if create.key_hash == KeyHash::MURMUR2_ID {
+            return self.create_fixed_topic(create, ranges, settings);
         }
         let reply = self.execute(Command::CreateTopic(create))?;
         self.tables.topics.get_mut(topic).expect("created above").ext.settings = settings;

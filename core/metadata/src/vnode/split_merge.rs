@@ -11,13 +11,15 @@ use types::{RangeId, RangeSeq, TopicId, limits};
 
 use super::range::{Range, RangeState};
 use super::tables::Tables;
-use super::{Refusal, Reply};
+use super::{Refusal, Reply, TopicKind};
 
 /// What triggered a split or merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trigger {
     /// An operator's request.
     Manual,
+    /// An operator's request that overrides a pin.
+    Forced,
     /// Automatic splitting or merging by load.
     Load,
 }
@@ -26,7 +28,7 @@ impl Trigger {
     /// The `load_splits` of the children, given the parent's.
     fn load_splits_after_split(self, parent: u8) -> u8 {
         match self {
-            Self::Manual => 0,
+            Self::Manual | Self::Forced => 0,
             Self::Load => parent.saturating_add(1),
         }
     }
@@ -35,7 +37,7 @@ impl Trigger {
     /// manual change.
     fn load_splits_after_merge(self, [a, b]: [u8; 2]) -> Option<u8> {
         match self {
-            Self::Manual => Some(0),
+            Self::Manual | Self::Forced => Some(0),
             Self::Load => a.min(b).checked_sub(1),
         }
     }
@@ -44,6 +46,7 @@ impl Trigger {
 impl Tables {
     pub(super) fn split_range(&mut self, id: RangeId, trigger: Trigger) -> Result<Reply, Refusal> {
         let range = self.active_range(id)?;
+        self.check_kind(id.topic, trigger)?;
         let load_splits = trigger.load_splits_after_split(range.load_splits);
         let (low, high) = range.span.split().ok_or(Refusal::CannotSplit)?;
         self.check_range_limits(id.topic, 2, 1)?;
@@ -51,7 +54,7 @@ impl Tables {
         if !topic.has_span(low) && topic.partition_count() >= limits::PARTITIONS_PER_TOPIC_MAX {
             return Err(Refusal::TooManyRanges);
         }
-        self.ranges.mark_replaced(id);
+        self.retire(id);
         let half = |span| Range { load_splits, ..Range::new(span, vec![id.seq]) };
         let left = self.add_range(id.topic, half(low));
         let right = self.add_range(id.topic, half(high));
@@ -70,15 +73,31 @@ impl Tables {
         if a.topic != b.topic {
             return Err(Refusal::DifferentTopic);
         }
+        self.check_kind(a.topic, trigger)?;
         let span = span_a.merge(span_b).ok_or(Refusal::NotBuddies)?;
         let load_splits = load_splits.ok_or(Refusal::NotBuddies)?;
         self.check_range_limits(a.topic, 1, 0)?;
         let (low, high) = if span_a.start() < span_b.start() { (a, b) } else { (b, a) };
-        self.ranges.mark_replaced(low);
-        self.ranges.mark_replaced(high);
+        self.retire(low);
+        self.retire(high);
         let child = Range { load_splits, ..Range::new(span, vec![low.seq, high.seq]) };
         let child = self.add_range(a.topic, child);
         Ok(Reply::RangesMerged { child })
+    }
+
+    fn check_kind(&self, topic: TopicId, trigger: Trigger) -> Result<(), Refusal> {
+        match self.topics.get(topic).expect("a range's topic exists").kind() {
+            TopicKind::Fixed => Err(Refusal::Fixed),
+            TopicKind::Pinned if trigger != Trigger::Forced => Err(Refusal::Pinned),
+            TopicKind::Pinned | TopicKind::Elastic => Ok(()),
+        }
+    }
+
+    fn retire(&mut self, id: RangeId) {
+        self.ranges.mark_replaced(id);
+        let range = self.ranges.get(id).expect("the caller looked it up");
+        let topic = self.topics.get_mut(id.topic).expect("a range's topic exists");
+        topic.count_retired(range.span, range.sealed_end.0);
     }
 
     /// Looks up a range and requires it to be active.
@@ -91,7 +110,12 @@ impl Tables {
     }
 
     /// Checks that the topic can have `added` more ranges in total and `added_active` more active ranges.
-    fn check_range_limits(&self, id: TopicId, added: u64, added_active: usize) -> Result<(), Refusal> {
+    pub(super) fn check_range_limits(
+        &self,
+        id: TopicId,
+        added: u64,
+        added_active: usize,
+    ) -> Result<(), Refusal> {
         let topic = self.topics.get(id).expect("a range's topic exists");
         let total = topic.range_count().saturating_add(added);
         let leaves = self.ranges.leaf_count(id) + added_active;
@@ -104,9 +128,9 @@ impl Tables {
         }
     }
 
-    fn add_range(&mut self, topic: TopicId, range: Range) -> RangeId {
+    pub(super) fn add_range(&mut self, topic: TopicId, range: Range) -> RangeId {
         let row = self.topics.get_mut(topic).expect("the caller looked it up");
-        row.on_range_added(range.span);
+        row.on_range_added(&range);
         let next = &mut row.next_range_seq;
         let id = RangeId { topic, seq: *next };
         *next = RangeSeq(next.0 + 1);

@@ -114,6 +114,9 @@ impl Tables {
         for row in reader.rows()? {
             let (id, mut topic): (_, Topic) = row?;
             topic.ext = extensions.as_mut().map(Reader::read).transpose()?.unwrap_or_default();
+            if topic.name.is_internal() != topic.ext.coordinator.is_some() {
+                return Err(Error::Inconsistent("a topic's name does not fit its kind"));
+            }
             if !self.topics.insert(id, topic) {
                 return Err(Error::Inconsistent("duplicate topic name"));
             }
@@ -125,17 +128,21 @@ impl Tables {
         for row in reader.rows()? {
             let (id, range) = row?;
             self.check_range(id, &range)?;
-            self.topics.get_mut(id.topic).expect("checked above").on_range_added(range.span);
+            self.topics.get_mut(id.topic).expect("checked above").on_range_added(&range);
             self.ranges.insert(id, range);
         }
         let has_all_ranges = |(id, topic): (TopicId, &Topic)| {
+            if topic.name.is_internal() {
+                return self.ranges.of_topic(id).next().is_none();
+            }
             let roots = self.ranges.of_topic(id).filter(|(_, range)| range.parents.is_empty());
-            let partitions = topic.partitions_in(topic.keyspace.full_span());
+            let partitions = topic.partitions();
             self.ranges.of_topic(id).count() as u64 == topic.range_count()
                 && self.ranges.of_topic(id).all(|(range, _)| range.seq < topic.next_range_seq)
-                && roots.map(|(_, root)| root.span.size()).sum::<u64>() == topic.keyspace.size()
+                && roots.map(|(_, root)| root.span.size()).sum::<u64>() == topic.covered_size()
+                && self.fits_kind(id, topic)
                 && partitions.enumerate().last().map(|(at, last)| (at + 1, last.span.end()))
-                    == Some((topic.partition_count(), topic.keyspace.size()))
+                    == Some((topic.partition_count(), topic.covered_size()))
         };
         if !self.topics.iter().all(has_all_ranges) {
             return Err(Error::Inconsistent("ranges of a topic are missing"));
@@ -171,7 +178,8 @@ impl Tables {
             RangeState::Replaced => true,
         };
         // Stored partitions already reflect every split.
-        let partitions_valid = topic.removed_ranges() == 0 || topic.has_span(range.span);
+        let partitions_valid = topic.removed_ranges() == 0
+            || topic.has_span(range.span) && (range.load_splits == 0 || topic.has_split_by_load());
         if span_valid && state_valid && partitions_valid {
             Ok(())
         } else {

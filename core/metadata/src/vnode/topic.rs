@@ -64,6 +64,9 @@ pub(super) struct Topics {
     by_name: OrdMap<TopicName, TopicId>,
     /// The topics that are not active.
     closed: OrdSet<TopicId>,
+    /// The XOR of all ids, which are random.
+    pub(super) id_digest: u128,
+    internal_count: usize,
 }
 
 impl Topics {
@@ -108,13 +111,19 @@ impl Topics {
         self.by_id.len()
     }
 
+    pub(super) fn internal_count(&self) -> usize {
+        self.internal_count
+    }
+
     /// Adds a topic. Returns `false` and changes nothing if the id or name is in use.
     pub(super) fn insert(&mut self, id: TopicId, topic: Topic) -> bool {
         let free = !self.by_id.contains_key(&id) && !self.by_name.contains_key(&topic.name);
         if free {
+            self.internal_count += usize::from(topic.name.is_internal());
             self.closed.extend((topic.state != TopicState::Active).then_some(id));
             self.by_name.insert(topic.name.clone(), id);
             self.by_id.insert(id, topic);
+            self.id_digest ^= id.0;
         }
         free
     }
@@ -128,6 +137,8 @@ impl Topics {
         let topic = self.by_id.remove(&id)?;
         self.by_name.remove(&topic.name);
         self.closed.remove(&id);
+        self.id_digest ^= id.0;
+        self.internal_count -= usize::from(topic.name.is_internal());
         Some(topic)
     }
 }

@@ -1,6 +1,8 @@
 //! Messages between a consumer group's coordinator and the nodes that its members are connected to. Cursors
 //! are opaque here.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use types::codec::{self, Codec, Format, Reader, Writer};
 use types::cursor::SpanPosition;
@@ -108,7 +110,31 @@ pub struct MemberCommit {
     pub cursor: Bytes,
 }
 
-/// The outcome of a [`MemberCommit`].
+/// Offsets that a Kafka group's coordinator has accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct OffsetCommit {
+    pub key: GroupKey,
+    /// Who is charged for a new group.
+    pub user: Arc<str>,
+    pub is_from_member: bool,
+    /// The metadata's `OffsetChanges` and the topic's [`ResetEpoch`] when they were accepted, encoded.
+    pub changes: Bytes,
+}
+
+/// What a Kafka coordinator knows of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum KafkaGroupReply {
+    /// The client protocol's `KafkaGroup`, encoded.
+    Group(Bytes) = 0,
+    NotCoordinator {
+        /// The coordinator, if known.
+        hint: Option<NodeId>,
+    } = 1,
+    NoSuchGroup = 2,
+}
+
+/// The outcome of a [`MemberCommit`] or an [`OffsetCommit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
 pub enum CommitReply {
@@ -142,6 +168,8 @@ pub enum Refusal {
     Unavailable = 4,
     /// The topic is migrating to another vnode.
     Migrating = 5,
+    /// An [`OffsetCommit`] that is from no member has found native members.
+    GroupActive = 6,
 }
 
 /// The reply to a request for a consumer group's members.

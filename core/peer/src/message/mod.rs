@@ -15,7 +15,8 @@ pub mod survey;
 use bytes::Bytes;
 use types::codec::{self, Codec, Length, Variants};
 use types::{
-    FenceToken, Instant, NodeId, RaftIndex, Term, TopicId, TopicName, VectoredBuf, VnodeId, WallTime, limits,
+    FenceToken, GroupName, Instant, NodeId, RaftIndex, Term, TopicId, TopicName, VectoredBuf, VnodeId,
+    WallTime, limits,
 };
 
 pub use checksummed::Checksummed;
@@ -88,6 +89,15 @@ pub enum Message {
     Positions(group::GroupKey) = 0x200d,
     /// `None` if the receiver does not store them, or could not confirm that they are current.
     PositionsReply(Option<group::Committed>) = 0x300d,
+    /// Asks the leader of a topic's vnode to store a Kafka group's offsets.
+    OffsetCommit(Box<group::OffsetCommit>) = 0x2090,
+    OffsetCommitReply(group::CommitReply) = 0x3090,
+    /// Asks a Kafka group's coordinator for its state, and its members on one topic.
+    KafkaGroup {
+        group: GroupName,
+        topic: TopicName,
+    } = 0x2091,
+    KafkaGroupReply(group::KafkaGroupReply) = 0x3091,
     /// A non-empty batch of load reports for ranges whose vnode the receiver leads.
     Loads(#[codec(len = 1..=limits::LOADS_PER_MESSAGE_MAX)] Vec<load::Load>) = 0x1005,
     /// Asks for a [`ClockSample`]. Carries the sender's monotonic time, which the receiver only echoes.

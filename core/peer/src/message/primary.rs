@@ -1,7 +1,7 @@
 //! Requests to a range's primary: forwarded appends and high watermark long polls. Records are opaque here.
 
 use types::codec::{self, Codec, Format, Reader, Writer};
-use types::{Compression, NodeId, Offset, ProducerSequence, RangeId, RangeSeq, SegmentId, WallTime, limits};
+use types::{Encoding, NodeId, Offset, ProducerSequence, RangeId, RangeSeq, SegmentId, WallTime, limits};
 
 /// Sub-batches of several produce requests for one range, in the order they were accepted. Each gets its own
 /// outcome. Once the receiver refuses to admit one, it refuses all later ones.
@@ -16,12 +16,13 @@ pub struct Append {
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[codec(valid = Self::is_valid)]
 pub struct SubBatch {
-    pub compression: Compression,
+    /// `Kafka` is sent from machine version 3.
+    pub encoding: Encoding,
     /// Number of records, at least 1.
     pub count: u32,
     /// CRC-32 over `records`, with no seed.
     pub crc: u32,
-    /// Concatenated wire-encoded records.
+    /// The payload of the frame to store.
     pub records: super::Checksummed,
     /// Set for an idempotent producer. The decoder checks that it is valid for `count` records.
     #[codec(with = WithPredecessor)]
@@ -106,6 +107,8 @@ pub enum Refusal {
     Fenced = 7,
     /// The predecessor named by the request is not stored.
     OutOfOrder = 10,
+    /// A Kafka batch is neither its producer's next one nor a recent one.
+    WrongSequence = 11,
     /// The placement policy requires more failure domains than exist.
     InsufficientDomains = 8,
     /// The request's creation time is in the primary's future: the producer got its time from a clock that is
@@ -169,7 +172,11 @@ impl SubBatch {
     }
 
     fn is_valid(&self) -> bool {
-        self.count > 0 && self.sequence.is_none_or(|sequence| sequence.is_valid_for(self.count))
+        let is_valid = |sequence: ProducerSequence| match self.encoding {
+            Encoding::Native(_) => sequence.is_valid_for(self.count),
+            Encoding::Kafka => sequence.is_valid_for_kafka(),
+        };
+        self.count > 0 && self.sequence.is_none_or(is_valid)
     }
 }
 

@@ -14,7 +14,7 @@
 //! 56  header CRC              u32      over segment id, bytes 0..56
 //! 60  durable before          u64  \   local to this replica: masked in comparisons, never sent
 //! 68  local CRC               u32  /   over segment id, replica nonce, header CRC, durable before
-//! 72  payload                          concatenated records in wire encoding, compressed per the flags
+//! 72  payload                          the records, in the encoding that the flags name
 //! ```
 //!
 //! Every CRC is CRC-32 (IEEE) seeded with the segment id, so another segment's frame never decodes, whether
@@ -26,7 +26,7 @@
 //! corruption from a torn write; see `recovery`.
 
 use bytes::{BufMut, Bytes};
-use types::{Compression, Epoch, Offset, SegmentId, WallTime, limits};
+use types::{Encoding, Epoch, Offset, SegmentId, WallTime, limits};
 
 use super::correction::rewind;
 use super::crc_shift::shift;
@@ -40,7 +40,7 @@ pub const MAGIC: [u8; 3] = [0xD7, 0x4D, VERSION];
 /// The only version this build reads and writes.
 const VERSION: u8 = 1;
 /// Flags that this build understands. A frame with any other bit set is rejected.
-const KNOWN_FLAGS: u8 = 0b0011_1111;
+const KNOWN_FLAGS: u8 = 0b0111_1111;
 
 const PAYLOAD_CRC_AT: usize = 52;
 const HEADER_CRC_AT: usize = 56;
@@ -114,7 +114,7 @@ pub struct Identity {
     pub nonce: Nonce,
 }
 
-/// Batch flags. The low three bits are the compression codec (0 is none).
+/// Batch flags. The low three bits and bit 6 are the [`Encoding`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u8);
 
@@ -123,6 +123,8 @@ impl Flags {
     pub const KEYLESS: Self = Self(0b0000_1000);
     /// The broker generated the batch, not a client.
     pub const CONTROL: Self = Self(0b0001_0000);
+    /// The payload is a Kafka record batch. Needs format 3.
+    pub const KAFKA: Self = Self(Encoding::Kafka.id());
 
     /// The stored byte.
     #[must_use]
@@ -133,19 +135,19 @@ impl Flags {
     /// Parses a stored byte. Returns `None` for an unknown bit or compression codec.
     #[must_use]
     pub fn from_bits(bits: u8) -> Option<Self> {
-        let is_known = bits & !KNOWN_FLAGS == 0 && Compression::from_id(bits & Compression::MASK).is_some();
+        let is_known = bits & !KNOWN_FLAGS == 0 && Encoding::from_id(bits & Encoding::MASK).is_some();
         is_known.then_some(Self(bits))
     }
 
-    /// Flags that select the given codec.
+    /// Flags that select the given encoding.
     #[must_use]
-    pub fn compressed(compression: Compression) -> Self {
-        Self(compression.id())
+    pub fn of(encoding: Encoding) -> Self {
+        Self(encoding.id())
     }
 
     #[must_use]
-    pub fn compression(self) -> Compression {
-        Compression::from_id(self.0 & Compression::MASK).expect("the codec was validated on construction")
+    pub fn encoding(self) -> Encoding {
+        Encoding::from_id(self.0 & Encoding::MASK).expect("the encoding was validated on construction")
     }
 
     /// The union of both flag sets.
@@ -346,7 +348,7 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     pub header: Header,
-    /// The records, in wire encoding, back to back.
+    /// The records, in the [encoding](Flags::encoding) that the header names.
     pub payload: Bytes,
 }
 
@@ -480,7 +482,7 @@ mod tests {
         let header = header(b"abc", identity.seed);
         let later = forged(&header, identity, 2, VERSION + 1);
         assert!(matches!(Header::decode(&later, identity), Err(Undecodable::Unsupported { version: 2, .. })));
-        for unknown in [0x80, 0x40, 3, 7, 0b1000 | 5] {
+        for unknown in [0x80, 0x41, 3, 7, 0b1000 | 5] {
             let flagged = forged(&header, identity, 3, unknown);
             let decoded = Header::decode(&flagged, identity);
             assert!(
@@ -491,13 +493,14 @@ mod tests {
     }
 
     #[test]
-    fn flags_encode_the_compression_codec() {
-        for compression in Compression::ALL {
-            let flags = Flags::compressed(compression).with(Flags::KEYLESS);
-            assert_eq!((flags.compression(), flags.has(Flags::KEYLESS)), (compression, true));
+    fn flags_name_the_encoding() {
+        assert_eq!(Flags::KAFKA.bits(), 0x40, "a bit that release 0.2.0 refuses");
+        for encoding in types::Compression::ALL.map(Encoding::Native).into_iter().chain([Encoding::Kafka]) {
+            let flags = Flags::of(encoding).with(Flags::KEYLESS);
+            assert_eq!((flags.encoding(), flags.has(Flags::KEYLESS)), (encoding, true));
             assert_eq!(Flags::from_bits(flags.bits()), Some(flags));
         }
-        assert_eq!(Flags::default().compression(), Compression::None);
+        assert_eq!(Flags::default().encoding(), Encoding::PLAIN);
     }
 
     #[test]

@@ -67,6 +67,12 @@ pub struct ClusterNode {
     pub attributes: Vec<(Bytes, Bytes)>,
 }
 
+impl ClusterNode {
+    /// A node with a Kafka listener ends its attributes with this one, which older clients can decode. The
+    /// value is the broker id and each listener's address, separated by spaces.
+    pub const KAFKA_ATTRIBUTE: &'static str = "=kafka";
+}
+
 /// A node's membership state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum NodeState {

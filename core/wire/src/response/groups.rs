@@ -1,5 +1,7 @@
 //! Responses that list and describe consumer groups.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use types::codec::Codec;
 
@@ -35,6 +37,37 @@ pub struct MemberInfo {
     pub name: Bytes,
     /// Number of assigned ranges.
     pub ranges: u32,
+    /// Milliseconds since the member's last heartbeat.
+    pub idle_ms: u64,
+}
+
+/// A consumer group as its Kafka coordinator sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct KafkaGroup {
+    /// Kafka's name for the state, such as `Stable`.
+    pub state: String,
+    /// `classic` or `consumer`.
+    pub protocol: String,
+    /// Empty if none has been chosen.
+    pub assignor: String,
+    /// The generation or group epoch; 0 if the group has never had members.
+    pub generation: u64,
+    /// The members that read the requested topic.
+    pub members: Vec<KafkaMember>,
+}
+
+/// A group member that uses the Kafka protocol.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct KafkaMember {
+    pub id: String,
+    /// The `group.instance.id` of a static member.
+    pub instance_id: Option<String>,
+    pub client_id: String,
+    pub host: String,
+    /// Its partitions of the requested topic.
+    pub partitions: Vec<u32>,
+    /// The current ranges of those partitions.
+    pub ranges: BTreeSet<u64>,
     /// Milliseconds since the member's last heartbeat.
     pub idle_ms: u64,
 }

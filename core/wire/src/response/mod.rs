@@ -29,7 +29,7 @@ pub use batches::{Batch, BatchPage};
 pub use cluster::{
     ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, Resharding, RingPage, RingStep, VnodeInfo,
 };
-pub use groups::{GroupInfo, GroupLag, GroupNames, MemberInfo, RangeLag};
+pub use groups::{GroupInfo, GroupLag, GroupNames, KafkaGroup, KafkaMember, MemberInfo, RangeLag};
 pub use hello::Hello;
 pub use inspect::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
 pub use login::LoginRefusal;
@@ -38,7 +38,10 @@ pub use page::Page;
 pub use placement::{Flag, FlagEnabled, Flags, Rebalancing, VnodeMove};
 pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus};
 pub use routes::{Route, Routes};
-pub use topics::{RangeInfo, RangeState, TopicInfo, TopicState, TopicSummaries, TopicSummary};
+pub use topics::{
+    PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummaries,
+    TopicSummary,
+};
 pub use upgrade::{FormatFlag, NodeBuild, UpgradeBlocker, UpgradeStatus};
 pub use users::{Grant, User, UserDetails, UserDetailsPage, UserPage, UserV2};
 
@@ -82,6 +85,8 @@ pub enum Payload {
     Topics(TopicSummaries),
     /// A topic and one page of its ranges.
     Topic(TopicInfo),
+    /// A topic's kind and own settings.
+    Setup(Box<TopicSetup>),
     /// The numbers of the two ranges created by a split.
     Split {
         /// The lower half.
@@ -110,6 +115,8 @@ pub enum Payload {
     /// One page of a topic's consumer groups.
     Groups(GroupNames),
     Group(GroupInfo),
+    /// `None` if Kafka clients do not use the group.
+    KafkaGroup(Option<Box<KafkaGroup>>),
     /// A consumer group's lag per range.
     GroupLag(GroupLag),
     /// The number of client addresses whose lockout or failed-login count was cleared.

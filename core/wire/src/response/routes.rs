@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use types::codec::Codec;
+use types::keyspace::KeyHash;
 
 use crate::formats::NoneAs;
 
@@ -33,6 +34,15 @@ pub struct Route {
 }
 
 impl Routes {
+    /// The topic's hash, if this build knows it. The routes of a fixed topic end at the hash's modulus.
+    #[must_use]
+    pub fn hash(&self) -> Option<KeyHash> {
+        match self.key_hash {
+            KeyHash::MURMUR2_ID => KeyHash::murmur2(self.routes.last()?.key_end),
+            id => KeyHash::from_id(id),
+        }
+    }
+
     fn is_valid(&self) -> bool {
         let ends = std::iter::once(0).chain(self.routes.iter().map(|route| route.key_end));
         let mut brokers = self.routes.iter().filter_map(|route| route.broker);

@@ -44,6 +44,50 @@ pub struct TopicInfo {
     pub more: bool,
 }
 
+/// How a topic is partitioned, and what is set on it.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct TopicSetup {
+    pub kind: TopicKind,
+    /// The number that Kafka clients see. It never falls.
+    pub partitions: u32,
+    pub pin: Option<PinInfo>,
+    /// The topic's own settings and their values, sorted by name.
+    pub settings: Vec<(String, String)>,
+}
+
+/// How a topic's ranges may change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub enum TopicKind {
+    /// They split and merge.
+    Elastic = 0,
+    /// They split only by force.
+    Pinned = 1,
+    /// They can only be added.
+    Fixed = 2,
+}
+
+impl TopicKind {
+    /// The name used in CLI and JSON output.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Elastic => "elastic",
+            Self::Pinned => "pinned",
+            Self::Fixed => "fixed",
+        }
+    }
+}
+
+/// Who pinned a topic, and when.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct PinInfo {
+    pub user: String,
+    /// Unix milliseconds.
+    pub at_ms: u64,
+    /// Whether a Kafka write caused it, and not an operator's request.
+    pub is_implicit: bool,
+}
+
 /// A range of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct RangeInfo {

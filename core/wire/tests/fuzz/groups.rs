@@ -2,7 +2,8 @@
 
 use proptest::prelude::*;
 use wire::response::{
-    Assignment, Batch, BatchPage, GroupInfo, GroupLag, GroupNames, MemberInfo, Notices, RangeLag,
+    Assignment, Batch, BatchPage, GroupInfo, GroupLag, GroupNames, KafkaGroup, KafkaMember, MemberInfo,
+    Notices, RangeLag,
 };
 
 use super::{batch, bytes};
@@ -20,6 +21,13 @@ pub(crate) fn info() -> impl Strategy<Value = GroupInfo> {
     });
     (any::<[u64; 2]>(), prop::collection::vec(member, 0..3), any::<bool>())
         .prop_map(|([generation, lag], members, lag_exact)| GroupInfo { generation, members, lag, lag_exact })
+}
+
+pub(crate) fn kafka() -> impl Strategy<Value = Option<Box<KafkaGroup>>> {
+    prop::option::of(any::<(String, Vec<u32>, u64)>().prop_map(|(id, partitions, generation)| {
+        let members = vec![KafkaMember { id, partitions, ..KafkaMember::default() }];
+        Box::new(KafkaGroup { generation, members, ..KafkaGroup::default() })
+    }))
 }
 
 pub(crate) fn lag() -> impl Strategy<Value = GroupLag> {

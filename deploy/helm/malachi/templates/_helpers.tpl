@@ -79,6 +79,11 @@ host=$(KUBE_NODE){{ with .Values.settings.node_attributes }},{{ include "malachi
 {{- with .Values.external.domain -}}
   {{- $_ := set $fixed "advertised_address" (printf "$(POD_NAME).%s:4040" .) -}}
 {{- end -}}
+{{- /* Both ports are always open, so that adding external.domain changes nothing for the clients inside. */ -}}
+{{- $_ := set $fixed "kafka_port" (ternary 9094 0 .Values.kafka.enabled) -}}
+{{- if .Values.kafka.enabled -}}
+  {{- $_ := set $fixed "kafka_internal_port" 9092 -}}
+{{- end -}}
 {{- if .Values.zones.enabled -}}
   {{- $_ := set $fixed "config_file" "/etc/malachi/zone/malachi.toml" -}}
 {{- else -}}

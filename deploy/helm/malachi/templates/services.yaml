@@ -16,6 +16,9 @@ spec:
     - { name: dashboard, port: 4041 }
     - { name: console, port: 4042 }
     - { name: peer, port: 4043 }
+    {{- if .Values.kafka.enabled }}
+    - { name: kafka, port: 9092 }
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -34,6 +37,12 @@ spec:
   selector: {{- include "malachi.selector" . | nindent 4 }}
   ports:
     - { name: client, port: 4040 }
+    {{- if .Values.kafka.enabled }}
+    - { name: kafka, port: 9092 }
+    {{- if .Values.external.domain }}
+    - { name: kafka-external, port: 9094 }
+    {{- end }}
+    {{- end }}
 {{- if .Values.external.domain }}
 {{- range until (int .Values.replicas) }}
 ---
@@ -56,5 +65,8 @@ spec:
     statefulset.kubernetes.io/pod-name: {{ $name }}-{{ . }}
   ports:
     - { name: client, port: 4040 }
+    {{- if $.Values.kafka.enabled }}
+    - { name: kafka-external, port: 9094 }
+    {{- end }}
 {{- end }}
 {{- end }}

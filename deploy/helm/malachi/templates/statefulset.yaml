@@ -83,6 +83,10 @@ spec:
             - { name: dashboard, containerPort: 4041 }
             - { name: console, containerPort: 4042 }
             - { name: peer, containerPort: 4043 }
+            {{- if .Values.kafka.enabled }}
+            - { name: kafka, containerPort: 9092 }
+            - { name: kafka-external, containerPort: 9094 }
+            {{- end }}
           # Not /ready: restarting a node does not bring back its quorum.
           startupProbe:
             httpGet: { path: /health, port: dashboard, scheme: {{ $scheme }} }

@@ -140,7 +140,13 @@ fn split_at_gaps(row: &Segment, end: Offset, Prefix { mut runs, cut, .. }: Prefi
         };
         if next_start > run.start {
             let (length, lost) = (run.end.since(run.start), next_start.since(run.end));
-            let state = SegmentState::Sealed(Sealed { length, byte_size: run.bytes, lost, at });
+            let state = SegmentState::Sealed(Sealed {
+                length,
+                byte_size: run.bytes,
+                lost,
+                at,
+                summary: row.summary(),
+            });
             pieces.push(Segment { start: run.start, opened_at, state, replicas: row.replicas.clone() });
         }
         opened_at = at;

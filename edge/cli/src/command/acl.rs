@@ -14,7 +14,7 @@ pub(crate) enum Command {
     /// List a user's ACL entries
     #[command(visible_alias = "ls")]
     List(List),
-    /// Allow a user to produce to or consume from matching topics, or to use matching consumer groups
+    /// Allow a user to produce to, consume from or manage matching topics, or to use matching consumer groups
     Grant(AclEntry),
     /// Remove an ACL entry from a user
     Revoke(AclEntry),
@@ -39,7 +39,8 @@ pub(crate) struct AclEntry {
     /// User name (the user does not have to exist yet)
     #[arg(value_name = "USER")]
     name: String,
-    /// Operation: produce, consume or group. A group grant also allows reset and delete and, unless its
+    /// Operation: produce, consume, manage or group. A manage grant allows creating, altering and deleting
+    /// topics. A group grant also allows reset and delete and, unless its
     /// pattern is '*', closes the matching groups to users without one
     operation: String,
     /// Topic or group name, or a prefix pattern such as 'orders.*' (quote it to prevent shell expansion)

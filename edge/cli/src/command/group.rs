@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::{Client, Error, GroupInfo, GroupLag, GroupReset, Reason, ResetTarget, topic_setup};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
-use views::group::{Group, GroupDeleted, GroupSummary, name_of};
+use views::group::{Group, GroupDeleted, GroupSummary, Member, name_of};
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
@@ -101,7 +101,7 @@ pub(crate) struct Create {
 pub(crate) struct Reset {
     #[command(flatten)]
     position: Position,
-    /// Reset even if the group has members; they continue from the new position
+    /// Reset even if the group has native members; they continue from the new position
     #[arg(long)]
     force: bool,
     /// Show the resulting lag without changing the position
@@ -206,7 +206,7 @@ async fn describe(args: GroupArgs) -> anyhow::Result<()> {
         return Ok(print::json(&group)?);
     }
     print_group(&group)?;
-    if group.idle_members > 0 {
+    if group.idle_members > 0 && group.members.iter().all(|member| member.kafka.is_none()) {
         print::note(&format_args!(
             "note: the group has more members than the topic has ranges, which leaves {} idle; to give each \
              a range, run `malachi group split {topic} {}`",
@@ -225,6 +225,9 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
         ("committed_records_per_s", group.committed_records_per_s.map(|rate| rate.to_string())),
         ("retention_headroom_ms", group.retention_headroom_ms.map(|headroom| headroom.to_string())),
         ("generation", Some(group.generation.to_string())),
+        ("kafka_state", group.kafka.as_ref().map(|kafka| kafka.state.clone())),
+        ("kafka_protocol", group.kafka.as_ref().map(|kafka| or_dash(Some(kafka.protocol.clone())))),
+        ("kafka_assignor", group.kafka.as_ref().map(|kafka| or_dash(Some(kafka.assignor.clone())))),
     ];
     fields
         .into_iter()
@@ -233,17 +236,7 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
     table.print("")?;
     print::empty_placeholder("")?;
 
-    let mut table = Table::new(&["MEMBER", "RANGES", "LAST HEARTBEAT", "RANGE IDS"]);
-    for member in &group.members {
-        let ids: Vec<_> = member.assignment.iter().flatten().map(u64::to_string).collect();
-        table.row(vec![
-            member.member.clone(),
-            member.ranges.to_string(),
-            units::duration_cell(member.idle_ms),
-            or_dash(Some(ids.join(","))),
-        ]);
-    }
-    table.print("(no members)")?;
+    print_members(&group.members)?;
     print::empty_placeholder("")?;
 
     let mut table = Table::new(&["RANGE", "LAG", "OLDEST UNREAD", "RETENTION HEADROOM"]);
@@ -256,6 +249,29 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
         ]);
     }
     Ok(table.print("(no unread records)")?)
+}
+
+fn print_members(members: &[Member]) -> std::io::Result<()> {
+    const COLUMNS: &[&str] =
+        &["MEMBER", "RANGES", "LAST HEARTBEAT", "RANGE IDS", "PARTITIONS", "CLIENT ID", "HOST"];
+    let width = if members.iter().any(|member| member.kafka.is_some()) { COLUMNS.len() } else { 4 };
+    let mut table = Table::new(&COLUMNS[..width]);
+    for member in members {
+        let kafka = member.kafka.as_ref();
+        let ids: Vec<_> = member.assignment.iter().flatten().map(u64::to_string).collect();
+        let partitions: Vec<_> = kafka.iter().flat_map(|it| &it.partitions).map(u32::to_string).collect();
+        let cells = [
+            member.member.clone(),
+            member.ranges.to_string(),
+            units::duration_cell(member.idle_ms),
+            or_dash(Some(ids.join(","))),
+            or_dash(Some(partitions.join(","))),
+            or_dash(kafka.map(|it| it.client_id.clone())),
+            or_dash(kafka.map(|it| it.host.clone())),
+        ];
+        table.row(cells.into_iter().take(width).collect());
+    }
+    table.print("(no members)")
 }
 
 impl Position {

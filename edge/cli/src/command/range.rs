@@ -47,6 +47,9 @@ pub(crate) struct Split {
     /// Split the range that owns this key; run the command repeatedly to isolate a hot key
     #[arg(long, conflicts_with = "range")]
     key: Option<String>,
+    /// Split even if the topic is pinned. Like adding a partition in Kafka, this remaps Kafka producers' keys
+    #[arg(long)]
+    force: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -114,7 +117,11 @@ async fn split(args: Split) -> anyhow::Result<()> {
         Some(range) => range,
         None => client.range_of(topic, args.key.unwrap_or_default().as_bytes()).await?,
     };
-    let (left, right) = client.split_range(topic, range).await?;
+    let (left, right) = if args.force {
+        client.force_split_range(topic, range).await?
+    } else {
+        client.split_range(topic, range).await?
+    };
     if args.json {
         return Ok(print::json(&RangeSplit { topic: args.topic, range, left, right })?);
     }

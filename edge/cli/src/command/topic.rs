@@ -8,7 +8,9 @@ use client::{Client, Depth, Error, Reason, TopicSummary};
 use futures_util::{StreamExt, stream};
 use views::policy::TopicPolicy;
 use views::quantity;
-use views::topic::{Range, Topic, TopicCreated, TopicDeleted, TopicSealed, TopicWithRanges};
+use views::topic::{
+    ListedTopic, Range, Topic, TopicCreated, TopicDeleted, TopicSealed, TopicSetup, TopicWithRanges,
+};
 
 use super::consent::Consent;
 use super::policy::source_cell;
@@ -20,6 +22,8 @@ use crate::units;
 
 /// Topics that `topic list` measures at a time.
 const QUERIES_IN_FLIGHT: usize = 16;
+/// How long `topic list` asks for kinds, so that neither a vnode without a quorum nor a long list holds it up.
+const KINDS_TIME: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Subcommands of `topic`.
 #[derive(Debug, clap::Subcommand)]
@@ -27,7 +31,7 @@ pub(crate) enum Command {
     /// List topics
     #[command(visible_alias = "ls")]
     List(List),
-    /// Show a topic's state, size, retention, and range and segment counts
+    /// Show a topic's state, kind, size, settings, and range and segment counts
     #[command(alias = "info")]
     Describe(TopicArgs),
     /// Create a topic
@@ -36,7 +40,7 @@ pub(crate) enum Command {
     /// retention and replication factor. Setting any of these needs the admin permission.
     #[command(alias = "add")]
     Create(Create),
-    /// Change a topic's number of ranges, retention or replication factor
+    /// Change a topic's number of ranges, pin, retention or other settings
     ///
     /// Settings that you omit stay as they are. If a lower limit deletes existing records, the command shows
     /// how many and asks first. A bound policy overrides the settings that it has itself.
@@ -84,6 +88,9 @@ pub(crate) struct Create {
     /// Size of the key hash space in bits, which limits how often a range can split (1 to 32; 0 means 16)
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=32))]
     keyspace_bits: u8,
+    /// Create Kafka's kind of partitions, which can be added but neither split nor merge
+    #[arg(long, conflicts_with = "keyspace_bits")]
+    fixed: bool,
     /// Succeed if the topic already exists, and leave it as it is
     #[arg(long)]
     if_not_exists: bool,
@@ -99,13 +106,19 @@ pub(crate) struct Create {
 pub(crate) struct Alter {
     #[command(flatten)]
     settings: SettingArgs,
+    /// Give each partition a range of its own and stop splits and merges, as Kafka producers need
+    #[arg(long, conflicts_with = "unpin")]
+    pin: bool,
+    /// Let the ranges split and merge again, until the next Kafka write
+    #[arg(long)]
+    unpin: bool,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
     target: TopicArgs,
 }
 
-#[derive(Clone, Copy, Debug, clap::Args)]
+#[derive(Debug, clap::Args)]
 struct SettingArgs {
     /// Number of ranges, like Kafka's partitions (1 to 16384). A power of two makes them equally wide
     #[arg(long, short = 'p', alias = "partitions", value_name = "N")]
@@ -119,18 +132,34 @@ struct SettingArgs {
     /// Replicas of each segment (1 to 16, or "default")
     #[arg(long, short, alias = "replication-factor", value_name = "N", value_parser = parse_replicas)]
     replicas: Option<Limit>,
+    /// A setting by Kafka's name, such as cleanup.policy=compact ("default" removes it). Repeatable
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_named)]
+    set: Vec<(String, Option<String>)>,
 }
 
 impl From<SettingArgs> for TopicSettings {
-    fn from(SettingArgs { ranges, retention, retention_size, replicas }: SettingArgs) -> Self {
+    fn from(SettingArgs { ranges, retention, retention_size, replicas, set }: SettingArgs) -> Self {
         let default_replicas = replicas == Some(Limit::Default);
         let replicas = if let Some(Limit::Max(count)) = replicas {
             Some(count.try_into().unwrap_or(u8::MAX))
         } else {
             None
         };
-        Self { ranges, retention_ms: retention, retention_bytes: retention_size, replicas, default_replicas }
+        Self {
+            ranges,
+            retention_ms: retention,
+            retention_bytes: retention_size,
+            replicas,
+            default_replicas,
+            named: set,
+            ..Self::default()
+        }
     }
+}
+
+fn parse_named(text: &str) -> Result<(String, Option<String>), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), (value != "default").then(|| value.to_owned())))
 }
 
 fn parse_replicas(text: &str) -> Result<Limit, &'static str> {
@@ -177,11 +206,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let topics = measure(&client, &client.topics(&args.prefix).await?).await;
+    let topics = with_kinds(&client, topics).await;
     if args.json {
         return Ok(print::json(&topics)?);
     }
-    let mut table = Table::new(&["TOPIC", "STATE", "ACTIVE RANGES", "SEGMENTS", "SIZE", "GROUPS"]);
-    for topic in &topics {
+    let mut table = Table::new(&["TOPIC", "STATE", "ACTIVE RANGES", "SEGMENTS", "SIZE", "GROUPS", "KIND"]);
+    for ListedTopic { topic, kind } in &topics {
         table.row(vec![
             topic.topic.clone(),
             topic.state.name().to_owned(),
@@ -189,9 +219,21 @@ async fn list(args: List) -> anyhow::Result<()> {
             topic.segments.to_string(),
             units::size_cell(topic.bytes),
             topic.groups.to_string(),
+            kind.map_or("-", |kind| kind.name()).to_owned(),
         ]);
     }
     Ok(table.print("(no topics)")?)
+}
+
+async fn with_kinds(client: &Client, topics: Vec<Topic>) -> Vec<ListedTopic> {
+    let mut rows: Vec<_> = topics.into_iter().map(|topic| ListedTopic { topic, kind: None }).collect();
+    let queries = stream::iter(&mut rows).for_each_concurrent(QUERIES_IN_FLIGHT, |row| async move {
+        row.kind = client.describe_setup(&row.topic.topic).await.ok().flatten().map(|it| it.kind.into());
+    });
+    if tokio::time::timeout(KINDS_TIME, queries).await.is_err() {
+        print::note(&"note: some kinds were not reported in time; give a prefix to list fewer topics");
+    }
+    rows
 }
 
 /// Adds the active segments to the size of each topic, or says that this user may not ask for them.
@@ -214,8 +256,9 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let ranges = Range::gather(&mut Remote(&client), &args.topic, &ranges).await;
     let topic = measure(&client, &[topic]).await.remove(0);
     let policy = policy(&client, &args.topic).await;
+    let setup = client.describe_setup(&args.topic).await?.map(TopicSetup::from);
     if args.json {
-        let mut view = serde_json::to_value(TopicWithRanges { topic, range_list: ranges })?;
+        let mut view = serde_json::to_value(TopicWithRanges { topic, setup, range_list: ranges })?;
         view["policy"] = serde_json::to_value(policy)?;
         return Ok(print::json(&view)?);
     }
@@ -223,6 +266,14 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let mut field = |name: &str, value: String| table.row(vec![name.to_owned(), value]);
     field("topic", topic.topic.clone());
     field("state", topic.state.name().to_owned());
+    if let Some(TopicSetup { kind, partitions, pin, .. }) = &setup {
+        field("kind", kind.name().to_owned());
+        field("partitions", partitions.to_string());
+        if let Some(pin) = pin {
+            let cause = if pin.implicit { "a Kafka write" } else { "request" };
+            field("pinned_by", format!("{} (by {cause})", pin.user));
+        }
+    }
     field("keyspace_bits", topic.keyspace_bits.to_string());
     field("active_ranges", topic.active_ranges.to_string());
     field("inactive_ranges", topic.ranges.saturating_sub(topic.active_ranges).to_string());
@@ -240,6 +291,7 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
         field("replicas_from", source_cell(settings.replication_factor.from, policy.as_deref()));
         field("policy", policy.unwrap_or_else(|| "-".to_owned()));
     }
+    setup.into_iter().flat_map(|setup| setup.settings).for_each(|(name, value)| field(&name, value));
     Ok(table.print("")?)
 }
 
@@ -283,11 +335,11 @@ async fn set_up<T>(
 }
 
 async fn create(args: Create) -> anyhow::Result<()> {
-    let settings = TopicSettings::from(args.settings);
+    let settings = TopicSettings { fixed: args.fixed, ..args.settings.into() };
     let has_settings = settings != TopicSettings::default();
     let mut client = args.connect.open(if has_settings { connect::ADMIN } else { connect::PRODUCER }).await?;
     let progress = split_progress(settings.ranges);
-    let setup = topic_setup::create(&mut client, &args.topic, args.keyspace_bits, settings, progress);
+    let setup = topic_setup::create(&mut client, &args.topic, args.keyspace_bits, settings.clone(), progress);
     let exists =
         |error: &anyhow::Error| matches!(error.downcast_ref(), Some(Error::Refused(Reason::AlreadyExists)));
     let created = match set_up(&args.topic, Box::pin(setup)).await {
@@ -310,15 +362,17 @@ async fn create(args: Create) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn alter(Alter { settings, consent, target }: Alter) -> anyhow::Result<()> {
-    let (settings, topic) = (TopicSettings::from(settings), &target.topic);
+async fn alter(Alter { settings, pin, unpin, consent, target }: Alter) -> anyhow::Result<()> {
+    let (settings, topic) =
+        (TopicSettings { pinned: (pin || unpin).then_some(pin), ..settings.into() }, &target.topic);
     anyhow::ensure!(
         settings != TopicSettings::default(),
-        failure::usage("give --ranges, --retention, --retention-size or --replicas")
+        failure::usage("give --ranges, --retention, --retention-size, --replicas, --set, --pin or --unpin")
     );
     let mut client = target.connect.open(connect::ADMIN).await?;
-    consent.obtain(&client, Change::Alter(topic, settings)).await?;
-    let setup = topic_setup::alter(&mut client, topic, settings, split_progress(settings.ranges));
+    consent.obtain(&client, Change::Alter(topic, &settings)).await?;
+    let progress = split_progress(settings.ranges);
+    let setup = topic_setup::alter(&mut client, topic, settings, progress);
     set_up(topic, Box::pin(setup)).await?;
     policy(&client, topic).await;
     let summary = client.describe_topic(topic, 0, 1).await?.summary;

@@ -12,9 +12,9 @@ fn topics_are_listed_described_sealed_and_deleted() {
     let listed = run_ok(&fake, &["topic", "list"]);
     assert_eq!(
         listed,
-        "orders\tactive\t1\t1\t36\t0\norders.old\tactive\t1\t1\t0\t0\nusers\tactive\t1\t1\t0\t0\n"
+        "orders\tactive\t1\t1\t36\t0\t-\norders.old\tactive\t1\t1\t0\t0\t-\nusers\tactive\t1\t1\t0\t0\t-\n"
     );
-    assert_eq!(run_ok(&fake, &["topic", "list", "orders."]), "orders.old\tactive\t1\t1\t0\t0\n");
+    assert_eq!(run_ok(&fake, &["topic", "list", "orders."]), "orders.old\tactive\t1\t1\t0\t0\t-\n");
     assert_eq!(run_ok(&fake, &["topic", "list", "nothing"]), "");
     let json: serde_json::Value = serde_json::from_str(&run_ok(&fake, &["topic", "list", "--json"])).unwrap();
     assert_eq!((json[0]["topic"].as_str(), json[2]["topic"].as_str()), (Some("orders"), Some("users")));
@@ -147,7 +147,7 @@ fn acls_are_granted_listed_in_order_and_revoked() {
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((json.as_array().unwrap().len(), &json[0]["resource"]), (2, &"orders".into()));
     let error = run_err(&fake, &["acl", "grant", "bob", "read", "orders"]);
-    assert!(error.contains("invalid operation (allowed: produce, consume, group)"), "{error}");
+    assert!(error.contains("invalid operation (allowed: produce, consume, manage, group)"), "{error}");
     assert_eq!(run_ok(&fake, &["acl", "list", "nobody"]), "");
 }
 

@@ -151,6 +151,33 @@ fn a_restore_keeps_order_times_positions_and_access() {
 }
 
 #[test]
+fn a_restore_keeps_the_kind_partitions_and_settings_that_the_command_line_set() {
+    let (source, target) = (Fixture::new(), Fixture::new());
+    let _brokers = (source.start(), target.start());
+    let dir = source.dir.path().join("backup").display().to_string();
+    ok(&source, "topic create t --fixed --partitions 3 --set cleanup.policy=compact --set flush.ms=1");
+    ok(&source, "topic alter t --partitions 5 --retention 1d --set flush.ms=default");
+    ok(&source, "topic create p");
+    ok(&source, "topic alter p --ranges 2 --pin");
+    refused(&source, "range split p 1", &["topic_pinned", "--force"]);
+    ok(&source, "range split p 1 --force");
+    produce(&source, 0..2);
+    refused(&source, "topic alter t --set cleanup.policy=delete --set retention.ms=1", &["20 records"]);
+    ok(&source, &format!("backup create {dir}"));
+    ok(&target, &format!("restore {dir}"));
+    assert_eq!(history(&target, None), history(&source, None));
+    assert_eq!(ok(&target, "consume t --key \x07").lines().count(), 2);
+    let setup = |topic| {
+        let view = json(&target, &format!("topic describe {topic}"));
+        format!("{} {} {} {}", view["kind"], view["partitions"], view["pin"]["user"], view["settings"])
+    };
+    assert_eq!(setup("t"), r#""fixed" 5 null {"cleanup.policy":"compact","retention.ms":"86400000"}"#);
+    assert_eq!(setup("p"), r#""pinned" 3 "admin" {}"#);
+    ok(&target, "topic alter p --unpin");
+    assert_eq!(setup("p"), r#""elastic" 3 null {}"#);
+}
+
+#[test]
 fn a_topic_deleted_between_backups_is_reported_and_can_be_restored() {
     let (source, target) = (Fixture::new(), Fixture::new());
     let _brokers = (source.start(), target.start());

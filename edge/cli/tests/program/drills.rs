@@ -1,4 +1,4 @@
-//! Fault-injection drills with real clients and three brokers in separate network namespaces.
+//! Fault-injection drills with real clients and brokers in separate network namespaces.
 //!
 //! `make test` injects each kind of fault once. `make drill-chaos`, `make drill-storage` and
 //! `make drill-disks` continue with random faults until `DRILL_SECONDS` have passed.
@@ -33,6 +33,12 @@ fn nothing_acknowledged_is_lost_under_storage_faults() {
 #[ignore = "needs netns, ext4"]
 fn nothing_acknowledged_is_lost_under_power_cuts_and_disk_failures() {
     disks::run(DrillConfig::from_env());
+}
+
+#[test]
+#[ignore = "needs netns, java, python"]
+fn nothing_acknowledged_is_lost_under_faults_with_kafka_clients() {
+    crate::drill::kafka::run(DrillConfig::from_env());
 }
 
 #[test]

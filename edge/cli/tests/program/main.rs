@@ -50,6 +50,8 @@ mod fuzz;
 mod http;
 #[cfg(feature = "server")]
 mod idempotence;
+#[cfg(feature = "server")]
+mod kafka_clients;
 mod loadtest;
 mod nodes;
 #[cfg(feature = "server")]

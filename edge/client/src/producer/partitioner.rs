@@ -43,8 +43,7 @@ impl Partitioner {
     /// Builds a partitioner from a routing response. `broker_indexes[i]` is the index to use for
     /// `routes.brokers[i]`. Returns `None` if this client does not support the topic's keyspace or key hash.
     pub fn new(routes: &Routes, broker_indexes: &[usize]) -> Option<Self> {
-        let (keyspace, hash) =
-            (Keyspace::from_bits(routes.keyspace_bits)?, KeyHash::from_id(routes.key_hash)?);
+        let (keyspace, hash) = (Keyspace::from_bits(routes.keyspace_bits)?, routes.hash()?);
         let mut ranges: Vec<(u64, usize)> = Vec::new();
         let (mut start, mut tokens_per_broker) =
             (0, vec![0; broker_indexes.iter().max().map_or(1, |broker_index| broker_index + 1)]);
@@ -55,10 +54,11 @@ impl Partitioner {
             start = route.key_end;
             ranges.push((route.key_end, broker_index));
         }
-        if start < keyspace.size() {
-            ranges.push((keyspace.size(), 0));
+        let size = keyspace.routed_size(hash);
+        if start < size {
+            ranges.push((size, 0));
         }
-        tokens_per_broker[0] += keyspace.size().saturating_sub(start);
+        tokens_per_broker[0] += size.saturating_sub(start);
         let keyless_broker = (0..tokens_per_broker.len())
             .max_by_key(|broker_index| tokens_per_broker[*broker_index])
             .unwrap_or(0);
@@ -214,5 +214,14 @@ mod tests {
             seen.sort_unstable();
             prop_assert_eq!(seen, (0..keys.len()).collect::<Vec<_>>());
         }
+    }
+
+    #[test]
+    fn fixed_topic_takes_its_modulus_from_the_last_route() {
+        let routes =
+            Routes { keyspace_bits: 14, key_hash: 2, ..routes(&[(1, None), (2, Some(0)), (3, Some(0))]) };
+        let partitioner = Partitioner::new(&routes, &[1]).unwrap();
+        assert_eq!(["a", "abc"].map(|key| partitioner.range_of(Some(key.as_bytes()))), [Some(1), Some(0)]);
+        assert_eq!(partitioner.broker_for(None), 1);
     }
 }

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
-    Grant, GroupInfo, GroupLag, GroupNames, RangeInfo, TopicInfo, TopicSummaries, TopicSummary, UserDetails,
-    UserDetailsPage, UserPage, UserV2,
+    Grant, GroupInfo, GroupLag, GroupNames, KafkaGroup, RangeInfo, TopicInfo, TopicSummaries, TopicSummary,
+    UserDetails, UserDetailsPage, UserPage, UserV2,
 };
 use wire::{Payload, Reason, Request, Str};
 
@@ -146,6 +146,16 @@ impl Client {
         }
     }
 
+    /// Returns a topic's kind, partition count, pin and own settings, or `None` from a broker of release 0.2.
+    pub async fn describe_setup(&self, topic: &str) -> Result<Option<wire::response::TopicSetup>, Error> {
+        match self.call(Request::DescribeSetup { topic: text(topic) }).await {
+            Ok(Payload::Setup(setup)) => Ok(Some(*setup)),
+            Ok(_) => Err(unexpected_payload()),
+            Err(Error::Refused(wire::Reason::UnknownApiKey)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Makes a topic permanently read-only.
     pub async fn seal_topic(&self, topic: &str) -> Result<(), Error> {
         self.call_empty(Request::SealTopic { topic: text(topic) }).await
@@ -170,7 +180,16 @@ impl Client {
 
     /// Splits a range in half. Returns the ids of the lower and the upper child.
     pub async fn split_range(&self, topic: &str, range: u64) -> Result<(u64, u64), Error> {
-        let request = Request::SplitRange { topic: text(topic), range };
+        self.call_split(Request::SplitRange { topic: text(topic), range }).await
+    }
+
+    /// Like [`split_range`](Self::split_range), also in a pinned topic. That adds a partition, which remaps the
+    /// keys of Kafka producers.
+    pub async fn force_split_range(&self, topic: &str, range: u64) -> Result<(u64, u64), Error> {
+        self.call_split(Request::ForceSplitRange { topic: text(topic), range }).await
+    }
+
+    async fn call_split(&self, request: Request) -> Result<(u64, u64), Error> {
         let Payload::Split { left, right } = self.call(request).await? else {
             return Err(unexpected_payload());
         };
@@ -216,6 +235,17 @@ impl Client {
         let request = Request::DescribeGroup { topic: text(topic), group: string(group) };
         let Payload::Group(group) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(group)
+    }
+
+    /// Returns a consumer group's Kafka state and its Kafka members on `topic`, or `None` if Kafka clients do
+    /// not use the group.
+    pub async fn describe_kafka_group(&self, topic: &str, group: &[u8]) -> Result<Option<KafkaGroup>, Error> {
+        match self.call(Request::DescribeKafkaGroup { topic: text(topic), group: string(group) }).await {
+            Ok(Payload::KafkaGroup(group)) => Ok(group.map(|group| *group)),
+            Ok(_) => Err(unexpected_payload()),
+            Err(Error::Refused(wire::Reason::UnknownApiKey)) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns a consumer group's lag for every range that it is reading or has yet to read. The totals come
@@ -393,8 +423,8 @@ impl Client {
         self.call_empty(Request::SetRole { username: text(username), role: role.and_then(text) }).await
     }
 
-    /// Allows a user to perform `operation` on the names that match `pattern`: `produce` or `consume` on
-    /// topics, or `group` on consumer groups.
+    /// Allows a user to perform `operation` on the names that match `pattern`: `produce`, `consume` or
+    /// `manage` on topics, or `group` on consumer groups.
     pub async fn grant_acl(&self, username: &str, operation: &str, pattern: &str) -> Result<(), Error> {
         self.call_empty(Request::GrantAcl(acl(username, operation, pattern))).await
     }

@@ -238,6 +238,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::STORAGE_FULL
         | features::STALE_PERMISSIONS
         | features::TOPIC_DELETING
+        | features::UNROUTED_KEYS
         | features::LOGIN_RETRY
         | features::READER_NOTICES
         | discovery

@@ -30,7 +30,7 @@ impl MemoryLimit {
         self.0 / 8
     }
 
-    /// Pages that HTTP reads are collecting.
+    /// Pages that HTTP reads are collecting, and large Kafka responses without records.
     pub(crate) fn http_page_bytes(self) -> usize {
         self.0 / 16
     }

@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::fd_limit::SHARES;
 use crate::metrics::BudgetSeries;
 
-/// The account of HTTP clients that have not logged in. No user has this name.
+/// The account of HTTP and Kafka clients that have not logged in. No user has this name.
 pub(crate) const ANONYMOUS: &str = "";
 /// Maximum open event streams, over both HTTP ports.
 const EVENT_STREAMS_MAX: usize = 64;
@@ -160,6 +160,18 @@ impl UserBudget {
             tokio::time::sleep(delay).await;
         }
         self.node.lock().produce_quotas.record(&self.name, bytes, self.node.clock.now());
+    }
+
+    /// Counts `bytes` at once, and returns how long the client must then pause, as Kafka's clients expect.
+    pub(crate) fn charge_produce(&self, bytes: usize) -> Duration {
+        if !self.has_produce_quota() {
+            return Duration::ZERO;
+        }
+        let (mut state, now) = (self.node.lock(), self.node.clock.now());
+        state.produce_quotas.record(&self.name, bytes, now);
+        let delay = state.produce_quotas.delay(&self.name, now);
+        self.node.series.produces_throttled.inc_by((!delay.is_zero()).into());
+        delay
     }
 
     /// Resolves, and logs why, once `client` has had long enough to read `bytes`. That is soon if anybody

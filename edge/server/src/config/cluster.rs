@@ -134,7 +134,7 @@ pub(super) fn cluster(
     Cluster {
         name: own.map_or(node_name, |own| own.name).into(),
         cluster_name,
-        client: advertised_address(values, client_port)
+        client: advertised_address(values, "ADVERTISED_ADDRESS", client_port)
             .unwrap_or_else(|| format!("{host}:{client_port}"))
             .into(),
         peer: address.as_str().into(),
@@ -163,11 +163,11 @@ pub(super) fn cluster(
 }
 
 /// The `host:port` advertised to clients, if set explicitly.
-fn advertised_address(values: &mut Values, port: u16) -> Option<String> {
-    let address = super::peer::address(values, "ADVERTISED_ADDRESS", port)?;
+pub(super) fn advertised_address(values: &mut Values, name: &str, port: u16) -> Option<String> {
+    let address = super::peer::address(values, name, port)?;
     let is_wildcard = address.parse::<std::net::SocketAddr>().is_ok_and(|at| at.ip().is_unspecified());
     if is_wildcard || !is_address(&address) {
-        values.refuse("ADVERTISED_ADDRESS", "is not a host or host:port that clients can connect to");
+        values.refuse(name, "is not a host or host:port that clients can connect to");
     }
     Some(address)
 }

@@ -43,6 +43,7 @@ pub(crate) struct Section {
 /// All sections, in display order.
 pub(crate) const SECTIONS: &[Section] = &[
     Section { title: "General and network", settings: GENERAL },
+    Section { title: "Kafka clients", settings: KAFKA },
     Section { title: "TLS", settings: TLS },
     Section { title: "Users, passwords, sessions", settings: USERS },
     Section { title: "Rate limits", settings: RATES },
@@ -112,6 +113,24 @@ const GENERAL: &[Setting] = &[
     advanced("MAX_TOTAL_CONN", COUNT, "10000", "Maximum client connections in total, and at most one per 256 KiB of `MALACHI_MEMORY_LIMIT`. One user may hold seven eighths of them. A low limit on open files lowers it.").needs("CONNECTION_LIMIT_ENABLED"),
     advanced("CONNECTION_LIMIT_ENABLED", Bool, "true", "Enforces `MALACHI_MAX_CONN_PER_IP` and `MALACHI_MAX_TOTAL_CONN`."),
     advanced("SHUTDOWN_GRACE_MS", MILLIS, "5s", "Time allowed at shutdown for in-flight requests and leadership transfer."),
+];
+
+#[rustfmt::skip]
+const KAFKA: &[Setting] = &[
+    basic("KAFKA_PORT", Integer(0, 65_535), "", "Port for Kafka clients, with the client port's bind address, TLS and limits. Set it on every node or on none. 0 is off, which is the default in production. Development mode takes 9092, or else any free port."),
+    basic("KAFKA_ADVERTISED_ADDRESS", Text, "", "Address at which Kafka clients reach this node, as `host` or `host:port`. Each node needs its own. Defaults to the host of `MALACHI_ADVERTISED_ADDRESS`, with `MALACHI_KAFKA_PORT`."),
+    basic("KAFKA_INTERNAL_PORT", Port, "", "A second Kafka port, for clients in the brokers' own network. They are given the nodes' internal addresses."),
+    advanced("KAFKA_INTERNAL_ADVERTISED_ADDRESS", Text, "", "Address of the second Kafka port, as `host` or `host:port`. Defaults to the host of the peer address.").needs("KAFKA_INTERNAL_PORT"),
+    advanced("KAFKA_ANONYMOUS_USER", Text, "", "The user of Kafka clients that do not log in, or `none`. Not allowed in production. Elsewhere it defaults to `admin` if the node listens on loopback only and that user's password is not configured."),
+    advanced("KAFKA_SCRAM", Bool, "false", "Also stores SCRAM credentials for each password that is set from now on. They are much cheaper to crack than its Argon2 hash."),
+    advanced("KAFKA_AUTO_CREATE", Bool, "", "Creates the missing topics that Kafka clients ask for, like `auto.create.topics.enable`. Defaults to `false` in production and `true` elsewhere."),
+    advanced("KAFKA_PARTITIONS", Integer(1, 1024), "1", "Partitions of a topic that a Kafka client creates without giving a count, like `num.partitions`."),
+    advanced("KAFKA_GROUP_INITIAL_DELAY_MS", MILLIS, "3s", "Time an empty Kafka group waits for more members before its first rebalance."),
+    advanced("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS", MILLIS_FROM_1, "6s", "Lowest `session.timeout.ms` of a member of a classic Kafka group."),
+    advanced("KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS", MILLIS_FROM_1, "30m", "Highest `session.timeout.ms` of a member of a classic Kafka group."),
+    advanced("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS", Millis(3000, MILLIS_MAX), "45s", "Time without a heartbeat after which a member with `group.protocol=consumer` loses its partitions. Members send 15 in that time, 1 to 5 s apart."),
+    advanced("KAFKA_GROUP_RETENTION_MS", MILLIS_FROM_1, "7d", "Time after which an empty Kafka group is deleted with its offsets."),
+    advanced("KAFKA_IDLE_TIMEOUT_MS", MILLIS_FROM_1, "10m", "Time without a request in progress after which a Kafka connection is closed."),
 ];
 
 #[rustfmt::skip]
@@ -280,9 +299,9 @@ const CLUSTER: &[Setting] = &[
     advanced("REPLICATE_TIMEOUT_MS", MILLIS_FROM_1, "15s", "Time allowed for a record to reach a quorum. On timeout, the producer gets `no_quorum` and the segment is sealed.").alias("LOG_REPLICATE_TIMEOUT_MS"),
     advanced("FOLLOWER_LAG_MS", MILLIS_FROM_1, "10s", "Time a follower may be unreachable or lagging. After that, the segment is sealed and the next one is placed without that follower, provided this yields more in-sync replicas.").alias("LOG_FOLLOWER_LAG_MS"),
     advanced("FOLLOWER_LAG_BYTES", BYTES_FROM_1, "64MiB", "Bytes a follower may lag before it is replaced as described for `MALACHI_FOLLOWER_LAG_MS`.").alias("LOG_FOLLOWER_LAG_BYTES"),
-    basic("REPAIR_BYTES_PER_SECOND", BYTES_FROM_1, "64MiB", "Limit on each node's average read rate for repairing and moving replicas, in bytes per second."),
+    advanced("REPAIR_BYTES_PER_SECOND", BYTES_FROM_1, "64MiB", "Limit on each node's average read rate for repairing and moving replicas, in bytes per second."),
     advanced("INITIAL_VNODES", up_to(limits::VNODES_MAX), "1", "Initial number of vnodes (metadata shards). Used only by the node that bootstraps the cluster.").alias("LOG_VNODES"),
-    basic("VNODE_REPLICATION_FACTOR", up_to(limits::RAFT_MEMBERS_MAX), "3", "Members of each vnode's Raft group, at most one per node.").alias("LOG_VNODE_REPLICATION_FACTOR"),
+    advanced("VNODE_REPLICATION_FACTOR", up_to(limits::RAFT_MEMBERS_MAX), "3", "Members of each vnode's Raft group, at most one per node.").alias("LOG_VNODE_REPLICATION_FACTOR"),
     basic("REPLACE_AFTER_MS", MILLIS_FROM_1, "5m", "Time a node must be dead before its replicas are rebuilt on other nodes. Set it longer than a restart takes.").alias("LOG_REPLACE_AFTER_MS"),
     basic("NODE_ATTRIBUTES", Pairs, "", "This node's placement attributes as `key=value` pairs, such as `rack=r1`.").alias("LOG_ATTRIBUTES"),
     basic("SPREAD_BY", Text, "", "Attribute that defines failure domains, such as `rack`. Raft members and segment replicas are spread over as many domains as possible. A topic's policy may override it.").alias("LOG_SPREAD_BY"),

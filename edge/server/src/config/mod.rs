@@ -16,6 +16,7 @@ mod docs;
 pub(crate) mod drift;
 pub(crate) mod http;
 mod ineffective;
+pub(crate) mod kafka;
 mod list;
 mod maintenance;
 mod monitoring;
@@ -95,6 +96,7 @@ pub(crate) struct Config {
     /// `None` serves clients in plaintext.
     pub(crate) tls: Option<crate::tls::Settings>,
     pub(crate) http: http::Http,
+    pub(crate) kafka: kafka::Kafka,
     /// Peer port and peer authentication.
     pub(crate) peer: peer::Peer,
     /// `None` connects to other nodes in plaintext.

@@ -240,3 +240,21 @@ fn requiring_client_certificates_without_verifying_them_is_refused() {
     let error = outcome(&[], "enable_tls = true\ntls_fail_if_no_peer_cert = true").unwrap_err();
     assert!(error.contains("needs MALACHI_TLS_VERIFY=verify_peer"), "{error}");
 }
+
+#[test]
+fn kafka_port_is_open_by_default_only_for_local_development() {
+    const PRODUCTION: &str = "config_env = 'prod'\nrequire_tls = false\ndisable_default_users = true";
+    for (file, port, anonymous) in [
+        ("", Some(9092), Some("admin")),
+        ("bind_address = '0.0.0.0'", Some(9092), None),
+        ("admin_pass = 'a-secret-of-my-own'\nkafka_port = 0", None, None),
+        ("tcp_port = 9092\nkafka_anonymous_user = 'none'", None, None),
+        (&format!("{PRODUCTION}\nbind_address = '127.0.0.1'"), None, None),
+    ] {
+        let kafka = load_from(sources(&[], file)).unwrap().config.kafka;
+        assert_eq!(kafka.ports.first().map(|it| it.number), port, "{file}");
+        assert_eq!(kafka.anonymous_user.as_deref(), anonymous, "{file}");
+    }
+    assert!(outcome(&[("KAFKA_ANONYMOUS_USER", "app")], PRODUCTION).unwrap_err().contains("in production"));
+    assert!(outcome(&[("KAFKA_PORT", "4041")], "").unwrap_err().contains("another port"));
+}

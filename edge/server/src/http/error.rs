@@ -121,7 +121,9 @@ fn name(reason: Reason) -> &'static str {
 fn next_step(reason: Reason) -> &'static str {
     match reason {
         Reason::AlreadyExists | Reason::UserExists => "Choose another name.",
-        Reason::GroupActive => "Stop its consumers first. If all are members, a reset can set `force`.",
+        Reason::GroupActive => {
+            "Stop its consumers first. If all are native members, a reset can set `force`."
+        }
         Reason::InvalidAcl => "Use a topic or group name, or a prefix followed by `*`.",
         Reason::InvalidCredentials => "Check both and try again.",
         Reason::InvalidPermissions | Reason::InvalidRole => "Use one of the allowed values.",
@@ -161,11 +163,14 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::InvalidPolicy => ("policy", StatusCode::BAD_REQUEST),
         R::NoSuchPolicy => ("policy", StatusCode::NOT_FOUND),
         R::PolicyInUse | R::TopicHasOwnLimits => ("policy", StatusCode::CONFLICT),
-        R::InvalidTopicName | R::InvalidTopicSetting => ("topic", StatusCode::BAD_REQUEST),
+        R::InvalidTopicName | R::InvalidTopicSetting | R::ImmutableTopicSetting | R::InvalidPartitions => {
+            ("topic", StatusCode::BAD_REQUEST)
+        }
         R::NoSuchTopic => ("topic", StatusCode::NOT_FOUND),
         R::AlreadyExists | R::TooManyTopics | R::TopicDeleting | R::TopicTooLarge | R::Unroutable => {
             ("topic", StatusCode::CONFLICT)
         }
+        R::TopicFixed | R::TopicNotFixed | R::TopicPinned => ("topic", StatusCode::CONFLICT),
         R::NoSuchRange => ("range", StatusCode::NOT_FOUND),
         R::CannotSplit | R::NotBuddies | R::Sealed | R::TooManyRanges => ("range", StatusCode::CONFLICT),
         R::InvalidGroup => ("group", StatusCode::BAD_REQUEST),

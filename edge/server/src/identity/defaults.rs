@@ -92,6 +92,7 @@ fn check(defaults: &DefaultUsers, values: &mut Values, production: bool) {
         cost: password::Cost::Full,
         require_strong: values.flag("REQUIRE_STRONG_PASSWORDS"),
         chars_min: password::configured_chars_min(values),
+        scram: false,
     };
     for user in &defaults.users {
         // Skip the built-in development passwords unless strong passwords are required.
@@ -190,7 +191,8 @@ mod tests {
     use super::super::password::Cost;
     use super::*;
 
-    const LIGHT: PasswordPolicy = PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12 };
+    const LIGHT: PasswordPolicy =
+        PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12, scram: false };
 
     #[test]
     fn user_list_parses_atomically_and_never_leaks_passwords() {

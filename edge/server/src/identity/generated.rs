@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use broker::api::kafka::scram::without_verifiers;
 use broker::{Permissions, SeedUser};
 
 use super::password::{Error, PasswordPolicy};
@@ -70,7 +71,7 @@ impl GeneratedPassword {
 
     /// Prints the password if the existing user's `hash` is its own, and then removes the file. Does not block.
     pub(crate) fn announce(self, hash: &str) {
-        let is_in_use = self.hash == hash;
+        let is_in_use = without_verifiers(&self.hash) == without_verifiers(hash);
         // After a failure the file remains, so the next startup tries again.
         drop(
             std::thread::Builder::new().spawn(move || self.finish(is_in_use, crate::stderr::write_confirmed)),
@@ -118,7 +119,8 @@ mod tests {
     use super::super::password::Cost;
     use super::*;
 
-    const LIGHT: PasswordPolicy = PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12 };
+    const LIGHT: PasswordPolicy =
+        PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12, scram: false };
 
     #[test]
     fn password_is_kept_until_it_is_printed_or_proves_unused() {

@@ -23,7 +23,7 @@ use crate::core_client::CoreClient;
 use crate::driver::CoreHandle;
 
 /// How long a login waits for its hash to start. Clients give up after 10 s by default.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 static HASHES: AtomicU64 = AtomicU64::new(0);
@@ -203,28 +203,39 @@ impl PasswordCheck {
     }
 
     async fn record_failure(&self) -> LoginError {
-        let client = self.client;
-        LoginLimit { limiter: self.limiter.as_ref() }.record_failure(client);
-        if let Some(username) = self.username.clone()
-            && let Some(mut core_client) = CoreClient::open(&self.core, 1).await
-        {
-            match request(&mut core_client, Login::Failed { username, address: client.to_string().into() })
-                .await
-            {
-                Ok(_) => {}
-                // The account was locked while the password was being verified.
-                Err(Reason::AccountLocked) => return Reason::AccountLocked.into(),
-                Err(reason) => {
-                    tracing::warn!(%client, reason = reason.as_str(), "could not record failed login")
-                }
+        let limit = LoginLimit { limiter: self.limiter.as_ref() };
+        match record_failure(&self.core, limit, self.client, self.username.clone()).await {
+            Ok(()) => {
+                LoginError::invalid(if self.hash.is_some() { "invalid_password" } else { "user_not_found" })
             }
+            Err(locked) => locked.into(),
         }
-        LoginError::invalid(if self.hash.is_some() { "invalid_password" } else { "user_not_found" })
     }
 }
 
+/// Counts a wrong password. Fails with `AccountLocked` if the account was locked while it was being verified.
+pub(super) async fn record_failure(
+    core: &CoreHandle,
+    limit: LoginLimit<'_>,
+    client: IpAddr,
+    username: Option<Bytes>,
+) -> Result<(), Reason> {
+    limit.record_failure(client);
+    if let Some(username) = username
+        && let Some(mut core_client) = CoreClient::open(core, 1).await
+    {
+        match request(&mut core_client, Login::Failed { username, address: client.to_string().into() }).await
+        {
+            Ok(_) => {}
+            Err(Reason::AccountLocked) => return Err(Reason::AccountLocked),
+            Err(reason) => tracing::warn!(%client, reason = reason.as_str(), "could not record failed login"),
+        }
+    }
+    Ok(())
+}
+
 /// Fails with `AccountLocked` if the user is locked out at `client`.
-async fn unlocked_credentials(
+pub(super) async fn unlocked_credentials(
     core_client: &mut CoreClient,
     username: Option<Bytes>,
     client: IpAddr,
@@ -239,7 +250,7 @@ async fn unlocked_credentials(
 }
 
 /// Sends the last step of a login.
-pub(super) async fn open_session(core_client: &mut CoreClient, login: Login) -> Result<Session, LoginError> {
+pub(crate) async fn open_session(core_client: &mut CoreClient, login: Login) -> Result<Session, LoginError> {
     match request(core_client, login).await? {
         Reply::Authenticated(session) => Ok(session),
         _ => Err(Reason::InternalError.into()),

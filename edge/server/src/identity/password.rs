@@ -1,10 +1,12 @@
 //! Password hashing and password policy.
 //!
 //! Hashes are Argon2id, stored as PHC strings. Verification reads the parameters from the string, within
-//! limits, so hashes stay valid when the configured cost changes.
+//! limits, so hashes stay valid when the configured cost changes. SCRAM verifiers may follow the string.
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
+use broker::api::kafka::scram::{Mechanism, NO_PASSWORD, SEPARATOR, without_verifiers};
+use connection::kafka::scram::Verifier;
 use types::limits;
 
 use crate::config::{Environment, Values};
@@ -37,6 +39,8 @@ pub(crate) struct PasswordPolicy {
     pub(super) require_strong: bool,
     /// Minimum length of a strong password, in characters.
     pub(super) chars_min: usize,
+    /// Whether a new hash is followed by SCRAM verifiers.
+    pub(super) scram: bool,
 }
 
 /// Builds the password policy from the configuration.
@@ -54,6 +58,7 @@ pub(crate) fn password_policy(values: &mut Values, environment: Environment) -> 
         cost,
         require_strong: environment == Environment::Production || values.flag("REQUIRE_STRONG_PASSWORDS"),
         chars_min: configured_chars_min(values),
+        scram: values.flag("KAFKA_SCRAM"),
     }
 }
 
@@ -90,7 +95,8 @@ impl PasswordPolicy {
         let mut salt = [0; SALT_BYTES];
         getrandom::fill(&mut salt).map_err(|_| Error::NoRandomness)?;
         let hash = self.hasher().hash_password_with_salt(password, &salt).map_err(|_| Error::Failed)?;
-        Ok(hash.to_string())
+        let verifiers = if self.scram { super::scram::verifiers(password) } else { Ok(String::new()) };
+        Ok(hash.to_string() + &verifiers.map_err(|_| Error::NoRandomness)?)
     }
 
     /// Whether `password` matches `hash`. A missing or malformed hash takes just as long, so timing reveals
@@ -101,7 +107,7 @@ impl PasswordPolicy {
             Some(start) if password.len() > PASSWORD_BYTES_MAX => (start, false),
             Some(_) | None => (password, !password.is_empty()),
         };
-        let parsed = hash.and_then(|hash| PasswordHash::new(hash).ok());
+        let parsed = hash.and_then(|hash| PasswordHash::new(without_verifiers(hash)).ok());
         match parsed.filter(is_within_cost_limits) {
             Some(parsed) => self.hasher().verify_password(password, &parsed).is_ok() && has_valid_length,
             None => {
@@ -128,19 +134,28 @@ fn is_within_cost_limits(hash: &PasswordHash) -> bool {
     within("m", MEMORY_KIB_MAX) && within("t", PASSES_MAX) && within("p", LANES_MAX)
 }
 
-/// Returns `hash` if it is a complete Argon2 PHC string that logins can verify within the cost limits.
+/// Returns `hash` if logins can verify all of its parts within the cost limits.
 pub(crate) fn importable_hash(hash: &[u8]) -> Option<&str> {
-    let hash = std::str::from_utf8(hash).ok().filter(|hash| hash.len() <= limits::PASSWORD_HASH_BYTES_MAX)?;
-    let parsed = PasswordHash::new(hash).ok()?;
-    let is_usable = parsed.algorithm.as_str().parse::<Algorithm>().is_ok()
+    let hash = std::str::from_utf8(hash).ok()?;
+    let is_usable =
+        hash.splitn(1 + Mechanism::ALL.len(), SEPARATOR).enumerate().all(|(index, part)| match index {
+            _ if part.len() > limits::PASSWORD_HASH_BYTES_MAX => false,
+            0 => part == NO_PASSWORD || is_complete_argon2(part),
+            _ => Verifier::parse(part).is_some(),
+        });
+    is_usable.then_some(hash)
+}
+
+fn is_complete_argon2(phc: &str) -> bool {
+    let Ok(parsed) = PasswordHash::new(phc) else { return false };
+    parsed.algorithm.as_str().parse::<Algorithm>().is_ok()
         && parsed.version.is_some_and(|version| Version::try_from(version).is_ok())
         // A repeated parameter could pass the limits with one value and be used with the other.
         && parsed.params.iter().count() == 3
         && ["m", "t", "p"].into_iter().all(|name| parsed.params.get_decimal(name).is_some())
         && is_within_cost_limits(&parsed)
         && Params::try_from(&parsed).is_ok()
-        && parsed.hash.is_some();
-    is_usable.then_some(hash)
+        && parsed.hash.is_some()
 }
 
 /// `MIN_PASSWORD_LEN` if strong passwords are required, and otherwise 0.
@@ -154,7 +169,20 @@ pub(super) mod tests {
     use super::*;
 
     pub(crate) const LIGHT: PasswordPolicy =
-        PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12 };
+        PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12, scram: false };
+
+    #[test]
+    fn hash_with_scram_verifiers_is_verified_and_imported() {
+        let hash = PasswordPolicy { scram: true, ..LIGHT }.hash(b"secret").unwrap();
+        assert!(Mechanism::ALL.iter().all(|it| it.verifier(&hash).is_some()));
+        assert!(LIGHT.verify(Some(&hash), b"secret") && !LIGHT.verify(Some(&hash), b"other"));
+        let scram_only = hash.replace(without_verifiers(&hash), NO_PASSWORD);
+        assert!(!LIGHT.verify(Some(&scram_only), b"secret"));
+        assert!(
+            importable_hash(hash.as_bytes()).is_some() && importable_hash(scram_only.as_bytes()).is_some()
+        );
+        assert_eq!(importable_hash(hash.replace("$4096:", "$1:").as_bytes()), None);
+    }
 
     #[test]
     fn only_the_exact_password_verifies_and_hashes_are_salted() {
@@ -216,7 +244,7 @@ pub(super) mod tests {
 
     #[test]
     fn only_complete_argon2_hashes_of_bounded_cost_are_imported() {
-        let policy = PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 0 };
+        let policy = PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 0, scram: false };
         let hash = policy.hash(b"x").unwrap();
         assert_eq!(importable_hash(hash.as_bytes()), Some(&hash[..]));
         for (from, to) in [

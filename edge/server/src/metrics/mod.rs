@@ -9,6 +9,7 @@ mod docs;
 mod family;
 pub(crate) mod history;
 mod json;
+mod kafka;
 mod lag;
 mod maintenance;
 mod process;
@@ -76,8 +77,8 @@ pub(crate) struct Metrics {
     requests: Vec<IntCounter>,
     responses_ok: Vec<IntCounter>,
     responses: IntCounterVec,
-    produce_seconds: Histogram,
-    records_produced: IntCounter,
+    pub(crate) produce_seconds: Histogram,
+    pub(crate) records_produced: IntCounter,
     bytes_produced: IntCounter,
     records_consumed: IntCounter,
     bytes_consumed: IntCounter,
@@ -97,6 +98,7 @@ pub(crate) struct Metrics {
     /// Retention, orphans, scrub.
     pub(crate) maintenance: MaintenanceSeries,
     pub(crate) budget: BudgetSeries,
+    pub(crate) kafka: kafka::KafkaSeries,
     pause_seconds: Histogram,
     roll_seconds: Histogram,
     produce_refused: IntCounterVec,
@@ -257,6 +259,7 @@ impl Metrics {
                 &["size", "restart", "failure", "age", "replaced", "moved", "lost"],
             ),
             budget: BudgetSeries::new(&registrar),
+            kafka: kafka::KafkaSeries::new(&registrar),
             pause_seconds: registrar.latency_histogram(
                 "malachi_range_pause_seconds",
                 "Time producers waited for a new range to accept writes after a split or merge",
@@ -351,10 +354,12 @@ impl Metrics {
 
     /// Counts the bytes and the topic of an acknowledged request, which its reply does not carry.
     pub(crate) fn record_produced(&self, produced: &Produced, records: u32) {
-        self.bytes_produced.inc_by(produced.value_bytes);
-        let amounts =
-            [(Count::RecordsProduced, records.into()), (Count::BytesProduced, produced.value_bytes)];
-        self.topics.add(&produced.topic, &amounts);
+        self.record_produced_to(&produced.topic, records, produced.value_bytes);
+    }
+
+    pub(crate) fn record_produced_to(&self, topic: &[u8], records: u32, bytes: u64) {
+        self.bytes_produced.inc_by(bytes);
+        self.topics.add(topic, &[(Count::RecordsProduced, records.into()), (Count::BytesProduced, bytes)]);
     }
 
     pub(crate) fn record_maintenance(&self, event: &broker::api::maintenance_config::LogEvent) {
@@ -364,13 +369,16 @@ impl Metrics {
     /// Counts records delivered to a consumer.
     pub(crate) fn record_consumed(&self, fetched: &broker::Fetched) {
         let bytes: usize = fetched.slices.iter().map(|slice| slice.batch.cut_len()).sum();
-        self.records_consumed.inc_by(u64::from(fetched.count));
-        self.bytes_consumed.inc_by(bytes as u64);
+        self.record_consumed_from(&fetched.topic, fetched.count, bytes as u64);
+    }
+
+    pub(crate) fn record_consumed_from(&self, topic: &[u8], records: u32, bytes: u64) {
+        self.records_consumed.inc_by(records.into());
+        self.bytes_consumed.inc_by(bytes);
         // An empty reply may name a topic that does not exist, which must not take a label.
-        if fetched.count > 0 {
-            let amounts =
-                [(Count::RecordsConsumed, fetched.count.into()), (Count::BytesConsumed, bytes as u64)];
-            self.topics.add(&fetched.topic, &amounts);
+        if records > 0 {
+            self.topics
+                .add(topic, &[(Count::RecordsConsumed, records.into()), (Count::BytesConsumed, bytes)]);
         }
     }
 

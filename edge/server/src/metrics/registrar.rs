@@ -1,8 +1,8 @@
 //! Creates and registers metrics.
 
 use prometheus::{
-    Counter, Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry,
+    Counter, Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
+    Opts, Registry,
 };
 
 pub(super) struct Registrar<'a> {
@@ -50,6 +50,16 @@ impl Registrar<'_> {
 
     pub(super) fn histogram(&self, name: &str, help: &str, bounds: Vec<f64>) -> Histogram {
         self.register(Histogram::with_opts(HistogramOpts::new(name, help).buckets(bounds)))
+    }
+
+    pub(super) fn histograms(
+        &self,
+        name: &str,
+        help: &str,
+        labels: &[&str],
+        bounds: Vec<f64>,
+    ) -> HistogramVec {
+        self.register(HistogramVec::new(HistogramOpts::new(name, help).buckets(bounds), labels))
     }
 
     pub(super) fn seconds_counter(&self, name: &str, help: &str) -> Counter {

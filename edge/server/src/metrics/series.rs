@@ -1,5 +1,6 @@
 //! The metrics of the core, the segment store and the Raft log. Each has a name, a help text and an accessor.
 
+use broker::api::kafka::groups::Cause;
 use prometheus::{IntCounter, IntGauge};
 
 use super::{CoreStats, Registrar};
@@ -21,7 +22,8 @@ pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreA
     let throttled = registrar
         .counter("malachi_consume_throttled_total", "Fetches and pushes delayed by a byte-rate quota");
     all.push((throttled, |s| s.gauges.reads.throttled));
-    let labelled: [(_, _, &[_]); 3] = [
+    let labelled: [(_, _, &[_]); 4] = [
+        (REBALANCES, "cause", &REBALANCE_CAUSES),
         (DEDUP, "outcome", &DEDUP_OUTCOMES),
         (COMMITS, "result", &COMMIT_RESULTS),
         (FAILURES, "reason", &FAILURE_REASONS),
@@ -58,6 +60,10 @@ const CORE: &[Series] = &[
     ("malachi_streams", "Open push streams", |s| count(s.gauges.streams)),
     ("malachi_consumer_groups", "Consumer groups with at least one member", |s| count(s.gauges.groups.0)),
     ("malachi_consumer_group_members", "Members of consumer groups", |s| count(s.gauges.groups.1)),
+    ("malachi_kafka_groups", "Kafka groups that this node coordinates, including empty ones", |s| count(s.gauges.kafka_groups.groups)),
+    ("malachi_kafka_groups_rebalancing", "Kafka groups that are in a rebalance", |s| count(s.gauges.kafka_groups.rebalancing)),
+    ("malachi_kafka_group_members", "Members of the Kafka groups that this node coordinates", |s| count(s.gauges.kafka_groups.members)),
+    ("malachi_kafka_group_memory_bytes", "Estimated memory of the Kafka groups that this node coordinates", |s| count(s.gauges.kafka_groups.bytes)),
     ("malachi_producers", "Idempotent producers tracked for deduplication, counted once per range", |s| count(s.gauges.producers.0)),
     ("malachi_producer_dedup_entries", "Produce requests tracked for deduplication", |s| count(s.gauges.producers.1)),
 ];
@@ -140,6 +146,27 @@ pub(super) const DEDUP_OUTCOMES: [(&str, CoreAccessor); 6] = [
     ("clock_ahead", |s| s.gauges.dedup.clock_ahead),
     ("state_unavailable", |s| s.gauges.dedup.unreadable),
 ];
+
+const REBALANCES: (&str, &str) = (
+    "malachi_kafka_group_rebalances_total",
+    "Rebalances of Kafka groups, by what started them. The log names the group and the member",
+);
+
+macro_rules! by_cause {
+    ($($cause:ident),*) => {
+        [$((Cause::$cause.name(), |s| s.gauges.kafka_groups.rebalances[Cause::$cause as usize])),*]
+    };
+}
+
+const REBALANCE_CAUSES: [(&str, CoreAccessor); 7] = by_cause!(
+    MemberJoined,
+    MemberLeft,
+    SessionExpired,
+    RebalanceTimeout,
+    SubscriptionChanged,
+    MemberRejoined,
+    PartitionsChanged
+);
 
 const COMMITS: (&str, &str) = (
     "malachi_replication_commits_total",

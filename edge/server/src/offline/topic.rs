@@ -8,13 +8,13 @@ use std::{fmt, io};
 
 use broker::metadata::recovery::LocalReplica;
 use broker::metadata::salvage::Segment;
-use storage::format::batch::Batch;
+use storage::format::batch::{Batch, Flags};
 use storage::format::meta::Meta;
 use storage::salvage::{Item, Replica, Salvage};
 use storage::segment::layout;
 use types::codec::Reader;
 use types::record::Record;
-use types::{Offset, SegmentId, limits};
+use types::{Offset, SegmentId};
 
 use super::files::{self, Source};
 use super::{NodeData, Topic};
@@ -233,7 +233,13 @@ impl NodeData {
             && end <= limit
         {
             report.records = end.since(base);
-            report.local = (end > base).then_some(LocalReplica { base, end, bytes, sample_key: None });
+            report.local = (end > base).then_some(LocalReplica {
+                base,
+                end,
+                bytes,
+                sample_key: None,
+                has_kafka_batch: false,
+            });
             return Ok(Some(end));
         }
         let mut items = Salvage::new(replica, &self.journal, log.len, |at, buffer| log.read(at, buffer));
@@ -254,8 +260,14 @@ impl NodeData {
                     report.records += end.since(start);
                     // Copy the key, so that it does not keep the read buffer in memory.
                     let key = || records.iter().find_map(|record| Some(record.key.as_ref()?.to_vec().into()));
+                    let is_kafka = batch.header.flags.has(Flags::KAFKA);
+                    let has_kafka_batch =
+                        is_kafka || report.local.as_ref().is_some_and(|it| it.has_kafka_batch);
+                    // A Kafka producer's key says nothing about the span of its range.
+                    let key = || key().filter(|_| !is_kafka);
                     let sample_key = report.local.take().and_then(|local| local.sample_key).or_else(key);
-                    report.local = Some(LocalReplica { base, end, bytes: position, sample_key });
+                    report.local =
+                        Some(LocalReplica { base, end, bytes: position, sample_key, has_kafka_batch });
                 }
                 Item::Gap { end, bytes, .. } => {
                     position = bytes.end;
@@ -328,10 +340,8 @@ fn local_seal(meta: Meta) -> Option<Offset> {
     meta.sealed_at.map(|_| meta.durable_end)
 }
 
-fn decode(Batch { header, payload }: &Batch) -> Option<Vec<Record>> {
-    let codec = header.flags.compression();
-    let mut reader =
-        Reader::new(compression::decompress(codec, payload, limits::BATCH_UNCOMPRESSED_BYTES_MAX).ok()?);
-    let records = (0..header.record_count).map(|_| Record::decode(&mut reader).ok()).collect();
+fn decode(batch: &Batch) -> Option<Vec<Record>> {
+    let mut reader = Reader::new(broker::payload::native_records(batch).ok()?);
+    let records = (0..batch.header.record_count).map(|_| Record::decode(&mut reader).ok()).collect();
     reader.finish().ok().and(records)
 }

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::RequestId;
+use broker::budget::Charge;
 use bytes::{Buf, Bytes};
 use connection::{ClientEvent, Connection, Exit, Job, Step};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use wire::response::LoginRefusal;
-use wire::{Reason, features};
+use wire::{Reason, VectoredBuf, features};
 
 use super::conn_limits::ConnectionSlot;
 use super::host::ServerHost;
@@ -32,7 +33,7 @@ use crate::identity::{LoginLimit, PasswordChange};
 use crate::metrics::ConnectionState;
 
 /// How long a connection decodes frames before it yields to the others on its thread.
-const TIME_SLICE: Duration = Duration::from_millis(1);
+pub(super) const TIME_SLICE: Duration = Duration::from_millis(1);
 
 /// Authenticates a connection and serves it until it closes.
 pub(super) async fn run(
@@ -264,22 +265,32 @@ impl Driver<'_> {
 
     /// Writes the buffered output. Returns `false` on an error or timeout.
     async fn flush(&mut self) -> bool {
-        let (out, memory) = self.connection.outgoing();
-        let bytes = out.remaining();
-        if bytes == 0 {
+        let output = self.connection.outgoing();
+        if output.0.is_empty() {
             return true;
         }
-        self.shared.metrics.output_bytes.inc_by(bytes as u64);
-        let is_written = tokio::select! {
-            biased;
-            is_written = socket::write(&mut self.socket, out, Duration::MAX) => is_written,
-            () = self.user.slow_reader(self.client, bytes, memory.account()) => false,
-        };
-        if is_written {
-            self.connection.on_written(bytes);
-        } else {
-            socket::discard_on_close(&self.socket);
-        }
-        is_written
+        let written = write_output(&mut self.socket, output, self.client, &self.user, self.shared).await;
+        written.map(|bytes| self.connection.on_written(bytes)).is_some()
     }
+}
+
+/// Returns the number of bytes, or `None` on an error or if the client reads too slowly.
+pub(super) async fn write_output(
+    socket: &mut Socket,
+    (out, memory): (&mut VectoredBuf, &Charge),
+    client: IpAddr,
+    user: &UserBudget,
+    shared: &Shared,
+) -> Option<usize> {
+    let bytes = out.remaining();
+    shared.metrics.output_bytes.inc_by(bytes as u64);
+    let is_written = tokio::select! {
+        biased;
+        is_written = socket::write(socket, out, Duration::MAX) => is_written,
+        () = user.slow_reader(client, bytes, memory.account()) => false,
+    };
+    if !is_written {
+        socket::discard_on_close(socket);
+    }
+    is_written.then_some(bytes)
 }

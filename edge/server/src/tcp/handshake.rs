@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use broker::Session;
 use bytes::Bytes;
-use connection::{Credential, Handshake, IN_FLIGHT_MAX, LoginStep, Settings};
+use connection::{Credential, Handshake, IN_FLIGHT_MAX, LoginStep};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -30,11 +30,7 @@ pub(super) async fn authenticate(
     shared: &Shared,
     stop: &mut watch::Receiver<bool>,
 ) -> Option<(Handshake, Login)> {
-    let mut handshake = Handshake::new(Settings {
-        frame_bytes_max: shared.limits.frame_bytes_max,
-        cluster_id: shared.cluster_id,
-        is_development: shared.is_development,
-    });
+    let mut handshake = Handshake::new(shared.settings());
     let deadline = Instant::now() + shared.limits.auth_timeout;
     let reason = loop {
         match handshake.step() {
@@ -133,7 +129,7 @@ async fn open_session(
 }
 
 /// Writes the audit record for a login attempt.
-fn audit(client: IpAddr, user: &str, action: &str, error: Option<LoginError>) {
+pub(super) fn audit(client: IpAddr, user: &str, action: &str, error: Option<LoginError>) {
     let kind = if error.is_none() { Kind::AuthSuccess } else { Kind::AuthFailure };
     audit::Event::new(kind, action).user(user).client(client).failure(error.map(|error| error.cause)).emit();
 }

@@ -1,4 +1,4 @@
-//! The client port: the listener and connection limits.
+//! The client port and the Kafka ports: the listeners and their common connection limits.
 //!
 //! Each connection runs in its own task (see `connection`), which forwards requests to the core and writes
 //! its replies.
@@ -7,6 +7,7 @@ pub(crate) mod conn_limits;
 mod connection;
 mod handshake;
 mod host;
+pub(crate) mod kafka;
 pub(crate) mod proxy;
 mod recv_budget;
 pub(crate) mod socket;
@@ -35,7 +36,7 @@ use socket::Socket;
 const BACKLOG: u32 = 4096;
 /// Delay after a failed accept, typically caused by running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// How often the listener checks whether the node has withdrawn from the cluster.
+/// How often the listener checks whether its clients must move to another node.
 const WITHDRAWAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// State shared by all client connections.
@@ -56,6 +57,21 @@ pub(crate) struct Shared {
     /// `None` serves plaintext.
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) readiness: Readiness,
+    pub(crate) kafka: crate::config::kafka::Kafka,
+}
+
+/// What the clients of a port speak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Native,
+    Kafka(broker::api::kafka::Listener),
+}
+
+impl Shared {
+    fn settings(&self) -> ::connection::Settings {
+        let Self { cluster_id, is_development, .. } = *self;
+        ::connection::Settings { frame_bytes_max: self.limits.frame_bytes_max, cluster_id, is_development }
+    }
 }
 
 /// Binds `port` on `ip` without listening yet. `None` means all interfaces, dual-stack if the host has IPv6.
@@ -92,23 +108,51 @@ pub(crate) fn listen(socket: TcpSocket) -> std::io::Result<TcpListener> {
 }
 
 /// Accepts connections until `stop` is set, then waits for all of them to close.
-pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn serve(
+    ports: Vec<(Protocol, TcpListener)>,
+    shared: Arc<Shared>,
+    stop: watch::Receiver<bool>,
+) {
     let limiter =
         ConnectionLimiter::new(shared.limits.per_address_max, shared.limits.total_max, SHARES.clients);
-    let mut tasks = JoinSet::new();
+    let ports = ports.into_iter().map(|port| serve_port(port, &limiter, &shared, stop.clone()));
+    futures_util::future::join_all(ports).await;
+}
+
+async fn serve_port(
+    (protocol, listener): (Protocol, TcpListener),
+    limiter: &Arc<ConnectionLimiter>,
+    shared: &Arc<Shared>,
+    mut stop: watch::Receiver<bool>,
+) {
+    if protocol != Protocol::Native {
+        tokio::select! {
+            () = kafka::wait_for_opening(shared) => {}
+            () = stopped(&mut stop) => return,
+        }
+    }
+    let is_closed = || match protocol {
+        Protocol::Native => shared.readiness.is_withdrawn(),
+        Protocol::Kafka(_) => shared.readiness.kafka_problem().is_some(),
+    };
+    let (mut tasks, mut logged) = (JoinSet::new(), None);
     let connection_stop = stop.clone();
     let mut withdrawal_check = tokio::time::interval(WITHDRAWAL_CHECK_INTERVAL);
     loop {
         tokio::select! {
-            // A withdrawn node cannot even forward, and clients change brokers only when a connection fails.
-            _ = withdrawal_check.tick() => if shared.readiness.is_withdrawn() {
-                tasks.abort_all();
-            },
+            _ = withdrawal_check.tick() => {
+                // Such a node cannot even forward, and clients change brokers only when a connection fails.
+                if is_closed() {
+                    tasks.abort_all();
+                }
+                kafka::log_change(protocol, shared, &mut logged);
+            }
             accepted = limiter.accept(&listener) => match accepted {
-                Ok(_) if shared.readiness.is_withdrawn() => {}
+                Ok(_) if is_closed() => {}
                 Ok((stream, peer, descriptor)) => {
                     let (limiter, shared, stop) = (limiter.clone(), shared.clone(), connection_stop.clone());
-                    let connection = handle_connection(descriptor, stream, peer, limiter, shared, stop);
+                    let connection =
+                        handle_connection(protocol, descriptor, stream, peer, limiter, shared, stop);
                     tasks.spawn(crate::panics::isolated(connection));
                 }
                 Err(error) => {
@@ -144,6 +188,7 @@ fn log_panic(result: Result<(), tokio::task::JoinError>) {
 }
 
 async fn handle_connection(
+    protocol: Protocol,
     _descriptor: Descriptor,
     mut stream: TcpStream,
     peer: SocketAddr,
@@ -157,8 +202,12 @@ async fn handle_connection(
     let reason = match limiter.acquire_evictable(client, std::time::Instant::now()) {
         Ok((slot, eviction)) => {
             let serve = async {
-                if let Some(socket) = tls_handshake(stream, client, &shared).await {
-                    connection::run(socket, client, &slot, &shared, stop).await;
+                let Some(socket) = tls_handshake(stream, client, &shared).await else { return };
+                match protocol {
+                    Protocol::Native => connection::run(socket, client, &slot, &shared, stop).await,
+                    Protocol::Kafka(listener) => {
+                        Box::pin(kafka::run(listener, socket, client, &slot, &shared, stop)).await
+                    }
                 }
             };
             return tokio::select! {
@@ -174,7 +223,8 @@ async fn handle_connection(
     };
     shared.metrics.connections_refused.inc();
     tracing::info!(%client, reason = reason.as_str(), "connection refused");
-    let Some(_permit) = limiter.rejection_permit() else { return };
+    // Kafka's protocol has no way to say why.
+    let Some(_permit) = limiter.rejection_permit().filter(|_| protocol == Protocol::Native) else { return };
     let Some(mut socket) = tls_handshake(stream, client, &shared).await else { return };
     socket::refuse(&mut socket, 0, LoginRefusal { reason, retry_after: None }, shared.limits.send_timeout)
         .await;

@@ -31,7 +31,7 @@ const DENIED_PORTION_BYTES: usize = 256 * 1024;
 
 /// One connection's use of its user's budget.
 pub(super) struct RecvBudget {
-    user: Arc<UserBudget>,
+    pub(super) user: Arc<UserBudget>,
     /// The memory for the frame being read, and when its time began.
     frame: Option<(Charge, Instant)>,
     /// Denied requests that the connection has not waited out yet.
@@ -106,19 +106,33 @@ impl RecvBudget {
         memory: &mut Charge,
         is_alone: bool,
     ) -> bool {
+        // These costs also give each user a share of the core's limits on the number of such requests.
+        let cost = match request {
+            Request::Produce(_) => self.produce_cost(bytes),
+            // They read the log, but outside the reply pool.
+            Request::Wire(
+                wire::Request::SeekTime { .. }
+                | wire::Request::GroupLag { .. }
+                | wire::Request::DescribeGroup { .. },
+            ) => self.user.node.request_bytes / limits::LAG_QUERIES_MAX,
+            _ => return self.pending.is_none(),
+        };
+        self.may_occupy(cost, bytes, memory, is_alone)
+    }
+
+    pub(super) fn produce_cost(&self, bytes: usize) -> usize {
+        bytes.max(self.user.node.request_bytes / limits::PRODUCES_IN_FLIGHT_MAX)
+    }
+
+    /// Like [`may_start`](Self::may_start), for `cost` bytes of memory and `bytes` of the produce quota.
+    pub(super) fn may_occupy(
+        &mut self,
+        cost: usize,
+        bytes: usize,
+        memory: &mut Charge,
+        is_alone: bool,
+    ) -> bool {
         if self.pending.is_none() && self.admitted.is_none() {
-            // These costs also give each user a share of the core's limits on the number of such requests.
-            let pool_bytes = self.user.node.request_bytes;
-            let cost = match request {
-                Request::Produce(_) => bytes.max(pool_bytes / limits::PRODUCES_IN_FLIGHT_MAX),
-                // They read the log, but outside the reply pool.
-                Request::Wire(
-                    wire::Request::SeekTime { .. }
-                    | wire::Request::GroupLag { .. }
-                    | wire::Request::DescribeGroup { .. },
-                ) => pool_bytes / limits::LAG_QUERIES_MAX,
-                _ => return true,
-            };
             let share = self.user.requests(cost);
             if memory.account().is_some() {
                 memory.resize(cost.max(memory.amount()));

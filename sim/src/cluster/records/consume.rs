@@ -212,6 +212,12 @@ impl World {
     }
 }
 
+/// Decodes a stored batch as a native reader sees it.
+pub(super) fn decode_batch(batch: &storage::format::batch::Batch) -> Result<Vec<Record>, Violation> {
+    let records = broker::payload::native_records(batch);
+    decode_records(Compression::None, &records.map_err(|error| Violation::new("CODEC", error.to_string()))?)
+}
+
 /// Decompresses and decodes a slice of records.
 pub(super) fn decode_records(compression: Compression, slice: &Bytes) -> Result<Vec<Record>, Violation> {
     let uncompressed = compression::decompress(compression, slice, usize::MAX);

@@ -14,7 +14,7 @@ use storage::segment::layout;
 use storage::store::{Action, Config, Extent, Reply, Request, RequestId, SegmentStore, State, Status, Store};
 use types::{Instant, SegmentId};
 
-use super::consume::decode_records;
+use super::consume::decode_batch;
 use super::model::{RecordId, parse_record_id};
 use crate::cluster::node::Node;
 use crate::disk::{Layer, SimDisk};
@@ -166,7 +166,7 @@ impl Inspector {
             }
         }
         for batch in &image.batches {
-            let records = decode_records(batch.header.flags.compression(), &batch.payload)?;
+            let records = decode_batch(batch)?;
             image.record_ids.extend(records.iter().filter_map(|record| parse_record_id(&record.value)));
         }
         Ok(Some(image))

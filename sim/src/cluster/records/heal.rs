@@ -28,6 +28,7 @@ impl World {
             self.clock.schedule_in(1, SimEvent::RecordsTick);
         }
         self.create_missing_topics()?;
+        self.heal_kafka_producers()?;
         self.check_nodes_accept_writes()?;
         self.wait_for(|world| {
             let request = world.records.pending.values().next();
@@ -52,6 +53,7 @@ impl World {
         self.wait_for(|world| Ok(world.find_unreported_loss()))?;
         self.heal_members()?;
         self.heal_groups()?;
+        self.heal_kafka_consumers()?;
         self.wait_for(|world| world.replication_blocker(factor))?;
         if self.run_sick_node()? {
             self.check_nodes_accept_writes()?;

@@ -22,6 +22,7 @@ pub mod gray;
 mod groups;
 mod heal;
 mod idempotent;
+pub mod kafka;
 mod lasting_partition;
 mod loss;
 mod members;
@@ -134,6 +135,7 @@ pub(super) struct Records {
     sockets: sockets::Sockets,
     groups: Groups,
     reads: reads::Reads,
+    pub(super) kafka: kafka::Kafka,
     pub(super) targeted: TargetedFaults,
     pub(super) loss: Loss,
     constraints: Option<constraints::ChangingConstraints>,
@@ -175,6 +177,7 @@ impl Default for Records {
             sockets: sockets::Sockets::default(),
             groups: Groups::default(),
             reads: reads::Reads::default(),
+            kafka: kafka::Kafka::default(),
             targeted: TargetedFaults::default(),
             loss: Loss::default(),
             constraints: None,
@@ -278,6 +281,7 @@ impl Records {
         config.store.prealloc_file_bytes = 3000;
         config.store.prealloc_chunk_bytes = 1000;
         self.loss.configure(config);
+        self.kafka.configure(config);
         self.configure_auto_split(&mut config.auto_split);
     }
 }
@@ -358,6 +362,7 @@ impl World {
         let records = &self.records;
         !self.is_scenario
             && !records.has_groups()
+            && !records.kafka.is_enabled()
             && !records.loss.is_enabled()
             && records.constraints.is_none()
     }

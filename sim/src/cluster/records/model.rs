@@ -91,6 +91,10 @@ impl Model {
         self.requests.get(&request).map_or(0, |sent| sent.records.len())
     }
 
+    pub(super) fn sent(&self, (request, index): RecordId) -> Option<&Record> {
+        self.requests.get(&request)?.records.get(index as usize)
+    }
+
     /// Returns the records that a complete read of the topic must return.
     pub(super) fn required(&self, topic: usize) -> &BTreeSet<RecordId> {
         const NONE: &BTreeSet<RecordId> = &BTreeSet::new();

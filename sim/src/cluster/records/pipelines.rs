@@ -142,7 +142,7 @@ impl World {
     }
 
     /// The active ranges in key order, each with its primary if it has an active segment.
-    fn pipeline_ranges(&self) -> Vec<(RangeId, Option<NodeId>)> {
+    pub(super) fn pipeline_ranges(&self) -> Vec<(RangeId, Option<NodeId>)> {
         let list = |state: &Vnode| {
             let (topic, _) = state.topic_by_name(&TopicName::new(topic_name(0).as_bytes()).ok()?)?;
             let mut ranges: Vec<_> = state.active_ranges_of(topic).collect();
@@ -155,7 +155,7 @@ impl World {
 
     /// Disturbs one node, usually a primary. A cut link stays so until the end of the round, and the other
     /// faults last for up to `micros_max`.
-    fn inject_brief_fault(&mut self, micros_max: u64) {
+    pub(super) fn inject_brief_fault(&mut self, micros_max: u64) {
         let (ids, ranges, rng) = (self.ids(), self.pipeline_ranges(), &mut self.fault_rng);
         let primary = ranges.get(rng.random_range(0..ranges.len().max(1))).and_then(|(_, primary)| *primary);
         let any = ids[rng.random_range(0..ids.len())];

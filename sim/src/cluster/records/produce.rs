@@ -212,7 +212,10 @@ impl World {
     ) -> Result<(), Violation> {
         let records = self.records.model.count(request) as u64;
         match outcome {
-            Outcome::Acked => self.summary.records_acknowledged += records,
+            Outcome::Acked => {
+                self.summary.records_acknowledged += records;
+                self.records.kafka.offsets.acknowledged_at.insert(request, self.clock.now);
+            }
             Outcome::Unknown => self.summary.records_unknown += records,
             Outcome::Refused => self.summary.records_refused += records,
         }

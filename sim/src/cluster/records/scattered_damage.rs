@@ -12,7 +12,7 @@ use storage::format::batch::HEADER_BYTES;
 use storage::segment::layout;
 use types::SegmentId;
 
-use super::consume::{Reader, decode_records};
+use super::consume::{Reader, decode_batch};
 use super::durable_image::ReplicaImage;
 use super::model::parse_record_id;
 use crate::cluster::world::World;
@@ -99,7 +99,7 @@ impl World {
             position += batch.header.frame_len();
         }
         if let Some(batch) = lost.map(|index| &image.batches[index]) {
-            let records = decode_records(batch.header.flags.compression(), &batch.payload)?;
+            let records = decode_batch(batch)?;
             self.mark_dropped(
                 *segment,
                 records.iter().filter_map(|record| parse_record_id(&record.value)).collect(),

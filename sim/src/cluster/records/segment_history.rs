@@ -145,8 +145,10 @@ impl World {
                 }
                 continue;
             }
-            if before.sealed.is_some() {
-                ensure(before.sealed == sealed, "INV-18", || format!("the seal of {segment} has changed"))?;
+            if let Some(mut seal) = before.sealed {
+                // Only a summary may be added, once.
+                seal.summary = seal.summary.or(sealed.and_then(|it| it.summary));
+                ensure(Some(seal) == sealed, "INV-18", || format!("the seal of {segment} has changed"))?;
             } else if sealed.is_some() {
                 changes.push(Change::Sealed(segment, listed.clone()));
             }

@@ -6,6 +6,8 @@ import classes from "./KeyspaceMap.module.css";
 import { historyRows, isCurrent, overlaps, widthOf, type MeasuredRange, type Span } from "./model";
 
 interface Props {
+  /** What the positions from left to right are. */
+  axis: string;
   ranges: MeasuredRange[];
   /** The part of the keyspace to draw. */
   view: Span;
@@ -21,7 +23,7 @@ const LABELS_HEIGHT = 48;
 const GAP = 3;
 
 /** Keys run from left to right, and time from top to bottom. Current ranges show their load as a bar. */
-export function KeyspaceMap({ ranges, view, selected, onSelect }: Props) {
+export function KeyspaceMap({ axis, ranges, view, selected, onSelect }: Props) {
   const { ref, width } = useElementSize<HTMLDivElement>();
   const xOf = (key: number) => width * Math.min(1, Math.max(0, (key - view.key_start) / widthOf(view)));
   const cells = historyRows(ranges.filter((range) => overlaps(range, view)));
@@ -112,7 +114,10 @@ export function KeyspaceMap({ ranges, view, selected, onSelect }: Props) {
       </svg>
       <Group justify="space-between" fz="xs" c="dimmed" mt={6}>
         <span>{formatCount(view.key_start)}</span>
-        <span>Key hash{depth > rows && ` · the latest ${rows} of ${depth} generations`}</span>
+        <span>
+          {axis}
+          {depth > rows && ` · the latest ${rows} of ${depth} generations`}
+        </span>
         <span>{formatCount(view.key_end)}</span>
       </Group>
     </div>

@@ -6,6 +6,7 @@ import { ActionButton, DataTable, numberColumn, Panel, Stat, Stats } from "@/com
 import { formatBytes, formatCount, formatRate, plural } from "@/lib/format";
 import { useUrlState } from "@/lib/url";
 import { State } from "../State";
+import { topicQuery } from "../topicQuery";
 import { KeyspaceMap } from "./KeyspaceMap";
 import { enclosing, isCurrent, totals, widthOf, type MeasuredRange, type Span } from "./model";
 import { describeKeys, describeOrigin, RangePanel } from "./RangePanel";
@@ -14,9 +15,16 @@ import { rangesQuery } from "./rangesQuery";
 /** When zoomed, the selected range takes at least this share of the map's width. */
 const ZOOMED_SHARE = 1 / 8;
 
+const SPAN_COLUMNS: ColumnDef<MeasuredRange>[] = [
+  { header: "Key hashes", accessorKey: "key_start", cell: ({ row }) => describeKeys(row.original) },
+  { header: "Origin", cell: ({ row }) => describeOrigin(row.original) },
+];
+
 export function KeyspaceTab() {
   const { topic = "" } = useParams();
   const query = useQuery(rangesQuery(topic));
+  const kind = useQuery(topicQuery(topic)).data?.kind;
+  const isFixed = kind === "fixed";
   const [selectedId, setSelectedId] = useUrlState("range");
   const [zoom, setZoom] = useUrlState("zoom");
   const [all, setAll] = useUrlState("all");
@@ -41,8 +49,7 @@ export function KeyspaceTab() {
       ),
     },
     { header: "State", cell: ({ row }) => <State state={row.original.state} /> },
-    { header: "Key hashes", accessorKey: "key_start", cell: ({ row }) => describeKeys(row.original) },
-    { header: "Origin", cell: ({ row }) => describeOrigin(row.original) },
+    ...(isFixed ? [] : SPAN_COLUMNS),
     numberColumn("Load", (range) => range.rate, formatRate),
     numberColumn("Records", (range) => range.records),
     numberColumn("Size", (range) => range.bytes, formatBytes),
@@ -54,7 +61,11 @@ export function KeyspaceTab() {
           <Stat
             label="Ranges"
             value={formatCount(total.current)}
-            hint={`after ${plural(total.splits, "split")} and ${plural(total.merges, "merge")}`}
+            hint={
+              isFixed
+                ? "one for each partition"
+                : `after ${plural(total.splits, "split")} and ${plural(total.merges, "merge")}`
+            }
           />
           <Stat label="Load" value={formatRate(total.rate)} hint="records produced" />
           <Stat
@@ -68,7 +79,7 @@ export function KeyspaceTab() {
       <Panel
         title="Keyspace"
         query={query}
-        description="Current ranges are green, with their load as a bar. Above them are the ranges that they replaced. Select one with a click or the arrow keys."
+        description={`Current ranges are green, with their load as a bar. ${isFixed ? "" : "Above them are the ranges that they replaced. "}Select one with a click or the arrow keys.`}
         actions={
           <ActionButton
             size="xs"
@@ -80,21 +91,36 @@ export function KeyspaceTab() {
           </ActionButton>
         }
       >
-        <KeyspaceMap ranges={ranges} view={zoom ? zoomed : whole} selected={selected} onSelect={select} />
+        <KeyspaceMap
+          axis={isFixed ? "Partition" : "Key hash"}
+          ranges={ranges}
+          view={zoom ? zoomed : whole}
+          selected={selected}
+          onSelect={select}
+        />
       </Panel>
       {selected && (
-        <RangePanel key={selected.range} topic={topic} range={selected} ranges={ranges} onSelect={select} />
+        <RangePanel
+          key={selected.range}
+          topic={topic}
+          kind={kind}
+          range={selected}
+          ranges={ranges}
+          onSelect={select}
+        />
       )}
       {query.data && (
         <Panel
           title="Ranges"
           flush
           actions={
-            <Switch
-              label="Include replaced ranges"
-              checked={!!all}
-              onChange={() => setAll(all ? null : "true")}
-            />
+            !isFixed && (
+              <Switch
+                label="Include replaced ranges"
+                checked={!!all}
+                onChange={() => setAll(all ? null : "true")}
+              />
+            )
           }
         >
           <DataTable

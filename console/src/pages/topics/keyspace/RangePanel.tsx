@@ -1,7 +1,7 @@
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { Merge, Split } from "lucide-react";
 import { useState } from "react";
-import { api, POLL_MS, unwrap } from "@/api/client";
+import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
 import { ActionButton, Confirm, Link, Panel, Verdict } from "@/components";
 import { formatCount, plural } from "@/lib/format";
 import { topicPath } from "@/lib/url";
@@ -9,6 +9,8 @@ import { enclosing, mergePartner, widthOf, type Range, type Span } from "./model
 
 const EFFECT =
   "No record moves or is lost, and each key keeps its order. Writes to these keys pause briefly.";
+const FORCED_EFFECT =
+  "The topic is pinned. Kafka producers see one more partition and send most keys elsewhere, which breaks their order.";
 
 export const describeKeys = (span: Span) =>
   `${formatCount(span.key_start)} – ${formatCount(span.key_end - 1)}`;
@@ -20,15 +22,17 @@ export function describeOrigin({ parents }: Range): string {
 
 interface Props {
   topic: string;
+  kind?: Schema<"TopicKind">;
   range: Range;
   ranges: Range[];
   onSelect: (range: number) => void;
 }
 
 /** The diagnosis of the selected range, and the controls that split and merge it. */
-export function RangePanel({ topic, range, ranges, onSelect }: Props) {
+export function RangePanel({ topic, kind, range, ranges, onSelect }: Props) {
   const id = range.range;
-  const [splitting, setSplitting] = useState(false);
+  // Decided when the dialog opens, so that a pin that arrives meanwhile is not overridden unseen.
+  const [splitting, setSplitting] = useState<{ force: boolean }>();
   const [mergingWith, setMergingWith] = useState<number>();
   const explanation = useQuery({
     queryKey: ["explain-range", topic, id],
@@ -45,7 +49,7 @@ export function RangePanel({ topic, range, ranges, onSelect }: Props) {
   const params = { path: { topic } };
   const split = useMutation({
     mutationFn: () =>
-      unwrap(api.POST("/api/v1/topics/{topic}/ranges/split", { params, body: { range: id } })),
+      unwrap(api.POST("/api/v1/topics/{topic}/ranges/split", { params, body: { range: id, ...splitting } })),
     onSuccess: ({ left }) => onSelect(left),
     meta: { success: `Range ${id} split` },
   });
@@ -56,7 +60,9 @@ export function RangePanel({ topic, range, ranges, onSelect }: Props) {
     meta: { success: "Ranges merged" },
   });
   const partner = mergePartner(range, ranges);
-  const inactive = range.state !== "active" && `This range is ${range.state}.`;
+  const unchangeable =
+    (range.state !== "active" && `This range is ${range.state}.`) ||
+    (kind === "fixed" && "The ranges of a fixed topic neither split nor merge.");
   const button = { needs: "operator", size: "xs", variant: "default" } as const;
   return (
     <>
@@ -65,7 +71,10 @@ export function RangePanel({ topic, range, ranges, onSelect }: Props) {
         query={explanation}
         description={
           <>
-            Key hashes {describeKeys(range)} · {describeOrigin(range)} ·{" "}
+            {kind === "fixed"
+              ? `Partition ${id}`
+              : `Key hashes ${describeKeys(range)} · ${describeOrigin(range)}`}{" "}
+            ·{" "}
             <Link underline="always" to={`${topicPath(topic, "segments")}?range=${id}`}>
               {plural(range.segments, "segment")}
             </Link>
@@ -76,8 +85,8 @@ export function RangePanel({ topic, range, ranges, onSelect }: Props) {
             <ActionButton
               {...button}
               leftSection={<Split size={14} />}
-              onClick={() => setSplitting(true)}
-              disabledReason={inactive || (widthOf(range) < 2 && "This range holds a single key hash.")}
+              onClick={() => setSplitting({ force: kind === "pinned" })}
+              disabledReason={unchangeable || (widthOf(range) < 2 && "This range holds a single key hash.")}
             >
               Split range
             </ActionButton>
@@ -86,7 +95,8 @@ export function RangePanel({ topic, range, ranges, onSelect }: Props) {
               leftSection={<Merge size={14} />}
               onClick={() => setMergingWith(partner?.range)}
               disabledReason={
-                inactive ||
+                unchangeable ||
+                (kind === "pinned" && "The topic is pinned.") ||
                 (!partner && "A range merges only with its other half, which must be a single range.")
               }
             >
@@ -100,12 +110,14 @@ export function RangePanel({ topic, range, ranges, onSelect }: Props) {
       {splitting && (
         <Confirm
           title={`Split range ${id}`}
-          confirmLabel="Split"
+          confirmLabel={splitting.force ? "Split and remap keys" : "Split"}
+          destructive={splitting.force}
           mutation={split}
           onConfirm={split.mutate}
-          onClose={() => setSplitting(false)}
+          onClose={() => setSplitting(undefined)}
         >
-          Two new ranges each take half of the key hashes {describeKeys(range)}. {EFFECT}
+          Two new ranges each take half of the key hashes {describeKeys(range)}.{" "}
+          {splitting.force ? FORCED_EFFECT : EFFECT}
         </Confirm>
       )}
       {mergingWith !== undefined && (

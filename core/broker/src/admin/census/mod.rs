@@ -31,7 +31,7 @@ pub(super) use question::{Findings, Question};
 
 /// First byte of the forwarded body.
 pub(super) const TAG: u8 = 0x82;
-const QUERIES_MAX: usize = 1024;
+pub(super) const QUERIES_MAX: usize = 1024;
 const ROUNDS_MAX: u8 = 8;
 /// Allows for a read barrier and a scan.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -185,7 +185,10 @@ impl<W> Census<W> {
                 by_node.entry(node).or_default().insert(*vnode);
             }
         }
-        let is_lookup = matches!(query.question, Question::Summary | Question::Topic { .. });
+        let is_lookup = matches!(
+            query.question,
+            Question::Summary | Question::Digests | Question::Names { .. } | Question::Topic { .. }
+        );
         let timeout = if is_lookup { LOOKUP_TIMEOUT } else { SCAN_TIMEOUT };
         query.round.in_flight = by_node.len();
         for (node, vnodes) in by_node {

@@ -9,6 +9,8 @@ use types::{Codec, NodeId, RangeId, SegmentId, TopicId, TopicName, VnodeId, quor
 use wire::Str;
 use wire::response::TopicSummary;
 
+use crate::admin::group_offsets::{self, OffsetsQuestion};
+use crate::admin::kafka::{directory, topic_ids};
 use crate::admin::{inspect, page, settings, text};
 use crate::api::session::Session;
 use crate::auth;
@@ -55,6 +57,16 @@ pub(crate) enum Question {
         name: PolicyName,
         json: Bytes,
     } = 20,
+    Offsets(OffsetsQuestion) = 40,
+    /// Whether each vnode's topics have changed. Only Kafka requests ask this and the later questions.
+    Digests = 30,
+    /// A page of topics with their partitions.
+    Partitions {
+        after: Option<TopicName>,
+    } = 31,
+    Names {
+        topics: BTreeSet<TopicId>,
+    } = 32,
 }
 
 /// The answers of any number of vnodes. A question fills in only its own fields.
@@ -66,6 +78,9 @@ pub(crate) struct Findings {
     pub(crate) names: BTreeSet<Bytes>,
     pub(crate) usage: Usage,
     pub(crate) export: Option<Bytes>,
+    /// Keys and values in the question's own encoding. Empty, and so not sent, for those of release 0.2.
+    #[codec(trailing)]
+    pub(crate) rows: BTreeMap<Bytes, Bytes>,
 }
 
 /// Counts of the segments that depend on one node.
@@ -82,6 +97,8 @@ pub(crate) struct Usage {
 pub(super) struct Progress {
     topics: Scan<TopicName>,
     segments: Scan<SegmentId>,
+    offsets: group_offsets::Progress,
+    listing: directory::Listing,
 }
 
 impl Question {
@@ -93,7 +110,13 @@ impl Question {
     }
 
     pub(super) fn reads_cluster_state(&self) -> bool {
-        matches!(self, Self::Topics { .. } | Self::Groups { .. } | Self::Lowered { .. })
+        matches!(
+            self,
+            Self::Topics { .. }
+                | Self::Groups { .. }
+                | Self::Lowered { .. }
+                | Self::Offsets(OffsetsQuestion::Groups(..))
+        )
     }
 
     /// Adds part of the answer of `vnode` to `found`. Returns whether that was the last part.
@@ -130,6 +153,9 @@ impl Question {
                     }
                     Visit::Cost(1)
                 });
+            }
+            Self::Offsets(question) => {
+                return question.step(ctx, vnode, &mut progress.offsets, budget, found);
             }
             Self::Policies => {
                 let rows = |last| topics("", last);
@@ -173,6 +199,11 @@ impl Question {
             Self::Groups { session, topic, after, max } => {
                 found.names.extend(inspect::group_names(ctx, state, session, *topic, after, *max));
             }
+            Self::Digests => directory::add_digest(&ctx.meta, vnode, found),
+            Self::Partitions { after } => {
+                return progress.listing.step(ctx, vnode, after.as_ref(), budget, found);
+            }
+            Self::Names { topics } => topic_ids::add_names(state, topics, found),
             Self::Export { topic } => found.export = state.export(*topic).map(|export| export.encode()),
         }
         true
@@ -184,6 +215,7 @@ impl Findings {
         self.summaries.extend(other.summaries);
         other.topics.into_values().for_each(|topic| self.add_topic(question, topic));
         self.names.extend(other.names);
+        self.rows.extend(other.rows);
         self.usage.add(other.usage);
         self.export = self.export.take().or(other.export);
     }

@@ -67,6 +67,7 @@ fn responses_match_their_golden_bytes() {
         names: ["g".into()].into(),
         usage: Usage { at_risk: 1, replicas: 2, prepared: 3, primary: 4 },
         export: Some("x".into()),
+        rows: [].into(),
     };
     let hex = format!(
         "00000002 0000000000000001 010000000300000004 010000000000000005 0000000000000002 00 00 \

@@ -9,12 +9,14 @@ use wire::response::{Explanation, GroupLag, RangeLag};
 
 use super::cause::{Cause, Facts};
 use super::gaps::cause_of_stopped_reads;
+use super::kafka_group;
 use super::view::View;
 use crate::groups::{GroupKey, MemberStatus, StreamInfo};
 use crate::native::fetch::PollInfo;
+use crate::runtime::tags::groups::KafkaAnswer;
 
 /// Maximum number of items listed for each kind of fact.
-const NAMED_MAX: usize = 64;
+pub(super) const NAMED_MAX: usize = 64;
 /// Range ids per `assignment` fact, so that its text is never truncated.
 const RANGES_PER_FACT: usize = 128;
 /// An active group that has not committed for this long is reported as `not_committing`.
@@ -26,13 +28,17 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 pub(super) fn explain_group(
     view: &View<'_>,
     key: &GroupKey,
-    lag: &GroupLag,
+    (lag, kafka): (&GroupLag, &KafkaAnswer),
     past_end: Option<SpanPosition>,
 ) -> Explanation {
     let generation = view.groups.coordinator().generation(key).0;
     let members = view.groups.coordinator().member_statuses(view.ctx.rt.now, key);
-    let mut facts: Facts =
-        vec![("generation", generation.to_string()), ("members", members.len().to_string())];
+    let (generation, count) = match kafka {
+        Ok(Some(group)) if members.is_empty() => (group.generation, group.members.len()),
+        Ok(Some(group)) => (generation, members.len() + group.members.len()),
+        _ => (generation, members.len()),
+    };
+    let mut facts: Facts = vec![("generation", generation.to_string()), ("members", count.to_string())];
     // Without the positions, `lag` says nothing.
     let has_lag = view.ctx.meta.holds_positions(key.topic);
     if has_lag {
@@ -42,6 +48,7 @@ pub(super) fn explain_group(
     facts.extend(
         members.iter().flat_map(describe_assignment).take(NAMED_MAX).map(|text| ("assignment", text)),
     );
+    facts.extend(kafka_group::facts(kafka));
     let topic = view.ctx.meta.topic_name(key.topic).unwrap_or_default();
     let polls = view.groups.polls_of(view.reader, &topic, key).take(NAMED_MAX);
     facts.extend(polls.map(|poll| ("pending_fetch", describe_poll(&poll, view.ctx.rt.now))));
@@ -80,7 +87,11 @@ pub(super) fn explain_group(
             && (member.waiting_at.is_none() || member.waiting_for.is_none())
             && member.idle >= IDLE_AFTER
     };
-    let all_idle = members.iter().all(is_idle);
+    // A Kafka consumer that assigns partitions to itself shows only by its commits.
+    let commits_alone = matches!(kafka, Ok(Some(group)) if group.generation == 0)
+        && committed.is_some_and(|ago| u128::from(ago) < COMMIT_STALE_AFTER.as_millis());
+    let is_empty = members.is_empty() && !kafka_group::has_members(kafka) && !commits_alone;
+    let all_idle = !members.is_empty() && members.iter().all(is_idle);
     let idle_for = members.iter().map(|member| member.idle).min();
     let cause = if let Some(cause) = cause_of_no_coordinator(view, key).or_else(|| cause_of_gap(view, key)) {
         cause
@@ -101,14 +112,16 @@ pub(super) fn explain_group(
         let cause = Cause::waiting("rebalancing", text, next);
         facts.push(("rebalance_in_ms", left.as_millis().to_string()));
         cause
-    } else if members.is_empty() && committed.is_none() {
+    } else if let Some(cause) = kafka_group::cause(kafka, !members.is_empty()) {
+        cause
+    } else if is_empty && committed.is_none() {
         let text = format!("the group has no active consumers known to {local_name} and has never committed");
         Cause::stalled(
             "unknown_group",
             text,
             "check the group name, or query the broker that its consumers are connected to",
         )
-    } else if members.is_empty() && lag.records > 0 {
+    } else if is_empty && lag.records > 0 {
         let text = format!("the group has unread records but no active consumers known to {local_name}");
         Cause::stalled(
             "no_members",
@@ -141,12 +154,20 @@ pub(super) fn explain_group(
              session expires",
         )
         .since(idle_for)
+    } else if members.is_empty() && committed.is_none() {
+        let text = "the Kafka members have not committed yet, so the lag counts from the oldest record";
+        let next = "with `auto.offset.reset=latest`, expect this until a record arrives; otherwise check \
+             whether they are hung, or have `enable.auto.commit` off";
+        Cause::waiting("no_commit_yet", text, next)
     } else if committed.is_none_or(|ago| u128::from(ago) >= COMMIT_STALE_AFTER.as_millis()) {
         let text = match committed {
             Some(ago) => format!("the members are reading but have not committed for {} s", ago / 1000),
             None => "the members are reading but have never committed".to_owned(),
         };
-        let next = "make the consumers commit; until they do, each fetch returns the same records";
+        let next = match members.is_empty() {
+            true => "check whether the Kafka consumers are hung, or have `enable.auto.commit` off",
+            false => "make the consumers commit; until they do, each fetch returns the same records",
+        };
         Cause::stalled("not_committing", text, next).since(committed.map(Duration::from_millis))
     } else if let Some(left) = lag.retention_headroom_ms {
         let text = "the group is consuming, but at this rate retention will delete records before it reads \

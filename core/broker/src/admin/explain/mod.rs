@@ -13,6 +13,7 @@ mod closing;
 mod faults;
 mod gaps;
 mod group;
+mod kafka_group;
 mod node;
 mod range;
 mod range_facts;
@@ -34,7 +35,7 @@ use crate::api::event::{CallId, ConnectionId, RequestId};
 use crate::groups::GroupKey;
 use crate::metadata::{Catalog, group_name};
 use crate::runtime::tags::admin::AdminRpc;
-use crate::runtime::tags::groups::LagRequester;
+use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
 use view::View;
 
 pub(crate) use view::Observations;
@@ -123,10 +124,10 @@ impl Explainer {
         deps: &mut Deps<'_>,
         requester: &LagRequester,
         key: &GroupKey,
-        lag: &GroupLag,
+        (lag, kafka): &(GroupLag, KafkaAnswer),
         past_end: Option<types::cursor::SpanPosition>,
     ) {
-        let report = group::explain_group(&self.view(deps), key, lag, past_end);
+        let report = group::explain_group(&self.view(deps), key, (lag, kafka), past_end);
         match *requester {
             LagRequester::Explain(id) => deps.ctx.reply(id, Payload::Explanation(Box::new(report))),
             LagRequester::ExplainForPeer(node, call) => {
@@ -174,7 +175,7 @@ impl Explainer {
             Subject::Group { topic, group } => {
                 let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
                 let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, &key);
-                Ok(group::explain_group(&self.view(deps), &key, &lag, None))
+                Ok(group::explain_group(&self.view(deps), &key, (&lag, &Ok(None)), None))
             }
         }
     }

@@ -73,6 +73,8 @@ pub(super) fn describe_limit(limit: SplitLimit) -> &'static str {
     match limit {
         SplitLimit::OneKey => "most writes have one key, or keys in the same hash slot",
         SplitLimit::SingleSlot => "the range covers a single hash slot",
+        SplitLimit::Pinned => "the topic is pinned for Kafka producers",
+        SplitLimit::Fixed => "the topic has fixed partitions",
         SplitLimit::Topic => "the topic has reached its auto split range limit",
         SplitLimit::Cluster => "the cluster has reached its auto split range limit",
         SplitLimit::History => "the topic has half of the 65,536 ranges that it may keep",

@@ -54,6 +54,10 @@ pub(crate) struct Observations {
 }
 
 impl Observations {
+    pub(crate) fn log_space(&self) -> Option<VolumeSpace> {
+        self.space[Volume::Log as usize]
+    }
+
     pub(crate) fn on_volume_measured(&mut self, volume: Volume, space: VolumeSpace) {
         self.space[volume as usize] = Some(space);
     }

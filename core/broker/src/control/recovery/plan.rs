@@ -253,6 +253,7 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
             end: it.end,
             bytes: it.bytes,
             sample_key: None,
+            has_kafka_batch: reports.values().any(|report| report.kafka_segments.contains(&it.segment)),
         });
         holders.entry(it.segment).or_default().push(node);
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use peer::Message;
 use peer::message::survey::{Survey, SurveyReply};
+use storage::format::batch::Flags;
 use storage::store::{self, Extent, State, Status};
 use types::codec::Codec;
 use types::{NodeId, Offset, SegmentId, VnodeId, limits};
@@ -39,6 +40,8 @@ pub(super) struct Report {
     pub(super) replicas: Vec<SegmentReplica>,
     /// Snapshots of migrating topics, which may have reached only lost members.
     pub(super) in_transit: Vec<Bytes>,
+    /// The sampled replicas that end with a Kafka batch, which shows that their topic was pinned.
+    pub(super) kafka_segments: BTreeSet<SegmentId>,
 }
 
 #[derive(Clone, Copy, Debug, Codec)]
@@ -57,6 +60,10 @@ pub(super) struct Reporter {
     encoded: Option<(NodeId, Bytes)>,
     /// After a restart, the store knows the end of an unsealed replica only once it has opened it.
     opened: BTreeSet<SegmentId>,
+    /// The replicas whose last batch was requested.
+    sampled: BTreeSet<SegmentId>,
+    kafka_segments: BTreeSet<SegmentId>,
+    /// The store requests in flight.
     opening: usize,
 }
 
@@ -70,7 +77,11 @@ impl Recovery {
         ctx.rt.respond(node, call, Message::SurveyReply(reply));
     }
 
-    pub(crate) fn on_replica_opened(&mut self) {
+    pub(crate) fn on_replica(&mut self, segment: SegmentId, reply: &store::Reply) {
+        if matches!(reply, store::Reply::Read(batches) if batches.iter().any(|it| it.header.flags.has(Flags::KAFKA)))
+        {
+            self.reporter.kafka_segments.insert(segment);
+        }
         self.reporter.opening -= 1;
     }
 }
@@ -111,15 +122,33 @@ impl Reporter {
         for &SegmentReplica { segment, is_sealed, .. } in &replicas {
             if !is_sealed && self.opening < OPENING_MAX && self.opened.insert(segment) {
                 self.opening += 1;
-                ctx.submit_to_store(Io::Recovery, store::Request::Inspect { segment });
+                ctx.submit_to_store(Io::Recovery(segment), store::Request::Inspect { segment });
             }
+        }
+        if self.opening == 0 {
+            self.sample(ctx, &replicas);
         }
         if self.opening > 0 {
             return Err(LOADING);
         }
         let groups = forced::group_reports(&ctx.meta, &ctx.raft, wanted).ok_or(LOADING)?;
         let in_transit = if has_vnodes { forced::in_transit_snapshots(&ctx.meta) } else { Vec::new() };
-        Ok(Report { connected: ctx.raft.connected_peers().clone(), groups, replicas, in_transit })
+        let (connected, kafka_segments) = (ctx.raft.connected_peers().clone(), self.kafka_segments.clone());
+        Ok(Report { connected, groups, replicas, in_transit, kafka_segments })
+    }
+
+    /// Reads the last local batch of each range.
+    fn sample(&mut self, ctx: &mut Context, replicas: &[SegmentReplica]) {
+        let written = replicas.iter().filter(|it| it.end > it.base);
+        let ends = BTreeMap::from_iter(written.map(|it| (it.segment, it.end)));
+        let mut ranges = BTreeSet::new();
+        for (segment, end) in ends.into_iter().rev().filter(|(segment, _)| ranges.insert(segment.range)) {
+            if self.opening < OPENING_MAX && self.sampled.insert(segment) {
+                self.opening += 1;
+                let request = store::Request::Read { segment, from: Offset(end.0 - 1), bytes_max: 1 };
+                ctx.submit_to_store(Io::Recovery(segment), request);
+            }
+        }
     }
 }
 

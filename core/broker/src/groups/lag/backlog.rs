@@ -89,10 +89,9 @@ pub(crate) fn backlog(
     committed: &[SpanPosition],
     stored: impl Fn(RangeId) -> Range<Offset>,
 ) -> Vec<RangeBacklog> {
-    let Some(full_span) = vnode.full_span_of(topic) else { return Vec::new() };
     let mut starts: BTreeMap<RangeSeq, Vec<SpanStart>> = BTreeMap::new();
     let mut walk = Walk::default();
-    walk.extend(positions::leave_removed(vnode, topic, &positions::resolve(committed, &[], &[full_span])));
+    walk.extend(positions::leave_removed(vnode, topic, &positions::complete(vnode, topic, committed)));
     while let Some(position) = walk.pop_oldest() {
         let id = RangeId { topic, seq: position.range };
         starts

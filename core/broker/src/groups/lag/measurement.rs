@@ -22,12 +22,13 @@ use crate::api::reply::Reply;
 use crate::context::Context;
 use crate::groups::Deps;
 use crate::groups::bounds_check::is_past_end;
+use crate::groups::kafka::query_kafka_group;
 use crate::metadata::{Catalog, retention_rules};
 use crate::read::Reader;
 use crate::read::high_watermark::locate::Location;
-use crate::runtime::tags::groups::{GroupsIo, GroupsTimer, LagRequester};
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::groups::{GroupsIo, GroupsTimer, KafkaQuery, LagRequester};
 use crate::runtime::tags::read::{GroupsRead, ReadTag};
-use crate::runtime::{InternalEvent, ReplicaResponse};
 use crate::write::Writer;
 
 /// Shorter than the RPC timeout of a peer that requested the measurement.
@@ -309,7 +310,7 @@ impl LagTracker {
                 ctx.reply(id, Reply::Ok(Payload::GroupLag(lag)));
             }
             LagRequester::Explain(_) | LagRequester::ExplainForPeer(..) => {
-                ctx.emit(InternalEvent::LagMeasured { requester, key, lag: Box::new(lag), past_end });
+                query_kafka_group(ctx, key, KafkaQuery::Explain { requester, lag, past_end });
             }
             LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag),
         }

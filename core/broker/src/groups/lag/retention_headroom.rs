@@ -148,7 +148,7 @@ mod tests {
     fn segments(sealed_count: u64) -> Vec<Segment> {
         let segment = |n: u64| {
             let at = WallTime((n + 2) * 1000);
-            let sealed = Sealed { length: 10, byte_size: 1000, lost: 0, at };
+            let sealed = Sealed { length: 10, byte_size: 1000, lost: 0, at, summary: None };
             let state = if n < sealed_count { SegmentState::Sealed(sealed) } else { SegmentState::Active };
             Segment {
                 start: Offset(n * 10),

@@ -66,7 +66,7 @@ impl Streams {
             if !deps.ctx.meta.holds_positions(key.topic) && !has_positions(deps.ctx, key) {
                 members.proxy.positions.refresh(deps.ctx, key);
             }
-            commits.admit_group(deps.ctx, &stream.session, key)?;
+            commits.admit_group(deps.ctx, &stream.session.user, key)?;
         }
         if let Some(member) = &stream.member {
             // This counts as a heartbeat. An evicted member rejoins with a new assignment.

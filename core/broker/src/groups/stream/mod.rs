@@ -38,7 +38,7 @@ use crate::budget::Charge;
 use crate::context::Context;
 use crate::native::cursor_read::CursorRead;
 use crate::native::positions;
-use crate::native::skipped_records::earliest_positions;
+use crate::native::skipped_records::{count_skips_at_start, earliest_positions};
 use crate::probe::probe;
 use crate::read::Caller;
 use crate::runtime::tags::read::{GroupsRead, ReadOutcome, ReadTag};
@@ -242,7 +242,7 @@ impl Streams {
             return members.proxy.positions.wait(deps.ctx, &key, id, Resume::Stream);
         }
         if stream.notifier.is_some() && !has_positions(deps.ctx, &key) {
-            members.fetches.skips.count_skips_at_start(deps.ctx, topic, Some(key.group.clone()));
+            count_skips_at_start(&mut members.fetches.skips, deps.ctx, topic, Some(key.group.clone()));
         }
         if let Some(member) = &stream.member {
             members.local.attach(&key, member, id.connection);
@@ -616,16 +616,16 @@ fn assign(
     let committed = deps.ctx.positions.committed(&deps.ctx.meta, &key);
     let is_unknown = committed.is_none() && !spans.is_empty();
     let mut start = committed.unwrap_or_default().to_vec();
-    let covered: u64 = start.iter().map(|position| position.span.size()).sum();
+    let vnode = deps.ctx.meta.state_for(topic);
     // Finding the earliest positions takes a walk over all expired ranges.
-    if stream.notifier.is_some() && all.is_some_and(|all| covered < all.size()) {
-        start = positions::resolve(&start, &earliest_positions(deps.ctx.meta.state_for(topic), topic), spans);
+    if stream.notifier.is_some() && positions::is_partial(vnode, topic, &start) {
+        start = positions::resolve(&start, &earliest_positions(vnode, topic), spans);
     }
     let member = share.map(|share| share.cursor.clone());
     let continued = stream.progress.as_ref().filter(|_| !is_reset);
     let reset_epoch = continued
         .map_or_else(|| deps.ctx.positions.committed_epoch(&deps.ctx.meta, &key), |old| old.reset_epoch);
-    let positions = positions::resolve(kept, &start, spans);
+    let positions = positions::resolve_in((vnode, topic), kept, &start, spans);
     stream.progress = Some(StreamProgress { key, positions, member, reset_epoch, is_outdated: false });
     // Only now, because ending the stream needs its progress.
     if is_unknown {

@@ -21,6 +21,7 @@
 
 use std::collections::BTreeMap;
 
+use metadata::vnode::TopicKind;
 use types::{Instant, KeySpan, Position, RangeSeq, limits};
 
 use crate::api::maintenance_config::{AutoSplitConfig, SplitLimit};
@@ -57,6 +58,7 @@ pub(super) struct Leaf {
 /// A topic at one instant.
 #[derive(Debug)]
 pub(super) struct Topic<'a> {
+    pub(super) kind: TopicKind,
     /// Sorted by span. Together they cover the keyspace.
     pub(super) leaves: &'a [Leaf],
     /// Number of ranges that have a row, including retired ones.
@@ -109,7 +111,11 @@ pub(super) fn plan_split(
     topic: &Topic<'_>,
     leaf: &Leaf,
 ) -> Result<KeySpan, SplitLimit> {
-    let block = find_balanced_block(leaf.span, &leaf.keys.0, leaf.keys.1)?;
+    let block = match topic.kind {
+        TopicKind::Elastic => find_balanced_block(leaf.span, &leaf.keys.0, leaf.keys.1)?,
+        TopicKind::Pinned => return Err(SplitLimit::Pinned),
+        TopicKind::Fixed => return Err(SplitLimit::Fixed),
+    };
     let added = (leaf.span.size() / block.size()).ilog2() as usize + 1;
     if topic.leaves.len() + added > config.ranges_per_topic.min(limits::ACTIVE_RANGES_PER_TOPIC_MAX) {
         return Err(SplitLimit::Topic);
@@ -156,7 +162,7 @@ impl History {
         topic: &Topic<'_>,
     ) -> (Option<Change>, Vec<(RangeSeq, SplitLimit)>) {
         let split = self.split_candidates(config, now, topic);
-        let merge = self.merge_candidate(config, now, topic);
+        let merge = self.merge_candidate(config, now, topic).filter(|_| topic.kind == TopicKind::Elastic);
         let mut limits = Vec::new();
         let mut change = None;
         for leaf in split {

@@ -72,7 +72,7 @@ impl AutoSplitter {
 
     /// Whether there is any state for this never-split topic. If not, evaluating it cannot have an effect.
     fn is_tracked(&self, root: RangeId) -> bool {
-        self.loads.contains_key(&root)
+        self.loads.range(ranges_of(root.topic)).next().is_some()
             || self.histories.contains_key(&root.topic)
             || self.limited.contains_key(&root)
     }
@@ -125,14 +125,15 @@ impl AutoSplitter {
         }
         let has_load = self.loads.range(ranges_of(id)).next().is_some();
         let vnode = ctx.meta.state_for(id);
-        let ranges_kept = vnode.topic(id).expect("an enabled topic exists").range_count();
-        if !has_load && vnode.active_ranges_of(id).nth(1).is_none() {
+        let row = vnode.topic(id).expect("an enabled topic exists");
+        let (kind, ranges_kept) = (row.kind(), row.range_count());
+        if !has_load && (row.is_fixed() || vnode.active_ranges_of(id).nth(1).is_none()) {
             self.histories.remove(&id);
             return;
         }
         let leaves = self.leaf_loads(ctx, id);
         let ranges_in_cluster = self.ranges_in_cluster(ctx);
-        let topic = Topic { leaves: &leaves, ranges_kept, ranges_in_cluster };
+        let topic = Topic { kind, leaves: &leaves, ranges_kept, ranges_in_cluster };
         let history = self.histories.entry(id).or_default();
         let (change, limited) = history.evaluate(&ctx.rt.config.auto_split, ctx.rt.now, &topic);
         if history.is_empty() {

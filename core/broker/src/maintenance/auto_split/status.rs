@@ -40,7 +40,12 @@ pub(crate) fn auto_split_status(ctx: &Context, writer: &Writer, id: RangeId) -> 
         SplitStatus::Below(usage)
     } else {
         let ranges_in_cluster = ctx.summaries.cluster_leaf_count(&ctx.meta);
-        let topic = Topic { leaves: &leaves, ranges_kept: topic.range_count(), ranges_in_cluster };
+        let topic = Topic {
+            kind: topic.kind(),
+            leaves: &leaves,
+            ranges_kept: topic.range_count(),
+            ranges_in_cluster,
+        };
         match decide::plan_split(config, &topic, &leaves[index]) {
             Ok(_) => SplitStatus::Above(usage),
             Err(limit) => SplitStatus::Limited(usage, limit),

@@ -198,8 +198,10 @@ impl Failover {
 
     /// Any committed seal is final, including one that another node committed first.
     pub(super) fn on_sealed(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId) {
-        if let Some(SealJob { committing: Some(decision), attempt, .. }) = self.jobs.get(&segment) {
-            let end = ctx.meta.segment(segment).and_then(Segment::end).unwrap_or_default();
+        // That node may already have deleted the segment, if it was empty.
+        if let Some(SealJob { committing: Some(decision), attempt, .. }) = self.jobs.get(&segment)
+            && let Some(end) = ctx.meta.segment(segment).and_then(Segment::end)
+        {
             ctx.log(LogEvent::SegmentSealed { segment, end, cause: attempt.cause });
             ctx.log(LogEvent::Repair(RepairLogEvent::Sealed { segment, end, complete: decision.complete }));
             log_data_loss(ctx, segment);

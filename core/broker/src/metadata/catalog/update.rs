@@ -112,6 +112,7 @@ impl Catalog {
                     self.on_topic_seen(rt, export.topic().0, vnode);
                 }
             }
+            Reply::CoordinatorOpened { topic, .. } => self.on_topic_seen(rt, *topic, vnode),
             Reply::TopicExtracted(Some(export)) => {
                 let ring_version = self.vnode_state(vnode).ring_version();
                 self.on_topic_migrated_out(rt, vnode, export, ring_version, self.is_partial(vnode));
@@ -259,7 +260,7 @@ impl Catalog {
     fn was_deleted(&self, topic: TopicId, in_transit: &InTransit, vnodes: &[VnodeId]) -> bool {
         vnodes.iter().any(|vnode| {
             self.covers(*vnode, in_transit.token)
-                && in_transit.state.topics().all(|(_, row)| self.selects_name(*vnode, &row.name))
+                && in_transit.state.all_topics().all(|(_, row)| self.selects_name(*vnode, &row.name))
                 && self.vnode_state(*vnode).topic(topic).is_none()
                 && self.vnode_state(*vnode).ring_version() >= in_transit.ring_version
         })

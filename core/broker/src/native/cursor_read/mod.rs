@@ -18,13 +18,14 @@ use wire::Reason;
 use self::page::Page;
 use super::consume::{Deps, reason_of};
 use super::positions;
-use super::skipped_records::SkipTracker;
 use crate::api::maintenance_config::SkipOrigin;
 use crate::api::request::Scan;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::probe::probe;
 use crate::read::{Caller, Found, Gap, Keys};
 use crate::runtime::tags::read::ReadError;
+use crate::skips::SkipTracker;
 
 /// Generous allowance for the envelope and counts in a response.
 const OVERHEAD_BYTES: usize = 128;
@@ -42,7 +43,7 @@ pub(crate) struct CursorRead {
     origin: SkipOrigin,
     /// Sorted and disjoint.
     positions: Vec<SpanPosition>,
-    /// The keys that the positions cover, which never change. Set by the first wait.
+    /// The keys that the positions cover. Set by the first wait.
     keys: Keys,
     /// Index of the position being read.
     index: usize,
@@ -105,6 +106,13 @@ impl CursorRead {
     pub(crate) fn collect(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> Poll<()> {
         if self.scan.until == Some(Offset::ZERO) {
             self.leave_removed_ranges(deps.ctx, skips);
+        }
+        // Of a fixed topic, each position has one slot. The coordinator gives a member its new partitions.
+        if self.member.is_none()
+            && self.scan.span.is_none()
+            && self.positions.last().is_some_and(|at| at.span.size() == 1)
+        {
+            self.enter_added_partitions(&deps.ctx.meta);
         }
         while let Some((range, position)) = self.current().or_else(|| self.recheck()) {
             match ready!(self.read_range(deps, range, position.next)) {
@@ -266,6 +274,25 @@ impl CursorRead {
         self.remaining = (self.remaining + size).min(total);
     }
 
+    fn enter_added_partitions(&mut self, meta: &Catalog) {
+        let vnode = meta.state_for(self.topic);
+        if vnode
+            .topic(self.topic)
+            .is_some_and(|it| it.is_fixed() && it.partition_count() > self.positions.len())
+        {
+            self.restart_at(positions::complete(vnode, self.topic, &self.positions));
+        }
+    }
+
+    fn restart_at(&mut self, positions: Vec<SpanPosition>) {
+        let (added, allowance) =
+            (positions.len().saturating_sub(self.positions.len()), &mut self.caller.allowance);
+        allowance.bytes_max = allowance.bytes_max.saturating_sub(added * POSITION_TOKEN_BYTES_MAX);
+        self.index %= positions.len().max(1);
+        (self.positions, self.keys) = (positions, None);
+        self.rescan_all();
+    }
+
     /// Starts a new pass outside all removed ranges. The offsets that were not read there count as expired.
     fn leave_removed_ranges(&mut self, ctx: &mut Context, skips: &mut SkipTracker) {
         let vnode = ctx.meta.state_for(self.topic);
@@ -273,12 +300,7 @@ impl CursorRead {
         let unread: Vec<_> = unread.collect();
         probe!("read: a reader has missed records of a removed range", !unread.is_empty());
         let positions = positions::leave_removed(vnode, self.topic, &self.positions);
-        let (added, allowance) =
-            (positions.len().saturating_sub(self.positions.len()), &mut self.caller.allowance);
-        allowance.bytes_max = allowance.bytes_max.saturating_sub(added * POSITION_TOKEN_BYTES_MAX);
-        self.index %= positions.len().max(1);
-        self.positions = positions;
-        self.rescan_all();
+        self.restart_at(positions);
         for (from, to) in unread {
             self.report_gap(ctx, skips, from, Gap::expired(from.next..to));
         }

@@ -62,7 +62,10 @@ impl CursorRead {
         let (count, decoded_bytes) = (self.page.count, slice.decoded_bytes());
         let rest = match filter.filter(|_| self.scan.span.is_none()) {
             None => {
-                let (taken, rest) = slice.take(self.budget())?;
+                let mut budget = self.budget();
+                // A scan's window can end inside a compressed or Kafka batch. Deferring that would leave it short.
+                budget.at_least_one |= self.scan.until.is_some() && slice.uncompressed_len() <= budget.bytes;
+                let (taken, rest) = slice.take(budget)?;
                 // An uncut part would count against the quota as its whole batch.
                 self.push_slice(if self.caller.allowance.is_metered { taken.cut()? } else { taken });
                 rest

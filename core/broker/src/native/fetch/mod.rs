@@ -17,7 +17,6 @@ use self::revocation::AuthorizedFetch;
 use self::start::DeferredFetch;
 use super::consume::{Deps, reason_of};
 use super::cursor_read::CursorRead;
-use super::skipped_records::SkipTracker;
 use crate::api::event::{ConnectionId, RequestId, requests_of};
 use crate::api::reply::Reply;
 use crate::api::request::Fetch;
@@ -25,6 +24,7 @@ use crate::deferred::Deferred;
 use crate::probe::probe;
 use crate::runtime::tags::read::{ReadOutcome, ReadTag};
 use crate::runtime::tags::{Barrier, Scope};
+use crate::skips::SkipTracker;
 
 pub(crate) use start::{Start, detach, named_group, named_member, starts_at_committed, takes_notices};
 

@@ -19,7 +19,7 @@ use crate::deferred::Freshness;
 use crate::native::consume::Deps;
 use crate::native::cursor_read::CursorRead;
 use crate::native::positions;
-use crate::native::skipped_records::earliest_positions;
+use crate::native::skipped_records::{count_skips_at_start, earliest_positions};
 use crate::probe::probe;
 use crate::read::Caller;
 use crate::runtime::tags::Scope;
@@ -107,6 +107,13 @@ impl Fetches {
             }
             (Some(_), _) => return Err(Obstacle::Refused(Reason::InvalidCursor)),
         };
+        // A search by key that began before the pin would miss what Kafka producers write to other ranges.
+        if let Some(Scan { span: Some(span), until: None }) = request.scan
+            && let Some(row) = ctx.meta.state_for(topic).topic(topic).filter(|row| row.has_unrouted_keys())
+            && row.partitions_in(span).any(|partition| !span.covers(partition.span))
+        {
+            return Err(Obstacle::Refused(Reason::TopicPinned));
+        }
         let span = request.scan.and_then(|scan| scan.span).or(ctx.meta.state_for(topic).full_span_of(topic));
         Ok(self.start_at(deps, start, (name, topic), (&saved, reset_epoch), span.as_slice()))
     }
@@ -124,14 +131,13 @@ impl Fetches {
         let Deps { ctx, reader, .. } = deps;
         let (user, group) = (self.authorized.get(&id.connection)?.session.user.clone(), named_group(request));
         if saved.is_empty() && takes_notices(request) {
-            self.skips.count_skips_at_start(ctx, topic, group.clone());
+            count_skips_at_start(&mut self.skips, ctx, topic, group.clone());
         }
         let vnode = ctx.meta.state_for(topic);
-        let covered: u64 = saved.iter().map(|position| position.span.size()).sum();
-        let is_partial = vnode.full_span_of(topic).is_some_and(|all| covered < all.size());
+        let is_partial = positions::is_partial(vnode, topic, saved);
         let fallback =
             if is_partial && takes_notices(request) { earliest_positions(vnode, topic) } else { Vec::new() };
-        let positions = positions::resolve(saved, &fallback, spans);
+        let positions = positions::resolve_in((vnode, topic), saved, &fallback, spans);
         let count = match request.max {
             0 => limits::FETCH_RECORDS_DEFAULT,
             max if request.scan.is_some() => max.min(Scan::RECORDS_MAX),

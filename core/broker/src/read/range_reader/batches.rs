@@ -48,6 +48,16 @@ impl Iterator for Batches {
 }
 
 impl Batches {
+    /// Yields the next batch as it is stored, if `accepts` it. The caller must have set `needs_whole_batches`.
+    pub(crate) fn next_whole_if(&mut self, accepts: impl FnOnce(&Batch) -> bool) -> Option<&Batch> {
+        assert!(self.remainder.is_none(), "the caller did not ask for whole batches");
+        let batch =
+            self.stored.get(self.yielded).filter(|batch| !self.offsets.is_empty() && accepts(batch))?;
+        self.yielded += 1;
+        self.offsets.start = batch.header.end_offset();
+        Some(batch)
+    }
+
     /// The memory that a caller pays for once it takes any record. Ask before the first batch is yielded.
     pub(crate) fn shared_bytes(&self) -> usize {
         // A batch that is entered in the middle must be decompressed.
@@ -79,7 +89,7 @@ impl Reader {
             let bytes = buffer_bytes + taken.last().map_or(0, payload::decoded_bytes);
             self.ranges.partial_batches.put(segment, rest, bytes);
         }
-        if is_sealed && !offsets.is_empty() {
+        if (is_sealed || caller.needs_whole_batches) && !offsets.is_empty() {
             self.ranges.cache_readahead(ctx, writer, (segment, offsets.start), left.to_vec(), buffer_bytes);
         }
     }
@@ -91,9 +101,11 @@ impl RangeReader {
         ctx: &mut Context,
         writer: &Writer,
         key: Key,
+        needs_whole: bool,
     ) -> Option<ReadResult> {
         let (segment, from) = key;
-        let Some((slice, buffer_bytes)) = self.partial_batches.take(segment, from) else {
+        let partial = if needs_whole { None } else { self.partial_batches.take(segment, from) };
+        let Some((slice, buffer_bytes)) = partial else {
             let (stored, buffer_bytes) = self.readahead.take(key)?;
             return self.committed_batches(ctx, writer, key, stored.into(), buffer_bytes);
         };

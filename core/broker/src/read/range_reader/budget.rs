@@ -18,6 +18,7 @@ use types::{Instant, TopicId, limits};
 use super::{Answer, RangeReader};
 use crate::budget::{Charge, Limits, Pool, Quotas, ReadGauges, Waiting};
 use crate::context::Context;
+use crate::read::Reader;
 use crate::runtime::tags::read::{ReadTag, ReadTimer};
 
 /// How often the queues are checked. Dropping a reply causes no event.
@@ -54,6 +55,8 @@ pub(crate) struct Allowance {
     pub(crate) bytes_max: usize,
     /// Pays for the records collected so far.
     pub(crate) memory: Charge,
+    /// The memory that other readers hold or await for the same reply.
+    pub(crate) sibling_bytes: usize,
     /// Pays for the store read in flight.
     reserved: Charge,
     /// Whether the user has a quota, so that `bytes` must be exact.
@@ -72,6 +75,7 @@ impl Allowance {
             bytes: 0,
             bytes_max,
             memory,
+            sibling_bytes: 0,
             reserved,
             is_metered: false,
             metered_bytes: 0,
@@ -87,7 +91,13 @@ impl Allowance {
     /// Whether a reply may grow by `bytes`. Replies shrink as the share fills, which leaves room for the
     /// user's other connections.
     pub(crate) fn can_grow(&self, bytes: usize) -> bool {
-        self.memory.account().is_none_or(|account| 2 * self.memory.amount() + bytes <= account.room())
+        let held = self.memory.amount() + self.sibling_bytes;
+        self.memory.account().is_none_or(|account| 2 * held + bytes <= account.room())
+    }
+
+    /// Whether the reply holds nothing, so that the reader may wait for memory.
+    pub(super) fn may_queue(&self) -> bool {
+        self.bytes == 0 && self.sibling_bytes == 0
     }
 }
 
@@ -116,10 +126,16 @@ impl ReadBudget {
     }
 
     /// Pays for the reader's store read. The first read of a topic may return a batch of `frame_bytes`.
-    pub(super) fn reserve(&self, allowance: &mut Allowance, topic: TopicId, frame_bytes: usize) {
+    pub(super) fn reserve(
+        &self,
+        allowance: &mut Allowance,
+        topic: TopicId,
+        window: usize,
+        frame_bytes: usize,
+    ) {
         let largest = self.largest_batches.get(&topic).copied().unwrap_or(frame_bytes);
         if let Some(account) = allowance.memory.account() {
-            allowance.reserved = account.take(largest.max(limits::READ_WINDOW_BYTES));
+            allowance.reserved = account.take(largest.max(window));
         }
     }
 
@@ -165,6 +181,9 @@ impl ReadBudget {
             allowance.is_metered = true;
             allowance.bytes_max = allowance.bytes_max.min(bytes_max);
         }
+        if !allowance.may_queue() {
+            return !is_throttled && !self.queues.contains_key(user) && allowance.can_grow(bytes);
+        }
         let is_next = allowance.was_queued || !self.queues.contains_key(user);
         if is_next && !is_throttled && account.can_take(bytes) {
             return true;
@@ -178,6 +197,13 @@ impl ReadBudget {
     /// When the queues must be checked next.
     fn next_retry(&self, now: Instant) -> Option<Instant> {
         self.queues.keys().map(|user| now.plus(self.quotas.delay(user, now).max(RETRY_INTERVAL))).min()
+    }
+}
+
+impl Reader {
+    /// How long the user's consume quota delays the next read.
+    pub(crate) fn throttle(&self, user: &str, now: Instant) -> Duration {
+        self.ranges.budget.quotas.delay(user, now)
     }
 }
 

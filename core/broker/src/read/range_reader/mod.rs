@@ -18,7 +18,7 @@ use std::task::Poll;
 use metadata::vnode::Segment;
 use storage::format::batch::Batch;
 use storage::store;
-use types::{Offset, RangeId, SegmentId, TopicId, limits};
+use types::{Offset, RangeId, SegmentId, TopicId};
 
 use self::batches::{Batches, stored_bytes};
 use self::budget::ReadBudget;
@@ -224,6 +224,9 @@ impl RangeReader {
             return Poll::Ready(Ok(Found::End));
         }
         let vnode = ctx.meta.state_for(range.topic);
+        if let Some(row) = vnode.range(range).filter(|row| from < row.start) {
+            return Poll::Ready(Ok(Found::Gap(Gap::expired(from..row.start.min(until)))));
+        }
         Poll::Ready(Ok(match self.watermarks.locate(ctx, writer, range, from) {
             Location::End if vnode.is_range_removed(range) => Found::Removed,
             Location::End if self.watermarks.seems_past_end(ctx, writer, range, from) => {
@@ -304,20 +307,20 @@ impl RangeReader {
     ) -> Poll<ReadResult> {
         let (topic, allowance) = (segment.range.topic, &mut caller.allowance);
         if !self.budget.admit(caller.tag, allowance, topic, ctx.rt.now) {
-            if allowance.bytes > 0 {
+            if !allowance.may_queue() {
                 return Poll::Ready(Ok(Found::OverBudget));
             }
             ctx.rt.timers.set_earliest(ReadTimer::Admit, ctx.rt.now);
             return Poll::Pending;
         }
-        if let Some(result) = self.cached_batches(ctx, writer, key) {
+        if let Some(result) = self.cached_batches(ctx, writer, key, caller.needs_whole_batches) {
             return Poll::Ready(result);
         }
         let is_new = !self.waiters.contains_key(&key);
         self.waiters.entry(key).or_default().push(caller.tag);
         if is_new {
-            self.budget.reserve(allowance, topic, ctx.rt.config.frame_bytes_max);
-            start_replica_read(ctx, segment, from, limits::READ_WINDOW_BYTES);
+            self.budget.reserve(allowance, topic, caller.window_bytes, ctx.rt.config.frame_bytes_max);
+            start_replica_read(ctx, segment, from, caller.window_bytes);
         }
         caller.lookahead.on_store_read(ctx, key);
         Poll::Pending

@@ -48,6 +48,22 @@ impl Lookahead {
 }
 
 impl Reader {
+    /// Starts reading `bytes` at `offset`, where the caller's next reply will begin.
+    pub(crate) fn read_ahead(
+        &mut self,
+        ctx: &mut Context,
+        writer: &Writer,
+        range: RangeId,
+        offset: Offset,
+        bytes: usize,
+    ) {
+        if let Location::Segment { segment, from, known: true, .. } = self.locate(ctx, writer, range, offset)
+            && self.ranges.readahead.is_under_half_full()
+        {
+            self.ranges.prefetch(ctx, segment, from, bytes);
+        }
+    }
+
     /// Follows a read that is pending. `upcoming` lists where the caller will read next, and for which keys.
     pub(crate) fn prefetch(
         &mut self,

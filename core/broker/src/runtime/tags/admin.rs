@@ -15,6 +15,7 @@ pub(crate) enum AdminTimer {
     Summaries,
     PolicyPurge,
     Violations,
+    TopicIds,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -26,9 +27,12 @@ pub(crate) enum AdminRpc {
     Canary,
 }
 
-/// A request that only the leader of the cluster Raft group accepts.
 #[derive(Debug)]
-pub(crate) struct AdminCall(pub(crate) RequestId, pub(crate) Box<wire::Request>);
+pub(crate) enum AdminCall {
+    /// A request that only the leader of the cluster Raft group accepts.
+    Leader(RequestId, Box<wire::Request>),
+    NativeMembers(RequestId),
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AdminIo {
@@ -65,7 +69,7 @@ pub(crate) enum TopicChange {
     /// Creates or restores the topic.
     Create(TopicName),
     Close(TopicId, Closure),
-    /// Changes the topic's settings or its binding.
+    /// Changes the topic's settings, binding, pin or partition count.
     Configure,
     /// One vnode learns of a changed policy. The request's proposals share whether any has failed.
     AnnouncePolicy(Arc<AtomicBool>),

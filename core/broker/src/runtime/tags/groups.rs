@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use peer::message::group::GroupKey;
+use types::cursor::SpanPosition;
 use types::{Instant, MemberName, NodeId, Offset, SegmentId, TopicId, VnodeId};
+use wire::Reason;
+use wire::response::{GroupLag, KafkaGroup};
 
 use crate::api::event::{CallId, ConnectionId, RequestId};
 
@@ -25,6 +28,7 @@ pub(crate) enum GroupsTimer {
     /// The lag measurement with this number has timed out.
     Measurement(u64),
     LagSweep,
+    KafkaExpiry,
 }
 
 /// A query for consumers without a member name.
@@ -37,7 +41,20 @@ pub(crate) enum GroupsCall {
     Commit(RequestId, TopicId),
     Members(RequestId),
     Positions(GroupKey),
+    Kafka(Box<(GroupKey, KafkaQuery)>),
 }
+
+/// What waits for the answer of a group's Kafka coordinator.
+#[derive(Debug)]
+pub(crate) enum KafkaQuery {
+    Describe(RequestId),
+    Operation(RequestId),
+    Explain { requester: LagRequester, lag: GroupLag, past_end: Option<SpanPosition> },
+    Expiry,
+}
+
+/// `None` if the coordinator has no such group.
+pub(crate) type KafkaAnswer = Result<Option<Box<KafkaGroup>>, Reason>;
 
 #[derive(Debug)]
 pub(crate) struct HeartbeatEntry {

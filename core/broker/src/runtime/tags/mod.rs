@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod auth;
 pub(crate) mod control;
 pub(crate) mod groups;
+pub(crate) mod kafka_groups;
 pub(crate) mod maintenance;
 pub(crate) mod metadata;
 pub(crate) mod read;
@@ -36,13 +37,17 @@ by_owner! {
         SeedUsers,
         Write(write::WriteTimer),
         Read(read::ReadTimer),
+        KafkaFetch(read::FetchTimer),
         Health,
         Groups(groups::GroupsTimer),
+        KafkaGroups(kafka_groups::KafkaGroupsTimer),
         Maintenance(maintenance::MaintenanceTimer),
         Control,
         Recovery(control::RecoveryTimer),
         /// Releases the requests that waited for a topic to load, or for the barrier before a refusal.
         Gate,
+    /// Checks the Kafka batches that wait for a pin or a seal.
+    KafkaProduce,
         EvictTopics,
         RestrictVnode,
         Admin(admin::AdminTimer),
@@ -65,6 +70,7 @@ by_owner! {
     enum Call {
         Metadata(metadata::MetadataCall),
         Groups(groups::GroupsCall),
+        KafkaGroups(kafka_groups::KafkaGroupsCall),
         Admin(admin::AdminCall),
     }
 
@@ -76,7 +82,7 @@ by_owner! {
         Read(read::ReadIo),
         Groups(groups::GroupsIo),
         Maintenance(maintenance::MaintenanceIo),
-        Recovery,
+        Recovery(types::SegmentId),
         Admin(admin::AdminIo),
     }
 
@@ -86,7 +92,10 @@ by_owner! {
         /// The proposer watches the state instead of waiting for the result.
         Ignore,
         Write(write::WriteProposal),
+        Pin(write::PinProposal),
+        Trim(read::TrimProposal),
         Groups(groups::GroupsProposal),
+        KafkaGroups(kafka_groups::KafkaGroupsProposal),
         Maintenance(maintenance::MaintenanceProposal),
         Control(control::ControlProposal),
         Admin(admin::AdminProposal),
@@ -122,6 +131,11 @@ pub(crate) enum Barrier {
     DeferredAdmin(Scope),
     /// Requests are about to be denied.
     Access(Scope),
+    KafkaGroupAccess(Scope),
+    /// Commits need to know that this node still coordinates their groups.
+    KafkaCommit(Scope),
+    /// Before a Kafka batch is refused as out of sequence.
+    KafkaSequence(Scope),
     /// Requests name an unknown topic or range.
     Name(Scope),
     /// Logins are about to read their users.

@@ -9,7 +9,26 @@ use crate::api::event::RequestId;
 pub(crate) enum ReadTag {
     Native(NativeRead),
     Groups(GroupsRead),
+    Kafka(RequestId, KafkaRead),
 }
+
+/// Each has the index of a partition or topic in its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KafkaRead {
+    Partition(usize),
+    /// A topic's end check.
+    End(usize),
+    /// A topic's wait for new records.
+    Wait(usize),
+}
+
+/// The next deadline of a Kafka fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FetchTimer(pub(crate) RequestId);
+
+/// The proposal of a Kafka DeleteRecords.
+#[derive(Debug)]
+pub(crate) struct TrimProposal(pub(crate) RequestId);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NativeRead {
@@ -95,6 +114,8 @@ pub(crate) enum ReadTimer {
     LongPoll(ReadTag),
     /// Fails a search that waits for the local primary's fsync.
     Search(ReadTag),
+    /// Ends the pause of a caller that has decoded many records.
+    Pace(ReadTag),
     /// Checks that the node is not cut off from the topics that reads wait on.
     IdleCheck,
     /// Checks the reads that wait for memory or for their quota.

@@ -1,6 +1,8 @@
 //! What `write` waits for.
 
-use types::{Offset, RangeId, SegmentId};
+use std::sync::Arc;
+
+use types::{Offset, RangeId, SegmentId, TopicId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WriteTimer {
@@ -10,6 +12,8 @@ pub(crate) enum WriteTimer {
     ImprovePlacement,
     /// Rolls old segments and expires idle producers.
     CheckAges,
+    /// For a topic with its own `segment.ms`, which may be shorter than the interval of `CheckAges`.
+    RollByAge(RangeId),
     RetrySeal(RangeId),
     SealIfQuarantined(RangeId),
 }
@@ -23,6 +27,10 @@ pub(crate) enum WriteProposal {
     Register { segment: SegmentId, base: Offset },
     Seal(SegmentId),
 }
+
+/// Pins a topic for this user's write.
+#[derive(Debug)]
+pub(crate) struct PinProposal(pub(crate) TopicId, pub(crate) Arc<str>);
 
 /// A request on behalf of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,10 +12,10 @@ use super::repair::node_index;
 use super::*;
 use crate::tests::policies::{bind, define};
 
-const TOPICS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "t"];
+pub(super) const TOPICS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "t"];
 
 /// Five nodes with empty topics, and a node that holds none of the first vnode's.
-fn cluster_with_outsider(vnodes: u32) -> (Cluster, usize) {
+pub(super) fn cluster_with_outsider(vnodes: u32) -> (Cluster, usize) {
     let mut cluster = Cluster::with_nodes(5);
     cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
     cluster.reshard(vnodes);

@@ -195,6 +195,24 @@ fn replicas_supply_what_the_survivor_missed_after_all_nodes_restarted() {
 }
 
 #[test]
+fn kafka_batch_restores_a_pin_that_no_survivor_remembers() {
+    use metadata::vnode::TopicKind::{Elastic, Pinned};
+    let mut disaster = Disaster::new(6, 1);
+    disaster.lose(&[disaster.members[2]]);
+    disaster.cluster.advance(Duration::from_secs(10));
+    assert_eq!(kafka_produce::offset(disaster.call(kafka_produce::numbered(0, &["1"]))), Ok(1));
+    let survivor = disaster.lose_majority();
+    disaster.restart(&disaster.running());
+    let kinds = |it: &Disaster| {
+        let vnode = it.meta(survivor).vnode_state(FIRST_VNODE);
+        ["t", "t1"].map(|name| vnode.topics().find(|(_, row)| row.name.as_str() == name).unwrap().1.kind())
+    };
+    assert_eq!(kinds(&disaster), [Elastic, Elastic]);
+    disaster.recover(survivor);
+    assert_eq!(kinds(&disaster), [Pinned, Elastic]);
+}
+
+#[test]
 fn splits_that_left_no_trace_in_any_metadata_are_not_guessed() {
     let mut disaster = Disaster::new(5, 1);
     disaster.lose(&[disaster.members[2]]);

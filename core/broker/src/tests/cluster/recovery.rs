@@ -21,7 +21,13 @@ fn recover(old: &TestBroker, log: SalvagedLog, key: Option<&'static str>) -> Clu
     let replicas = old.node.ctx.replicas.store().replicas().filter_map(|(id, status)| {
         let Status::Present(extent) = status else { return None };
         let sample_key = key.map(Bytes::from);
-        let local = LocalReplica { base: extent.base, end: extent.end, bytes: extent.bytes, sample_key };
+        let local = LocalReplica {
+            base: extent.base,
+            end: extent.end,
+            bytes: extent.bytes,
+            sample_key,
+            has_kafka_batch: false,
+        };
         (extent.end > extent.base).then_some((id, local))
     });
     let recovered = SalvagedCatalog::new(log).recover(old.config.node, replicas, old.wall, 1).unwrap();

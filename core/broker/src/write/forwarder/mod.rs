@@ -254,7 +254,7 @@ impl Forwarders {
         let forwarder = self.range_mut(id);
         let queued = forwarder.queue.pop_front().expect("a sub-batch is queued");
         let bytes = queued.bytes();
-        let Records { records, compression, count, crc, sequence, .. } = queued.request.records.clone();
+        let Records { records, encoding, count, crc, sequence, .. } = queued.request.records.clone();
         forwarder.target = Some(to);
         forwarder.sent_bytes += bytes;
         forwarder.last_number += 1;
@@ -271,7 +271,7 @@ impl Forwarders {
             count,
             crc,
             records: records.into(),
-            compression,
+            encoding,
             sequence,
         });
         outgoing.bytes += bytes;
@@ -328,6 +328,7 @@ impl Forwarder {
                 Refusal::ProducerForgotten => Error::ProducerForgotten,
                 Refusal::ClockAhead { now_ms } => Error::ClockAhead(now_ms),
                 Refusal::OutOfOrder => Error::OutOfOrder,
+                Refusal::WrongSequence => Error::WrongSequence,
                 Refusal::Fenced => Error::Fenced,
                 Refusal::InsufficientDomains => Error::InsufficientDomains,
                 _ if self.last_stored > Some(sent.number) => Error::Unavailable,

@@ -15,7 +15,7 @@ fn sub_batch(order: u64) -> Queued {
     let requester = Requester::Client(RequestId { connection: ConnectionId(1), number: order });
     let records = Records {
         records: Bytes::from_static(b"records"),
-        compression: types::Compression::None,
+        encoding: types::Encoding::PLAIN,
         count: 1,
         crc: 0,
         sequence: None,

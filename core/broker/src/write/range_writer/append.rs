@@ -19,7 +19,7 @@ use crate::metadata::{Catalog, retention_rules};
 use crate::payload::{KeyLayout, Records};
 use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
-use crate::runtime::tags::write::{WriteIo, WriteStep};
+use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
 
 /// A segment is compared with its topic's size budget each time it has grown by this much.
 const BUDGET_CHECK_BYTES: u64 = 4096;
@@ -114,7 +114,7 @@ impl RangeWriter {
             self.meter.record_sample(key_position(&ctx.meta, self.id.topic, &written, index));
         }
         let header = Header {
-            flags: Flags::compressed(written.compression),
+            flags: Flags::of(written.encoding),
             payload_len: u32::try_from(len)
                 .expect("a request's records fit in a frame, which is below 2 GiB"),
             record_count: written.count,
@@ -134,9 +134,12 @@ impl RangeWriter {
         let append = InFlightAppend { requester, count, bytes, batch, at, records, duplicates: Vec::new() };
         open.in_flight.push_back(append);
         if let Some(sequence) = &sequence {
-            self.producers.on_append(sequence, segment, batch);
+            self.producers.on_append((sequence, written.encoding), segment, batch, open.committed_end);
         }
         let batch = Batch { header, payload: written.records };
+        if header.flags.encoding() == types::Encoding::Kafka {
+            super::summary::RunningSummary::extend(&mut self.summary, segment, open.base, &batch);
+        }
         // Send to the followers first, so that the network round trip overlaps with the local write.
         set.replicate(ctx, &batch);
         let (local, tag) = (ctx.rt.config.node, WriteIo(segment, WriteStep::Append { from, end }));
@@ -146,8 +149,13 @@ impl RangeWriter {
 
     fn roll_if_full(&mut self, env: &mut Env<'_>, grown_by: u64) {
         let (open, config) = (self.state.expect_open(), &env.ctx.rt.config);
+        if open.bytes == grown_by
+            && let Some(age) = retention_rules::own_segment_age(&env.ctx.meta, self.id.topic)
+        {
+            env.ctx.rt.timers.set(WriteTimer::RollByAge(self.id), open.opened_at.plus(age));
+        }
         let is_full = open.bytes >= config.segment_bytes
-            // Well-compressed records could otherwise exceed the offset gap that `data_loss` reserves.
+            // Compressed or Kafka records could otherwise exceed the offset gap that `data_loss` reserves.
             || open.appended_end.since(open.base) >= data_loss::records_max(config.segment_bytes)
             // Resolving the topic's policy for every small append would be too slow.
             || open.bytes % BUDGET_CHECK_BYTES < grown_by

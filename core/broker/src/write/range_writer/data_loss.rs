@@ -95,8 +95,8 @@ fn has_lost_its_end(ctx: &Context, segment: SegmentId) -> bool {
 
 /// An upper bound on the number of records in a replica.
 pub(crate) fn replica_records_max(config: &Config) -> u64 {
-    // The last batch can overshoot the size limit by up to one request.
-    let last_batch = config.frame_bytes_max / limits::RECORD_BYTES_MIN;
+    // The last batch can overshoot the size limit by up to one request, or one converted Kafka batch.
+    let last_batch = config.frame_bytes_max.max(kafka::batch::NATIVE_BYTES_MAX) / limits::RECORD_BYTES_MIN;
     records_max(config.segment_bytes) + last_batch as u64
 }
 
@@ -142,7 +142,7 @@ impl Gaps {
     }
 }
 
-/// The record count at which a segment is full: its size divided by the smallest uncompressed record.
+/// The record count at which a segment is full: its size divided by the smallest native record.
 pub(crate) fn records_max(segment_bytes: u64) -> u64 {
     segment_bytes.max(limits::SEGMENT_BYTES_DEFAULT) / limits::RECORD_BYTES_MIN as u64
 }

@@ -18,6 +18,7 @@ mod prepared_segment;
 mod range;
 mod replication;
 mod sealer;
+mod summary;
 #[cfg(test)]
 mod test_access;
 
@@ -210,6 +211,7 @@ impl Ranges {
             }
             WriteTimer::CheckFollowers => self.check_followers(ctx),
             WriteTimer::ImprovePlacement => self.improve_placement(ctx),
+            WriteTimer::RollByAge(id) => self.update(ctx, id, RangeWriter::roll_if_aged),
             WriteTimer::RetrySeal(id) => self.update(ctx, id, RangeWriter::retry_seal),
             WriteTimer::SealIfQuarantined(id) => self.update(ctx, id, RangeWriter::on_read_failed),
             WriteTimer::Forward => unreachable!("the forwarder handles its own timer"),

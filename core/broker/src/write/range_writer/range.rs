@@ -40,6 +40,7 @@ pub(crate) struct RangeWriter {
     pub(crate) producers: Box<ProducerState>,
     /// Write load, for auto split.
     pub(crate) meter: Meter,
+    pub(super) summary: Option<Box<super::summary::RunningSummary>>,
 }
 
 /// The lifecycle of a range's active segment.
@@ -152,6 +153,7 @@ impl RangeWriter {
             state: WriterState::Idle,
             replica_set: None,
             waiting: VecDeque::new(),
+            summary: None,
             appended_at: append_times::recorded_floor(ctx, id),
             paused_at: None,
             rolled_at: None,

@@ -404,6 +404,7 @@ impl RangeWriter {
             let resumes_at = entry.next_start().unwrap_or(end);
             env.ctx.log(LogEvent::SegmentSealed { segment, end, cause });
             data_loss::log_data_loss(env.ctx, segment);
+            self.propose_summary(env.ctx, segment, end);
             if resumes_at == base {
                 env.ctx.propose(&Command::DeleteSegment { segment }, Proposal::Ignore);
             }

@@ -142,6 +142,20 @@ fn commands_match_golden_file() {
 }
 
 #[test]
+fn kafka_commands_match_golden_file() {
+    use crate::cluster::scram::{Changes, Mechanism};
+    let (node, incarnation) = (types::NodeId(1), types::Incarnation(2));
+    let addresses = [(0, NodeAddress::new(b"h:9092").unwrap())].into();
+    let verifiers = [(Mechanism::Sha256, Some("v".into())), (Mechanism::Sha512, None)].into();
+    let commands = [
+        Command::SetKafkaAddresses { node, incarnation, addresses },
+        Command::SetVerifiers { user: "ann".into(), changes: Changes { verifiers }, at: WallTime(7) },
+    ];
+    let lines = commands.map(|command| hex(&command.encode()));
+    assert_eq!(lines.join("\n"), include_str!("../golden/commands-kafka.hex").trim());
+}
+
+#[test]
 fn truncated_mutated_or_newer_snapshot_is_rejected() {
     let good = sample().encode_snapshot();
     for len in 0..good.len() {

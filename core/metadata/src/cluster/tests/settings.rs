@@ -4,12 +4,12 @@ use types::{Incarnation, NodeId};
 
 use super::*;
 
-fn add(cluster: &mut Cluster, id: u128) {
+pub(super) fn add(cluster: &mut Cluster, id: u128) {
     let (node, name, expected) = (NodeId(id), bytes(&format!("n{id}")), cluster.nodes_revision());
     run(cluster, &Command::AddNode(AddNode { node, name, peer: bytes("h:1"), expected }));
 }
 
-fn three_nodes(version: Version) -> Cluster {
+pub(super) fn three_nodes(version: Version) -> Cluster {
     let mut cluster = Cluster::new(version);
     for id in 1..=3 {
         add(&mut cluster, id);

@@ -115,6 +115,29 @@ fn commands_match_golden_file() {
 }
 
 #[test]
+fn kafka_commands_match_golden_file() {
+    let (topic, seq, group) = (OTHER, RangeSeq(1), types::GroupName::new(b"g").unwrap());
+    let (range, summary) = (RangeId { topic, seq }, Summary { timestamp_max: 8, lead_ms_max: 3 });
+    let members = vec![("a".into(), Some("row".into())), ("b".into(), None)];
+    let commands = [
+        Command::ForceSplit { range },
+        Command::PinTopic { topic, pin: Pin { user: "ann".to_owned(), at: WallTime(7), is_implicit: true } },
+        Command::UnpinTopic { topic },
+        Command::AddPartitions { topic, total: 5 },
+        Command::TrimRanges { topic, starts: vec![(seq, Offset(9))] },
+        Command::SummarizeSegment { segment: SegmentId { range, seq: SegmentSeq(2) }, summary },
+        Command::OpenCoordinator(OpenCoordinator {
+            name: types::TopicName::coordinator(5),
+            id: topic,
+            now: WallTime(7),
+        }),
+        Command::StoreGroup(StoreGroup { topic, epoch: 4, group, header: Some("h".into()), members }),
+    ];
+    let lines = commands.map(|command| hex(&command.encode()));
+    assert_eq!(lines.join("\n"), include_str!("../golden/commands-kafka.hex").trim());
+}
+
+#[test]
 fn truncated_mutated_or_newer_snapshot_is_rejected() {
     let good = sample().encode_snapshot();
     for len in 0..good.len() {

@@ -2,10 +2,12 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod chains;
 mod checks;
 mod fuzz;
 mod golden;
 mod histories;
+mod kafka_offsets;
 mod migrations;
 mod model;
 mod overlay;
@@ -15,6 +17,7 @@ mod ranges;
 mod resets;
 mod snapshots;
 mod steps;
+mod trim;
 mod view;
 
 use std::collections::BTreeMap;

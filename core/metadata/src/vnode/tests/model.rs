@@ -160,7 +160,15 @@ impl Model {
             Command::RemoveRanges { .. } | Command::RestoreTopic(_) => return Err(Refusal::UnknownCommand),
             Command::CreateTopicWith { .. }
             | Command::AlterTopic { .. }
+            | Command::PinTopic { .. }
+            | Command::UnpinTopic { .. }
+            | Command::AddPartitions { .. }
+            | Command::ForceSplit { .. }
             | Command::ExpireSegment { .. }
+            | Command::TrimRanges { .. }
+            | Command::SummarizeSegment { .. }
+            | Command::OpenCoordinator(_)
+            | Command::StoreGroup(_)
             | Command::PoliciesChanged => return Err(Refusal::UnknownCommand),
             Command::Upgrade { .. } => Reply::Upgraded(Version(1)),
         };
@@ -345,7 +353,7 @@ impl Model {
             let same = (sealed.length, sealed.byte_size, sealed.lost) == (length, byte_size, lost);
             return if same { Ok(Reply::SegmentSealed) } else { Err(Refusal::AlreadySealed) };
         }
-        segment.state = SegmentState::Sealed(Sealed { length, byte_size, lost, at });
+        segment.state = SegmentState::Sealed(Sealed { length, byte_size, lost, at, summary: None });
         let end = segment.start.0.checked_add(length + lost).ok_or(Refusal::InvalidLength)?;
         let range = self.range_mut(seal.segment.range).unwrap();
         range.sealed_end = end;

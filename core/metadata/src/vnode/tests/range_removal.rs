@@ -4,24 +4,24 @@ use proptest::prelude::*;
 
 use super::*;
 
-const REMOVE: Command = Command::RemoveRanges { topic: TOPIC, below: RangeSeq(u64::MAX) };
+pub(super) const REMOVE: Command = Command::RemoveRanges { topic: TOPIC, below: RangeSeq(u64::MAX) };
 
-fn id(seq: u64) -> RangeId {
+pub(super) fn id(seq: u64) -> RangeId {
     RangeId { seq: RangeSeq(seq), ..ROOT }
 }
 
-fn topic_at(version: Version, bits: u8) -> Vnode {
+pub(super) fn topic_at(version: Version, bits: u8) -> Vnode {
     let mut vnode = Vnode::new(version);
     run(&mut vnode, &create("orders", TOPIC, bits));
     vnode
 }
 
 #[track_caller]
-fn apply(vnode: &mut Vnode, command: Command) {
+pub(super) fn apply(vnode: &mut Vnode, command: Command) {
     vnode.execute(command).unwrap();
 }
 
-fn write(vnode: &mut Vnode, range: RangeId, length: u64, at: u64) {
+pub(super) fn write(vnode: &mut Vnode, range: RangeId, length: u64, at: u64) {
     let row = vnode.range(range).unwrap();
     let (segment, start, at) = (SegmentId { range, seq: row.next_segment_seq }, row.sealed_end, WallTime(at));
     let replicas = vec![NodeId(1)];
@@ -31,12 +31,12 @@ fn write(vnode: &mut Vnode, range: RangeId, length: u64, at: u64) {
     apply(vnode, Command::SealSegment(seal));
 }
 
-fn expire(vnode: &mut Vnode, is_expired: impl Fn(&(SegmentId, &Segment)) -> bool) {
+pub(super) fn expire(vnode: &mut Vnode, is_expired: impl Fn(&(SegmentId, &Segment)) -> bool) {
     let expired: Vec<_> = vnode.segments().filter(is_expired).map(|(id, _)| id).collect();
     expired.into_iter().for_each(|segment| apply(vnode, Command::DeleteSegment { segment }));
 }
 
-fn leaves(vnode: &Vnode) -> Vec<RangeId> {
+pub(super) fn leaves(vnode: &Vnode) -> Vec<RangeId> {
     vnode.leaf_ranges_of(TOPIC).map(|(id, _)| id).collect()
 }
 
@@ -154,6 +154,11 @@ fn ten_years_of_daily_splits_and_merges_use_bounded_metadata() {
     let topic = vnode.topic(TOPIC).unwrap();
     assert_eq!((topic.next_range_seq.0, topic.partition_count()), (1 + 3650 * 189, 64));
     assert_eq!([caught_up, span_position(0, 1024, 0)].map(|at| unread(&vnode, at)), [0, 1]);
+    // A forgotten offset becomes an earlier one, so that the consumer still learns of what it has missed.
+    let last = topic.partitions().last().unwrap();
+    let chain = vnode.chain(TOPIC, last.number).unwrap();
+    let round_trip = |offset| chain.offset_of(&[chain.position_at(offset)]).unwrap();
+    assert_eq!([9, last.base - 1].map(round_trip), [0, last.base - 1]);
 }
 
 /// Range 0 had five records and is removed. A group has read three of them.
@@ -187,7 +192,8 @@ fn only_version_3_takes_a_topic_with_removed_ranges() {
 #[test]
 fn recovery_ignores_a_leftover_replica_of_a_removed_range() {
     let (mut vnode, node, now) = (without_range_zero(), NodeId(1), WallTime(9));
-    let replica = LocalReplica { base: Offset(0), end: Offset(5), bytes: 1, sample_key: None };
+    let replica =
+        LocalReplica { base: Offset(0), end: Offset(5), bytes: 1, sample_key: None, has_kafka_batch: false };
     let (best, holders) = ([(segment(0), replica)].into(), [(segment(0), vec![node])].into());
     let mut recovered = Vnode::new(Version::V3);
     assert!(recovered.recover_topic(&vnode, TOPIC, &best, Survivor { node, former_peers: [None; 2], now }));

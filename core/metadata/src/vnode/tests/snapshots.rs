@@ -112,7 +112,9 @@ fn non_contiguous_segments_are_rejected() {
         let (start, replicas, opened_at) = (Offset(start), vec![NodeId(1)], WallTime(1));
         vnode.tables.segments.insert(id, Segment { start, replicas, opened_at, state });
     };
-    let sealed = |length| SegmentState::Sealed(Sealed { length, byte_size: 1, lost: 0, at: WallTime(1) });
+    let sealed = |length| {
+        SegmentState::Sealed(Sealed { length, byte_size: 1, lost: 0, at: WallTime(1), summary: None })
+    };
     assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 1, 5, sealed(1)));
     assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 0, 0, sealed(4)));
     assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 0, 0, sealed(6)));
@@ -142,7 +144,8 @@ fn non_contiguous_segments_are_rejected() {
 fn non_canonical_or_out_of_range_positions_are_rejected() {
     let set = |message, positions: Vec<SpanPosition>| {
         assert_inconsistent(message, |vnode| {
-            let committed = crate::vnode::position::GroupPositions { positions, committed_at: WallTime(1) };
+            let committed =
+                crate::vnode::position::GroupPositions { positions, committed_at: WallTime(1), kafka: None };
             vnode.tables.positions.set(TOPIC, GroupName::new(b"g").unwrap(), committed);
         });
     };

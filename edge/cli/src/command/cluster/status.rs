@@ -1,6 +1,6 @@
 //! `malachi cluster status`: the cluster's health as seen by the connected node.
 
-use client::{ClusterNode, ClusterStatus, NodeId, RingStep};
+use client::{ClusterStatus, NodeId, RingStep};
 use views::cluster::{Cluster, NodeNames};
 
 use super::Status;
@@ -15,7 +15,8 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     if args.json {
         return Ok(print::json(&view)?);
     }
-    let Cluster { cluster_id, raft_groups: total, degraded_groups, degraded, sick, warnings, .. } = view;
+    let Cluster { cluster_id, raft_groups: total, degraded_groups, degraded, sick, warnings, nodes, .. } =
+        view;
     let mut fields = summary(&status, &NodeNames::from_status(&status));
     fields.splice(..0, cluster_id.map(|id| ("cluster_id", id)));
     fields.push(("healthy_groups", format!("{} of {total}", total - degraded_groups)));
@@ -25,7 +26,7 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     for (field, text) in fields {
         print::line(&format_args!("{field}{}{}", print::separator(), print::printable(&text)))?;
     }
-    let mut table = Table::new(&[
+    let mut columns = vec![
         "NODE",
         "STATE",
         "HEALTH",
@@ -35,9 +36,13 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
         "CLIENT ADDRESS",
         "ATTRIBUTES",
         "ID",
-    ]);
-    for node in &status.nodes {
-        table.row(vec![
+    ];
+    if nodes.iter().any(|node| node.kafka.is_some()) {
+        columns.extend(["KAFKA ID", "KAFKA ADDRESS"]);
+    }
+    let mut table = Table::new(&columns);
+    for (node, view) in status.nodes.iter().zip(nodes) {
+        let mut row = vec![
             print::lossy(&node.name),
             node.state.name().to_owned(),
             node.health.name().to_owned(),
@@ -45,9 +50,12 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
             node.vnodes.to_string(),
             print::lossy(&node.peer),
             node.client.as_ref().map(|client| print::lossy(client)).unwrap_or_default(),
-            attributes(node).join(","),
+            view.attributes.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(","),
             node.node.to_string(),
-        ]);
+        ];
+        row.extend(view.kafka.into_iter().flat_map(|it| [it.id.to_string(), it.addresses.join(",")]));
+        row.resize(columns.len(), String::new());
+        table.row(row);
     }
     Ok(table.print("(no nodes)")?)
 }
@@ -81,13 +89,6 @@ fn summary(status: &ClusterStatus, names: &NodeNames) -> Vec<(&'static str, Stri
 
 fn describe_unregistered(node: NodeId) -> String {
     format!("{node} is connected, but is new, was removed, or has a duplicate name")
-}
-
-fn attributes(node: &ClusterNode) -> Vec<String> {
-    let pair = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
-        format!("{}={}", print::lossy(key), print::lossy(value))
-    };
-    node.attributes.iter().map(pair).collect()
 }
 
 pub(in crate::command) fn describe_step(step: RingStep) -> String {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use client::{Client, ClusterStatus, NodeState, Reason};
 use views::checkup::Status::{Fail, Unknown, Warn};
 use views::checkup::{Check, Finding};
-use views::cluster::Cluster;
+use views::cluster::{Cluster, Node};
 use views::policy::{EffectiveNumber, PolicySource, TopicPolicy};
 
 use super::nodes::Examined;
@@ -23,6 +23,9 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Exam
     let topics = topics(client, status).await;
     let mut findings =
         [raft_groups(client, status).await, upgrade(client).await, replication(status, &topics)].concat();
+    let registered = status.nodes.iter().filter(|node| node.incarnation > 0).map(Node::from);
+    let addresses = registered.map(|node| (node.name, node.kafka.map(|it| it.addresses).unwrap_or_default()));
+    findings.extend(super::kafka::check(&addresses.collect::<Vec<_>>()));
     // The other nodes already have an unknown result for these checks.
     let reported: Vec<&Examined> = nodes.iter().filter(|node| !node.shared_settings.is_empty()).collect();
     if !reported.is_empty() {

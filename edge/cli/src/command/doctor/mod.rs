@@ -3,6 +3,7 @@
 //! Each node checks itself. This command collects the reports, and adds what concerns the whole cluster.
 
 mod cluster;
+mod kafka;
 mod nodes;
 
 use std::process::ExitCode;

@@ -70,7 +70,9 @@ async fn ask(client: &Client, node: &ClusterNode, names: &NodeNames) -> Examined
 }
 
 fn unknown(checks: &[&'static str], detail: &str, fix: &str) -> Vec<Finding> {
-    checks.iter().flat_map(|check| Check::single(check, Unknown, detail, fix)).collect()
+    // The node table has the Kafka addresses.
+    let checks = checks.iter().filter(|check| **check != "kafka");
+    checks.flat_map(|check| Check::single(check, Unknown, detail, fix)).collect()
 }
 
 fn health(node: &ClusterNode, explanation: &Explanation, names: &NodeNames) -> Vec<Finding> {

@@ -1,6 +1,6 @@
 //! Shared drill infrastructure: configuration, seeded randomness and polling.
 //!
-//! A drill starts three brokers ([`rig`]) and clients that track acknowledgements ([`load`]). It injects
+//! A drill starts a cluster ([`rig`]) and clients that track acknowledgements ([`load`]). It injects
 //! faults one at a time and waits for recovery after each. At the end it verifies every record and every
 //! on-disk replica ([`replicas`]). Any violation panics.
 
@@ -8,6 +8,7 @@ pub(crate) mod chaos;
 pub(crate) mod checker;
 pub(crate) mod config;
 pub(crate) mod disks;
+pub(crate) mod kafka;
 pub(crate) mod load;
 pub(crate) mod metadata;
 pub(crate) mod overload;

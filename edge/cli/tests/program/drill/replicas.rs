@@ -147,7 +147,7 @@ fn compare_replicas(dirs: &[PathBuf], name: &str, compare_seals: bool) -> Result
     first.ok_or_else(|| "no nodes".to_owned())
 }
 
-/// Checks that every segment is identical on all nodes and that each range's segments are contiguous.
+/// Checks that every segment has three identical replicas and that each range's segments are contiguous.
 pub(crate) fn verify_all(dirs: &[PathBuf]) -> Result<Totals, String> {
     compare_all(dirs, true)
 }
@@ -162,7 +162,11 @@ fn compare_all(dirs: &[PathBuf], compare_seals: bool) -> Result<Totals, String> 
     let mut totals = Totals::default();
     let mut ranges: BTreeMap<RangeId, Vec<(Offset, Offset, bool)>> = BTreeMap::new();
     for name in &all {
-        let replica = compare_replicas(dirs, name, compare_seals)?;
+        let holders: Vec<PathBuf> = dirs.iter().filter(|dir| dir.join(name).exists()).cloned().collect();
+        if holders.len() != 3 {
+            return Err(format!("{name} should have three replicas, and is in {holders:?}"));
+        }
+        let replica = compare_replicas(&holders, name, compare_seals)?;
         let is_sealed = replica.meta.sealed_at.is_some();
         totals.segments += 1;
         totals.sealed += usize::from(is_sealed);

@@ -83,7 +83,7 @@ fn section(name: &str, config: DrillConfig, faults: &[FaultRecord], final_check:
     out
 }
 
-fn commit() -> String {
+pub(super) fn commit() -> String {
     let output = Command::new("git").args(["describe", "--always", "--dirty"]).output();
     output.map_or_else(
         |_| "unknown".to_owned(),

@@ -1,4 +1,4 @@
-//! A drill's three-node cluster, with fault injection and recovery checks.
+//! A drill's cluster, with fault injection and recovery checks.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,6 +20,7 @@ pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Small, so that many segments are sealed during a drill.
 const SEGMENT_BYTES: &str = "1048576";
 const TOPICS: usize = 3;
+const THREADS: &str = "MALACHI_CONNECTION_THREADS";
 
 /// Non-default settings for all nodes. The report lists them.
 pub(crate) const SETTINGS: [(&str, &str); 7] = [
@@ -45,14 +46,14 @@ pub(crate) enum Volumes {
     Ext4,
 }
 
-pub(crate) struct Rig {
+pub(crate) struct Rig<const N: usize = 3> {
     // Drop order matters: processes stop before their hosts, and volumes unmount before their directories are
     // removed.
-    brokers: [Option<Broker>; 3],
+    brokers: [Option<Broker>; N],
     _small_volume: Option<Volume>,
     /// One per node with [`Volumes::Ext4`], otherwise empty.
     pub(crate) disks: Vec<Ext4>,
-    pub(crate) nodes: [Node; 3],
+    pub(crate) nodes: [Node; N],
     pub(crate) runtime: Runtime,
     pub(crate) hosts: Hosts,
     pub(crate) topics: Vec<String>,
@@ -74,39 +75,7 @@ impl Rig {
         volumes: Volumes,
         configure: impl Fn(&mut Fixture),
     ) -> Self {
-        let hosts = Hosts::new(&["a", "b", "c"]);
-        let with_settings = |mut node: Node| {
-            node.fixture.env.extend(SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
-            configure(&mut node.fixture);
-            node
-        };
-        let a = with_settings(hosts.node(0, Addressing::Ipv4));
-        let seeds = a.seed_entry();
-        let others =
-            [1, 2].map(|index| with_settings(hosts.node(index, Addressing::Ipv4)).with_seeds(&seeds));
-        let [b, c] = others;
-        // Both threading modes meet every fault.
-        let nodes = [a, b, c.with_shared_thread()];
-        let (small_volume, disks) = match volumes {
-            Volumes::Plain => (None, Vec::new()),
-            Volumes::OneSmall { node, mib } => {
-                (Some(Volume::new(&nodes[node].fixture.log_dir(), mib)), Vec::new())
-            }
-            Volumes::Ext4 => (None, nodes.iter().map(|node| Ext4::new(&node.fixture)).collect()),
-        };
-        let expected = [&[" WARN "], expected].concat();
-        let mut rig = Self {
-            brokers: [None, None, None],
-            _small_volume: small_volume,
-            disks,
-            nodes,
-            runtime: runtime(),
-            hosts,
-            topics: (0..TOPICS).map(|index| format!("drill-{index}")).collect(),
-            expected,
-            began: Instant::now(),
-            faults: Vec::new(),
-        };
+        let mut rig = Self::prepare(expected, volumes, configure);
         rig.start_nodes(&[0, 1, 2]);
         wait_converged(&[&rig.nodes[0], &rig.nodes[1], &rig.nodes[2]]);
         for topic in rig.topics.clone() {
@@ -121,6 +90,47 @@ impl Rig {
         let load = Load::start(addresses, &self.topics);
         wait_for("every writer to make progress", || load.stalled_writer(&[0; TOPICS * 3]).is_none());
         load
+    }
+}
+
+impl<const N: usize> Rig<N> {
+    /// Creates the hosts and volumes, but starts no node.
+    pub(crate) fn prepare(
+        expected: &[&'static str],
+        volumes: Volumes,
+        configure: impl Fn(&mut Fixture),
+    ) -> Self {
+        let hosts = Hosts::new(&["a", "b", "c", "d", "e"][..N]);
+        let seeds = hosts.node(0, Addressing::Ipv4).seed_entry();
+        let nodes: [Node; N] = std::array::from_fn(|index| {
+            let mut node = hosts.node(index, Addressing::Ipv4);
+            node.fixture.env.extend(SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            configure(&mut node.fixture);
+            // By default, both threading modes meet every fault.
+            let threads = super::env_number(THREADS).unwrap_or([2, 2, 0, 0, 2][index]);
+            node.fixture.env.push((THREADS.to_owned(), threads.to_string()));
+            if index == 0 { node } else { node.with_seeds(&seeds) }
+        });
+        let (small_volume, disks) = match volumes {
+            Volumes::Plain => (None, Vec::new()),
+            Volumes::OneSmall { node, mib } => {
+                (Some(Volume::new(&nodes[node].fixture.log_dir(), mib)), Vec::new())
+            }
+            Volumes::Ext4 => (None, nodes.iter().map(|node| Ext4::new(&node.fixture)).collect()),
+        };
+        let expected = [&[" WARN "], expected].concat();
+        Self {
+            brokers: [const { None }; N],
+            _small_volume: small_volume,
+            disks,
+            nodes,
+            runtime: runtime(),
+            hosts,
+            topics: (0..TOPICS).map(|index| format!("drill-{index}")).collect(),
+            expected,
+            began: Instant::now(),
+            faults: Vec::new(),
+        }
     }
 
     pub(crate) fn start_node(&mut self, index: usize) {
@@ -194,7 +204,7 @@ impl Rig {
         match random.below(3) {
             0 => self.leader(),
             1 => self.busiest(),
-            _ => random.below(3),
+            _ => random.below(N),
         }
     }
 
@@ -205,8 +215,12 @@ impl Rig {
 
     /// The node that is primary for the most active segments.
     pub(crate) fn busiest(&self) -> usize {
-        let count = |index: &usize| self.nodes[*index].metric("malachi_open_segments").unwrap_or(0);
-        (0..3).max_by_key(count).expect("the cluster has three nodes")
+        self.highest("malachi_open_segments")
+    }
+
+    /// The node with the highest value of a metric.
+    pub(crate) fn highest(&self, metric: &str) -> usize {
+        (0..N).max_by_key(|index| self.nodes[*index].metric(metric)).expect("the cluster has nodes")
     }
 
     pub(crate) fn log_dirs(&self) -> Vec<PathBuf> {
@@ -221,13 +235,13 @@ impl Rig {
     }
 
     /// Describes why the cluster is unhealthy, if it is.
-    fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         for node in &self.nodes {
             if !node.is_ready() {
                 return Some(format!("{} is not ready", node.name));
             }
             let expected = [
-                ("malachi_peers_up", 2),
+                ("malachi_peers_up", N as u64 - 1),
                 ("malachi_raft_groups_leaderless", 0),
                 ("malachi_segments_unavailable", 0),
                 ("malachi_stopped_ranges", 0),
@@ -291,7 +305,7 @@ impl Rig {
         log(&format!("converged after {convergence_time:.1?}; client errors: {:?}", outcome.errors));
         let (records, duplicates) = self.read_back(&outcome);
         let raft_groups = super::metadata::assert_equal(&self.nodes);
-        for index in 0..3 {
+        for index in 0..N {
             self.stop(index);
         }
         let totals =

@@ -1,6 +1,8 @@
 //! Checks the alert rules and the Grafana dashboard in `deploy` with Prometheus's own tools.
 
 use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
@@ -14,8 +16,9 @@ use crate::process::{Fixture, ports, raw, wait_for, wait_until, write};
 const ALERTS: &str = "deploy/prometheus/alerts.yml";
 const ALERT_TESTS: &str = "deploy/prometheus/alerts.test.yml";
 const TOKEN: &str = "the-scrape-token-of-this-test";
-/// Series that exist only once a consumer loses records, or is about to, or only with TLS.
-const ABSENT_WHILE_HEALTHY: [&str; 4] = [
+/// Series that exist only after an error, or once a consumer loses records or is about to, or only with TLS.
+const ABSENT_WHILE_HEALTHY: [&str; 5] = [
+    "malachi_kafka_errors_total",
     "malachi_tls_certificate_expiry_timestamp_seconds",
     "malachi_tls_reload_failing",
     "malachi_retention_skips_total",
@@ -98,6 +101,16 @@ fn selectors(query: &str) -> impl Iterator<Item = &str> {
     })
 }
 
+/// Gives the Kafka port a response with an error, and a connection to close.
+fn misuse_kafka(port: u16) {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    // Metadata 0 for the invalid topic name "/".
+    stream.write_all(b"\0\0\0\x11\0\x03\0\0\0\0\0\x01\0\0\0\0\0\x01\0\x01/").unwrap();
+    stream.read_exact(&mut [0; 4]).unwrap();
+    stream.write_all(b"GET / HTTP/1.1\r\n").unwrap();
+    drop(stream.read_to_end(&mut Vec::new()));
+}
+
 #[test]
 fn every_alert_has_a_runbook_entry_and_a_test() {
     let (alerts, tests, runbook) = (read(ALERTS), read(ALERT_TESTS), read("docs/operators/alerts.md"));
@@ -121,6 +134,10 @@ fn alerts_fire_as_their_test_cases_expect() {
 #[ignore = "needs prometheus"]
 fn every_panel_and_alert_finds_its_series_in_a_real_scrape() {
     let fixture = Fixture::new().with("MALACHI_METRICS_TOKEN", TOKEN).with("MALACHI_LAG_INTERVAL_MS", "200");
+    let [kafka_port] = ports::allocate();
+    let fixture = fixture
+        .with("MALACHI_KAFKA_PORT", &kafka_port.to_string())
+        .with("MALACHI_KAFKA_ANONYMOUS_USER", "admin");
     let _broker = fixture.start();
     let prometheus = Prometheus::scraping(&fixture);
     let mut client = fill(&fixture, "orders", &["first"]);
@@ -139,6 +156,9 @@ fn every_panel_and_alert_finds_its_series_in_a_real_scrape() {
         let has_data = wait_until(|| {
             // Latencies exist only while there is traffic between scrapes.
             call(&mut client, &raw::produce("orders", &["more"]));
+            if query.contains("malachi_kafka_") {
+                misuse_kafka(kafka_port);
+            }
             prometheus.query(&query).iter().any(|series| labels.iter().all(|label| series[label].is_string()))
         });
         assert!(has_data, "no data for {query} with {labels:?}: {}", prometheus.data("/api/v1/targets"));

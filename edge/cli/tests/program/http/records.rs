@@ -462,3 +462,20 @@ fn reader_neither_undoes_a_reset_nor_waits_beyond_the_end() {
     let path = format!("{RECORDS}?cursor={}", String::from_utf8_lossy(&beyond.encode()));
     assert_eq!(api.get(&path).error(), "400 errors.records.position_beyond_end");
 }
+
+#[test]
+fn cursor_of_a_fixed_topic_outlasts_added_partitions() {
+    let rig = Rig::start(Fixture::new());
+    let api = &rig.admin;
+    api.delete("/api/v1/topics/t").ok();
+    api.post("/api/v1/topics", json!({ "topic": "t", "fixed": true, "ranges": 3 })).ok();
+    produce(api, 0..3 * KEYS).ok();
+    let firsts = ORDERS.map(|order| get(api, &format!("order={order}&key=k1&limit=1")).ok());
+    assert_eq!(api.send("PATCH", "/api/v1/topics/t", r#"{"ranges":5}"#).ok()["partitions"], 5);
+    for (order, first) in ORDERS.iter().zip(&firsts) {
+        let rest = get(api, &format!("order={order}&key=k1&cursor={}", cursor(first))).ok();
+        assert_eq!(rest["records"].as_array().unwrap().len(), 2, "{order}");
+        let token = cursor(&rest).split('.').next().unwrap();
+        assert_eq!(types::cursor::Cursor::decode(token.as_bytes()).unwrap().positions.len(), 5);
+    }
+}

@@ -82,6 +82,11 @@ impl Fixture {
         self.dir.path().join("raft")
     }
 
+    /// The file to which every run of the broker appends its log.
+    pub(crate) fn output_path(&self) -> PathBuf {
+        self.dir.path().join(format!("output-{}", std::process::id()))
+    }
+
     pub(crate) fn address(&self) -> String {
         let host = &self.host;
         if host.contains(':') { format!("[{host}]:{}", self.port) } else { format!("{host}:{}", self.port) }
@@ -158,7 +163,7 @@ impl Fixture {
 
     /// Starts a broker without waiting for readiness.
     pub(crate) fn spawn(&self) -> Broker {
-        let log = self.dir.path().join(format!("output-{}", std::process::id()));
+        let log = self.output_path();
         let file = std::fs::File::options().create(true).append(true).open(&log).unwrap();
         let child = self.server_command().stdout(Stdio::null()).stderr(file).spawn().unwrap();
         Broker { child, log, allowed_logs: Vec::new() }

@@ -27,7 +27,8 @@ const WAIT: Duration = Duration::from_secs(2);
 /// Times are the broker's append times in Unix milliseconds, not the producer's timestamps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// Only records with exactly this key. Ranges that cannot hold it are not read.
+    /// Only records with exactly this key. Ranges that cannot hold it are not read, but any range of a topic for
+    /// Kafka producers can. A following scan fails with `topic_pinned` when its topic becomes one.
     pub key: Option<Bytes>,
     /// Only records appended at or after this time.
     pub since_ms: Option<u64>,
@@ -62,6 +63,7 @@ impl Client {
             plan = Merge::new(layout.clone(), plan, Direction::Backward).last(&mut source, count).await?;
         }
         let tail = follows.then(|| end_of(&layout, source.selection.key.as_deref())).transpose()?;
+        source.follows_slot = source.selection.key.is_some() && !layout.has_unrouted_keys;
         Ok(Scanner { source, stored: Merge::new(layout, plan, Direction::Forward), tail })
     }
 }
@@ -127,7 +129,10 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
     if layout.topic != start.topic {
         return Err(Error::TopicDeleted);
     }
-    let slot = source.selection.key.as_ref().map(|key| layout.slot_of(key));
+    if source.follows_slot && layout.has_unrouted_keys {
+        return Err(Error::Refused(wire::Reason::TopicPinned));
+    }
+    let slot = source.selection.key.as_ref().and_then(|key| layout.slot_of(key));
     let mut plan = Plan::new();
     for (&seq, range) in &layout.ranges {
         let span = slot.unwrap_or(range.span);
@@ -149,7 +154,7 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
 
 /// The cursor after the last record of `layout`, for one key or for all.
 fn end_of(layout: &Layout, key: Option<&[u8]>) -> Result<Bytes, Error> {
-    let slot = key.map(|key| layout.slot_of(key));
+    let slot = key.and_then(|key| layout.slot_of(key));
     let mut positions = Vec::new();
     for (&seq, range) in &layout.ranges {
         let span = slot.unwrap_or(range.span);

@@ -54,6 +54,8 @@ pub(super) struct Source {
     pub(super) selection: Selection,
     pub(super) on_event: Box<dyn FnMut(&Event) + Send>,
     pub(super) fail_on_loss: bool,
+    /// Whether the cursor for new records covers only the key's hash slot.
+    pub(super) follows_slot: bool,
     is_reconnecting: bool,
 }
 
@@ -67,6 +69,7 @@ impl Source {
             selection,
             on_event: Box::new(|_| {}),
             fail_on_loss: true,
+            follows_slot: false,
             is_reconnecting: false,
         }
     }
@@ -134,9 +137,9 @@ impl Source {
     /// Waits up to `wait` for the records after `cursor`.
     pub(super) async fn poll(&mut self, cursor: Bytes, wait: Duration) -> Result<Fetched, Error> {
         let (topic, max, wait_ms) = (self.topic.clone(), limits::FETCH_RECORDS_MAX, wait.as_millis() as u32);
-        let request = match self.selection.key {
-            Some(_) => Request::FetchSpan(FetchSpan { topic, cursor, until: None, max, wait_ms }),
-            None => Request::FetchCompressed(Fetch {
+        let request = match self.follows_slot {
+            true => Request::FetchSpan(FetchSpan { topic, cursor, until: None, max, wait_ms }),
+            false => Request::FetchCompressed(Fetch {
                 topic,
                 cursor: Some(cursor),
                 max,

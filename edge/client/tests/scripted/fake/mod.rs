@@ -316,7 +316,13 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ImportUser { .. }
         | Request::DescribeUsers { .. }
         | Request::Backup(_)
+        | Request::DescribeKafkaGroup { .. }
         | Request::DescribeLayout { .. }
+        | Request::DescribeSetup { .. }
+        | Request::CreateFixedTopic { .. }
+        | Request::AddPartitions { .. }
+        | Request::PinTopic { .. }
+        | Request::ForceSplitRange { .. }
         | Request::FetchSpan(_)
         | Request::FinalizeUpgrade
         | Request::ResetGroup(_)

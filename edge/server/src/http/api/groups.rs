@@ -122,7 +122,7 @@ struct ResetGroup {
     time_ms: Option<u64>,
     /// Only with `group`: the name or id of another group of this topic.
     source_group: Option<String>,
-    /// Reset even if the group has members, which then follow. A dry run needs this too.
+    /// Reset even if the group has native members, which then follow. A dry run needs this too.
     #[serde(default)]
     force: bool,
     /// Report the resulting lag without changing the position.

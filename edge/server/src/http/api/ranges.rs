@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use serde::Deserialize;
-use types::keyspace::{KeyHash, Keyspace};
+use types::Keyspace;
 use types::limits::LIST_ITEMS_MAX;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -78,7 +78,7 @@ async fn find_ranges(
     }
 }
 
-/// Give exactly one of the two fields.
+/// Give either `range` or `key`.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct SplitRange {
@@ -86,6 +86,9 @@ struct SplitRange {
     range: Option<u64>,
     /// Split the range that owns this key. Repeat the request to isolate a hot key.
     key: Option<String>,
+    /// Split even if the topic is pinned, which remaps the keys of Kafka producers.
+    #[serde(default)]
+    force: bool,
 }
 
 /// Split a range into two halves
@@ -107,7 +110,13 @@ async fn split_range(
         (None, Some(key)) => range_of(&mut caller, &topic, &key).await?,
         _ => return Err(ApiError::invalid("give either range or key")),
     };
-    match caller.request(Request::SplitRange { topic: wire_name(&topic), range }).await? {
+    let name = wire_name(&topic);
+    let request = if body.force {
+        Request::ForceSplitRange { topic: name, range }
+    } else {
+        Request::SplitRange { topic: name, range }
+    };
+    match caller.request(request).await? {
         Payload::Split { left, right } => Ok(Json(RangeSplit { topic, range, left, right })),
         _ => Err(ApiError::unexpected_reply()),
     }
@@ -115,7 +124,7 @@ async fn split_range(
 
 async fn range_of(caller: &mut Caller, topic: &str, key: &str) -> Result<u64, ApiError> {
     let routes = ask!(caller, Request::Routes { topic: wire_name(topic) }, Routes)?;
-    let layout = Keyspace::from_bits(routes.keyspace_bits).zip(KeyHash::from_id(routes.key_hash));
+    let layout = Keyspace::from_bits(routes.keyspace_bits).zip(routes.hash());
     let (keyspace, hash) = layout.ok_or_else(ApiError::unexpected_reply)?;
     let position = u64::from(keyspace.position(hash, key.as_bytes()).0);
     let owns = |range: &RangeInfo| {

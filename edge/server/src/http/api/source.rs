@@ -5,7 +5,7 @@ use views::cluster::NodeNames;
 use views::{Source, wire_name};
 use wire::Request;
 use wire::request::{Depth, Subject};
-use wire::response::{ClusterStatus, Explanation, RingPage, SegmentPage};
+use wire::response::{ClusterStatus, Explanation, KafkaGroup, RingPage, SegmentPage};
 
 use super::{ApiError, Caller};
 
@@ -54,6 +54,11 @@ impl Source for Caller {
 
     async fn explain(&mut self, subject: Subject) -> Result<Explanation, ApiError> {
         Ok(*ask!(self, Request::Explain(subject), Explanation)?)
+    }
+
+    async fn kafka_group(&mut self, topic: &str, group: &[u8]) -> Result<Option<KafkaGroup>, ApiError> {
+        let request = Request::DescribeKafkaGroup { topic: wire_name(topic), group: wire_name(group) };
+        Ok(ask!(self, request, KafkaGroup)?.map(|group| *group))
     }
 
     async fn segments(

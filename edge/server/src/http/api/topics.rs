@@ -1,5 +1,7 @@
 //! Lists, creates, describes, alters, seals and deletes topics.
 
+use std::collections::BTreeMap;
+
 use axum::http::StatusCode;
 use broker::Role;
 use client::topic_setup::{self, Change, Limit, Requester, SetupError, TopicSettings};
@@ -7,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use views::topic::{Topic, TopicCreated, TopicDeleted, TopicSealed};
+use views::topic::{ListedTopic, Topic, TopicCreated, TopicDeleted, TopicSealed, TopicSetup};
 use views::{Page, quantity, wire_name};
 use wire::{Payload, Reason, Request};
 
@@ -34,13 +36,13 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
 #[utoipa::path(
     get, path = "/api/v1/topics", tag = "topics",
     params(Prefix, Paging),
-    responses((status = 200, description = "Topics, sorted by name", body = Page<Topic>)),
+    responses((status = 200, description = "Topics, sorted by name", body = Page<ListedTopic>)),
 )]
 async fn list_topics(
     mut caller: Caller,
     Query(Prefix { prefix }): Query<Prefix>,
     Query(paging): Query<Paging>,
-) -> Result<Json<Page<Topic>>, ApiError> {
+) -> Result<Json<Page<ListedTopic>>, ApiError> {
     let max = paging.limit()?;
     let request =
         Request::ListTopics { prefix: prefix.map(Into::into), after: paging.after.map(Into::into), max };
@@ -49,10 +51,13 @@ async fn list_topics(
     let deadline = std::time::Instant::now() + SIZING_TIME;
     let mut topics = Vec::with_capacity(page.topics.len());
     for summary in &page.topics {
-        let has_time = std::time::Instant::now() < deadline;
-        topics.push(if has_time { Topic::gather(&mut caller, summary).await } else { summary.into() });
+        let has_time = || std::time::Instant::now() < deadline;
+        let topic = if has_time() { Topic::gather(&mut caller, summary).await } else { summary.into() };
+        let request = Request::DescribeSetup { topic: wire_name(&topic.topic) };
+        let setup = if has_time() { ask!(caller, request, Setup).ok() } else { None };
+        topics.push(ListedTopic { topic, kind: setup.map(|setup| setup.kind.into()) });
     }
-    Ok(Json(Page::new(topics, page.more, |last| last.topic.clone())))
+    Ok(Json(Page::new(topics, page.more, |last| last.topic.topic.clone())))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -70,15 +75,21 @@ struct CreateTopic {
     /// Number of active ranges. It can only grow.
     #[schema(minimum = 1, maximum = 16384)]
     ranges: Option<u32>,
-    /// Age at which records are deleted: a duration with a unit, `off` or `default`. Needs the admin role.
+    /// Age at which records are deleted: a duration with a unit, `off` or `default`. Needs `admin` or `manage`.
     #[schema(example = "7d")]
     retention: Option<String>,
-    /// Size above which the topic's oldest records are deleted, `off` or `default`. Needs the admin role.
+    /// Size above which the topic's oldest records are deleted, `off` or `default`. Needs `admin` or `manage`.
     #[schema(example = "10GB")]
     retention_size: Option<String>,
-    /// Replicas of each segment. Needs the admin role.
+    /// Replicas of each segment. Needs `admin` or `manage`.
     #[schema(minimum = 1, maximum = 16)]
     replicas: Option<u8>,
+    /// Create Kafka's kind of partitions, which can be added but neither split nor merge.
+    #[serde(default)]
+    fixed: bool,
+    /// Settings by Kafka's names, such as `cleanup.policy`. Null is the default. Needs `admin` or `manage`.
+    #[serde(default)]
+    settings: BTreeMap<String, Option<String>>,
 }
 
 /// An absent setting stays as it is.
@@ -88,18 +99,23 @@ struct AlterTopic {
     /// Number of active ranges. It can only grow.
     #[schema(minimum = 1, maximum = 16384)]
     ranges: Option<u32>,
-    /// Age at which records are deleted: a duration with a unit, `off` or `default`. Needs the admin role.
+    /// Age at which records are deleted: a duration with a unit, `off` or `default`. Needs `admin` or `manage`.
     #[schema(example = "7d")]
     retention: Option<String>,
-    /// Size above which the topic's oldest records are deleted, `off` or `default`. Needs the admin role.
+    /// Size above which the topic's oldest records are deleted, `off` or `default`. Needs `admin` or `manage`.
     #[schema(example = "10GB")]
     retention_size: Option<String>,
-    /// Replicas of each segment. Needs the admin role.
+    /// Replicas of each segment. Needs `admin` or `manage`.
     #[schema(minimum = 1, maximum = 16)]
     replicas: Option<u8>,
-    /// Return to the cluster's replication factor. Needs the admin role.
+    /// Return to the cluster's replication factor. Needs `admin` or `manage`.
     #[serde(default)]
     default_replicas: bool,
+    /// Stop splits and merges, as Kafka producers need, or allow them again.
+    pinned: Option<bool>,
+    /// Settings by Kafka's names, such as `cleanup.policy`. Null is the default. Needs `admin` or `manage`.
+    #[serde(default)]
+    settings: BTreeMap<String, Option<String>>,
 }
 
 impl AlterTopic {
@@ -122,6 +138,9 @@ impl AlterTopic {
             )?,
             replicas: self.replicas,
             default_replicas: self.default_replicas,
+            fixed: false,
+            pinned: self.pinned,
+            named: self.settings.into_iter().collect(),
         })
     }
 }
@@ -168,10 +187,27 @@ async fn create_topic(
     mut caller: Caller,
     Json(body): Json<CreateTopic>,
 ) -> Result<(StatusCode, Json<TopicCreated>), ApiError> {
-    let CreateTopic { topic, keyspace_bits, if_not_exists, ranges, retention, retention_size, replicas } =
-        body;
-    let settings =
-        AlterTopic { ranges, retention, retention_size, replicas, default_replicas: false }.parse()?;
+    let CreateTopic {
+        topic,
+        keyspace_bits,
+        if_not_exists,
+        ranges,
+        retention,
+        retention_size,
+        replicas,
+        fixed,
+        settings,
+    } = body;
+    let settings = AlterTopic {
+        ranges,
+        retention,
+        retention_size,
+        replicas,
+        default_replicas: false,
+        pinned: None,
+        settings,
+    };
+    let settings = TopicSettings { fixed, ..settings.parse()? };
     match topic_setup::create(&mut caller, &topic, keyspace_bits, settings, drop).await {
         Ok(()) => Ok((StatusCode::CREATED, Json(TopicCreated { topic, created: true }))),
         Err(SetupError::Failed(error)) if if_not_exists && error.is(Reason::AlreadyExists) => {
@@ -182,9 +218,17 @@ async fn create_topic(
 }
 
 #[derive(Serialize, ToSchema)]
-struct TopicAltered {
+struct TopicDescription {
     #[serde(flatten)]
     topic: Topic,
+    #[serde(flatten)]
+    setup: TopicSetup,
+}
+
+#[derive(Serialize, ToSchema)]
+struct TopicAltered {
+    #[serde(flatten)]
+    topic: TopicDescription,
     /// One sentence for each of the topic's own limits that its policy overrides. Absent if there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     overridden: Vec<String>,
@@ -202,10 +246,10 @@ async fn preview_alter_topic(
     Path(path): Path<TopicPath>,
     Json(body): Json<AlterTopic>,
 ) -> Result<Json<RetentionPreview>, ApiError> {
-    preview(caller, Change::Alter(&path.topic, body.parse()?)).await
+    preview(caller, Change::Alter(&path.topic, &body.parse()?)).await
 }
 
-/// Change a topic's range count, retention or replication factor
+/// Change a topic's range count, pin, retention or other settings
 #[utoipa::path(
     patch, path = "/api/v1/topics/{topic}", tag = "topics",
     params(TopicPath),
@@ -217,7 +261,14 @@ async fn alter_topic(
     Path(path): Path<TopicPath>,
     Json(body): Json<AlterTopic>,
 ) -> Result<Json<TopicAltered>, ApiError> {
-    caller.require(Role::Operator).await?;
+    if let Err(denied) = caller.require(Role::Operator).await {
+        // An empty change tests for a `manage` grant. A viewer must not get as far as a partial change.
+        let nothing = Request::AlterTopic { topic: wire_name(&path.topic), settings: Default::default() };
+        caller
+            .request(nothing)
+            .await
+            .map_err(|it| if it.is(Reason::PermissionDenied) { denied } else { it })?;
+    }
     let overridden = topic_setup::alter(&mut caller, &path.topic, body.parse()?, drop).await?;
     Ok(Json(TopicAltered { topic: describe_topic(caller, Path(path)).await?.0, overridden }))
 }
@@ -226,15 +277,16 @@ async fn alter_topic(
 #[utoipa::path(
     get, path = "/api/v1/topics/{topic}", tag = "topics",
     params(TopicPath),
-    responses((status = 200, description = "Its state and totals", body = Topic)),
+    responses((status = 200, description = "Its state, totals, kind and settings", body = TopicDescription)),
 )]
 async fn describe_topic(
     mut caller: Caller,
     Path(TopicPath { topic }): Path<TopicPath>,
-) -> Result<Json<Topic>, ApiError> {
+) -> Result<Json<TopicDescription>, ApiError> {
+    let setup = *ask!(caller, Request::DescribeSetup { topic: wire_name(&topic) }, Setup)?;
     let request = Request::DescribeTopic { topic: wire_name(topic), from_range: 0, max: 1 };
     let summary = ask!(caller, request, Topic)?.summary;
-    Ok(Json(Topic::gather(&mut caller, &summary).await))
+    Ok(Json(TopicDescription { topic: Topic::gather(&mut caller, &summary).await, setup: setup.into() }))
 }
 
 /// Make a topic permanently read-only

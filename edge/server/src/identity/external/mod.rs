@@ -57,6 +57,10 @@ pub(crate) struct ExternalLogin {
 }
 
 impl ExternalLogin {
+    pub(crate) fn accepts_certificates(&self) -> bool {
+        self.certificates.is_ok()
+    }
+
     pub(crate) fn is_jwt_enabled(&self) -> bool {
         !matches!(self.tokens, Err(Reason::OidcAuthDisabled))
     }

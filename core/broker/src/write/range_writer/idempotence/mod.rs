@@ -9,7 +9,11 @@
 //! - A request that is neither a known duplicate nor provably new is refused.
 //! - A request that names a predecessor is appended after that predecessor or not at all.
 //! - A duplicate gets the outcome and the offsets of the original, and waits for it if necessary.
+//!
+//! Kafka batches have a [`kafka_table`] of their own. They do not say when they were first sent, so none is
+//! provably new: one whose producer is unknown after recovery is appended.
 
+mod kafka_table;
 mod quorum;
 mod state_recovery;
 mod table;
@@ -17,8 +21,11 @@ mod table;
 use std::collections::BTreeSet;
 
 use metadata::vnode::Segment;
-use types::{KeySpan, Offset, ProducerSequence, RangeId, SegmentId, SegmentSeq, TopicId, WallTime, limits};
+use types::{
+    Encoding, KeySpan, Offset, ProducerSequence, RangeId, SegmentId, SegmentSeq, TopicId, WallTime, limits,
+};
 
+use self::kafka_table::{KafkaTable, Status};
 pub(super) use self::quorum::QuorumChecks;
 use self::state_recovery::StateRecovery;
 use self::table::{ProducerTable, RequestStatus};
@@ -29,10 +36,14 @@ use crate::metadata::Catalog;
 use crate::payload::{KeyLayout, Records};
 use crate::probe::probe;
 
+/// As in Kafka, because some of its clients retry without a deadline. Only while memory is to spare.
+const KAFKA_PRODUCER_IDLE_MS: u64 = 24 * 3_600_000;
+
 /// The deduplication state of one range.
 #[derive(Debug, Default)]
 pub(crate) struct ProducerState {
     table: ProducerTable,
+    kafka: KafkaTable,
     recovery: StateRecovery,
     /// The latest segment whose appends all went through this table.
     last: Option<SegmentId>,
@@ -45,7 +56,8 @@ pub(crate) struct ProducerState {
 impl ProducerState {
     /// The numbers of tracked producers and requests.
     pub(crate) fn len(&self) -> (usize, usize) {
-        self.table.len()
+        let (native, kafka) = (self.table.len(), self.kafka.len());
+        (native.0 + kafka.0, native.1 + kafka.1)
     }
 
     fn classify(&self, sequence: &ProducerSequence) -> RequestStatus {
@@ -53,9 +65,18 @@ impl ProducerState {
     }
 
     /// Records a request that was appended as `batch`.
-    pub(crate) fn on_append(&mut self, sequence: &ProducerSequence, segment: SegmentId, batch: StoredBatch) {
+    pub(crate) fn on_append(
+        &mut self,
+        (sequence, encoding): (&ProducerSequence, Encoding),
+        segment: SegmentId,
+        batch: StoredBatch,
+        committed_end: Offset,
+    ) {
         self.last = Some(segment);
-        self.table.on_append(sequence, batch);
+        match encoding {
+            Encoding::Native(_) => self.table.on_append(sequence, batch),
+            Encoding::Kafka => self.kafka.on_append(sequence, batch, committed_end),
+        }
     }
 }
 
@@ -71,6 +92,7 @@ impl RangeWriter {
                 || ctx.meta.segment(last).and_then(Segment::end) == Some(base)
         };
         if producers.last.replace(segment).is_some_and(ends_at_base) {
+            producers.kafka.truncate(self.id.seq, base);
             return producers.table.truncate(base);
         }
         probe!("write: another primary has outdated the producer table", producers.len().1 > 0);
@@ -80,7 +102,7 @@ impl RangeWriter {
         let bound = self.appended_at.max(registered_at.min(ctx.rt.wall));
         let rewind = append_times::find_rewind(ctx, self.id, bound).unwrap_or_default();
         (producers.started_at, producers.rewound_from) = (bound, rewind.from);
-        producers.table = ProducerTable::default();
+        (producers.table, producers.kafka) = Default::default();
         producers.recovery = StateRecovery::before(segment, base, bound, rewind.is_recent);
         producers.recovery.advance_frontiers(&ctx.meta, self.id);
     }
@@ -94,6 +116,9 @@ impl RangeWriter {
     ) -> Option<PendingAppend> {
         let (wall, producers) = (env.ctx.rt.wall, &self.producers);
         match request.records.sequence {
+            Some(sequence) if request.records.encoding == Encoding::Kafka => {
+                return self.deduplicate_kafka(env, sequence, request);
+            }
             Some(sequence) if sequence.first_sent_at > self.latest_send_time(wall) => {
                 env.shared.dedup.clock_ahead += 1;
                 env.complete(&request, Err(Error::ClockAhead(wall.0)));
@@ -182,6 +207,58 @@ impl RangeWriter {
         None
     }
 
+    fn deduplicate_kafka(
+        &mut self,
+        env: &mut Env<'_>,
+        sequence: ProducerSequence,
+        request: PendingAppend,
+    ) -> Option<PendingAppend> {
+        let (ProducerState { kafka, recovery, .. }, stats) = (&mut *self.producers, &mut env.shared.dedup);
+        if kafka.needs_older_frames(&sequence) {
+            recovery.advance_frontiers(&env.ctx.meta, self.id);
+            let timestamp = request.records.kafka_timestamp_max();
+            // An earlier batch of this producer may be waiting for the current read.
+            if recovery.is_reading() || recovery.may_find_original(timestamp, env.ctx.rt.wall) {
+                if recovery.has_failed() {
+                    stats.unreadable += 1;
+                    env.complete(&request, Err(Error::Unavailable));
+                    return None;
+                }
+                recovery.read_next_chunk(env, self.id);
+                return Some(request);
+            }
+        }
+        match kafka.classify(&sequence, request.records.count) {
+            Status::New => self.append_batch(env, request, None),
+            Status::Duplicate(original) => {
+                stats.duplicates += 1;
+                let range = RangeId { seq: original.range, ..self.id };
+                let at = env.ctx.meta.state_for(range.topic).segment_at(range, original.base);
+                let sealed = at.filter(|(_, entry)| !entry.is_active()).map(|(segment, _)| segment);
+                probe!("kafka: a duplicate's original is in a sealed segment", sealed.is_some());
+                probe!("kafka: a duplicate's original is in an ancestor", range != self.id);
+                if sealed.is_some_and(|it| !env.shared.quorum_checks.is_stored_on_quorum(env.ctx, it)) {
+                    env.complete(&request, Err(Error::NoQuorum));
+                } else if range == self.id {
+                    self.wait_for_original(env, original, request);
+                } else {
+                    env.complete(&request, Ok(Some(original)));
+                }
+            }
+            Status::Fenced => {
+                probe!("kafka: a batch arrives after its producer's next epoch");
+                stats.fenced += 1;
+                env.complete(&request, Err(Error::Fenced));
+            }
+            Status::Early => {
+                probe!("kafka: a batch arrives without its predecessor");
+                env.complete(&request, Err(Error::OutOfOrder));
+            }
+            Status::WrongSequence => env.complete(&request, Err(Error::WrongSequence)),
+        }
+        None
+    }
+
     /// Completes a duplicate together with its original.
     fn wait_for_original(&mut self, env: &mut Env<'_>, original: StoredBatch, request: PendingAppend) {
         let (open, end) = (self.state.expect_open(), original.end());
@@ -245,7 +322,8 @@ fn records_outside(
     spans: &[KeySpan],
 ) -> Option<Records> {
     let metadata = meta.state_for(topic).topic(topic)?;
-    records.outside(spans, KeyLayout::of(metadata), sequence.keyless_position(metadata.keyspace)).ok()
+    let keyless = sequence.keyless_position(metadata.keyspace, metadata.key_hash);
+    records.outside(spans, KeyLayout::of(metadata), keyless).ok()
 }
 
 impl Ranges {
@@ -256,11 +334,17 @@ impl Ranges {
             let range = self.writers.get_mut(id).expect("the range was listed in this step");
             let idle_cutoff = range.appended_at.max(ctx.rt.wall).0.saturating_sub(limits::PRODUCER_IDLE_MS);
             range.producers.table.evict_until(WallTime(idle_cutoff));
+            range.producers.kafka.evict_until(WallTime(ctx.rt.wall.0.saturating_sub(KAFKA_PRODUCER_IDLE_MS)));
             requests += range.producers.len().1;
         }
         if !is_last {
             self.producer_requests = requests;
             return;
+        }
+        if requests > ctx.rt.config.budget.producer_requests {
+            let idle_cutoff = WallTime(ctx.rt.wall.0.saturating_sub(limits::PRODUCER_IDLE_MS));
+            self.writers.values_mut().for_each(|range| range.producers.kafka.evict_until(idle_cutoff));
+            requests = self.writers.values().map(|range| range.producers.len().1).sum();
         }
         while requests > ctx.rt.config.budget.producer_requests {
             // Evict from the largest tables, so that a flood of producer ids hurts only its own topics.
@@ -270,6 +354,7 @@ impl Ranges {
             for range in self.writers.values_mut() {
                 if range.producers.len().1 > largest / 2 {
                     range.producers.table.evict_oldest();
+                    range.producers.kafka.evict_oldest();
                 }
                 requests += range.producers.len().1;
             }

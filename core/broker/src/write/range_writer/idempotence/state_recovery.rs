@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::vnode::Vnode;
-use storage::format::batch::Batch;
+use storage::format::batch::{Batch, Flags};
 use storage::store;
 use types::{
     KeySpan, NodeId, Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeId, SegmentId, WallTime,
@@ -24,8 +24,14 @@ use super::table::FoundIn;
 use super::{Env, RangeWriter};
 use crate::api::append::StoredBatch;
 use crate::metadata::Catalog;
+use crate::payload;
 use crate::probe::probe;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
+
+/// Multiplies the budget for a Kafka batch that is recent, and yet older than all recovered frames.
+const LIKELY_RETRY_BUDGETS: u32 = 16;
+/// How far a Kafka producer's clock is taken to be ahead.
+const KAFKA_CLOCK_LEAD_MS: u64 = 2000;
 
 /// Recovery progress for one range. The default value means that nothing is known and nothing can be read.
 #[derive(Debug)]
@@ -38,8 +44,8 @@ pub(crate) struct StateRecovery {
     failed: bool,
     /// Frames may be dated after their frontier's bound.
     is_rewound: bool,
-    bytes_left: u64,
-    reads_left: u32,
+    bytes_read: u64,
+    reads: u32,
     /// The segment that started this recovery. Used to discard stale replies.
     attempt: Option<SegmentId>,
 }
@@ -75,6 +81,9 @@ struct ChunkRead {
     tried: Vec<NodeId>,
     /// Offset and append time of the chunk's first frame.
     first: Option<(Offset, WallTime)>,
+    /// The Kafka batches so far. They count only once the chunk is complete: until then, the retry of a
+    /// later one would look like its producer's next batch.
+    kafka: Vec<(ProducerSequence, StoredBatch)>,
 }
 
 impl Default for StateRecovery {
@@ -95,8 +104,8 @@ impl StateRecovery {
             pending: None,
             failed: false,
             is_rewound: false,
-            bytes_left: limits::PRODUCER_READ_BYTES_MAX,
-            reads_left: limits::PRODUCER_READS_MAX,
+            bytes_read: 0,
+            reads: 0,
             attempt: None,
         }
     }
@@ -119,7 +128,29 @@ impl StateRecovery {
 
     /// Whether reading another chunk is allowed and could lower the bound.
     pub(super) fn has_more(&self) -> bool {
-        let has_budget = self.reads_left > 0 && self.bytes_left > 0;
+        self.has_more_within(1)
+    }
+
+    /// Whether another chunk could hold the original of a Kafka batch with this largest timestamp.
+    ///
+    /// That is usually when the batch was made. Applications may set any other, so it only extends the search.
+    pub(super) fn may_find_original(&self, timestamp: WallTime, now: WallTime) -> bool {
+        let made_at = WallTime(timestamp.0.saturating_sub(KAFKA_CLOCK_LEAD_MS));
+        let recent = WallTime(now.0.saturating_sub(limits::PRODUCER_IDLE_MS));
+        let budgets = if made_at > recent { LIKELY_RETRY_BUDGETS } else { 1 };
+        // An unreachable old segment must not block a producer of old timestamps for good.
+        let gives_up = self.failed && made_at <= recent;
+        // After an outage, or by a fast clock, the original is not recent. Its timestamp may be ahead too, and
+        // one far in the future says nothing.
+        let earliest = WallTime(timestamp.0.saturating_sub(limits::PRODUCER_IDLE_MS));
+        let is_plausible = (earliest > now || self.bound() >= earliest) && !gives_up;
+        ((self.unknown_until() > recent || is_plausible) && self.has_more())
+            || (self.bound() >= made_at && self.has_more_within(budgets) && !gives_up)
+    }
+
+    fn has_more_within(&self, budgets: u32) -> bool {
+        let has_budget = self.reads < budgets * limits::PRODUCER_READS_MAX
+            && self.bytes_read < u64::from(budgets) * limits::PRODUCER_READ_BYTES_MAX;
         has_budget && self.latest().is_some_and(|index| self.frontiers[index].bound == self.bound())
     }
 
@@ -205,6 +236,7 @@ impl StateRecovery {
                 from,
                 tried: Vec::new(),
                 first: None,
+                kafka: Vec::new(),
             });
             assert!(self.send_read(env), "a segment has at least one replica");
         }
@@ -296,12 +328,15 @@ impl RangeWriter {
         }
         pending.first.get_or_insert((first.header.base_offset, first.header.append_time));
         pending.from = last.header.end_offset();
-        let bytes = batches.iter().map(|batch| batch.header.frame_len()).sum();
-        recovery.bytes_left = recovery.bytes_left.saturating_sub(bytes);
-        recovery.reads_left = recovery.reads_left.saturating_sub(1);
+        recovery.bytes_read += batches.iter().map(|batch| batch.header.frame_len()).sum::<u64>();
+        recovery.reads += 1;
         let frontier = recovery.frontiers[pending.frontier];
+        pending.kafka.extend(kafka_batches(&env.ctx.meta, self.id, frontier.range, &batches));
         let chunk_done = pending.from >= frontier.end;
         if chunk_done && let Some((end, bound)) = pending.first {
+            for (sequence, batch) in pending.kafka.iter().rev() {
+                self.producers.kafka.on_recovered(sequence, *batch, self.producers.started_at);
+            }
             let frontier = &mut recovery.frontiers[pending.frontier];
             (frontier.end, frontier.bound) = (end.min(frontier.end), bound.min(frontier.bound));
             recovery.pending = None;
@@ -314,14 +349,14 @@ impl RangeWriter {
         self.continue_chunk(env);
     }
 
-    /// Adds the requests in `batches` to the table. `source` is this range or one of its ancestors.
+    /// Adds the native requests in `batches` to the table. `source` is this range or one of its ancestors.
     fn record_recovered_batches(&mut self, meta: &Catalog, source: RangeId, batches: &[Batch]) {
         let vnode = meta.state_for(self.id.topic);
         let span_of = |id: RangeId| vnode.range(id).map(|range| range.span);
         let (Some(span), Some(source_span)) = (span_of(self.id), span_of(source)) else { return };
         for header in batches.iter().map(|batch| &batch.header) {
             let producer = header.producer;
-            if producer.id == 0 {
+            if producer.id == 0 || header.flags.has(Flags::KAFKA) {
                 continue;
             }
             let sequence = ProducerSequence {
@@ -366,6 +401,22 @@ impl RangeWriter {
         self.append_waiting(env);
         self.producers.recovery.failed = false;
     }
+}
+
+/// The idempotent Kafka batches of `source` that were sent to the partition of the range `id`. Of a split
+/// partition, the lower half keeps the number and the sequences.
+fn kafka_batches(
+    meta: &Catalog,
+    id: RangeId,
+    source: RangeId,
+    batches: &[Batch],
+) -> impl Iterator<Item = (ProducerSequence, StoredBatch)> {
+    let start_of = |id: RangeId| meta.state_for(id.topic).range(id).map(|range| range.span.start());
+    let batches = if start_of(id) == start_of(source) { batches } else { &[] };
+    batches.iter().filter_map(move |batch @ Batch { header, .. }| {
+        let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
+        Some((payload::kafka_sequence(batch)?, StoredBatch { range: source.seq, base, count, time }))
+    })
 }
 
 /// Spans are aligned blocks, so they overlap only if one contains the other.

@@ -1,5 +1,6 @@
 //! Login by certificate and by token, and the checks that precede any login.
 
+mod kafka_port;
 mod provider;
 mod tokens;
 
@@ -45,7 +46,8 @@ fn log_in(fixture: &Fixture, login: &Request) -> Result<(RawClient, String), Rea
 
 #[test]
 fn a_verified_certificate_logs_in_as_its_user() {
-    let (mut fixture, api) = with_console(Fixture::new());
+    let (fixture, kafka) = kafka_port::with_kafka(Fixture::new());
+    let (mut fixture, api) = with_console(fixture);
     for line in [
         "init --dir . n1=127.0.0.1",
         "client --dir . consumer",
@@ -86,7 +88,7 @@ fn a_verified_certificate_logs_in_as_its_user() {
     assert_cli_fails(&fixture, &wrong_password, "account_locked");
 
     cli(&fixture, "user role consumer viewer --ca ca.pem").unwrap();
-    let me = |api: &Http, name: Option<&str>| {
+    let secure = |stream, name: Option<&str>| {
         let load =
             |name: &str| CertificateDer::from_pem_file(path(&fixture, &format!("{name}.pem"))).unwrap();
         let mut roots = rustls::RootCertStore::empty();
@@ -100,8 +102,13 @@ fn a_verified_certificate_logs_in_as_its_user() {
             }
         };
         let tls = rustls::ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap()).unwrap();
-        api.send_over(rustls::StreamOwned::new(tls, api.connect()), "GET", "/api/v1/me", "")
+        rustls::StreamOwned::new(tls, stream)
     };
+    let serves_kafka =
+        |name| kafka_port::Client(secure(kafka_port::connect(kafka).0, name)).address().is_some();
+    assert!(serves_kafka(Some("consumer")) && serves_kafka(None));
+    assert!(!serves_kafka(Some("stranger")), "a refused certificate must not become the anonymous user");
+    let me = |api: &Http, name| api.send_over(secure(api.connect(), name), "GET", "/api/v1/me", "");
     assert_eq!(me(&api, Some("consumer")).ok()["username"], "consumer");
     assert_eq!(me(&api, Some("stranger")).error(), "401 errors.auth.invalid_credentials");
     assert_eq!(me(&api, None).error(), "401 errors.auth.authentication_required");

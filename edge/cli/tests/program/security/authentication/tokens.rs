@@ -7,7 +7,7 @@ use client::{Batch, Client, Credentials, Options, Record, TokenSource};
 use wire::{Reason, Request};
 
 use super::provider::Provider;
-use super::{assert_cli_fails, cli, log_in, path};
+use super::{assert_cli_fails, cli, kafka_port, log_in, path};
 use crate::http::client::{Http, with_console};
 use crate::process::consume::next_records;
 use crate::process::raw::{self, text};
@@ -33,6 +33,7 @@ fn bearer(http: &Http, token: &str) -> Http {
 #[ignore = "needs node"]
 fn tokens_work_everywhere_and_a_new_key_is_fetched_on_demand() {
     let (mut provider, fixture) = Provider::start();
+    let (fixture, kafka) = kafka_port::with_kafka(fixture);
     let (fixture, api) = with_console(fixture);
     let broker = start(&fixture);
     broker.wait_for_output("loaded the OIDC provider's keys");
@@ -48,6 +49,12 @@ fn tokens_work_everywhere_and_a_new_key_is_fetched_on_demand() {
     let forged = [admin.rsplit_once('.').unwrap().0, consumer.rsplit_once('.').unwrap().1].join(".");
     assert_eq!(bearer(&api, &forged).get("/api/v1/me").error(), "401 errors.auth.invalid_credentials");
     assert!(!broker.wait_for_output("invalid_signature").contains(&stranger));
+    let mut client = kafka_port::connect(kafka);
+    for (token, is_valid) in [(&consumer, true), (&consumer, true), (&forged, false)] {
+        let login = client.offer("OAUTHBEARER", format!("n,,\x01auth=Bearer {token}\x01\x01"));
+        assert_eq!(login.is_ok_and(|it| (1..=600_000).contains(&it.session_lifetime_ms)), is_valid);
+        assert_eq!(client.address().is_some(), is_valid);
+    }
 
     // The next periodic fetch is minutes away.
     provider.ask("keys ec");

@@ -215,7 +215,7 @@ mod tests {
             range(0..4, &[1, 2], &[], 1, vec![]),
         ];
         let (keyspace, ranges) = (Keyspace::from_bits(2).unwrap(), (0..).map(RangeSeq).zip(ranges).collect());
-        Layout { topic: TopicId(1), keyspace, hash: KeyHash::Xxh32, ranges }
+        Layout { topic: TopicId(1), keyspace, hash: KeyHash::Xxh32, ranges, has_unrouted_keys: false }
     }
 
     /// The windows of a complete read that passes through its token after each one.

@@ -126,8 +126,6 @@ async fn fetch_window(
 
 /// Whether the record belongs to the position, which may cover only a part of its range.
 fn is_in_span(layout: &Layout, position: SpanPosition, offset: Offset, stored: &Stored) -> bool {
-    position.span.contains(match &stored.record.key {
-        Some(key) => layout.keyspace.position(layout.hash, key),
-        None => layout.ranges[&position.range].span.keyless_position(layout.hash, offset),
-    })
+    let span = layout.ranges[&position.range].span;
+    position.span.contains(span.stored_position(layout.hash, stored.record.key.as_deref(), offset))
 }

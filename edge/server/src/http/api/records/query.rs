@@ -197,7 +197,7 @@ impl Read {
     }
 
     fn key_slot(&self, layout: &Layout) -> Option<KeySpan> {
-        self.filter.key.as_ref().map(|key| layout.slot_of(key))
+        self.filter.key.as_ref().and_then(|key| layout.slot_of(key))
     }
 
     /// The cursor's positions for the keys of this read. Fails if some are missing, as after a change of
@@ -214,9 +214,22 @@ impl Read {
             let time = times.get(index).copied().flatten();
             wanted.covers(span).then_some(Progress { position: SpanPosition { span, ..*position }, time })
         };
-        let selected: Vec<_> = cursor.positions.iter().enumerate().filter_map(narrow).collect();
+        let mut selected: Vec<_> = cursor.positions.iter().enumerate().filter_map(narrow).collect();
         let covered: u64 = selected.iter().map(|progress| progress.position.span.size()).sum();
-        if covered == wanted.size() { Ok(selected) } else { Err(invalid_cursor()) }
+        if covered < wanted.size().min(layout.keyspace.routed_size(layout.hash)) {
+            return Err(invalid_cursor());
+        }
+        if covered < wanted.size() {
+            // The topic is fixed, and may have more partitions by now.
+            let end = selected.last().map_or(0, |last| last.position.span.end());
+            selected.extend(layout.ranges.iter().filter(|(_, it)| it.span.start() >= end).map(
+                |(&range, it)| Progress {
+                    position: SpanPosition { range, span: it.span, next: Offset::ZERO },
+                    time: None,
+                },
+            ));
+        }
+        Ok(selected)
     }
 }
 

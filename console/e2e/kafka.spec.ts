@@ -1,0 +1,64 @@
+import { produce } from "./support/seed";
+import { button, confirm, expect, expectAccessible, test } from "./support/test";
+
+test("a fixed topic is created, grown and configured", async ({ page, cluster }) => {
+  const dialog = page.getByRole("dialog");
+  await page.goto("/topics");
+  await button(page, "Create topic").click();
+  await dialog.getByLabel("Name").fill("kafka.fixed");
+  await dialog.getByLabel("Kind").selectOption("fixed");
+  await dialog.getByLabel("Partitions", { exact: true }).fill("3");
+  await confirm(page, "Create");
+  await expect(page.getByText("Fixed at 3 partitions")).toBeVisible();
+  await button(page, "Add partitions").click();
+  await dialog.getByLabel("New total").fill("5");
+  await confirm(page, "Add");
+  await expect(page.getByRole("listbox", { name: "Keyspace map" }).getByRole("option")).toHaveCount(5);
+  await expect(button(page, "Merge range")).toBeDisabled();
+
+  await produce(cluster, "kafka.fixed", 2);
+  await page.getByRole("link", { name: "Policy" }).click();
+  await button(page, "Change a setting").click();
+  await dialog.getByLabel("Name").fill("retention.ms");
+  await dialog.getByLabel("Value").fill("1000");
+  await button(page, "Save").click();
+  await expect(dialog).toContainText("kafka.fixed: 2 records");
+  await dialog.getByLabel("Value").fill("86400000");
+  await confirm(page, "Save");
+  await expect(page.getByRole("region", { name: "Topic settings" })).toContainText("retention.ms86400000");
+
+  await page.goto("/topics?prefix=kafka.fixed");
+  await expect(page.getByRole("cell", { name: "Fixed", exact: true })).toBeVisible();
+  await cluster.api("DELETE", "/topics/kafka.fixed");
+});
+
+test("a Kafka client's pin, group and brokers are shown", async ({ page, cluster }) => {
+  const [topic, group] = ["kafka.pinned", "night shift/é"];
+  await cluster.api("POST", "/topics", { topic });
+  cluster.kcat("-P", "-t", topic).stdin!.end("one\n");
+  await page.goto(`/topics/${topic}/`);
+  await expect(page.getByText("Pinned at 1 partition by a Kafka write of admin")).toBeVisible();
+  await button(page, "Split range").click();
+  await confirm(page, "Split and remap keys");
+  await button(page, "Unpin topic").click();
+  await confirm(page, "Unpin");
+  await expect(page.getByText(/^Elastic.* 2 partitions/)).toBeVisible();
+
+  const consumer = cluster.kcat("-G", group, "-Xclient.id=till-7", "-Xauto.offset.reset=earliest", topic);
+  await page.goto(`/topics/${topic}/groups`);
+  await page.getByRole("link", { name: group }).click();
+  await expect(page.getByText("Kafka group · classic protocol · range assignor")).toBeVisible();
+  await expect(page.getByText("Stable", { exact: true })).toBeVisible();
+  await expect(page.getByRole("table", { name: "Members" })).toContainText(/till-7 · \/?127.0.0.1.*0, 1/);
+  await expect(button(page, "Reset position")).toBeDisabled();
+  await expectAccessible(page);
+  consumer.kill();
+  await expect(page.getByText("Empty", { exact: true })).toBeVisible();
+  await button(page, "Reset position").click();
+  await confirm(page, "Reset");
+
+  await page.goto("/cluster?node=n1@127.0.0.1");
+  await expect(page.getByRole("dialog")).toContainText(/Kafka broker id[1-3]/);
+  await expect(page.getByRole("dialog")).toContainText(cluster.kafkaAddress());
+  await cluster.api("DELETE", `/topics/${topic}`);
+});

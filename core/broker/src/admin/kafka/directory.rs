@@ -1,0 +1,247 @@
+//! The cached list of all topics, for which some Kafka clients ask every few seconds.
+//!
+//! - Each request waits for a round that started after it arrived, and concurrent requests share one.
+//! - A round reads each vnode's digest behind a read barrier. It lists the topics again only if a digest has
+//!   changed or the list is old, so new topics show at once and new primaries soon.
+//! - A topic leaves the list only if its vnode confirms that. Otherwise an outage would make the consumers that
+//!   subscribe by pattern drop it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::cluster::Pattern;
+use types::{Codec, Instant, TopicName, VnodeId, limits};
+use wire::Reason;
+
+use super::{allowed, describe};
+use crate::admin::census::{Barriers, Census, Findings, Question, Tally};
+use crate::admin::cluster_wide::Waiter;
+use crate::admin::{Outcome, PENDING};
+use crate::api::event::{ConnectionId, RequestId};
+use crate::api::kafka::admin::{Reply, Topic, VisibleTopic};
+use crate::api::session::{Operation, Session};
+use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::runtime::scan::{Scan, Visit};
+
+const AGE_MAX: Duration = Duration::from_secs(5);
+/// A page has this many scan steps' worth of partitions, divided among the vnodes.
+const PAGE_STEPS: usize = 8;
+
+#[derive(Debug, Default)]
+pub(crate) struct Directory {
+    topics: BTreeMap<TopicName, Arc<Topic>>,
+    /// Each vnode's digest from before its topics were listed.
+    digests: BTreeMap<VnodeId, u128>,
+    listed_at: Option<Instant>,
+    round: Option<Round>,
+    /// The requests that need the next round.
+    queued: Vec<(RequestId, Session)>,
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    waiting: Vec<(RequestId, Session)>,
+    is_listing: bool,
+    /// Where the last page ended.
+    after: Option<TopicName>,
+    /// The vnodes that have missed an answer in this round.
+    silent: BTreeSet<VnodeId>,
+}
+
+/// The key of a row in [`Findings::rows`].
+#[derive(Debug, Codec)]
+#[repr(u8)]
+enum Key {
+    Digest(VnodeId) = 0,
+    Topic(TopicName) = 1,
+    /// A vnode has used up its part of the page with this topic.
+    PageEnd(TopicName) = 2,
+}
+
+#[derive(Debug, Default)]
+struct Page {
+    digests: BTreeMap<VnodeId, u128>,
+    topics: BTreeMap<TopicName, Arc<Topic>>,
+    /// The page is complete up to and including this name. `None` on the last page.
+    end: Option<TopicName>,
+}
+
+impl Directory {
+    pub(super) fn list(
+        &mut self,
+        ctx: &mut Context,
+        census: &mut Census<Waiter>,
+        id: RequestId,
+        session: &Session,
+    ) -> Outcome {
+        if self.queued.len() >= limits::PENDING_FETCHES_MAX {
+            return Err(Reason::Overloaded);
+        }
+        self.queued.push((id, session.clone()));
+        self.start_round(ctx, census);
+        PENDING
+    }
+
+    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+        for requests in self.round.iter_mut().map(|round| &mut round.waiting).chain([&mut self.queued]) {
+            requests.retain(|(id, _)| id.connection != connection);
+        }
+    }
+
+    fn start_round(&mut self, ctx: &mut Context, census: &mut Census<Waiter>) {
+        if self.round.is_none() && !self.queued.is_empty() {
+            self.round = Some(Round { waiting: std::mem::take(&mut self.queued), ..Round::default() });
+            census.start(ctx, Waiter::Directory, Question::Digests, Barriers::All, None);
+        }
+    }
+
+    pub(in crate::admin) fn on_tally(
+        &mut self,
+        ctx: &mut Context,
+        census: &mut Census<Waiter>,
+        tally: Tally,
+    ) {
+        let mut round = self.round.take().expect("a census of the directory has a round");
+        let page = Page::from(tally.found);
+        // While the ring changes, an absent topic may belong to any vnode.
+        let is_moving = ctx.meta.cluster().topology().is_some_and(|ring| ring.pending.is_some());
+        if tally.failure.is_some() && (is_moving || tally.missing.is_empty()) {
+            round.silent.extend(ctx.meta.all_vnodes());
+        }
+        round.silent.extend(tally.missing);
+        let is_done =
+            if round.is_listing { self.apply(ctx, &mut round, page) } else { self.is_current(ctx, &page) };
+        if !is_done {
+            // Without barriers, the members of a vnode that lacks a quorum answer too.
+            let question = Question::Partitions { after: round.after.clone() };
+            self.round = Some(Round { is_listing: true, ..round });
+            return census.start(ctx, Waiter::Directory, question, Barriers::None, None);
+        }
+        for vnode in round.silent.into_iter().filter(|vnode| round.is_listing && ctx.meta.is_partial(*vnode))
+        {
+            // This node may never have listed the vnode, but knows the topics that it uses.
+            let state = ctx.meta.vnode_state(vnode);
+            let loaded = state.topics().filter_map(|(id, row)| describe(&ctx.meta, state, id, row));
+            self.topics.extend(loaded.map(|topic| (topic.name.clone(), Arc::new(topic))));
+        }
+        for (id, session) in round.waiting {
+            ctx.reply(id, Reply::AllTopics(self.visible_to(ctx, &session)));
+        }
+        self.start_round(ctx, census);
+    }
+
+    fn is_current(&self, ctx: &Context, page: &Page) -> bool {
+        self.listed_at.is_some_and(|at| ctx.rt.now.since(at) < AGE_MAX)
+            && page.digests.iter().all(|(vnode, digest)| self.digests.get(vnode) == Some(digest))
+    }
+
+    /// Returns whether that was the last page.
+    fn apply(&mut self, ctx: &Context, round: &mut Round, page: Page) -> bool {
+        if round.after.is_none() {
+            self.digests = page.digests;
+        }
+        self.digests.retain(|vnode, _| !round.silent.contains(vnode));
+        let end = page.end.filter(|end| Some(end) > round.after.as_ref());
+        let covered = (
+            round.after.take().map_or(Bound::Unbounded, Bound::Excluded),
+            end.clone().map_or(Bound::Unbounded, Bound::Included),
+        );
+        let absent =
+            self.topics.range(covered).map(|(name, _)| name).filter(|it| !page.topics.contains_key(*it));
+        let deleted: Vec<_> =
+            absent.filter(|it| !round.silent.contains(&ctx.meta.vnode_for_name(it))).cloned().collect();
+        deleted.iter().for_each(|name| drop(self.topics.remove(name)));
+        self.topics.extend(page.topics);
+        (round.after, self.listed_at) = (end, Some(ctx.rt.now));
+        round.after.is_none()
+    }
+
+    /// Checks only the topics that the user's grants name. The rest have what global permissions allow.
+    fn visible_to(&self, ctx: &Context, session: &Session) -> Vec<VisibleTopic> {
+        let mut granted = BTreeMap::new();
+        for (_, pattern) in
+            ctx.meta.cluster().grants_of(&session.user).filter(|(it, _)| *it != Operation::Group)
+        {
+            let (Pattern::Exact(first) | Pattern::Prefix(first)) = &pattern;
+            let count = if let Pattern::Exact(_) = pattern { 1 } else { usize::MAX };
+            let rest = self.topics.range::<str, _>((Bound::Included(&**first), Bound::Unbounded)).take(count);
+            granted.extend(rest.take_while(|(name, _)| name.as_str().starts_with(&**first)));
+        }
+        let global = allowed(ctx, session, "");
+        let visible = |topic: &Arc<Topic>| {
+            let name = &topic.name;
+            let allowed =
+                if granted.contains_key(name) { allowed(ctx, session, name.as_str()) } else { global };
+            (allowed != [None; 3]).then(|| VisibleTopic { topic: Arc::clone(topic), allowed })
+        };
+        if global == [None; 3] {
+            return granted.values().copied().filter_map(visible).collect();
+        }
+        self.topics.values().filter_map(visible).collect()
+    }
+}
+
+impl From<Findings> for Page {
+    fn from(found: Findings) -> Self {
+        let mut page = Self::default();
+        for (key, value) in found.rows {
+            match Key::from_bytes(key) {
+                Ok(Key::Digest(vnode)) => page.digests.extend(u128::from_bytes(value).map(|it| (vnode, it))),
+                Ok(Key::Topic(name)) => {
+                    page.topics.extend(Topic::from_bytes(value).map(|it| (name, Arc::new(it))))
+                }
+                Ok(Key::PageEnd(name)) => page.end = page.end.take().into_iter().chain([name]).min(),
+                Err(_) => {}
+            }
+        }
+        page
+    }
+}
+
+/// Answers [`Question::Digests`].
+pub(crate) fn add_digest(meta: &Catalog, vnode: VnodeId, found: &mut Findings) {
+    let digest = meta.vnode_state(vnode).topics_digest();
+    found.rows.entry(Key::Digest(vnode).to_bytes()).or_insert_with(|| digest.to_bytes());
+}
+
+/// Answers [`Question::Partitions`] for one vnode.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    scan: Scan<TopicName>,
+    partitions: usize,
+}
+
+impl Listing {
+    /// Returns whether the answer is complete.
+    pub(crate) fn step(
+        &mut self,
+        ctx: &Context,
+        vnode: VnodeId,
+        after: Option<&TopicName>,
+        budget: &mut usize,
+        found: &mut Findings,
+    ) -> bool {
+        add_digest(&ctx.meta, vnode, found);
+        let state = ctx.meta.vnode_state(vnode);
+        let vnodes = ctx.meta.cluster().topology().map_or(1, |topology| topology.ring.len());
+        let partitions_max = ctx.rt.config.scan_batch_max.saturating_mul(PAGE_STEPS) / vnodes;
+        let rows = |last: Option<TopicName>| {
+            let last = last.or_else(|| after.cloned());
+            let rows = state.topics_from(last.as_ref().map_or("", TopicName::as_str));
+            rows.map(|row| (row.1.name.clone(), row)).filter(move |(name, _)| Some(name) != last.as_ref())
+        };
+        self.scan.step(budget, rows, |name, (id, row)| {
+            let Some(topic) = describe(&ctx.meta, state, id, row) else { return Visit::Cost(1) };
+            found.rows.insert(Key::Topic(name.clone()).to_bytes(), topic.to_bytes());
+            self.partitions += topic.partitions.len();
+            if self.partitions < partitions_max {
+                return Visit::Cost(topic.partitions.len());
+            }
+            found.rows.insert(Key::PageEnd(name).to_bytes(), Default::default());
+            Visit::Finish
+        })
+    }
+}

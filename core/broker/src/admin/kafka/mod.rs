@@ -1,0 +1,203 @@
+//! Answers the node requests behind Kafka's Metadata and administration requests.
+
+pub(super) mod directory;
+pub(super) mod native_members;
+pub(super) mod topic_ids;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use metadata::cluster::{NodeState, Policy};
+use metadata::vnode::{self, TopicState, Vnode};
+use storage::store::Status;
+use types::{SegmentId, TopicId, TopicName};
+use wire::Reason;
+
+use super::{Admin, Outcome, ready, text, topics};
+use crate::api::event::{RequestId, VolumeSpace};
+use crate::api::kafka::admin::{
+    Cluster, Grant, LogDir, Member, Partition, Reply, Request, Setting, Topic, VisibleTopic,
+};
+use crate::api::kafka::{Listener, Request as AnyRequest};
+use crate::api::session::{Operation, Role, Session};
+use crate::auth;
+use crate::context::Context;
+use crate::deferred::Freshness;
+use crate::metadata::{Catalog, brokers, placement_rules, topic_settings};
+use crate::runtime::tags::admin::Closure;
+
+/// Kafka's list of ACLs has no pages.
+const GRANTS_LISTED_MAX: usize = 100_000;
+
+impl Admin {
+    pub(super) fn dispatch_kafka(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        request: AnyRequest,
+    ) -> Outcome {
+        if let AnyRequest::Scram(request) = request {
+            return super::users::on_scram_request(ctx, id, request);
+        }
+        let AnyRequest::Admin(request) = request else { return Err(Reason::UnknownApiKey) };
+        match request {
+            Request::Cluster(listener) => ready(Reply::Cluster(cluster(ctx, session, listener)?)),
+            Request::Topic(name) => ready(topic(ctx, session, &name)),
+            Request::AllTopics => self.directory.list(ctx, &mut self.census, id, session),
+            Request::TopicNames(topics) => self.topic_ids.resolve(ctx, &mut self.census, id, session, topics),
+            Request::DeleteTopic(name, topic) => {
+                ctx.meta.topic_by_name(&name).filter(|(it, _)| *it == topic).ok_or(Reason::NoSuchTopic)?;
+                topics::delete(ctx, id, &Some(text(name.as_str())), Closure::Delete)
+            }
+            Request::Settings { topic, .. } => {
+                let row = ctx.meta.topic_by_name(&topic).filter(|(_, row)| row.state != TopicState::Deleting);
+                ready(settings(ctx, Some(row.ok_or(Reason::NoSuchTopic)?.1)))
+            }
+            Request::DefaultSettings => ready(settings(ctx, None)),
+            Request::BrokerSettings => ready(broker_settings(ctx, session)?),
+            Request::LogDir { after } => ready(log_dir(ctx, session, after, self.observations().log_space())),
+            Request::Grants(users) => ready(grants(&ctx.meta, users.as_ref())?),
+        }
+    }
+}
+
+/// See `requirements::freshness`. A removal of ACLs must not miss a grant.
+pub(super) fn freshness(request: &AnyRequest) -> Option<Freshness<'_>> {
+    match request {
+        AnyRequest::Scram(_) | AnyRequest::Admin(Request::Grants(_)) => Some(Freshness::Cluster),
+        AnyRequest::Admin(Request::DeleteTopic(topic, _) | Request::Settings { topic, to_change: true }) => {
+            Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
+        }
+        _ => None,
+    }
+}
+
+/// See `requirements::reported_metadata`. Clients change a topic at one node, and read it back at another.
+pub(super) fn reported_metadata(request: &AnyRequest) -> Option<Freshness<'_>> {
+    match request {
+        AnyRequest::Admin(Request::Topic(topic) | Request::Settings { topic, .. }) => {
+            Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
+        }
+        AnyRequest::Admin(Request::AllTopics | Request::TopicNames(_)) => Some(Freshness::Cluster),
+        _ => None,
+    }
+}
+
+fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Cluster, Reason> {
+    let (state, config) = (ctx.meta.cluster(), &ctx.rt.config);
+    let members = state.nodes().filter(|(node, row)| row.state != NodeState::Joining || *node == config.node);
+    let members = members.filter_map(|(node, row)| {
+        let (is_up, is_draining) = (ctx.rt.liveness.is_up(node), row.state == NodeState::Draining);
+        Some((node, Member { id: state.broker_id(node)?, is_up, is_draining }))
+    });
+    let nodes: std::collections::BTreeMap<_, _> = members.collect();
+    let peers = nodes.iter().filter(|(node, member)| member.is_up && **node != config.node);
+    let peers = peers.filter_map(|(node, _)| brokers::broker(&ctx.meta, *node, listener as u8));
+    // This node serves before it has registered a changed address.
+    let own =
+        brokers::broker_at(&ctx.meta, config.node, &brokers::addresses_of(&config.kafka), listener as u8);
+    Ok(Cluster {
+        local: state.broker_id(config.node).ok_or(Reason::Unavailable)?,
+        brokers: peers.chain(own).map(|broker| (broker.id, broker)).collect(),
+        partitions: config.kafka.partitions,
+        replication_factor: placement_rules::factor_of(&ctx.meta, Policy::inherit()).min(nodes.len()),
+        is_admin: auth::has_role(&ctx.meta, session, Role::Admin),
+        nodes,
+    })
+}
+
+fn topic(ctx: &Context, session: &Session, name: &TopicName) -> Reply {
+    let Some((id, row)) = ctx.meta.topic_by_name(name) else {
+        let is_allowed = auth::can_create_topic(ctx, session, name.as_str().as_bytes());
+        return Reply::Missing { may_create: is_allowed && ctx.rt.config.kafka.auto_create };
+    };
+    match describe(&ctx.meta, ctx.meta.state_for(id), id, row) {
+        Some(topic) => {
+            Reply::Topic(VisibleTopic { topic: topic.into(), allowed: allowed(ctx, session, name.as_str()) })
+        }
+        None => Reply::Missing { may_create: false },
+    }
+}
+
+fn allowed(ctx: &Context, session: &Session, topic: &str) -> [Option<Operation>; 3] {
+    [Operation::Produce, Operation::Consume, Operation::Manage]
+        .map(|operation| auth::is_authorized(ctx, session, operation, topic.as_bytes()).then_some(operation))
+}
+
+/// `None` for a topic that is being deleted, which Kafka does not show.
+fn describe(meta: &Catalog, state: &Vnode, id: TopicId, row: &vnode::Topic) -> Option<Topic> {
+    if row.state == TopicState::Deleting {
+        return None;
+    }
+    let partition = |number| {
+        let range = state.chain(id, number)?.leaf();
+        let nodes = state.segments_of(range).next_back().into_iter().flat_map(|(_, it)| it.replicas.iter());
+        let replicas = nodes.filter_map(|node| meta.cluster().broker_id(*node)).map(i32::cast_unsigned);
+        Some(Partition { range: range.seq, replicas: replicas.collect() })
+    };
+    Some(Topic {
+        name: row.name.clone(),
+        id,
+        replication_factor: placement_rules::replication_factor(meta, id).try_into().unwrap_or(u8::MAX),
+        partitions: (0..).map_while(partition).collect(),
+    })
+}
+
+fn settings(ctx: &Context, topic: Option<&vnode::Topic>) -> Reply {
+    let all = topic_settings::effective(&ctx.rt.config, ctx.meta.cluster(), topic).into_iter();
+    Reply::Settings(
+        all.map(|it| Setting { name: it.definition.name, value: it.value, is_own: it.is_own }).collect(),
+    )
+}
+
+fn broker_settings(ctx: &Context, session: &Session) -> Result<Reply, Reason> {
+    let (kafka, mut cluster) = (&ctx.rt.config.kafka, cluster(ctx, session, Listener::Main)?);
+    let rack = cluster.brokers.remove(&cluster.local).and_then(|broker| broker.rack);
+    let all = [
+        ("auto.create.topics.enable", kafka.auto_create.to_string()),
+        ("broker.id", cluster.local.to_string()),
+        ("default.replication.factor", cluster.replication_factor.to_string()),
+        ("delete.topic.enable", true.to_string()),
+        ("group.initial.rebalance.delay.ms", kafka.group_initial_delay.as_millis().to_string()),
+        ("node.id", cluster.local.to_string()),
+        ("num.partitions", kafka.partitions.to_string()),
+        ("offsets.retention.minutes", (kafka.group_retention.as_secs() / 60).to_string()),
+    ];
+    let all = all.into_iter().chain(rack.map(|rack| ("broker.rack", rack)));
+    Ok(Reply::Settings(all.map(|(name, value)| Setting { name, value, is_own: false }).collect()))
+}
+
+fn log_dir(ctx: &Context, session: &Session, after: Option<SegmentId>, space: Option<VolumeSpace>) -> Reply {
+    let max = ctx.rt.config.scan_batch_max;
+    let page: Vec<_> = ctx.replicas.store().replicas_after(after).take(max).collect();
+    let replica = |(SegmentId { range, .. }, status): &(SegmentId, Status)| {
+        let (state, Status::Present(extent)) = (ctx.meta.state_for(range.topic), status) else { return None };
+        let topic = state.topic(range.topic)?;
+        let partition = topic.partitions_in(state.range(*range)?.span).next()?;
+        let is_visible = auth::can_access_topic(ctx, session, topic.name.as_str().as_bytes());
+        is_visible.then(|| (topic.name.clone(), partition.number, extent.bytes))
+    };
+    let is_admin = auth::has_role(&ctx.meta, session, Role::Admin);
+    Reply::LogDir(LogDir {
+        path: if is_admin { ctx.rt.config.directories[0].clone() } else { "log".to_owned() },
+        space: space.filter(|_| is_admin),
+        replicas: page.iter().filter_map(replica).collect(),
+        next: page.last().filter(|_| page.len() == max).map(|(segment, _)| *segment),
+    })
+}
+
+fn grants(meta: &Catalog, users: Option<&BTreeSet<String>>) -> Result<Reply, Reason> {
+    let state = meta.cluster();
+    let users = state.grantees().filter(|user| users.is_none_or(|named| named.contains(*user)));
+    let mut all = users.flat_map(|name| {
+        let user: Arc<str> = name.into();
+        state.grants_of(name).map(move |(operation, pattern)| Grant {
+            user: user.clone(),
+            pattern,
+            operation,
+        })
+    });
+    let listed = all.by_ref().take(GRANTS_LISTED_MAX).collect();
+    if all.next().is_some() { Err(Reason::Unsupported) } else { Ok(Reply::Grants(listed)) }
+}

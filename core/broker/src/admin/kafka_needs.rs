@@ -1,0 +1,43 @@
+//! The counterpart of `requirements` for Kafka requests, each of which declares its own [`Needs`].
+
+use metadata::vnode::TopicState;
+
+use crate::api::kafka::{Access, Needs};
+use crate::api::session::Session;
+use crate::auth;
+use crate::context::Context;
+use crate::deferred::Freshness;
+
+pub(crate) fn is_permitted(ctx: &Context, session: &Session, needs: Needs<'_>) -> bool {
+    let topic = needs.topic.map_or("", |name| name.as_str()).as_bytes();
+    auth::user_info(&ctx.meta, session).is_some()
+        && match needs.access {
+            Access::Session => true,
+            Access::Role(role) => auth::has_role(&ctx.meta, session, role),
+            Access::Describe => auth::can_access_topic(ctx, session, topic),
+            Access::Manage => auth::can_manage_topic(ctx, session, topic),
+            Access::Topic(operation) => auth::is_authorized(ctx, session, operation, topic),
+            Access::ConsumeAs(group) => auth::can_consume(ctx, session, topic, Some(group)),
+            Access::Group(group) => auth::can_describe_group(ctx, session, group),
+        }
+}
+
+/// Predicts that the handler will not find its topic or partition, which may be new.
+pub(super) fn lacks_topic<'a>(ctx: &Context, session: &Session, needs: Needs<'a>) -> Option<Freshness<'a>> {
+    let name = needs.topic.filter(|_| needs.existing)?;
+    let is_present = ctx.meta.topic_by_name(name).is_some_and(|(_, topic)| {
+        topic.state == TopicState::Active
+            && needs.partition.is_none_or(|partition| (partition as usize) < topic.partition_count())
+    });
+    (!is_present && is_permitted(ctx, session, needs) && !is_unavailable(ctx, session, needs))
+        .then_some(Freshness::Topic(Some(name.as_str().as_bytes())))
+}
+
+/// Whether the request could only time out or get a wrong answer.
+pub(super) fn is_unavailable(ctx: &Context, session: &Session, needs: Needs<'_>) -> bool {
+    let (meta, Some(name)) = (&ctx.meta, needs.topic) else { return false };
+    let is_unavailable = !meta.is_name_loaded(name)
+        || ctx.raft.lacks_quorum(meta.vnode_for_name(name))
+            && (needs.leader || meta.topic_by_name(name).is_none());
+    is_unavailable && is_permitted(ctx, session, needs)
+}

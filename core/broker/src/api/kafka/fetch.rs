@@ -1,0 +1,136 @@
+//! Reads by partition: records, offsets, and the deletion of a partition's oldest records.
+//!
+//! All offsets are those of partitions. Each reply lists its results in the order of its request.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use types::{KeySpan, TopicId, TopicName};
+
+use super::{Access, Needs};
+use crate::api::session::Operation;
+use crate::budget::Charge;
+use crate::payload::Frames;
+
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Loads a topic that the session may consume, before a connection's first fetch of `partition`.
+    Resolve { topic: TopicName, partition: u32 },
+    /// Covers all topics of a client's request, because they share its deadline and byte limits.
+    Fetch(Fetch),
+    /// The results cover every record that was acknowledged before the request.
+    ListOffsets { topic: TopicName, partitions: Vec<(u32, Target)> },
+    /// Deletes each partition's records below an offset, or all of them, and lists the new start offsets.
+    DeleteRecords { topic: TopicName, partitions: Vec<(u32, Option<u64>)> },
+}
+
+impl Request {
+    #[must_use]
+    pub fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Resolve { topic, partition } => Needs {
+                partition: Some(*partition),
+                ..Needs::topic(topic, Access::Topic(Operation::Consume))
+            },
+            Self::Fetch(_) => Needs::default(),
+            // These pass a read barrier of their own, which also shows new partitions.
+            Self::ListOffsets { topic, .. } => {
+                Needs { leader: true, ..Needs::topic(topic, Access::Describe) }
+            }
+            Self::DeleteRecords { topic, .. } => {
+                Needs { leader: true, ..Needs::topic(topic, Access::Manage) }
+            }
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    Resolved {
+        topic: TopicId,
+        partition_count: usize,
+    },
+    Fetched(Fetched),
+    /// `None` if no record has such a timestamp.
+    Offsets(Vec<Result<Option<Listed>, Error>>),
+}
+
+#[derive(Clone, Debug)]
+pub struct Fetch {
+    /// Those of one topic should be adjacent.
+    pub partitions: Vec<PartitionFetch>,
+    /// How long to wait for `bytes_min`.
+    pub wait: Duration,
+    pub bytes_min: usize,
+    /// A reply exceeds this, or a partition's limit, only by one oversized batch.
+    pub bytes_max: usize,
+    /// Otherwise Zstandard batches are served uncompressed.
+    pub accepts_zstd: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionFetch {
+    pub topic: TopicId,
+    pub partition: u32,
+    pub offset: u64,
+    pub bytes_max: usize,
+    /// The partition's keys at this connection's previous fetch of it.
+    pub span: Option<KeySpan>,
+    /// Whether that fetch ended at `offset`. Otherwise the client may have seen newer metadata than this node.
+    pub continues: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fetched {
+    pub partitions: Vec<Result<PartitionData, Error>>,
+    /// Pays for the frames and their conversion. Keep it until they are sent.
+    pub memory: Charge,
+    /// How far the user is ahead of their consume quota.
+    pub throttle: Duration,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionData {
+    /// From the first retained offset to the high watermark, which is at least `next`.
+    pub bounds: Range<u64>,
+    pub span: KeySpan,
+    /// All of the partition's records from the requested offset up to `next`.
+    pub frames: Frames,
+    pub next: u64,
+}
+
+/// The offset to list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Start,
+    End,
+    /// The first record with at least this timestamp.
+    Time(u64),
+    /// The first record with the largest timestamp.
+    MaxTimestamp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub offset: u64,
+    /// That of the record, if it was sought by time.
+    pub timestamp: Option<u64>,
+}
+
+/// Why one partition has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// A retry may succeed. A deletion may have taken effect.
+    Unavailable,
+    /// What [`Request::Resolve`] found no longer holds on this node. Only a new one can tell why.
+    Unresolved,
+    /// The partition has lost keys to a new one, which the client must discover.
+    Split,
+    NoSuchPartition,
+    Denied,
+    OutOfRange,
+    /// No replica can read the records.
+    Storage,
+    /// The topic is only compacted, or the records share a range with those of another partition.
+    NotDeletable,
+}

@@ -1,0 +1,367 @@
+//! Requests to the coordinator of Kafka groups, and what it reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use types::{Codec, GroupName, Instant, MemberName, TopicName};
+
+use super::admin::Broker;
+use super::consumer_groups::{Details, Heartbeat, Membership, Unmatched};
+use super::offsets::{Offsets, Selection};
+use super::{Access, Listener, Needs};
+
+/// The members of native groups, and the partitions of their ranges.
+pub type NativeGroups = BTreeMap<GroupName, BTreeMap<MemberName, Selection>>;
+
+#[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "it is always boxed")]
+pub enum Request {
+    /// Any node answers this, with [`GroupReply::Coordinator`].
+    FindCoordinator {
+        group: Bytes,
+        listener: Listener,
+    },
+    /// The groups that this node coordinates and the session may see, in pages. An empty page is the last.
+    List {
+        after: Option<GroupName>,
+    },
+    Group(GroupRequest),
+}
+
+impl Request {
+    #[must_use]
+    pub fn needs(&self) -> Needs<'_> {
+        let of_offsets = |group, topic, highest: Option<&u32>| Needs {
+            leader: true,
+            partition: highest.copied(),
+            ..Needs::topic(topic, Access::ConsumeAs(group))
+        };
+        match self {
+            Self::List { .. } => Needs::default(),
+            Self::Group(GroupRequest { group, op: GroupOp::Commit { topic, offsets, .. } }) => {
+                of_offsets(group, topic, offsets.keys().next_back())
+            }
+            Self::Group(GroupRequest { group, op: GroupOp::DeleteOffsets { topic, partitions } }) => {
+                of_offsets(group, topic, partitions.last())
+            }
+            Self::FindCoordinator { group, .. } | Self::Group(GroupRequest { group, .. }) => {
+                Needs { access: Access::Group(group), ..Needs::default() }
+            }
+        }
+    }
+}
+
+/// A request that only the group's coordinator answers.
+#[derive(Clone, Debug)]
+pub struct GroupRequest {
+    /// Not validated yet.
+    pub group: Bytes,
+    pub op: GroupOp,
+}
+
+#[derive(Clone, Debug)]
+pub enum GroupOp {
+    /// Waits until the other members have joined too.
+    Join(Join),
+    /// Waits for the leader's assignment.
+    Sync(SyncGroup),
+    Heartbeat {
+        member: Identity,
+        generation: i32,
+    },
+    /// The members to remove, each with the client's reason.
+    Leave(Vec<(Identity, Option<String>)>),
+    Describe,
+    /// Answered with [`GroupReply::Member`] or [`GroupReply::Unmatched`].
+    ConsumerHeartbeat(Heartbeat),
+    /// Answered with [`GroupReply::Consumers`].
+    DescribeConsumers,
+    Commit {
+        by: Committer,
+        topic: TopicName,
+        offsets: Offsets,
+    },
+    DeleteOffsets {
+        topic: TopicName,
+        partitions: BTreeSet<u32>,
+    },
+    /// Checks the member that an offset query names.
+    CheckFetch {
+        member: Option<Arc<str>>,
+        epoch: i32,
+    },
+    /// Forgets an empty group, but not its offsets.
+    Delete,
+}
+
+pub type Reply = GroupReply;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GroupReply {
+    Failed(GroupError),
+    Done,
+    Coordinator(Broker),
+    /// The client must join again with this id. A client that retries then leaves no members behind.
+    MemberIdRequired(Arc<str>),
+    Joined(Joined),
+    Synced {
+        protocol_type: Arc<str>,
+        protocol: Arc<str>,
+        assignment: Bytes,
+    },
+    /// One result per member, in request order.
+    Left(Vec<Result<(), GroupError>>),
+    Described {
+        description: Description,
+        may_delete: bool,
+    },
+    Listed(Vec<Listed>),
+    Member(Membership),
+    Unmatched(Unmatched),
+    Consumers {
+        details: Details,
+        may_delete: bool,
+    },
+    /// The offsets of all partitions below this number were changed. The others do not exist.
+    OffsetsChanged {
+        partitions: u32,
+    },
+}
+
+/// Why a request was refused. Each has a Kafka error code of a similar name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupError {
+    NotCoordinator,
+    /// A retry may succeed.
+    Unavailable,
+    Denied,
+    InvalidGroup,
+    NotFound,
+    NonEmpty,
+    InvalidSessionTimeout,
+    InconsistentProtocol,
+    UnknownMember,
+    /// Another process has joined with the same instance id.
+    FencedInstance,
+    IllegalGeneration,
+    RebalanceInProgress,
+    /// The member must give up its partitions and join again.
+    FencedEpoch,
+    /// The member may retry once it has its new epoch.
+    StaleEpoch,
+    /// Another member has the instance id, and has not left.
+    UnreleasedInstance,
+    /// The request's version cannot carry a member epoch.
+    UnsupportedVersion,
+    /// The user may not consume a topic of the subscription.
+    TopicDenied,
+    UnknownPartition,
+    /// The commit has too much metadata, or the topic's vnode has no room for it.
+    CommitTooLarge,
+    /// Members still read the topic.
+    Subscribed,
+    /// The group has too many members, or its user has too much of the coordinator's memory.
+    Full,
+}
+
+/// Who a member says it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Identity {
+    /// Empty if the coordinator has not assigned one.
+    pub id: Arc<str>,
+    /// A static member's `group.instance.id`, which outlasts its process.
+    pub instance: Option<Arc<str>>,
+}
+
+/// Who commits offsets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Committer {
+    pub member: Arc<str>,
+    pub instance: Option<Arc<str>>,
+    /// Or the member epoch. Negative for a client that assigns its own partitions.
+    pub generation: i32,
+    /// Whether the request has version 9 or later.
+    pub knows_member_epochs: bool,
+}
+
+/// A member's `client.id` and IP address.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Client {
+    pub id: Arc<str>,
+    pub host: Arc<str>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Join {
+    pub member: Identity,
+    pub client: Client,
+    pub session_timeout_ms: u32,
+    /// How long the group waits for this member to join again.
+    pub rebalance_timeout_ms: u32,
+    /// For example `consumer` or `connect`.
+    pub protocol_type: Arc<str>,
+    /// Names and opaque metadata, preferred first. The coordinator keeps these buffers.
+    pub protocols: Vec<(Arc<str>, Bytes)>,
+    /// The topics that a consumer's metadata names, sorted and distinct.
+    pub topics: Vec<TopicName>,
+    pub reason: Option<String>,
+    /// Whether the client understands [`GroupReply::MemberIdRequired`].
+    pub can_retry_with_id: bool,
+    /// Whether it understands [`Joined::skip_assignment`].
+    pub can_skip_assignment: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Joined {
+    pub generation: i32,
+    pub protocol_type: Arc<str>,
+    pub protocol: Arc<str>,
+    pub leader: Arc<str>,
+    pub member: Arc<str>,
+    /// For the leader only: every member, with its metadata for `protocol`.
+    pub members: Vec<(Identity, Bytes)>,
+    /// The leader has only restarted, and the group keeps its assignment.
+    pub skip_assignment: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct SyncGroup {
+    pub member: Identity,
+    pub generation: i32,
+    pub protocol_type: Option<Arc<str>>,
+    pub protocol: Option<Arc<str>>,
+    /// From the leader only: opaque assignments by member id.
+    pub assignments: Vec<(Arc<str>, Bytes)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
+pub enum GroupState {
+    #[default]
+    Empty = 0,
+    /// The group waits for its members to join.
+    PreparingRebalance = 1,
+    /// The group waits for its leader's assignment.
+    CompletingRebalance = 2,
+    Stable = 3,
+    /// The coordinator has yet to compute the targets of a `consumer` group.
+    Assigning = 4,
+    /// Some of its members have yet to reach their targets.
+    Reconciling = 5,
+}
+
+impl GroupState {
+    /// The name that Kafka gives it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "Empty",
+            Self::PreparingRebalance => "PreparingRebalance",
+            Self::CompletingRebalance => "CompletingRebalance",
+            Self::Stable => "Stable",
+            Self::Assigning => "Assigning",
+            Self::Reconciling => "Reconciling",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub name: GroupName,
+    /// Kafka's group type, such as `classic`.
+    pub kind: &'static str,
+    pub state: GroupState,
+    /// Empty if no member has ever joined.
+    pub protocol_type: Arc<str>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Description {
+    pub state: GroupState,
+    pub generation: i32,
+    pub protocol_type: Arc<str>,
+    /// For consumers, the assignor.
+    pub protocol: Arc<str>,
+    pub members: Vec<DescribedMember>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DescribedMember {
+    pub id: Arc<str>,
+    /// Its last heartbeat. `None` while it waits for a reply.
+    pub heard_at: Option<Instant>,
+    pub instance: Option<Arc<str>>,
+    pub client: Client,
+    pub metadata: Bytes,
+    pub assignment: Bytes,
+    /// What `assignment` says, if the member is a consumer.
+    pub partitions: Vec<(TopicName, Vec<u32>)>,
+}
+
+/// Something that happened to a group, for the log. Its text comes from clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// `subject` names the member or topic. The cause starts a rebalance if `is_first`, or else joins one.
+    Rebalancing {
+        cause: Cause,
+        is_first: bool,
+        subject: String,
+        client_reason: Option<String>,
+    },
+    Stable {
+        generation: i32,
+        members: usize,
+        took: Duration,
+    },
+    /// A static member has a new process, and the former one is fenced.
+    Replaced {
+        subject: String,
+    },
+    /// A request got [`GroupError::Full`].
+    Full,
+}
+
+/// Why a group rebalances.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    MemberJoined,
+    MemberLeft,
+    /// A member sent no heartbeat for its session timeout.
+    SessionExpired,
+    /// A member did not do its part of a rebalance in time.
+    RebalanceTimeout,
+    SubscriptionChanged,
+    /// A member asked for it, as in the second round of a cooperative rebalance.
+    MemberRejoined,
+    PartitionsChanged,
+}
+
+impl Cause {
+    /// For log fields and metric labels.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::MemberJoined => "member_joined",
+            Self::MemberLeft => "member_left",
+            Self::SessionExpired => "session_expired",
+            Self::RebalanceTimeout => "rebalance_timeout",
+            Self::SubscriptionChanged => "subscription_changed",
+            Self::MemberRejoined => "member_rejoined",
+            Self::PartitionsChanged => "partitions_changed",
+        }
+    }
+}
+
+/// The groups that one node coordinates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    /// Including empty ones.
+    pub groups: usize,
+    pub rebalancing: usize,
+    pub members: usize,
+    /// Estimated memory.
+    pub bytes: usize,
+    /// Rebalances since startup, indexed by the [`Cause`] that started them.
+    pub rebalances: [u64; 7],
+}

@@ -1,0 +1,62 @@
+//! Queries for committed offsets, which any node answers. Changes go through the group's coordinator.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use metadata::vnode::CommittedOffset;
+use types::{GroupName, TopicName};
+
+use super::groups::NativeGroups;
+use super::{Access, Needs};
+
+/// Partitions by topic.
+pub type Selection = BTreeMap<TopicName, BTreeSet<u32>>;
+/// One topic's offsets, by partition.
+pub type Offsets = BTreeMap<u32, CommittedOffset>;
+
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Reads the selected offsets of a group, or all of them. Fails unless the answer includes every commit
+    /// that has been acknowledged.
+    Fetch { group: GroupName, topics: Option<Selection> },
+    /// Lists the visible groups that have offsets and that this node would coordinate. Leaves out those whose
+    /// topics' vnodes do not answer.
+    Groups,
+    /// Finds the visible native members of these groups. `None` finds the groups that have any and that this
+    /// node would coordinate, without the members. Leaves out the vnodes that do not answer.
+    NativeMembers(Option<BTreeSet<GroupName>>),
+    /// Fails with `PermissionDenied` if the session may not see the topic, by up-to-date grants.
+    CheckAccess(TopicName),
+}
+
+impl Request {
+    #[must_use]
+    pub fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Fetch { group, .. } => {
+                Needs { access: Access::Group(group.as_bytes()), ..Needs::default() }
+            }
+            Self::Groups | Self::NativeMembers(_) => Needs::default(),
+            Self::CheckAccess(topic) => {
+                Needs { access: Access::Describe, topic: Some(topic), ..Needs::default() }
+            }
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    Fetched(Fetched),
+    Groups(Vec<GroupName>),
+    NativeMembers(NativeGroups),
+    Permitted,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fetched {
+    /// A partition that is not listed has no offset, or does not exist.
+    pub topics: BTreeMap<TopicName, Offsets>,
+    /// The topics that were left out because the session may not see them.
+    pub hidden: BTreeSet<TopicName>,
+    /// Whether the session has the grant to delete the group.
+    pub may_delete: bool,
+}

@@ -1,0 +1,28 @@
+//! The administration of SCRAM credentials. Logins find them in [`Credentials`](crate::Credentials).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+pub use metadata::cluster::scram::{Changes, Mechanism, NO_PASSWORD, SEPARATOR, without_verifiers};
+
+use super::{Access, Needs};
+use crate::api::session::Role;
+
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Describes these users, or all if none is named.
+    Describe(BTreeSet<String>),
+    /// Yields [`Reply::DONE`](crate::Reply::DONE), or `UserNotFound` if a credential to delete is missing.
+    Alter { user: Bytes, changes: Changes },
+}
+
+/// The mechanisms and iteration counts of the users who have a credential.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply(pub BTreeMap<String, Vec<(Mechanism, i32)>>);
+
+impl Request {
+    #[must_use]
+    pub fn needs(&self) -> Needs<'_> {
+        Needs { access: Access::Role(Role::Admin), ..Needs::default() }
+    }
+}

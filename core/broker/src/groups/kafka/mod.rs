@@ -1,0 +1,153 @@
+//! The side of a Kafka consumer group that its topics' vnodes see. The protocols share positions, but Kafka
+//! members have a coordinator of their own.
+//!
+//! That coordinator sends its commits here, because only this node knows the native members and the room that
+//! is left for positions. In turn, whatever depends on a group's members asks it for its own.
+
+mod expiry;
+
+use metadata::vnode::{self, OffsetChanges};
+use peer::Message;
+use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
+use types::{Codec, NodeId, TopicId};
+use wire::response::{GroupInfo, KafkaGroup, MemberInfo};
+use wire::{Payload, Reason};
+
+use super::Groups;
+use super::commit::{new_commit, stores_resets};
+use crate::api::event::CallId;
+use crate::api::reply::Reply;
+use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::metadata::leader_calls::{Retry, Target};
+use crate::runtime::tags::groups::{GroupsCall, KafkaAnswer, KafkaQuery};
+use crate::runtime::{CallResult, Completion, InternalEvent};
+
+pub(super) use expiry::Expiry;
+pub(crate) use expiry::{expiry_interval, has_expired};
+
+/// Metadata up to this size is never refused for lack of room. Kafka Streams commits a few bytes of it.
+const SMALL_METADATA_BYTES: usize = 64;
+
+impl Groups {
+    pub(super) fn on_offset_commit(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        call: CallId,
+        commit: &OffsetCommit,
+    ) {
+        let accepted = match self.members.accept_call(ctx, &commit.key) {
+            Ok(()) => self.admit_offsets(ctx, commit).map_err(CommitReply::Refused),
+            Err(hint) => Err(CommitReply::NotCoordinator { hint }),
+        };
+        if let Err(reply) = accepted.and_then(|commit| self.commits.propose_offsets(ctx, node, call, commit))
+        {
+            ctx.rt.respond(node, call, Message::OffsetCommitReply(reply));
+        }
+    }
+
+    fn admit_offsets(&mut self, ctx: &Context, commit: &OffsetCommit) -> Result<vnode::Commit, Refusal> {
+        let OffsetCommit { key, user, is_from_member, changes } = commit;
+        let (changes, reset_epoch): (OffsetChanges, types::ResetEpoch) =
+            Codec::from_bytes(changes.clone()).map_err(|_| Refusal::InvalidCursor)?;
+        if !stores_resets(&ctx.meta, key.topic) {
+            return Err(Refusal::Unavailable);
+        }
+        // Kafka's tools reset a group with such a commit, which running consumers would undo.
+        if !is_from_member && self.members.coordinator.has_members(key) {
+            return Err(Refusal::GroupActive);
+        }
+        let only_deletes = changes.offsets.values().all(Option::is_none);
+        if !only_deletes && self.commits.admit_group(ctx, user, key).is_err()
+            || lacks_room(ctx, key, &changes)
+        {
+            return Err(Refusal::TooManyGroups);
+        }
+        Ok(vnode::Commit { kafka: Some(Box::new(changes)), reset_epoch, ..new_commit(ctx, key, Vec::new()) })
+    }
+
+    pub(super) fn on_kafka_group(
+        &mut self,
+        ctx: &mut Context,
+        key: GroupKey,
+        query: KafkaQuery,
+        result: CallResult,
+    ) {
+        let kafka: KafkaAnswer = match result {
+            Ok((_, Message::KafkaGroupReply(KafkaGroupReply::NoSuchGroup))) => Ok(None),
+            Ok((_, Message::KafkaGroupReply(KafkaGroupReply::Group(group)))) => Codec::from_bytes(group)
+                .map(|it| Some(with_ranges(&ctx.meta, key.topic, it)))
+                .map_err(|_| Reason::Unavailable),
+            _ => Err(Reason::Unavailable),
+        };
+        match query {
+            KafkaQuery::Describe(id) => {
+                ctx.reply(
+                    id,
+                    kafka.map_or_else(Reply::Failed, |group| Reply::Ok(Payload::KafkaGroup(group))),
+                );
+            }
+            KafkaQuery::Operation(id) => self.ask_native_coordinator(ctx, id, kafka),
+            KafkaQuery::Explain { requester, lag, past_end } => {
+                ctx.emit(InternalEvent::LagMeasured {
+                    requester,
+                    key,
+                    report: Box::new((lag, kafka)),
+                    past_end,
+                });
+            }
+            KafkaQuery::Expiry => self.expiry.on_answer(ctx, &self.members.coordinator, &key, kafka),
+        }
+    }
+}
+
+/// Asks the group's Kafka coordinator about its members on the key's topic.
+pub(crate) fn query_kafka_group(ctx: &mut Context, key: GroupKey, query: KafkaQuery) {
+    let topic = ctx.meta.state_for(key.topic).topic(key.topic).map(|topic| topic.name.clone());
+    let (group, tag) = (key.group.clone(), GroupsCall::Kafka(Box::new((key, query))));
+    // A cluster without Kafka clients must not depend on a second vnode, nor send this to older nodes.
+    let Some(topic) = topic.filter(|_| serves_kafka(&ctx.meta)) else {
+        let reply = (ctx.rt.config.node, Message::KafkaGroupReply(KafkaGroupReply::NoSuchGroup));
+        return ctx.rt.complete(Completion::Call(Box::new((tag.into(), Ok(reply)))));
+    };
+    let vnode = ctx.meta.vnode_for_name(&group.coordinator_topic());
+    ctx.call_leader(Target::Group(vnode), Message::KafkaGroup { group, topic }, Retry::Idempotent, tag);
+}
+
+pub(super) fn serves_kafka(meta: &Catalog) -> bool {
+    meta.cluster().nodes().any(|(node, _)| meta.cluster().kafka_address(node, 0).is_some())
+}
+
+/// Fills in the members' ranges, which the Kafka coordinator need not know.
+fn with_ranges(meta: &Catalog, topic: TopicId, mut group: Box<KafkaGroup>) -> Box<KafkaGroup> {
+    for member in &mut group.members {
+        let chains = member.partitions.iter().filter_map(|it| meta.state_for(topic).chain(topic, *it));
+        member.ranges = chains.map(|chain| chain.leaf().seq.0).collect();
+    }
+    group
+}
+
+/// Lists Kafka members beside the native ones.
+pub(super) fn add_members(info: &mut GroupInfo, kafka: KafkaGroup) {
+    if info.members.is_empty() {
+        info.generation = kafka.generation;
+    }
+    info.members.extend(kafka.members.into_iter().map(|member| MemberInfo {
+        name: member.id.into(),
+        ranges: member.ranges.len() as u32,
+        idle_ms: member.idle_ms,
+    }));
+    info.members.sort_by(|a, b| a.name.cmp(&b.name));
+}
+
+/// Whether the commit adds metadata beyond half of the positions' budget, which new groups need too.
+fn lacks_room(ctx: &Context, key: &GroupKey, changes: &OffsetChanges) -> bool {
+    let growth = changes.offsets.iter().filter_map(|(partition, new)| {
+        let new = Some(new.as_ref()?.metadata.len()).filter(|bytes| *bytes > SMALL_METADATA_BYTES)?;
+        let old = ctx.meta.state_for(key.topic).committed_offset(key.topic, &key.group, *partition);
+        new.checked_sub(old.map_or(0, |old| old.metadata.len()))
+    });
+    let growth: usize = growth.sum();
+    growth > 0 && ctx.meta.position_bytes() + growth > ctx.rt.config.position_bytes_max / 2
+}

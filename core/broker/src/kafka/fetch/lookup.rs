@@ -1,0 +1,230 @@
+//! ListOffsets and DeleteRecords for one topic. Both confirm its metadata, and then find each partition's end.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use metadata::vnode::{Command, Link, Vnode};
+use types::topic_settings::CLEANUP_POLICY;
+use types::{Instant, Offset, RangeSeq, TopicId};
+use wire::Reason;
+
+use super::start_of;
+use super::time_search::{Prefixes, TimeSearch};
+use crate::api::event::RequestId;
+use crate::api::kafka::fetch::{Error, Listed, Reply, Target};
+use crate::api::session::Session;
+use crate::context::Context;
+use crate::kafka::Deps;
+use crate::read::{Caller, Search};
+use crate::runtime::tags::read::{KafkaRead, ReadOutcome, ReadTag, TimeOffset, TrimProposal};
+
+/// Partitions that are searched concurrently.
+const SEARCHES_MAX: usize = 16;
+/// Less than the clients' request timeout, so that they keep the results so far. A retry gains from the segment
+/// summaries that were made meanwhile.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) type Outcome = Result<Option<Listed>, Error>;
+
+#[derive(Debug)]
+pub(super) struct Lookup {
+    id: RequestId,
+    user: Arc<str>,
+    topic: TopicId,
+    ticket: u64,
+    deadline: Instant,
+    targets: Vec<(u32, Target)>,
+    /// For a deletion, the offset that was given with each target.
+    deletions: Vec<Option<u64>>,
+    /// One for each target that has been started.
+    results: Vec<Outcome>,
+    searches: BTreeMap<usize, Step>,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// Finds the end of this range, the last of the partition.
+    End(Link),
+    Time(Box<TimeSearch>),
+}
+
+impl Lookup {
+    pub(super) fn start(
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        topic: TopicId,
+        targets: Vec<(u32, Target)>,
+    ) -> Self {
+        let (vnode, ticket) = (deps.ctx.meta.state_for(topic), deps.reader.next_ticket());
+        let need_end = targets.iter().filter(|(_, target)| *target != Target::Start);
+        let tails: Vec<_> =
+            need_end.filter_map(|(it, _)| Some(vnode.chain(topic, *it)?.tail().range.seq)).collect();
+        deps.reader.confirm_end(deps.ctx, topic, tails, ticket, ReadTag::Kafka(id, KafkaRead::End(0)));
+        let (user, deadline) = (session.user.clone(), deps.ctx.rt.now.plus(TIMEOUT));
+        let (deletions, results, searches) = Default::default();
+        Self { id, user, topic, ticket, deadline, targets, deletions, results, searches }
+    }
+
+    pub(super) fn start_deletion(
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        topic: TopicId,
+        partitions: Vec<(u32, Option<u64>)>,
+    ) -> Self {
+        let (targets, deletions) =
+            partitions.into_iter().map(|(it, below)| ((it, Target::End), below)).unzip();
+        Self { deletions, ..Self::start(deps, id, session, topic, targets) }
+    }
+
+    fn tag(&self, index: usize) -> ReadTag {
+        ReadTag::Kafka(self.id, KafkaRead::Partition(index))
+    }
+
+    pub(super) fn cancel(&self, deps: &mut Deps<'_>) {
+        self.searches.keys().for_each(|index| deps.reader.cancel(deps.ctx, self.tag(*index)));
+    }
+
+    /// Returns `Ready` once it has replied.
+    pub(super) fn on_read(
+        &mut self,
+        deps: &mut Deps<'_>,
+        prefixes: &mut Prefixes,
+        tag: KafkaRead,
+        outcome: ReadOutcome,
+    ) -> Poll<()> {
+        if let KafkaRead::Partition(index) = tag {
+            let progress = self.resume(deps, prefixes, index, outcome);
+            self.record(index, progress);
+        } else if !matches!(outcome, ReadOutcome::Confirmed(Ok(()))) {
+            deps.ctx.reply(self.id, Err(Reason::Unavailable));
+            return Poll::Ready(());
+        }
+        while self.searches.len() < SEARCHES_MAX && self.results.len() < self.targets.len() {
+            let index = self.results.len();
+            self.results.push(Err(Error::Unavailable));
+            let progress = self.begin(deps, prefixes, index);
+            self.record(index, progress);
+        }
+        if !self.searches.is_empty() || self.propose_trim(deps.ctx) {
+            return Poll::Pending;
+        }
+        self.on_trimmed(deps.ctx, true);
+        Poll::Ready(())
+    }
+
+    fn record(&mut self, index: usize, progress: Poll<Outcome>) {
+        if let Poll::Ready(result) = progress {
+            self.searches.remove(&index);
+            self.results[index] = result;
+        }
+    }
+
+    fn begin(&mut self, deps: &mut Deps<'_>, prefixes: &mut Prefixes, index: usize) -> Poll<Outcome> {
+        let (vnode, (partition, target)) = (deps.ctx.meta.state_for(self.topic), self.targets[index]);
+        vnode.topic(self.topic).filter(|_| deps.ctx.rt.now < self.deadline).ok_or(Error::Unavailable)?;
+        let chain = vnode.chain(self.topic, partition).ok_or(Error::NoSuchPartition)?;
+        if target == Target::Start {
+            return Poll::Ready(listed(start_of(vnode, chain)));
+        }
+        self.searches.insert(index, Step::End(chain.tail()));
+        let search = Search::new(chain.tail().range, Search::END, self.ticket);
+        let found = ready!(deps.reader.search(deps.ctx, deps.writer, search, self.tag(index)));
+        self.resume(deps, prefixes, index, ReadOutcome::Searched(found))
+    }
+
+    fn resume(
+        &mut self,
+        deps: &mut Deps<'_>,
+        prefixes: &mut Prefixes,
+        index: usize,
+        outcome: ReadOutcome,
+    ) -> Poll<Outcome> {
+        let (tag, (partition, target)) = (self.tag(index), self.targets[index]);
+        if deps.ctx.rt.now >= self.deadline {
+            deps.reader.cancel(deps.ctx, tag);
+            return Poll::Ready(Err(Error::Unavailable));
+        }
+        let found = if let ReadOutcome::Searched(found) = outcome { Some(found?) } else { None };
+        let step = self.searches.get_mut(&index).expect("a search waits for its tag");
+        let end = match (&mut *step, found) {
+            (Step::Time(search), _) => return search.advance(deps, prefixes, found),
+            (Step::End(tail), Some(TimeOffset::At(end))) => tail.partition_offset(end),
+            (Step::End(_), _) => return Poll::Ready(Err(Error::Unavailable)),
+        };
+        let at = match target {
+            Target::Start | Target::End => return Poll::Ready(listed(end)),
+            Target::Time(at) => Some(at),
+            Target::MaxTimestamp => None,
+        };
+        let mut caller = Caller::new(tag, self.user.clone(), usize::MAX);
+        caller.ticket = self.ticket;
+        let mut search = Box::new(TimeSearch::new((self.topic, partition), at, end, caller));
+        let progress = search.advance(deps, prefixes, None);
+        *step = Step::Time(search);
+        progress
+    }
+
+    /// Returns whether there are records to delete.
+    fn propose_trim(&mut self, ctx: &mut Context) -> bool {
+        let (vnode, mut starts) = (ctx.meta.state_for(self.topic), Vec::new());
+        for ((result, (partition, _)), below) in
+            self.results.iter_mut().zip(&self.targets).zip(&self.deletions)
+        {
+            let Ok(Some(Listed { offset: end, .. })) = *result else { continue };
+            match plan_trim(vnode, (self.topic, *partition), below.unwrap_or(end), end) {
+                Ok(planned) => starts.extend(planned),
+                Err(error) => *result = Err(error),
+            }
+        }
+        if starts.is_empty() {
+            return false;
+        }
+        ctx.propose(&Command::TrimRanges { topic: self.topic, starts }, TrimProposal(self.id));
+        true
+    }
+
+    /// Replies. The result of a deletion is the partition's start.
+    pub(super) fn on_trimmed(&mut self, ctx: &mut Context, succeeded: bool) {
+        let vnode = ctx.meta.state_for(self.topic);
+        for (result, (partition, _)) in self.results.iter_mut().zip(&self.targets).take(self.deletions.len())
+        {
+            let chain = vnode.chain(self.topic, *partition).filter(|_| succeeded).ok_or(Error::Unavailable);
+            *result = result.and(chain).and_then(|chain| listed(start_of(vnode, chain)));
+        }
+        ctx.reply(self.id, Reply::Offsets(std::mem::take(&mut self.results)));
+    }
+}
+
+fn listed(offset: u64) -> Outcome {
+    Ok(Some(Listed { offset, timestamp: None }))
+}
+
+/// The new start offsets of the partition's ranges.
+fn plan_trim(
+    vnode: &Vnode,
+    (topic, partition): (TopicId, u32),
+    below: u64,
+    end: u64,
+) -> Result<Vec<(RangeSeq, Offset)>, Error> {
+    let (row, chain) = vnode.topic(topic).zip(vnode.chain(topic, partition)).ok_or(Error::Unavailable)?;
+    let settings = &row.ext.settings;
+    if settings.is_compacted() && settings.get(CLEANUP_POLICY).is_some_and(|it| !it.contains("delete")) {
+        return Err(Error::NotDeletable);
+    } else if below > end {
+        return Err(Error::OutOfRange);
+    }
+    let links = chain.links().take_while(|link| link.base < below);
+    links
+        .map(|link| (link, link.range_offset(link.end.map_or(below, |end| end.min(below)))))
+        .filter(|(link, start)| *start > vnode.start_of(link.range))
+        .map(
+            |(link, start)| {
+                if link.is_shared { Err(Error::NotDeletable) } else { Ok((link.range.seq, start)) }
+            },
+        )
+        .collect()
+}

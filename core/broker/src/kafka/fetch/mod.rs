@@ -1,0 +1,161 @@
+//! Serves Kafka's Fetch, ListOffsets and DeleteRecords, by mapping partitions to the ranges that `read` knows.
+
+mod lookup;
+mod partition;
+mod request;
+mod time_search;
+
+use std::collections::BTreeMap;
+
+use metadata::vnode::{Chain, Link, TopicState, Vnode};
+use types::{Offset, TopicId, TopicName};
+use wire::Reason;
+
+use self::lookup::Lookup;
+use self::request::ActiveFetch;
+use super::Deps;
+use crate::api::event::{RequestId, requests_of};
+use crate::api::kafka::fetch::{Error, Reply, Request};
+use crate::api::session::Session;
+use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::payload::Projection;
+use crate::runtime::tags::read::{KafkaRead, ReadError, ReadOutcome};
+use crate::runtime::{InternalEvent, VnodeResult};
+use crate::skips::SkipTracker;
+
+/// The requests in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Fetches {
+    fetches: BTreeMap<RequestId, Box<ActiveFetch>>,
+    lookups: BTreeMap<RequestId, Box<Lookup>>,
+    prefixes: time_search::Prefixes,
+    skips: SkipTracker,
+}
+
+impl Fetches {
+    pub(crate) fn on_request(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: Request,
+    ) {
+        let lookup = match request {
+            Request::Fetch(fetch) => {
+                self.fetches.insert(id, Box::new(ActiveFetch::new(deps, id, session, &fetch)));
+                return self.advance_fetch(deps, id, |_, _| {});
+            }
+            Request::Resolve { topic, .. } => match resolve(&deps.ctx.meta, &topic) {
+                Some((topic, partition_count)) => {
+                    return deps.ctx.reply(id, Reply::Resolved { topic, partition_count });
+                }
+                None => None,
+            },
+            Request::ListOffsets { topic, partitions } => resolve(&deps.ctx.meta, &topic)
+                .map(|(topic, _)| Lookup::start(deps, id, session, topic, partitions)),
+            Request::DeleteRecords { topic, partitions } => resolve(&deps.ctx.meta, &topic)
+                .map(|(topic, _)| Lookup::start_deletion(deps, id, session, topic, partitions)),
+        };
+        match lookup {
+            Some(lookup) => _ = self.lookups.insert(id, Box::new(lookup)),
+            None => deps.ctx.reply(id, Err(Reason::NoSuchTopic)),
+        }
+    }
+
+    pub(crate) fn on_read(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        tag: KafkaRead,
+        outcome: ReadOutcome,
+    ) {
+        let Some(lookup) = self.lookups.get_mut(&id) else {
+            return self.advance_fetch(deps, id, |fetch, deps| fetch.on_read(deps, tag, outcome));
+        };
+        if lookup.on_read(deps, &mut self.prefixes, tag, outcome).is_ready() {
+            self.lookups.remove(&id);
+        }
+    }
+
+    pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, id: RequestId) {
+        self.advance_fetch(deps, id, |fetch, _| fetch.on_timer());
+    }
+
+    pub(crate) fn on_trimmed(&mut self, ctx: &mut Context, id: RequestId, result: &VnodeResult) {
+        if let Some(mut lookup) = self.lookups.remove(&id) {
+            lookup.on_trimmed(ctx, result.is_ok());
+        }
+    }
+
+    pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
+        match *event {
+            InternalEvent::ClientDisconnected(closed) => {
+                let fetches = self.fetches.range(requests_of(closed)).map(|(id, _)| *id);
+                let lookups = self.lookups.range(requests_of(closed)).map(|(id, _)| *id);
+                for id in fetches.chain(lookups).collect::<Vec<_>>() {
+                    self.fetches.remove(&id).into_iter().for_each(|fetch| fetch.cancel(deps));
+                    self.lookups.remove(&id).into_iter().for_each(|lookup| lookup.cancel(deps));
+                }
+            }
+            InternalEvent::AccessChanged => {
+                for id in self.fetches.keys().copied().collect::<Vec<_>>() {
+                    self.advance_fetch(deps, id, |fetch, deps| fetch.check_access(deps.ctx, Error::Denied));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The fetch may have ended while its tag was queued.
+    fn advance_fetch(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        update: impl FnOnce(&mut ActiveFetch, &Deps<'_>),
+    ) {
+        let Some(fetch) = self.fetches.get_mut(&id) else { return };
+        update(fetch, deps);
+        if fetch.advance(deps, &mut self.skips).is_ready() {
+            self.fetches.remove(&id).expect("looked up above").reply(deps);
+        }
+    }
+}
+
+/// The topic's id and partition count.
+fn resolve(meta: &Catalog, name: &TopicName) -> Option<(TopicId, usize)> {
+    let (topic, row) = meta.topic_by_name(name)?;
+    (row.state != TopicState::Deleting).then(|| (topic, row.partition_count()))
+}
+
+/// The partition's first retained offset.
+pub(super) fn start_of(vnode: &Vnode, chain: Chain<'_>) -> u64 {
+    let retained = |link: Link| {
+        let start = link.partition_offset(vnode.start_of(link.range));
+        link.end.is_none_or(|end| start < end).then_some(start)
+    };
+    chain.links().find_map(retained).expect("the tail has no end")
+}
+
+fn projection(vnode: &Vnode, chain: Chain<'_>, link: Link, from: Offset) -> Projection {
+    let (topic, range) =
+        vnode.topic(link.range.topic).zip(vnode.range(link.range)).expect("a link has its rows");
+    Projection {
+        base: link.base,
+        from,
+        selected: chain.span(),
+        stored: range.span,
+        hash: topic.key_hash,
+        uses_append_time: topic.ext.settings.uses_append_time(),
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Unavailable | ReadError::Overloaded => Self::Unavailable,
+            ReadError::Storage => Self::Storage,
+            ReadError::BeyondEnd => Self::OutOfRange,
+        }
+    }
+}

@@ -1,0 +1,375 @@
+//! Reads one partition of a fetch along its chain of ranges, within the fetch's byte limits.
+//!
+//! Invariants:
+//! - `next` passes an offset only if its batch is in the reply, or if no record can ever be read there.
+//! - A fetch that does not continue the previous one reads nothing until the metadata is confirmed. A node that
+//!   has missed a split would deliver a moved key's later records without its earlier ones.
+
+use std::ops::{ControlFlow, Range};
+use std::task::Poll;
+
+use metadata::vnode::Link;
+use storage::format::batch::Batch;
+use types::cursor::SpanPosition;
+use types::{KeySpan, Offset, RangeId, limits};
+
+use super::{projection, start_of};
+use crate::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch};
+use crate::api::maintenance_config::SkipOrigin;
+use crate::kafka::Deps;
+use crate::payload::{Frames, Projection};
+use crate::probe::probe;
+use crate::read::{Batches, Caller, Found};
+use crate::runtime::tags::read::{ReadError, ReadTag};
+use crate::skips::SkipTracker;
+
+/// Clients ask for 50 MB, but a larger reply is no faster. This also bounds what one reply filters.
+const REPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+#[derive(Debug)]
+pub(super) struct Partition {
+    pub(super) asked: PartitionFetch,
+    /// The index of its topic in the fetch.
+    pub(super) topic: usize,
+    pub(super) caller: Caller,
+    pub(super) state: State,
+    /// The keys that the client takes the partition to have.
+    pub(super) span: Option<KeySpan>,
+    /// As of the last visit.
+    bounds: Range<u64>,
+    next: u64,
+    frames: Frames,
+    /// Whether another partition has needed the room of its frames.
+    is_discarded: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// Needs the end check of its topic.
+    Unconfirmed,
+    /// Has records, and waits for other partitions' reads.
+    Queued,
+    Reading(Read),
+    /// At the end.
+    Idle,
+    /// A wake-up tells when to try again.
+    Unavailable,
+    /// Has more records than the reply can take.
+    Full,
+    Failed(Error),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Read {
+    range: RangeId,
+    /// What it has reserved of the reply. 0 if it is expected to find the end.
+    bytes: usize,
+}
+
+impl State {
+    pub(super) fn waits(self) -> bool {
+        matches!(self, Self::Idle | Self::Unavailable)
+    }
+}
+
+/// What the partitions of a fetch share.
+#[derive(Debug, Default)]
+pub(super) struct Totals {
+    bytes_min: usize,
+    bytes_max: usize,
+    accepts_zstd: bool,
+    bytes: usize,
+    /// The room that full partitions have left unused. As in Kafka, it counts toward `bytes_min`.
+    slack: usize,
+    is_full: bool,
+    /// The sum of the partitions' charges.
+    pub(super) memory: usize,
+    /// The store reads in flight, and their size.
+    reads: usize,
+    reserved: usize,
+    /// The first partition with records. It gets a batch of any size, even if its read is not the fastest.
+    first: Option<ReadTag>,
+    has_overflowed: bool,
+}
+
+/// Whether the rest of a limit is not worth another read.
+fn is_nearly_used(bytes: usize, limit: usize) -> bool {
+    bytes > 0 && bytes >= limit - limit / 16
+}
+
+impl Totals {
+    pub(super) fn new(&Fetch { bytes_min, bytes_max, accepts_zstd, .. }: &Fetch) -> Self {
+        Self { bytes_min, bytes_max: bytes_max.min(REPLY_BYTES_MAX), accepts_zstd, ..Self::default() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    pub(super) fn suffice(&self) -> bool {
+        self.is_full || self.bytes + self.slack >= self.bytes_min
+    }
+
+    /// Whether a partition that has records need not queue.
+    pub(super) fn has_slot(&self) -> bool {
+        self.reads == 0
+            || self.reads < limits::READS_AHEAD_PER_READER_MAX
+                && !is_nearly_used(self.bytes + self.reserved, self.bytes_max)
+    }
+
+    /// Whether the partition just visited took an oversized batch, for which all others must make room.
+    pub(super) fn take_overflow(&mut self) -> bool {
+        std::mem::take(&mut self.has_overflowed)
+    }
+}
+
+/// Where a partition reads next.
+#[derive(Clone, Copy)]
+struct Place {
+    link: Link,
+    tail: RangeId,
+    projection: Projection,
+    has_records: bool,
+}
+
+impl Partition {
+    pub(super) fn new(asked: PartitionFetch, topic: usize, mut caller: Caller) -> Self {
+        (caller.needs_whole_batches, caller.announces_end) = (true, !asked.continues);
+        let (state, frames) = (State::Unconfirmed, Frames::default());
+        Self {
+            asked,
+            topic,
+            caller,
+            state,
+            span: asked.span,
+            bounds: 0..0,
+            next: asked.offset,
+            frames,
+            is_discarded: false,
+        }
+    }
+
+    /// Whether the client must act, so that the fetch should not wait for records. A client that is told of a
+    /// transient error at once would retry without a pause.
+    pub(super) fn is_urgent(&self) -> bool {
+        matches!(self.state, State::Failed(Error::Unresolved | Error::Split | Error::OutOfRange))
+            || self.state.waits() && self.next > self.asked.offset && self.caller.allowance.bytes == 0
+    }
+
+    /// Whether the followers have committed records that the local primary cannot read yet.
+    pub(super) fn awaits_fsync(&self) -> bool {
+        self.state == State::Idle && self.next < self.bounds.end
+    }
+
+    pub(super) fn discard(&mut self) {
+        self.is_discarded |= self.caller.allowance.bytes > 0;
+    }
+
+    pub(super) fn into_result(self) -> Result<PartitionData, Error> {
+        let Self { bounds, asked, .. } = self;
+        match self.state {
+            State::Failed(error @ (Error::Unresolved | Error::Split)) => return Err(error),
+            // The next fetch meets any error again.
+            _ if self.next > asked.offset => {}
+            State::Idle | State::Full => {}
+            State::Queued | State::Reading(_) if self.next < bounds.end => {}
+            State::Failed(error) => return Err(error),
+            _ => return Err(Error::Unavailable),
+        }
+        let (bounds, span) = (bounds.start..bounds.end.max(self.next), self.span.ok_or(Error::Unavailable)?);
+        let (frames, next) =
+            if self.is_discarded { (Frames::default(), asked.offset) } else { (self.frames, self.next) };
+        Ok(PartitionData { bounds, span, frames, next })
+    }
+
+    /// Reads until it has to wait or stop. `is_confirmed` describes the metadata of the topic, or has its error.
+    pub(super) fn visit(
+        &mut self,
+        deps: &mut Deps<'_>,
+        totals: &mut Totals,
+        skips: &mut SkipTracker,
+        is_confirmed: Result<bool, Error>,
+    ) {
+        let mut resumed = None;
+        if let State::Reading(read) = self.state {
+            totals.reads -= usize::from(read.bytes > 0);
+            totals.reserved -= read.bytes;
+            resumed = Some(read);
+        } else {
+            self.caller.start_pass();
+        }
+        self.state = loop {
+            let place = is_confirmed.map_err(State::Failed).and_then(|it| self.locate(deps, it));
+            // The offset may now be in a child range, and a read that has learned of records needs a slot.
+            let is_current = |read: &Read| {
+                place.is_ok_and(|it| it.link.range == read.range && (read.bytes > 0 || !it.has_records))
+            };
+            if resumed.take_if(|read| !is_current(read)).is_some() {
+                probe!("kafka: a read is outdated when it resumes");
+                deps.reader.cancel(deps.ctx, self.caller.tag);
+            }
+            let step = match place {
+                Ok(place) => self.read(deps, totals, skips, place, resumed.take()),
+                Err(state) => break state,
+            };
+            if let ControlFlow::Break(state) = step {
+                break state;
+            }
+        };
+    }
+
+    fn locate(&mut self, deps: &Deps<'_>, is_confirmed: bool) -> Result<Place, State> {
+        if !is_confirmed && (!self.asked.continues || !self.caller.waits) {
+            return Err(State::Unconfirmed);
+        }
+        let vnode = deps.ctx.meta.state_for(self.asked.topic);
+        let chain =
+            vnode.chain(self.asked.topic, self.asked.partition).ok_or(State::Failed(Error::Unresolved))?;
+        if *self.span.get_or_insert(chain.span()) != chain.span() {
+            probe!("kafka: a partition splits under its consumer");
+            return Err(State::Failed(Error::Split));
+        }
+        let tail = chain.tail();
+        let readable = deps.reader.bounds(deps.ctx, deps.writer, tail.range).committed;
+        let committed = deps.writer.unpublished(tail.range).map_or(readable, |it| it.end.max(readable));
+        self.bounds = start_of(vnode, chain)..tail.partition_offset(committed);
+        let Some(link) = chain.locate(self.next).filter(|_| self.next >= self.bounds.start) else {
+            return Err(if is_confirmed { State::Failed(Error::OutOfRange) } else { State::Unconfirmed });
+        };
+        let projection = projection(vnode, chain, link, link.range_offset(self.next));
+        Ok(Place {
+            link,
+            tail: tail.range,
+            projection,
+            has_records: self.next < tail.partition_offset(readable),
+        })
+    }
+
+    /// The size of the next read.
+    fn reserve(
+        &mut self,
+        deps: &mut Deps<'_>,
+        totals: &mut Totals,
+        place: Place,
+    ) -> ControlFlow<State, usize> {
+        if !place.has_records {
+            return ControlFlow::Continue(0);
+        }
+        deps.reader.follow_end(deps.ctx, place.tail);
+        if totals.is_full || self.is_discarded {
+            return ControlFlow::Break(State::Full);
+        } else if !totals.has_slot() {
+            return ControlFlow::Break(State::Queued);
+        }
+        totals.first.get_or_insert(self.caller.tag);
+        let room = totals.bytes_max.saturating_sub(totals.bytes + totals.reserved);
+        self.caller.window_bytes = window(self.room().min(room));
+        ControlFlow::Continue(self.caller.window_bytes)
+    }
+
+    fn room(&self) -> usize {
+        self.asked.bytes_max.saturating_sub(self.caller.allowance.bytes)
+    }
+
+    fn read(
+        &mut self,
+        deps: &mut Deps<'_>,
+        totals: &mut Totals,
+        skips: &mut SkipTracker,
+        place: Place,
+        resumed: Option<Read>,
+    ) -> ControlFlow<State> {
+        let (range, Projection { from, selected, .. }) = (place.link.range, place.projection);
+        let bytes = match resumed {
+            Some(read) => read.bytes,
+            None => self.reserve(deps, totals, place)?,
+        };
+        let allowance = &mut self.caller.allowance;
+        allowance.sibling_bytes = totals.memory + totals.reserved - allowance.memory.amount();
+        let result = deps.reader.read(deps.ctx, deps.writer, &mut self.caller, range, from..Offset(u64::MAX));
+        totals.bytes_max = totals.bytes_max.min(self.caller.allowance.bytes_max);
+        let Poll::Ready(result) = result else {
+            totals.reads += usize::from(bytes > 0);
+            totals.reserved += bytes;
+            return ControlFlow::Break(State::Reading(Read { range, bytes }));
+        };
+        ControlFlow::Break(match result {
+            Ok(Found::Batches(batches)) => return self.take(deps, totals, place, batches),
+            Ok(Found::Gap(gap)) if gap.is_loss() && deps.ctx.rt.config.retention.stop_at_loss => {
+                skips.log_stop(deps.ctx, range, from);
+                State::Failed(Error::Storage)
+            }
+            Ok(Found::Gap(gap)) => {
+                let at = SpanPosition { range: range.seq, span: selected, next: from };
+                skips.log_skip(deps.ctx, (range.topic, None), SkipOrigin::Cursor, at, gap);
+                self.next = place.link.partition_offset(gap.next);
+                return ControlFlow::Continue(());
+            }
+            Ok(Found::End) => State::Idle,
+            // The offset follows records that only the followers have fsynced.
+            Err(ReadError::BeyondEnd) if self.next <= self.bounds.end => State::Idle,
+            Ok(Found::OverBudget) if place.has_records => {
+                totals.is_full = true;
+                State::Full
+            }
+            Err(error @ (ReadError::BeyondEnd | ReadError::Storage)) => State::Failed(error.into()),
+            Ok(Found::OverBudget | Found::Replaced | Found::Removed)
+            | Err(ReadError::Unavailable | ReadError::Overloaded) => {
+                deps.reader.retry_later(deps.ctx, range);
+                State::Unavailable
+            }
+        })
+    }
+
+    fn take(
+        &mut self,
+        deps: &mut Deps<'_>,
+        totals: &mut Totals,
+        place: Place,
+        mut batches: Batches,
+    ) -> ControlFlow<State> {
+        let (Place { link, projection, .. }, zstd) = (place, totals.accepts_zstd);
+        let (end, mut unpaid, mut bytes) = (batches.offsets.end, batches.shared_bytes(), 0);
+        while !self.is_discarded {
+            let is_first = totals.is_empty()
+                || (totals.first == Some(self.caller.tag) && self.caller.allowance.bytes == 0);
+            let room = self.room().min(totals.bytes_max.saturating_sub(totals.bytes));
+            let accepts = |batch: &Batch| {
+                bytes = projection.served_bytes(batch, zstd);
+                let converted = projection.converted_bytes(batch, zstd);
+                totals.is_full |= converted.is_some_and(|it| !self.caller.allowance.can_grow(it));
+                is_first || (bytes <= room && !(totals.is_full && converted.is_some()))
+            };
+            let Some(batch) = batches.next_whole_if(accepts) else { break };
+            if bytes > room {
+                probe!("kafka: an oversized batch displaces those of other partitions", !totals.is_empty());
+                (totals.bytes, totals.has_overflowed) = (0, true);
+            }
+            let memory = std::mem::take(&mut unpaid) + projection.converted_bytes(batch, zstd).unwrap_or(0);
+            self.caller.allowance.add(memory + size_of::<(Projection, Batch)>());
+            totals.memory += memory + size_of::<(Projection, Batch)>();
+            self.caller.allowance.bytes += bytes;
+            totals.bytes += bytes;
+            self.next = link.partition_offset(batch.header.end_offset());
+            self.frames.push(projection, batch.clone());
+        }
+        let has_left_some = !batches.offsets.is_empty();
+        deps.reader.finish(deps.ctx, deps.writer, &mut self.caller, batches, None);
+        // After a restart, only a read shows how far a sole replica reaches.
+        self.bounds.end = self.bounds.end.max(link.partition_offset(end));
+        // A fetch that waits for `bytes_min` must leave memory for the user's other readers.
+        totals.is_full |= is_nearly_used(totals.bytes, totals.bytes_max)
+            || (has_left_some && totals.bytes + bytes > totals.bytes_max)
+            || !self.caller.allowance.can_grow(limits::READ_WINDOW_BYTES);
+        if !has_left_some && !is_nearly_used(self.caller.allowance.bytes, self.asked.bytes_max) {
+            return ControlFlow::Continue(());
+        }
+        totals.slack += self.room();
+        deps.reader.read_ahead(deps.ctx, deps.writer, link.range, end, window(self.asked.bytes_max));
+        ControlFlow::Break(State::Full)
+    }
+}
+
+fn window(bytes: usize) -> usize {
+    bytes.clamp(limits::READ_AHEAD_BYTES, limits::CATCH_UP_READ_BYTES_MAX)
+}

@@ -1,0 +1,288 @@
+//! One fetch: when it reads its partitions, waits and replies.
+//!
+//! Partitions are read concurrently, so that an unavailable one holds up no other for long. Each topic has one
+//! wait, and a wake-up revisits only the partitions of its keys. A fetch that ends without records first confirms
+//! all its ends.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use metadata::vnode::TopicState;
+use types::{KeySpan, TopicId, limits};
+
+use super::partition::{Partition, State, Totals};
+use crate::api::event::RequestId;
+use crate::api::kafka::fetch::{Error, Fetch, Fetched, Reply};
+use crate::api::session::Session;
+use crate::auth;
+use crate::budget::Charge;
+use crate::context::Context;
+use crate::kafka::Deps;
+use crate::read::{Caller, Keys};
+use crate::runtime::tags::read::{FetchTimer, KafkaRead, ReadOutcome, ReadTag};
+use crate::skips::SkipTracker;
+
+/// How long a fetch that has enough records waits for its other reads.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
+/// How long a fetch without records may exceed its deadline, to finish its reads and confirm its ends.
+const CONFIRM_WAIT: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(super) struct ActiveFetch {
+    id: RequestId,
+    session: Session,
+    ticket: u64,
+    topics: Vec<Topic>,
+    partitions: Vec<Partition>,
+    totals: Totals,
+    /// The partitions to visit.
+    due: VecDeque<usize>,
+    /// Those in [`State::Queued`].
+    queued: VecDeque<usize>,
+    /// The topics that have idle partitions, and perhaps no wait.
+    unwatched: Vec<usize>,
+    /// The reads and end checks in progress.
+    awaited: usize,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Collecting,
+    /// The deadline has passed, or there is an error or a gap to report.
+    Due,
+    Confirming,
+    /// There are enough records.
+    Finishing,
+    Expired,
+}
+
+#[derive(Debug)]
+struct Topic {
+    id: TopicId,
+    name: Bytes,
+    partitions: Range<usize>,
+    view: View,
+    is_watched: bool,
+    /// Set by the first wait.
+    keys: Keys,
+    /// Replaces the results of all its partitions.
+    error: Option<Error>,
+}
+
+/// Whether the local metadata of a topic is known to be newer than the fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum View {
+    Unconfirmed,
+    Confirming,
+    Confirmed,
+    Failed,
+}
+
+impl ActiveFetch {
+    pub(super) fn new(deps: &mut Deps<'_>, id: RequestId, session: &Session, request: &Fetch) -> Self {
+        let (ticket, count) = (deps.reader.next_ticket(), request.partitions.len());
+        let (mut topics, mut partitions) = (Vec::new(), Vec::with_capacity(count));
+        for of_topic in request.partitions.chunk_by(|a, b| a.topic == b.topic) {
+            let first = partitions.len();
+            partitions.extend((first..).zip(of_topic).map(|(index, asked)| {
+                let tag = ReadTag::Kafka(id, KafkaRead::Partition(index));
+                let mut caller = Caller::new(tag, session.user.clone(), usize::MAX);
+                caller.ticket = ticket;
+                Partition::new(*asked, topics.len(), caller)
+            }));
+            topics.push(Topic::new(deps.ctx, of_topic[0].topic, first..partitions.len()));
+        }
+        // A counter could stay in step with a client that rotates its partitions too.
+        let first = (deps.ctx.rt.random() % count.max(1) as u128) as usize;
+        let wait = request.wait.min(Duration::from_millis(limits::FETCH_WAIT_MS_MAX.into()));
+        deps.ctx.rt.after(wait, FetchTimer(id));
+        let waits = !wait.is_zero() && request.bytes_min > 0 && topics.iter().all(|it| it.error.is_none());
+        let mut fetch = Self {
+            id,
+            session: session.clone(),
+            ticket,
+            topics,
+            partitions,
+            totals: Totals::new(request),
+            due: (first..count).chain(0..first).collect(),
+            queued: VecDeque::new(),
+            unwatched: Vec::new(),
+            awaited: 0,
+            phase: if waits { Phase::Collecting } else { Phase::Due },
+        };
+        // A denial needs a read barrier, unless the permission is withdrawn during the fetch.
+        fetch.check_access(deps.ctx, Error::Unresolved);
+        fetch
+    }
+
+    /// Fails the topics that the session may not consume.
+    pub(super) fn check_access(&mut self, ctx: &Context, error: Error) {
+        for topic in &mut self.topics {
+            if topic.error.is_none() && !auth::can_consume(ctx, &self.session, &topic.name, None) {
+                (topic.error, self.phase) = (Some(error), self.phase.max(Phase::Due));
+            }
+        }
+    }
+
+    pub(super) fn on_timer(&mut self) {
+        self.phase = if self.phase == Phase::Collecting { Phase::Due } else { Phase::Expired };
+    }
+
+    pub(super) fn on_read(&mut self, deps: &Deps<'_>, tag: KafkaRead, outcome: ReadOutcome) {
+        match (tag, outcome) {
+            (KafkaRead::Partition(index), ReadOutcome::Readable | ReadOutcome::Admitted) => {
+                self.awaited -= 1;
+                self.due.push_back(index);
+            }
+            (KafkaRead::End(topic), ReadOutcome::Confirmed(result)) => {
+                self.awaited -= 1;
+                self.topics[topic].view = if result.is_ok() { View::Confirmed } else { View::Failed };
+                self.revisit(topic, |partition| partition.state == State::Unconfirmed);
+            }
+            (KafkaRead::Wait(topic), ReadOutcome::Woken(wake)) => {
+                self.topics[topic].is_watched = false;
+                self.unwatched.push(topic);
+                let keys = deps.reader.woken_keys(wake);
+                let overlap = |(a, b): (KeySpan, KeySpan)| a.covers(b) || b.covers(a);
+                self.revisit(topic, |it| it.state.waits() && keys.zip(it.span).is_none_or(overlap));
+            }
+            (KafkaRead::Wait(topic), ReadOutcome::CutOff) => {
+                self.topics[topic].error.get_or_insert(Error::Unavailable);
+                self.phase = self.phase.max(Phase::Due);
+            }
+            _ => unreachable!("{tag:?} does not wait for {outcome:?}"),
+        }
+    }
+
+    fn revisit(&mut self, topic: usize, is_due: impl Fn(&Partition) -> bool) {
+        self.due
+            .extend(self.topics[topic].partitions.clone().filter(|index| is_due(&self.partitions[*index])));
+    }
+
+    /// Reads what can be read. After `Ready`, the owner calls [`Self::reply`].
+    pub(super) fn advance(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> Poll<()> {
+        self.visit_due(deps, skips);
+        if self.phase == Phase::Due && self.totals.is_empty() {
+            self.phase = Phase::Confirming;
+            deps.ctx.rt.after(CONFIRM_WAIT, FetchTimer(self.id));
+            (0..self.topics.len()).for_each(|topic| self.revisit(topic, |it| it.state.waits()));
+            self.visit_due(deps, skips);
+        }
+        let has_enough = !self.totals.is_empty() && (self.phase > Phase::Collecting || self.totals.suffice());
+        if has_enough && self.phase < Phase::Finishing {
+            self.phase = Phase::Finishing;
+            deps.ctx.rt.after(STRAGGLER_WAIT, FetchTimer(self.id));
+        }
+        match self.phase {
+            Phase::Expired => return Poll::Ready(()),
+            Phase::Finishing if self.awaited == 0 => return Poll::Ready(()),
+            Phase::Finishing => {}
+            Phase::Confirming
+                if self.awaited == 0 && !self.partitions.iter().any(Partition::awaits_fsync) =>
+            {
+                return Poll::Ready(());
+            }
+            Phase::Collecting | Phase::Due | Phase::Confirming => self.watch(deps),
+        }
+        Poll::Pending
+    }
+
+    fn visit_due(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) {
+        while let Some(index) =
+            self.due.pop_front().or_else(|| self.totals.has_slot().then(|| self.queued.pop_front())?)
+        {
+            let partition = &mut self.partitions[index];
+            let topic = partition.topic;
+            let Topic { view, error, .. } = self.topics[topic];
+            partition.caller.waits = self.phase != Phase::Confirming;
+            let is_confirmed = error.map_or(Ok(view == View::Confirmed), Err);
+            partition.visit(deps, &mut self.totals, skips, is_confirmed);
+            if partition.is_urgent() {
+                self.phase = self.phase.max(Phase::Due);
+            }
+            match partition.state {
+                State::Reading(_) => self.awaited += 1,
+                State::Queued => self.queued.push_back(index),
+                State::Unconfirmed if view == View::Unconfirmed => self.confirm(deps, topic),
+                state if state.waits() && self.unwatched.last() != Some(&topic) => self.unwatched.push(topic),
+                _ => {}
+            }
+            if self.totals.take_overflow() {
+                let others = self.partitions.iter_mut().enumerate().filter(|(other, _)| *other != index);
+                others.for_each(|(_, partition)| partition.discard());
+            }
+        }
+    }
+
+    fn confirm(&mut self, deps: &mut Deps<'_>, index: usize) {
+        let (topic, meta) = (&mut self.topics[index], &deps.ctx.meta);
+        if meta.owner_of(topic.id).is_some_and(|vnode| deps.ctx.raft.lacks_quorum(vnode)) {
+            topic.view = View::Failed;
+            return;
+        }
+        let vnode = meta.state_for(topic.id);
+        let tail = |it: &Partition| Some(vnode.chain(topic.id, it.asked.partition)?.tail().range.seq);
+        let tails: Vec<_> = self.partitions[topic.partitions.clone()].iter().filter_map(tail).collect();
+        (topic.view, self.awaited) = (View::Confirming, self.awaited + 1);
+        let tag = ReadTag::Kafka(self.id, KafkaRead::End(index));
+        deps.reader.confirm_end(deps.ctx, topic.id, tails, self.ticket, tag);
+    }
+
+    /// Without room for its wait, a topic is read again only at the deadline.
+    fn watch(&mut self, deps: &mut Deps<'_>) {
+        while let Some(index) = self.unwatched.pop() {
+            // Fetches of many topics must not take the whole table.
+            let is_fair = index == 0 || deps.reader.pending_fetches() < deps.ctx.rt.config.long_polls_max / 2;
+            let topic = &mut self.topics[index];
+            if topic.is_watched || !is_fair || !deps.reader.can_wait() {
+                continue;
+            }
+            if topic.keys.is_none() {
+                let spans = self.partitions[topic.partitions.clone()].iter().map(|partition| partition.span);
+                let mut spans: Vec<_> = spans.collect::<Option<_>>().unwrap_or_default();
+                spans.sort_unstable_by_key(|span| span.start());
+                // A span from before a split overlaps that of the new partition.
+                let are_disjoint = spans.is_sorted_by(|low, high| low.end() <= high.start());
+                topic.keys = (are_disjoint && !spans.is_empty()).then(|| spans.into());
+            }
+            topic.is_watched = true;
+            let tag = ReadTag::Kafka(self.id, KafkaRead::Wait(index));
+            deps.reader.wait(deps.ctx, topic.name.clone(), topic.keys.clone(), None, tag);
+        }
+    }
+
+    pub(super) fn cancel(&self, deps: &mut Deps<'_>) {
+        deps.ctx.rt.timers.cancel(FetchTimer(self.id));
+        let waits = (0..self.topics.len()).map(|topic| ReadTag::Kafka(self.id, KafkaRead::Wait(topic)));
+        let reads = self.partitions.iter().filter(|it| matches!(it.state, State::Reading(_)));
+        waits.chain(reads.map(|it| it.caller.tag)).for_each(|tag| deps.reader.cancel(deps.ctx, tag));
+    }
+
+    pub(super) fn reply(mut self, deps: &mut Deps<'_>) {
+        self.cancel(deps);
+        // The state may be ahead of its events.
+        self.check_access(deps.ctx, Error::Denied);
+        let account = self.partitions.iter().find_map(|it| it.caller.allowance.memory.account());
+        let memory = account.map_or_else(Charge::default, |account| account.take(self.totals.memory));
+        let result = |it: Partition| self.topics[it.topic].error.map_or_else(|| it.into_result(), Err);
+        let partitions = self.partitions.into_iter().map(result).collect();
+        let throttle = deps.reader.throttle(&self.session.user, deps.ctx.rt.now);
+        deps.ctx.reply(self.id, Reply::Fetched(Fetched { partitions, memory, throttle }));
+    }
+}
+
+impl Topic {
+    fn new(ctx: &mut Context, id: TopicId, partitions: Range<usize>) -> Self {
+        let is_served = ctx.serves_topic(id) && ctx.meta.topic_state(id) != Some(TopicState::Deleting);
+        let name = ctx.meta.topic_name(id).filter(|name| is_served && ctx.meta.topic(name) == Some(id));
+        if name.is_some() && ctx.follower.tracks_interest() {
+            ctx.follower.want_topic(&ctx.meta, id);
+        }
+        let (error, name) = (name.is_none().then_some(Error::Unresolved), name.unwrap_or_default());
+        Self { id, name, partitions, view: View::Unconfirmed, is_watched: false, keys: None, error }
+    }
+}

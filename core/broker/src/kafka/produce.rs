@@ -1,0 +1,330 @@
+//! Kafka's produce requests: checks each batch against its topic, and appends it to its partition's range.
+//!
+//! - A batch is held until the topic is pinned and the local metadata has the final base of that range, so an
+//!   acknowledged offset is never a guess.
+//! - A partition's batches reach the writer in arrival order.
+//! - A batch is out of sequence only if a read barrier shows that its segment is still active. A deposed primary
+//!   lacks the producer's latest batches, and that error is fatal to some clients.
+//! - A held batch outlasts its connection, which a producer with `acks=0` may close at once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::task::Poll;
+use std::time::Duration;
+
+use metadata::vnode::{Topic, TopicState};
+use types::{Instant, ProducerId, RangeId, SegmentId, TopicId, TopicName, WallTime, limits};
+use wire::Reason;
+
+use super::Deps;
+use super::pins::{PinState, Pins};
+use crate::api::append::{Appended, Cause, Failure, Outcome};
+use crate::api::event::RequestId;
+use crate::api::kafka::produce::{Error, Reply, Request, Stored};
+use crate::api::session::Session;
+use crate::api::trace::Requester;
+use crate::context::Context;
+use crate::deferred::{Deferred, Freshness};
+use crate::metadata::{Catalog, nodes};
+use crate::payload::{KafkaBatch, Records};
+use crate::probe::probe;
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::{Barrier, Scope, Timer};
+
+const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between the checks for timeouts, and for pins that must be proposed again.
+const HOLD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const HELD_BYTES_MAX: usize = limits::PRODUCE_BYTES_IN_FLIGHT_MAX / 4;
+const UNAVAILABLE: Error = Error::Transient(Reason::Unavailable);
+
+type Partition = (TopicId, u32);
+/// A request, and the index of one of its batches.
+type BatchId = (RequestId, u32);
+
+#[derive(Debug)]
+pub(crate) struct Produces {
+    requests: BTreeMap<RequestId, Progress>,
+    /// No queue is empty.
+    held: BTreeMap<Partition, VecDeque<Held>>,
+    held_bytes: usize,
+    /// The indexes of the batches that a primary has found out of sequence.
+    out_of_sequence: Deferred<u32>,
+    pub(crate) pins: Pins,
+}
+
+impl Default for Produces {
+    fn default() -> Self {
+        let (requests, held, held_bytes, pins) = Default::default();
+        Self { requests, held, held_bytes, out_of_sequence: Deferred::new(Barrier::KafkaSequence), pins }
+    }
+}
+
+#[derive(Debug)]
+struct Progress {
+    topic: TopicId,
+    batches: Vec<Slot>,
+    remaining: usize,
+}
+
+#[derive(Debug)]
+struct Slot {
+    partition: u32,
+    /// The segment that was active when the batch reached the writer.
+    segment: Option<SegmentId>,
+    result: Option<Result<Stored, Error>>,
+}
+
+#[derive(Debug)]
+struct Held {
+    id: BatchId,
+    records: Records,
+    session: Session,
+    deadline: Instant,
+}
+
+impl Held {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.records.records.len()
+    }
+}
+
+impl Produces {
+    /// Handles an authorized request.
+    pub(crate) fn on_request(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: Request,
+    ) {
+        match request {
+            Request::Append { topic, batches } => self.append(deps, (id, session), &topic, batches),
+            Request::NewProducer => {
+                // Zero is the producer of the markers that a fetch makes up for gaps.
+                let producer = ProducerId(((deps.ctx.rt.random() >> 65) as u64).max(1));
+                deps.ctx.reply(id, Reply::Producer(producer));
+            }
+        }
+    }
+
+    fn append(
+        &mut self,
+        deps: &mut Deps<'_>,
+        (id, session): (RequestId, &Session),
+        name: &TopicName,
+        batches: Vec<(u32, KafkaBatch)>,
+    ) {
+        let Some((topic, row)) = deps.ctx.meta.topic_by_name(name).filter(|_| !batches.is_empty()) else {
+            return deps.ctx.reply(id, Reply::Appended(vec![Err(Error::NoSuchPartition); batches.len()]));
+        };
+        let rules = Rules::of(row, deps.ctx.rt.wall);
+        let unanswered =
+            batches.iter().map(|it| Slot { partition: it.0, segment: None, result: None }).collect();
+        self.requests.insert(id, Progress { topic, batches: unanswered, remaining: batches.len() });
+        for (index, (number, batch)) in (0..).zip(batches) {
+            let (id, partition) = ((id, index), (topic, number));
+            let target = match rules.check(number, &batch) {
+                Err(error) => Poll::Ready(Err(error)),
+                Ok(()) if self.held.contains_key(&partition) => Poll::Pending,
+                Ok(()) => self.target(deps.ctx, partition, session),
+            };
+            let records = batch.into_records();
+            match target {
+                Poll::Ready(target) => self.submit(deps, id, records, target),
+                Poll::Pending => {
+                    let deadline = deps.ctx.rt.now.plus(HOLD_TIMEOUT);
+                    self.hold(deps.ctx, partition, Held { id, records, session: session.clone(), deadline });
+                }
+            }
+        }
+    }
+
+    /// The range that takes a partition's batches. Starts to pin the topic if necessary.
+    fn target(
+        &mut self,
+        ctx: &mut Context,
+        (topic, number): Partition,
+        session: &Session,
+    ) -> Poll<Result<RangeId, Error>> {
+        if ctx.meta.topic_state(topic) != Some(TopicState::Active) {
+            // It has changed while the batch was held. The retry passes a read barrier, and learns how.
+            return Poll::Ready(Err(UNAVAILABLE));
+        }
+        match self.pins.ensure(ctx, topic, session) {
+            PinState::Refused(message) => Poll::Ready(Err(Error::NotWritable(message))),
+            PinState::Pending => Poll::Pending,
+            PinState::Ready => {
+                let link = ctx.meta.state_for(topic).chain(topic, number).and_then(|it| it.write_target());
+                probe!("kafka: a batch waits for the base of its range", link.is_none());
+                link.map_or(Poll::Pending, |link| Poll::Ready(Ok(link.range)))
+            }
+        }
+    }
+
+    fn submit(
+        &mut self,
+        deps: &mut Deps<'_>,
+        (id, index): BatchId,
+        records: Records,
+        target: Result<RangeId, Error>,
+    ) {
+        match target {
+            Ok(range) => {
+                let progress = self.requests.get_mut(&id).expect("a request stays until its last result");
+                progress.batches[index as usize].segment = active_segment(&deps.ctx.meta, range);
+                deps.writer.append(deps.ctx, range, records, Requester::Kafka { id, index });
+            }
+            Err(error) => self.complete(deps.ctx, (id, index), Err(error)),
+        }
+    }
+
+    fn hold(&mut self, ctx: &mut Context, partition: Partition, batch: Held) {
+        if self.held_bytes >= HELD_BYTES_MAX {
+            return self.complete(ctx, batch.id, Err(Error::Transient(Reason::Overloaded)));
+        }
+        self.held_bytes += batch.bytes();
+        self.held.entry(partition).or_default().push_back(batch);
+        ctx.rt.timers.set_earliest(Timer::KafkaProduce, ctx.rt.now.plus(HOLD_CHECK_INTERVAL));
+    }
+
+    pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
+        if matches!(event, InternalEvent::MetadataAdvanced) && !self.held.is_empty() {
+            deps.ctx.rt.timers.set(Timer::KafkaProduce, deps.ctx.rt.now);
+        }
+    }
+
+    /// Appends the held batches that have a range by now, and fails those that have waited too long.
+    pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>) {
+        for (partition, mut queue) in std::mem::take(&mut self.held) {
+            while let Some(first) = queue.front() {
+                let target = match self.target(deps.ctx, partition, &first.session) {
+                    _ if first.deadline <= deps.ctx.rt.now || !deps.ctx.rt.is_serving() => Err(UNAVAILABLE),
+                    Poll::Ready(target) => target,
+                    Poll::Pending => break,
+                };
+                let batch = queue.pop_front().expect("the queue has a front");
+                self.held_bytes -= batch.bytes();
+                self.submit(deps, batch.id, batch.records, target);
+            }
+            if !queue.is_empty() {
+                self.held.insert(partition, queue);
+            }
+        }
+        if !self.held.is_empty() {
+            deps.ctx.rt.after(HOLD_CHECK_INTERVAL, Timer::KafkaProduce);
+        }
+    }
+
+    pub(crate) fn on_appended(
+        &mut self,
+        ctx: &mut Context,
+        (id, index): BatchId,
+        result: Result<Appended, Failure>,
+    ) {
+        let Progress { topic, batches, .. } = &self.requests[&id];
+        let result = match result {
+            Ok(appended) => locate(&ctx.meta, (*topic, batches[index as usize].partition), &appended)
+                .ok_or(Error::Unknown(Reason::Unavailable)),
+            Err(failure) => Err(error_of(ctx, failure)),
+        };
+        if result != Err(Error::WrongSequence) {
+            return self.complete(ctx, (id, index), result);
+        }
+        let name = ctx.meta.topic_name(*topic);
+        if name.is_none() || !self.out_of_sequence.defer(ctx, id, Freshness::Topic(name.as_deref()), index) {
+            self.complete(ctx, (id, index), Err(UNAVAILABLE));
+        }
+    }
+
+    pub(crate) fn on_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
+        for (id, index, is_fresh) in self.out_of_sequence.on_barrier(ctx, scope, confirmed) {
+            let segment = self.requests[&id].batches[index as usize].segment;
+            let is_current =
+                is_fresh && segment.is_some_and(|it| active_segment(&ctx.meta, it.range) == segment);
+            self.complete(ctx, (id, index), Err(if is_current { Error::WrongSequence } else { UNAVAILABLE }));
+        }
+    }
+
+    fn complete(&mut self, ctx: &mut Context, (id, index): BatchId, result: Result<Stored, Error>) {
+        let progress = self.requests.get_mut(&id).expect("a request stays until its last result");
+        progress.batches[index as usize].result = Some(result);
+        progress.remaining -= 1;
+        if progress.remaining == 0 {
+            ctx.reply(id, Reply::Appended(progress.batches.iter().filter_map(|it| it.result).collect()));
+            self.requests.remove(&id);
+        }
+    }
+}
+
+fn active_segment(meta: &Catalog, range: RangeId) -> Option<SegmentId> {
+    meta.state_for(range.topic).active_segment(range).map(|(segment, _)| segment)
+}
+
+/// Where a batch is in its partition. `None` if its range has meanwhile been deleted.
+fn locate(meta: &Catalog, (topic, number): Partition, appended: &Appended) -> Option<Stored> {
+    let (vnode, batch) = (meta.state_for(topic), appended.batches.first()?);
+    let chain = vnode.chain(topic, number)?;
+    Some(Stored {
+        base: chain.link(batch.range)?.partition_offset(batch.base),
+        log_start: super::fetch::start_of(vnode, chain),
+        append_time: vnode.topic(topic)?.ext.settings.uses_append_time().then_some(batch.time),
+    })
+}
+
+fn error_of(ctx: &Context, Failure { cause, outcome }: Failure) -> Error {
+    let reason = nodes::produce_failure_reason(&ctx.rt, &ctx.meta, cause.reason());
+    match (outcome, cause) {
+        (Outcome::Unknown, _) => Error::Unknown(reason),
+        (_, Cause::Fenced) => Error::Fenced,
+        (_, Cause::WrongSequence) => Error::WrongSequence,
+        // Even `NoSuchTopic`, which no read barrier has confirmed.
+        _ => Error::Transient(reason),
+    }
+}
+
+/// What a topic demands of a batch.
+struct Rules {
+    state: TopicState,
+    partitions: usize,
+    bytes_max: usize,
+    needs_keys: bool,
+    /// The lowest and the highest timestamp that a record may have.
+    timestamps: [i64; 2],
+}
+
+impl Rules {
+    fn of(topic: &Topic, now: WallTime) -> Self {
+        let (settings, now) = (&topic.ext.settings, now.0.cast_signed());
+        let limit = |name| settings.get(name).filter(|_| !settings.uses_append_time())?.parse::<i64>().ok();
+        Self {
+            state: topic.state,
+            partitions: topic.partition_count(),
+            bytes_max: settings.message_bytes_max(),
+            needs_keys: settings.is_compacted(),
+            timestamps: [
+                limit("message.timestamp.before.max.ms").map_or(i64::MIN, |ms| now.saturating_sub(ms)),
+                limit("message.timestamp.after.max.ms").map_or(i64::MAX, |ms| now.saturating_add(ms)),
+            ],
+        }
+    }
+
+    fn check(&self, partition: u32, batch: &KafkaBatch) -> Result<(), Error> {
+        let [min, max] = self.timestamps;
+        if self.state == TopicState::Deleting || partition as usize >= self.partitions {
+            Err(Error::NoSuchPartition)
+        } else if self.state != TopicState::Active {
+            Err(Error::NotWritable("The topic is sealed, and accepts no more records."))
+        } else if batch.wire_len() > self.bytes_max {
+            Err(Error::TooLarge { bytes: batch.wire_len(), max: self.bytes_max })
+        } else if batch
+            .timestamps
+            .iter()
+            .any(|time| *time != KafkaBatch::NO_TIMESTAMP && !(min..=max).contains(time))
+        {
+            Err(Error::Timestamp { min, max })
+        } else if self.needs_keys && batch.has_null_key {
+            Err(Error::NullKey)
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Which names a group may have, who may take part in it, and how much memory a user may fill with groups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use types::GroupName;
+
+use super::group::Group;
+use super::roster::Roster;
+use crate::api::kafka::groups::GroupError;
+use crate::api::session::{Operation, Session};
+use crate::auth;
+use crate::context::Context;
+
+/// Accepts up to 255 bytes of printable UTF-8. As in Kafka, the empty name can have offsets but no members.
+pub(crate) fn group_name(name: &[u8]) -> Result<GroupName, GroupError> {
+    let is_printable = types::name::is_printable(name, types::limits::GROUP_NAME_BYTES_MAX);
+    GroupName::new(name).ok().filter(|_| is_printable).ok_or(GroupError::InvalidGroup)
+}
+
+pub(super) fn has_grant(ctx: &Context, session: &Session, group: &GroupName) -> bool {
+    auth::is_authorized(ctx, session, Operation::Group, group.as_bytes())
+}
+
+/// A member can stall its group and, as the leader, assigns all its topics. Without a grant, a user may
+/// therefore share a group with others only if it has topics and the user may consume them all. The first
+/// member keeps others out in turn, so it must at least be a consumer of something.
+pub(super) fn may_take_part(ctx: &Context, session: &Session, group: &GroupName, roster: &Roster) -> bool {
+    let mut topics = roster.topics().map(|topic| topic.as_str().as_bytes());
+    roster.users().all(|user| *user == session.user) && (roster.len() > 0 || is_consumer(ctx, session))
+        || has_grant(ctx, session, group)
+        || topics.len() > 0 && topics.all(|topic| auth::can_consume(ctx, session, topic, None))
+}
+
+fn is_consumer(ctx: &Context, session: &Session) -> bool {
+    consumes_all(ctx, session)
+        || ctx.meta.cluster().grants_of(&session.user).any(|(it, _)| it == Operation::Consume)
+}
+
+fn consumes_all(ctx: &Context, session: &Session) -> bool {
+    auth::can_consume(ctx, session, b"", None)
+}
+
+/// An empty group has no topics to judge by. Other users find it through its offsets, if they may see those.
+pub(super) fn may_list(ctx: &Context, session: &Session, name: &GroupName, group: &Group) -> bool {
+    let is_visible = if group.is_empty() {
+        group.payer == session.user || consumes_all(ctx, session) || has_grant(ctx, session, name)
+    } else {
+        may_take_part(ctx, session, name, group.machine.roster())
+    };
+    is_visible && auth::can_describe_group(ctx, session, name.as_bytes())
+}
+
+/// The memory of some groups, by user.
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    total: usize,
+    by_user: BTreeMap<Arc<str>, usize>,
+}
+
+impl Usage {
+    pub(super) fn total(&self) -> usize {
+        self.total
+    }
+
+    /// A user may have as much as remains free, so no user can lock out the others.
+    pub(super) fn room(&self, user: &str, limit: usize) -> usize {
+        limit.saturating_sub(self.total + self.by_user.get(user).unwrap_or(&0)) / 2
+    }
+
+    pub(super) fn replace(&mut self, user: &Arc<str>, before: usize, after: usize) {
+        self.total = self.total + after - before;
+        let own = self.by_user.entry(user.clone()).or_default();
+        *own = *own + after - before;
+        if *own == 0 {
+            self.by_user.remove(user);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Authorizes the requests of the `consumer` protocol, and takes them to the machine.
+
+use types::GroupName;
+
+use super::Consumer;
+use crate::api::event::RequestId;
+use crate::api::kafka::consumer_groups::{Heartbeat, JOINING};
+use crate::api::kafka::groups::{GroupError, GroupReply, Identity};
+use crate::api::session::Session;
+use crate::auth;
+use crate::context::Context;
+use crate::kafka_groups::machine::{Machine, Step};
+use crate::kafka_groups::{KafkaGroups, access};
+
+impl KafkaGroups {
+    pub(in crate::kafka_groups) fn consumer_heartbeat(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        name: &GroupName,
+        mut beat: Heartbeat,
+    ) -> Result<(), GroupError> {
+        if !beat
+            .topics
+            .iter()
+            .flatten()
+            .all(|topic| auth::can_consume(ctx, session, topic.as_str().as_bytes(), None))
+        {
+            return Err(GroupError::TopicDenied);
+        }
+        if let Some((_, matched)) = &mut beat.matched {
+            matched.retain(|topic| auth::can_consume(ctx, session, topic.as_str().as_bytes(), None));
+        }
+        if beat.member.id.is_empty() {
+            beat.member.id = kafka::Uuid::from_u128(ctx.rt.random()).to_string().into();
+        }
+        self.ensure_group(ctx, session, name)?;
+        let is_admitted = self.update(ctx, name, |machine, step| match machine {
+            Machine::Consumer(group) => group.admit(step, id, &session.user, &beat),
+            // Kafka answers that it has no such group, which stops clients. This makes them join again.
+            _ if beat.epoch != JOINING => Err(GroupError::UnknownMember),
+            _ if machine.roster().len() > 0 => Err(GroupError::NotFound),
+            _ => {
+                let mut group = Consumer::default();
+                let is_admitted = group.admit(step, id, &session.user, &beat)?;
+                if is_admitted {
+                    *machine = Machine::Consumer(group);
+                }
+                Ok(is_admitted)
+            }
+        })?;
+        if !is_admitted {
+            return Ok(());
+        }
+        // The first update has looked up new topics, so a member can get partitions in its first reply.
+        self.update_consumers(ctx, name, |group, step| group.reconcile(step, id, &beat))
+    }
+
+    /// Serves LeaveGroup, with which an administrator removes members.
+    pub(in crate::kafka_groups) fn remove_consumers(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        name: &GroupName,
+        members: &[(Identity, Option<String>)],
+    ) -> Result<(), GroupError> {
+        self.ensure_group(ctx, session, name)?;
+        self.update_consumers(ctx, name, |group, step| group.leave(step, id, members));
+        Ok(())
+    }
+
+    fn update_consumers<T>(
+        &mut self,
+        ctx: &mut Context,
+        name: &GroupName,
+        work: impl FnOnce(&mut Consumer, &mut Step<'_>) -> T,
+    ) -> T {
+        self.update(ctx, name, |machine, step| match machine {
+            Machine::Consumer(group) => work(group, step),
+            Machine::Classic(_) => unreachable!("the caller has checked the protocol"),
+        })
+    }
+
+    /// The group, if it uses the `consumer` protocol.
+    pub(in crate::kafka_groups) fn consumers(&self, name: &GroupName) -> Option<&Consumer> {
+        if let Machine::Consumer(group) = &self.group(name)?.machine { Some(group) } else { None }
+    }
+
+    /// `NotFound` makes clients ask again with DescribeGroups.
+    pub(in crate::kafka_groups) fn describe_consumers(
+        &self,
+        ctx: &Context,
+        session: &Session,
+        name: &GroupName,
+    ) -> Result<GroupReply, GroupError> {
+        let group = self.consumers(name).ok_or(GroupError::NotFound)?;
+        if !access::may_take_part(ctx, session, name, &group.roster) {
+            return Err(GroupError::Denied);
+        }
+        Ok(GroupReply::Consumers {
+            details: group.details(),
+            may_delete: access::has_grant(ctx, session, name),
+        })
+    }
+}

@@ -1,0 +1,188 @@
+//! A loaded group: its machine, how far that is stored, and the replies that wait.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use metadata::vnode::{Command, StoreGroup, StoredGroup};
+use types::codec::Codec;
+use types::{GroupName, TopicName, WallTime};
+
+use super::leadership::Coordinated;
+use super::machine::Machine;
+use crate::api::event::RequestId;
+use crate::api::kafka::groups::{Description, GroupReply};
+use crate::context::Context;
+use crate::runtime::Runtime;
+use crate::runtime::tags::kafka_groups::KafkaGroupsProposal;
+
+/// Estimated memory of a group without members, with its name and its row.
+pub(super) const OVERHEAD_BYTES: usize = 1024;
+
+#[derive(Debug)]
+pub(crate) struct Group {
+    pub(super) machine: Machine,
+    /// Its coordinator topic.
+    pub(super) topic: TopicName,
+    /// The user whose share of memory the group uses, and how much of it.
+    pub(super) payer: Arc<str>,
+    pub(super) charged: usize,
+    /// Whether it has a row, or is about to.
+    exists: bool,
+    empty_since: Option<WallTime>,
+    /// The number of changes that were made, proposed and stored. One proposal is in flight at a time.
+    changed: u64,
+    proposed: u64,
+    stored: u64,
+    /// The numbers of the offset commits in flight.
+    commits: BTreeSet<u64>,
+    next_commit: u64,
+    held: VecDeque<Held>,
+}
+
+/// A reply that waits for the changes and commits that preceded it.
+#[derive(Debug)]
+struct Held {
+    id: RequestId,
+    reply: GroupReply,
+    changed: u64,
+    next_commit: u64,
+}
+
+/// The contents of [`StoredGroup::header`].
+#[derive(Codec)]
+struct Header {
+    payer: Arc<str>,
+    empty_since: Option<WallTime>,
+    kind: u8,
+    machine: Bytes,
+}
+
+impl Group {
+    pub(super) fn new(name: &GroupName, payer: Arc<str>) -> Self {
+        Self {
+            machine: Machine::default(),
+            topic: name.coordinator_topic(),
+            payer,
+            charged: 0,
+            exists: false,
+            empty_since: None,
+            changed: 0,
+            proposed: 0,
+            stored: 0,
+            commits: BTreeSet::new(),
+            next_commit: 0,
+            held: VecDeque::new(),
+        }
+    }
+
+    /// Every session starts anew. A row that does not decode gives an empty group, which its members rejoin.
+    pub(super) fn load(rt: &Runtime, name: &GroupName, row: &StoredGroup) -> Self {
+        let mut group = Self { exists: true, ..Self::new(name, Arc::default()) };
+        if let Ok(Header { payer, empty_since, kind, machine }) = Header::from_bytes(row.header.clone()) {
+            let row = StoredGroup { header: machine, members: row.members.clone() };
+            group.machine = Machine::from_row(kind, row, rt.now).unwrap_or_default();
+            (group.payer, group.empty_since) = (payer, empty_since);
+        }
+        if group.is_empty() != group.empty_since.is_some() {
+            group.mark_changed(rt.wall);
+        }
+        group
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.exists
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.machine.roster().len() == 0
+    }
+
+    /// When the last member left, or the group was created without one.
+    pub(crate) fn empty_since(&self) -> Option<WallTime> {
+        self.empty_since
+    }
+
+    pub(crate) fn is_subscribed(&self, topic: &TopicName) -> bool {
+        self.machine.roster().has_topic(topic)
+    }
+
+    pub(crate) fn protocol_type(&self) -> Arc<str> {
+        self.machine.protocol_type()
+    }
+
+    pub(crate) fn describe(&self) -> Description {
+        self.machine.describe()
+    }
+
+    pub(super) fn mark_changed(&mut self, now: WallTime) {
+        self.exists = true;
+        self.changed += 1;
+        self.empty_since = self.is_empty().then(|| self.empty_since.unwrap_or(now));
+    }
+
+    pub(super) fn mark_deleted(&mut self) {
+        (self.exists, self.empty_since, self.machine) = (false, None, Machine::default());
+        self.changed += 1;
+    }
+
+    /// Proposes the difference between the machine and its rows, unless a proposal is in flight.
+    pub(super) fn store(&mut self, ctx: &mut Context, name: &GroupName, topic: &Coordinated) {
+        if self.proposed > self.stored || self.proposed == self.changed {
+            return;
+        }
+        self.proposed = self.changed;
+        let (kind, StoredGroup { header: machine, members }) = self.machine.to_row();
+        let header = Header { payer: self.payer.clone(), empty_since: self.empty_since, kind, machine };
+        let none = StoredGroup::default();
+        let before =
+            &topic.rows(&ctx.meta, &self.topic).and_then(|rows| rows.group(name)).unwrap_or(&none).members;
+        let removed = before.keys().filter(|id| !members.contains_key(*id)).map(|id| (id.clone(), None));
+        let changed = members.iter().filter(|(id, row)| before.get(*id) != Some(*row));
+        let epoch = topic.epoch.expect("only an open topic has groups");
+        let command = Command::StoreGroup(StoreGroup {
+            topic: topic.id,
+            epoch,
+            group: name.clone(),
+            header: self.exists.then(|| header.to_bytes()),
+            members: removed.chain(changed.map(|(id, row)| (id.clone(), Some(row.clone())))).collect(),
+        });
+        ctx.propose_as_leader(&command, KafkaGroupsProposal::Store { group: name.clone(), epoch });
+    }
+
+    pub(super) fn on_stored(&mut self) {
+        self.stored = self.proposed;
+    }
+
+    pub(super) fn begin_commit(&mut self) -> u64 {
+        self.commits.insert(self.next_commit);
+        self.next_commit += 1;
+        self.next_commit - 1
+    }
+
+    pub(super) fn end_commit(&mut self, number: u64) {
+        self.commits.remove(&number);
+    }
+
+    pub(super) fn hold(&mut self, id: RequestId, reply: GroupReply) {
+        self.held.push_back(Held { id, reply, changed: self.changed, next_commit: self.next_commit });
+    }
+
+    /// Sends the replies that are due. Returns whether that included the last one.
+    pub(super) fn release(&mut self, ctx: &mut Context) -> bool {
+        let oldest_commit = *self.commits.first().unwrap_or(&self.next_commit);
+        let due =
+            self.held.partition_point(|it| it.changed <= self.stored && it.next_commit <= oldest_commit);
+        self.held.drain(..due).for_each(|held| ctx.reply(held.id, held.reply));
+        due > 0 && self.held.is_empty()
+    }
+
+    /// The requests that have no reply yet.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = RequestId> {
+        self.held.iter().map(|held| held.id).chain(self.machine.parked())
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        !self.exists && self.stored == self.changed && self.commits.is_empty() && self.machine.is_vacant()
+    }
+}

@@ -1,0 +1,197 @@
+//! What the owner needs from a group of any protocol, and what such a machine may do.
+
+use std::sync::Arc;
+
+use metadata::vnode::StoredGroup;
+use types::{Instant, Rng};
+
+use super::classic::Classic;
+use super::consumer::Consumer;
+use super::roster::Roster;
+use super::watches::Watches;
+use crate::api::event::RequestId;
+use crate::api::kafka::Config;
+use crate::api::kafka::groups::{Change, Committer, Description, GroupError, GroupReply, GroupState};
+
+/// A group changes its protocol only while it has no members.
+#[derive(Debug)]
+pub(super) enum Machine {
+    Classic(Classic),
+    Consumer(Consumer),
+}
+
+/// The inputs and outputs of one call to a machine.
+pub(super) struct Step<'a> {
+    pub(super) now: Instant,
+    /// The bytes by which the group's roster may grow.
+    pub(super) room: usize,
+    pub(super) rng: Rng,
+    pub(super) config: &'a Config,
+    pub(super) topics: &'a Watches,
+    pub(super) effects: Effects,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Effects {
+    pub(super) replies: Vec<(RequestId, GroupReply)>,
+    pub(super) announcements: Vec<(RequestId, GroupReply)>,
+    pub(super) must_store: bool,
+    pub(super) wake_at: Option<Instant>,
+    pub(super) changes: Vec<Change>,
+}
+
+impl Step<'_> {
+    pub(super) fn reply(&mut self, id: RequestId, reply: GroupReply) {
+        self.effects.replies.push((id, reply));
+    }
+
+    /// Replies once the group is stored as this step leaves it, and the commits in flight have ended.
+    pub(super) fn announce(&mut self, id: RequestId, reply: GroupReply) {
+        self.effects.announcements.push((id, reply));
+    }
+
+    /// Reports that [`Machine::to_row`] has changed.
+    pub(super) fn store(&mut self) {
+        self.effects.must_store = true;
+    }
+
+    /// Asks for [`Machine::on_timer`] by `at`. That call must ask again for all later deadlines.
+    pub(super) fn wake_at(&mut self, at: Instant) {
+        self.effects.wake_at = Instant::earliest([self.effects.wake_at, Some(at)]);
+    }
+
+    pub(super) fn log(&mut self, change: Change) {
+        self.effects.changes.push(change);
+    }
+
+    /// Fails with `Full`, and logs that, unless `fits`.
+    pub(super) fn ensure_room(&mut self, fits: bool) -> Result<(), GroupError> {
+        self.effects.changes.extend((!fits).then_some(Change::Full));
+        if fits { Ok(()) } else { Err(GroupError::Full) }
+    }
+}
+
+impl Default for Machine {
+    fn default() -> Self {
+        Self::Classic(Classic::default())
+    }
+}
+
+impl Machine {
+    /// The inverse of [`Self::to_row`]. The owner calls [`Self::on_timer`] next.
+    pub(super) fn from_row(kind: u8, row: StoredGroup, now: Instant) -> Option<Self> {
+        match kind {
+            0 => Classic::from_row(row, now).map(Self::Classic),
+            1 => Consumer::from_row(row).map(Self::Consumer),
+            _ => None,
+        }
+    }
+
+    /// The protocol's stored number, and the group's rows.
+    pub(super) fn to_row(&self) -> (u8, StoredGroup) {
+        match self {
+            Self::Classic(group) => (0, group.to_row()),
+            Self::Consumer(group) => (1, group.to_row()),
+        }
+    }
+
+    /// Kafka's name for the group type.
+    pub(super) fn kind(&self) -> &'static str {
+        match self {
+            Self::Classic(_) => "classic",
+            Self::Consumer(_) => "consumer",
+        }
+    }
+
+    pub(super) fn as_classic(&mut self) -> Option<&mut Classic> {
+        match self {
+            Self::Classic(group) => Some(group),
+            Self::Consumer(_) => None,
+        }
+    }
+
+    pub(super) fn roster(&self) -> &Roster {
+        match self {
+            Self::Classic(group) => &group.roster,
+            Self::Consumer(group) => &group.roster,
+        }
+    }
+
+    pub(super) fn roster_mut(&mut self) -> &mut Roster {
+        match self {
+            Self::Classic(group) => &mut group.roster,
+            Self::Consumer(group) => &mut group.roster,
+        }
+    }
+
+    /// Whether the group has no members and expects none.
+    pub(super) fn is_vacant(&self) -> bool {
+        self.roster().bytes() == 0
+    }
+
+    pub(super) fn state(&self) -> GroupState {
+        match self {
+            Self::Classic(group) => group.state(),
+            Self::Consumer(group) => group.state(),
+        }
+    }
+
+    pub(super) fn protocol_type(&self) -> Arc<str> {
+        match self {
+            Self::Classic(group) => group.protocol_type(),
+            Self::Consumer(_) => kafka::consumer::PROTOCOL_TYPE.into(),
+        }
+    }
+
+    pub(super) fn describe(&self) -> Description {
+        match self {
+            Self::Classic(group) => group.describe(),
+            Self::Consumer(group) => group.describe(),
+        }
+    }
+
+    /// The requests that wait inside the machine.
+    pub(super) fn parked(&self) -> Vec<RequestId> {
+        match self {
+            Self::Classic(group) => group.parked(),
+            Self::Consumer(_) => Vec::new(),
+        }
+    }
+
+    pub(super) fn check_commit(&mut self, step: &mut Step<'_>, by: &Committer) -> Result<(), GroupError> {
+        match self {
+            Self::Classic(group) => group.check_commit(step, by),
+            Self::Consumer(group) => group.check_commit(by),
+        }
+    }
+
+    pub(super) fn check_fetch(&self, member: Option<&str>, member_epoch: i32) -> Result<(), GroupError> {
+        match self {
+            Self::Classic(_) => Ok(()),
+            Self::Consumer(group) => group.check_fetch(member, member_epoch),
+        }
+    }
+
+    pub(super) fn on_timer(&mut self, step: &mut Step<'_>) {
+        match self {
+            Self::Classic(group) => group.on_timer(step),
+            Self::Consumer(group) => group.on_timer(step),
+        }
+    }
+
+    /// A topic of the roster is newly watched, or has another shape.
+    pub(super) fn on_topics_changed(&mut self, step: &mut Step<'_>) {
+        match self {
+            Self::Classic(group) => group.on_topics_changed(step),
+            Self::Consumer(group) => group.on_topics_changed(step),
+        }
+    }
+
+    /// Every announcement so far has been sent.
+    pub(super) fn on_announced(&mut self, step: &mut Step<'_>) {
+        match self {
+            Self::Classic(group) => group.on_announced(step),
+            Self::Consumer(_) => {}
+        }
+    }
+}

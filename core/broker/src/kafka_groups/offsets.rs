@@ -1,0 +1,257 @@
+//! What the coordinator does for committed offsets, which the vnodes of their topics store: it orders changes,
+//! tells those vnodes about its members, and forgets groups that have stayed empty.
+//!
+//! A topic's vnode cannot tell that a coordinator has been deposed, and neither can the coordinator without
+//! asking its own vnode's quorum. A change therefore lies between two read barriers:
+//!
+//! ```text
+//! check the member ─▶ barrier ─▶ store at the topic's vnode ─▶ barrier ─▶ acknowledge
+//! ```
+//!
+//! The first stops a member that a successor has already removed. The second shows that the successor's members
+//! will see the change. One that fails only the second may still apply, but never over a later commit or reset.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use metadata::vnode::{CommitOrder, CommittedOffset, OffsetChanges, TopicState};
+use peer::Message;
+use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
+use types::{Codec, GroupName, TopicId, TopicName};
+use wire::response::{KafkaGroup, KafkaMember};
+
+use super::group::Group;
+use super::requests::CommitTicket;
+use super::{KafkaGroups, access, coordinator_vnode, leadership};
+use crate::api::event::RequestId;
+use crate::api::kafka::groups::{Committer, GroupError, GroupReply};
+use crate::api::kafka::offsets::Offsets;
+use crate::api::session::Session;
+use crate::context::Context;
+use crate::deferred::{Deferred, Freshness};
+use crate::groups::kafka::{expiry_interval, has_expired};
+use crate::metadata::Catalog;
+use crate::metadata::leader_calls::{Retry, Target};
+use crate::runtime::CallResult;
+use crate::runtime::scan::{STEP_PAUSE, Scan};
+use crate::runtime::tags::kafka_groups::{KafkaGroupsCall, KafkaGroupsTimer};
+use crate::runtime::tags::{Barrier, Scope};
+
+/// The metadata of one commit on one topic. Kafka limits a commit to a record batch of this size.
+const METADATA_BYTES_MAX: usize = 1024 * 1024;
+/// Each expired group is a proposal.
+const EXPIRY_CHECKS_PER_STEP: usize = 16;
+
+#[derive(Debug)]
+pub(super) struct Commits {
+    last_sequence: u64,
+    /// By sequence number. Bounded by the limits on barriers and on calls to leaders.
+    in_flight: BTreeMap<u64, InFlight>,
+    /// The sequence numbers that wait for a barrier.
+    confirming: Deferred<u64>,
+    expiry: Scan<GroupName>,
+}
+
+impl Default for Commits {
+    fn default() -> Self {
+        let confirming = Deferred::new(Barrier::KafkaCommit);
+        Self { last_sequence: 0, in_flight: BTreeMap::new(), confirming, expiry: Scan::default() }
+    }
+}
+
+/// A commit or deletion that the group has accepted.
+#[derive(Debug)]
+struct Accepted {
+    id: RequestId,
+    topic: TopicId,
+    partitions: u32,
+    /// `None` for a deletion.
+    ticket: Option<CommitTicket>,
+    is_from_member: bool,
+}
+
+#[derive(Debug)]
+struct InFlight {
+    call: Accepted,
+    /// The group's coordinator topic, and the epoch in which it accepted the change.
+    coordinator: TopicName,
+    epoch: u64,
+    /// Present until the first barrier has passed.
+    unsent: Option<Message>,
+}
+
+impl KafkaGroups {
+    pub(super) fn commit_offsets(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        (group, by): (&GroupName, &Committer),
+        (topic, offsets): (&TopicName, Offsets),
+    ) -> Result<(), GroupError> {
+        let (topic, partitions) = resolve(&ctx.meta, topic, offsets.keys().next())?;
+        if offsets.values().map(|offset| offset.metadata.len()).sum::<usize>() > METADATA_BYTES_MAX {
+            return Err(GroupError::CommitTooLarge);
+        }
+        let ticket = Some(self.begin_commit(ctx, session, group, by)?);
+        let call = Accepted { id, topic, partitions, ticket, is_from_member: by.generation >= 0 };
+        self.send_changes(
+            ctx,
+            session,
+            group,
+            call,
+            offsets.into_iter().map(|(at, offset)| (at, Some(offset))),
+        );
+        Ok(())
+    }
+
+    pub(super) fn delete_offsets(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        group: &GroupName,
+        (name, deleted): (&TopicName, BTreeSet<u32>),
+    ) -> Result<(), GroupError> {
+        if !access::has_grant(ctx, session, group) {
+            return Err(GroupError::Denied);
+        }
+        let (topic, partitions) = resolve(&ctx.meta, name, deleted.first())?;
+        if self.group(group).is_some_and(|group| group.is_subscribed(name)) {
+            return Err(GroupError::Subscribed);
+        }
+        let call = Accepted { id, topic, partitions, ticket: None, is_from_member: false };
+        self.send_changes(ctx, session, group, call, deleted.into_iter().map(|at| (at, None)));
+        Ok(())
+    }
+
+    fn send_changes(
+        &mut self,
+        ctx: &mut Context,
+        session: &Session,
+        group: &GroupName,
+        call: Accepted,
+        offsets: impl Iterator<Item = (u32, Option<CommittedOffset>)>,
+    ) {
+        self.commits.last_sequence += 1;
+        let sequence = self.commits.last_sequence;
+        let coordinator_epoch =
+            self.epoch(group).expect("requests wait until their coordinator topic is open");
+        let offsets = offsets.filter(|(partition, _)| *partition < call.partitions).collect();
+        let changes = OffsetChanges { order: CommitOrder { coordinator_epoch, sequence }, offsets };
+        let commit = Message::OffsetCommit(Box::new(OffsetCommit {
+            key: GroupKey { topic: call.topic, group: group.clone() },
+            user: session.user.clone(),
+            is_from_member: call.is_from_member,
+            changes: (changes, ctx.meta.state_for(call.topic).reset_epoch(call.topic)).to_bytes(),
+        }));
+        let (coordinator, epoch) = (group.coordinator_topic(), coordinator_epoch);
+        self.commits.in_flight.insert(sequence, InFlight { call, coordinator, epoch, unsent: Some(commit) });
+        self.confirm_leadership(ctx, sequence);
+    }
+
+    fn confirm_leadership(&mut self, ctx: &mut Context, sequence: u64) {
+        let change = &self.commits.in_flight[&sequence];
+        let needs = Freshness::Vnode(ctx.meta.vnode_for_name(&change.coordinator));
+        if !self.commits.confirming.defer(ctx, change.call.id, needs, sequence) {
+            self.finish_change(ctx, sequence, Some(GroupError::Unavailable));
+        }
+    }
+
+    pub(crate) fn on_commit_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
+        for (_, sequence, is_fresh) in self.commits.confirming.on_barrier(ctx, scope, confirmed) {
+            let change = self.commits.in_flight.get_mut(&sequence).expect("a change ends once");
+            let topic = self.topics.get(&change.coordinator).filter(|it| it.epoch == Some(change.epoch));
+            if !(is_fresh && topic.is_some_and(|it| it.is_current(ctx, &change.coordinator))) {
+                self.finish_change(ctx, sequence, Some(GroupError::NotCoordinator));
+            } else if let Some(commit) = change.unsent.take() {
+                let tag = KafkaGroupsCall::Commit(sequence);
+                ctx.call_leader(Target::Topic(change.call.topic), commit, Retry::IfNotExecuted, tag);
+            } else {
+                self.finish_change(ctx, sequence, None);
+            }
+        }
+    }
+
+    pub(super) fn on_offsets_changed(&mut self, ctx: &mut Context, sequence: u64, result: CallResult) {
+        let Ok((_, Message::OffsetCommitReply(reply))) = result else {
+            return self.finish_change(ctx, sequence, Some(GroupError::Unavailable));
+        };
+        let is_commit = self.commits.in_flight[&sequence].call.ticket.is_some();
+        let error = match reply {
+            CommitReply::Stored { .. } => return self.confirm_leadership(ctx, sequence),
+            CommitReply::Refused(Refusal::NoSuchTopic) => GroupError::UnknownPartition,
+            CommitReply::Refused(Refusal::TooManyGroups) => GroupError::CommitTooLarge,
+            CommitReply::Refused(Refusal::GroupActive) if is_commit => GroupError::UnknownMember,
+            CommitReply::Refused(Refusal::GroupActive) => GroupError::Subscribed,
+            // This includes a stale order or reset epoch. The client finds the coordinator again, and retries.
+            _ => GroupError::Unavailable,
+        };
+        self.finish_change(ctx, sequence, Some(error));
+    }
+
+    fn finish_change(&mut self, ctx: &mut Context, sequence: u64, error: Option<GroupError>) {
+        let Accepted { id, partitions, ticket, .. } =
+            self.commits.in_flight.remove(&sequence).expect("a change ends once").call;
+        ctx.reply(id, error.map_or(GroupReply::OffsetsChanged { partitions }, GroupReply::Failed));
+        ticket.iter().for_each(|ticket| self.end_commit(ctx, ticket));
+    }
+
+    /// Answers `Message::KafkaGroup`, without creating a coordinator topic for it.
+    pub(crate) fn report(&self, ctx: &Context, name: &GroupName, topic: &TopicName) -> Message {
+        let (vnode, coordinator) = (coordinator_vnode(&ctx.meta, name), name.coordinator_topic());
+        let row =
+            ctx.meta.vnode_state(vnode).coordinator(&coordinator).and_then(|(_, rows)| rows.group(name));
+        let leads = leadership::leadership(ctx, &coordinator).is_some();
+        Message::KafkaGroupReply(match self.group(name) {
+            Some(group) if leads => KafkaGroupReply::Group(describe(ctx, group, topic).to_bytes()),
+            None if leads && row.is_none() => KafkaGroupReply::NoSuchGroup,
+            _ => KafkaGroupReply::NotCoordinator { hint: ctx.raft.leader_hint(&ctx.meta, vnode) },
+        })
+    }
+
+    /// Deletes the groups that have been empty for the retention time. Their offsets can then expire.
+    pub(super) fn expire_groups(&mut self, ctx: &mut Context) {
+        let rest = |bounds| self.groups.range::<GroupName, _>(bounds).map(|(name, _)| name.clone());
+        let (names, is_done) = self.commits.expiry.next_keys(EXPIRY_CHECKS_PER_STEP, rest);
+        for name in names {
+            if self.group(&name).and_then(Group::empty_since).is_some_and(|since| has_expired(ctx, since)) {
+                // It fails, and the group stays, if a member is joining.
+                _ = self.delete(ctx, &name, None);
+            }
+        }
+        ctx.rt.after(if is_done { expiry_interval(ctx) } else { STEP_PAUSE }, KafkaGroupsTimer::Expiry);
+    }
+}
+
+/// The topic's id and partition count, if it has the `lowest` partition of a request.
+fn resolve(meta: &Catalog, name: &TopicName, lowest: Option<&u32>) -> Result<(TopicId, u32), GroupError> {
+    let topic = meta.topic_by_name(name).filter(|(_, topic)| topic.state != TopicState::Deleting);
+    let topic = topic.map(|(id, topic)| (id, topic.partition_count() as u32));
+    topic.filter(|(_, count)| lowest.is_some_and(|lowest| lowest < count)).ok_or(GroupError::UnknownPartition)
+}
+
+fn describe(ctx: &Context, group: &Group, topic: &TopicName) -> KafkaGroup {
+    let description = group.describe();
+    let members =
+        description.members.into_iter().filter(|_| group.is_subscribed(topic)).map(|member| KafkaMember {
+            id: member.id.to_string(),
+            instance_id: member.instance.as_deref().map(str::to_owned),
+            client_id: member.client.id.to_string(),
+            host: member.client.host.to_string(),
+            partitions: member
+                .partitions
+                .into_iter()
+                .filter(|(name, _)| name == topic)
+                .flat_map(|(_, it)| it)
+                .collect(),
+            ranges: BTreeSet::new(),
+            idle_ms: member.heard_at.map_or(0, |at| ctx.rt.now.since(at).as_millis() as u64),
+        });
+    KafkaGroup {
+        state: description.state.name().to_owned(),
+        protocol: group.machine.kind().to_owned(),
+        assignor: description.protocol.to_string(),
+        generation: description.generation.try_into().unwrap_or(0),
+        members: members.collect(),
+    }
+}

@@ -1,0 +1,263 @@
+//! Takes a request to its group.
+
+use types::GroupName;
+
+use super::classic::Classic;
+use super::machine::{Machine, Step};
+use super::{KafkaGroups, access, coordinator_vnode, fail};
+use crate::api::event::RequestId;
+use crate::api::kafka::groups::{
+    Committer, GroupError, GroupOp, GroupReply, GroupRequest, Join, Listed, Request,
+};
+use crate::api::session::Session;
+use crate::auth;
+use crate::context::Context;
+use crate::deferred::{Deferred, Freshness};
+use crate::runtime::tags::{Barrier, Scope};
+
+/// Requests that may be denied for lack of a grant that this node has not seen yet. A denial stops a client.
+#[derive(Debug)]
+pub(super) struct Denials(pub(super) Deferred<(Session, GroupRequest)>);
+
+impl Default for Denials {
+    fn default() -> Self {
+        Self(Deferred::new(Barrier::KafkaGroupAccess))
+    }
+}
+
+/// An accepted offset commit. The group announces no assignment until it is returned.
+#[derive(Clone, Debug)]
+pub(crate) struct CommitTicket {
+    /// The coordinator epoch that the commit must carry.
+    pub(crate) epoch: u64,
+    group: GroupName,
+    number: u64,
+}
+
+impl KafkaGroups {
+    pub(crate) fn on_request(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        request: Request,
+    ) {
+        let result = match request {
+            Request::FindCoordinator { group, listener } => access::group_name(&group).map(|name| {
+                let vnode = coordinator_vnode(&ctx.meta, &name);
+                self.finder.find(ctx, id, vnode, listener);
+            }),
+            Request::List { after } => return self.list(ctx, id, session, after),
+            Request::Group(request) => self.dispatch(ctx, id, session, request, false),
+        };
+        result.unwrap_or_else(|error| fail(ctx, id, error));
+    }
+
+    pub(crate) fn on_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
+        for (id, (session, request), is_fresh) in self.denials.0.on_barrier(ctx, scope, confirmed) {
+            let result = if is_fresh {
+                self.dispatch(ctx, id, &session, request, true)
+            } else {
+                Err(GroupError::Unavailable)
+            };
+            result.unwrap_or_else(|error| fail(ctx, id, error));
+        }
+    }
+
+    /// `Ok` means that the request has been answered, or will be.
+    fn dispatch(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        request: GroupRequest,
+        has_fresh_grants: bool,
+    ) -> Result<(), GroupError> {
+        let name = &access::group_name(&request.group)?;
+        let topic = self.open(ctx, &name.coordinator_topic()).ok_or(GroupError::NotCoordinator)?;
+        if topic.epoch.is_none() {
+            topic.wait(ctx, id, session, Request::Group(request));
+            return Ok(());
+        }
+        let is_permitted = match request.op {
+            GroupOp::Delete | GroupOp::DeleteOffsets { .. } => access::has_grant(ctx, session, name),
+            _ => self.may_take_part(ctx, session, name),
+        };
+        if !is_permitted && !has_fresh_grants {
+            let is_held = self.denials.0.defer(ctx, id, Freshness::Cluster, (session.clone(), request));
+            return if is_held { Ok(()) } else { Err(GroupError::Unavailable) };
+        }
+        match request.op {
+            GroupOp::Join(join) => self.join(ctx, id, session, name, join),
+            GroupOp::Sync(sync) => {
+                self.as_member(ctx, session, name, |group, step| group.sync(step, id, sync))
+            }
+            GroupOp::Heartbeat { member, generation } => self
+                .as_member(ctx, session, name, |group, step| group.heartbeat(step, &member, generation))
+                .map(|()| ctx.reply(id, GroupReply::Done)),
+            GroupOp::Leave(members) if self.consumers(name).is_some() => {
+                self.remove_consumers(ctx, id, session, name, &members)
+            }
+            GroupOp::Leave(members) => self.as_member(ctx, session, name, |group, step| {
+                group.leave(step, id, members);
+                Ok(())
+            }),
+            // The connection's next commit may have passed this one meanwhile.
+            GroupOp::Commit { .. } if is_permitted && has_fresh_grants => Err(GroupError::Unavailable),
+            GroupOp::Commit { mut by, topic, offsets } => {
+                if let Some(group) = self.consumers(name) {
+                    group.update_epoch(&mut by, &topic, offsets.keys().copied());
+                }
+                self.commit_offsets(ctx, id, session, (name, &by), (&topic, offsets))
+            }
+            GroupOp::DeleteOffsets { topic, partitions } => {
+                self.delete_offsets(ctx, id, session, name, (&topic, partitions))
+            }
+            GroupOp::CheckFetch { member, epoch } => {
+                self.check_fetch(name, member.as_deref(), epoch).map(|()| ctx.reply(id, GroupReply::Done))
+            }
+            GroupOp::Delete if !access::has_grant(ctx, session, name) => Err(GroupError::Denied),
+            GroupOp::Delete => self.delete(ctx, name, Some((id, GroupReply::Done))),
+            GroupOp::ConsumerHeartbeat(beat) => self.consumer_heartbeat(ctx, id, session, name, beat),
+            GroupOp::DescribeConsumers => {
+                self.describe_consumers(ctx, session, name).map(|reply| ctx.reply(id, reply))
+            }
+            GroupOp::Describe => self.describe(ctx, session, name).map(|reply| ctx.reply(id, reply)),
+        }
+    }
+
+    fn join(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        name: &GroupName,
+        mut join: Join,
+    ) -> Result<(), GroupError> {
+        if name.as_bytes().is_empty() {
+            return Err(GroupError::InvalidGroup);
+        }
+        // A user must not make this node load other topics, block their resets, or lock out fellow members.
+        join.topics.retain(|topic| auth::can_consume(ctx, session, topic.as_str().as_bytes(), None));
+        self.ensure_group(ctx, session, name)?;
+        self.update(ctx, name, |machine, step| {
+            if machine.as_classic().is_none() && machine.roster().len() == 0 {
+                *machine = Machine::default();
+                step.store();
+            }
+            machine.as_classic().ok_or(GroupError::InconsistentProtocol)?.join(step, id, &session.user, join)
+        })
+    }
+
+    /// Runs a request that only a member of a classic group can make.
+    fn as_member(
+        &mut self,
+        ctx: &mut Context,
+        session: &Session,
+        name: &GroupName,
+        work: impl FnOnce(&mut Classic, &mut Step<'_>) -> Result<(), GroupError>,
+    ) -> Result<(), GroupError> {
+        if name.as_bytes().is_empty() {
+            return Err(GroupError::InvalidGroup);
+        }
+        let group = self.groups.get(name).ok_or(GroupError::UnknownMember)?;
+        if !access::may_take_part(ctx, session, name, group.machine.roster()) {
+            return Err(GroupError::Denied);
+        }
+        self.update(ctx, name, |machine, step| {
+            work(machine.as_classic().ok_or(GroupError::UnknownMember)?, step)
+        })
+    }
+
+    /// A description shows topic names and member ids, so it needs the same permission as joining.
+    fn describe(&self, ctx: &Context, session: &Session, name: &GroupName) -> Result<GroupReply, GroupError> {
+        let group = self.group(name).ok_or(GroupError::NotFound)?;
+        if !access::may_take_part(ctx, session, name, group.machine.roster()) {
+            return Err(GroupError::Denied);
+        }
+        Ok(GroupReply::Described {
+            description: group.describe(),
+            may_delete: access::has_grant(ctx, session, name),
+        })
+    }
+
+    fn list(&mut self, ctx: &mut Context, id: RequestId, session: &Session, after: Option<GroupName>) {
+        self.follow_leadership(ctx);
+        if let Some(opening) = self.topics.values_mut().find(|topic| topic.epoch.is_none()) {
+            return opening.wait(ctx, id, session, Request::List { after });
+        }
+        let visible = self
+            .groups_after(after.as_ref())
+            .filter(|(name, group)| access::may_list(ctx, session, name, group));
+        let page = visible.take(ctx.rt.config.scan_batch_max).map(|(name, group)| Listed {
+            name: name.clone(),
+            kind: group.machine.kind(),
+            state: group.machine.state(),
+            protocol_type: group.protocol_type(),
+        });
+        let reply = GroupReply::Listed(page.collect());
+        ctx.reply(id, reply);
+    }
+
+    /// Checks that `by` may commit now. A client that is no member creates the group with its first commit.
+    pub(crate) fn begin_commit(
+        &mut self,
+        ctx: &mut Context,
+        session: &Session,
+        name: &GroupName,
+        by: &Committer,
+    ) -> Result<CommitTicket, GroupError> {
+        let epoch = self.epoch(name).ok_or(GroupError::NotCoordinator)?;
+        let is_new = self.group(name).is_none();
+        if is_new && by.generation >= 0 {
+            return Err(if by.knows_member_epochs {
+                GroupError::NotFound
+            } else {
+                GroupError::IllegalGeneration
+            });
+        }
+        self.ensure_group(ctx, session, name)?;
+        self.update(ctx, name, |machine, step| {
+            machine.check_commit(step, by).map(|()| step.effects.must_store |= is_new)
+        })?;
+        let number = self.groups.get_mut(name).expect("it exists now").begin_commit();
+        Ok(CommitTicket { epoch, group: name.clone(), number })
+    }
+
+    pub(crate) fn end_commit(&mut self, ctx: &mut Context, ticket: &CommitTicket) {
+        if self.epoch(&ticket.group) == Some(ticket.epoch) {
+            self.groups.get_mut(&ticket.group).expect("a commit keeps its group").end_commit(ticket.number);
+            self.advance(ctx, &ticket.group);
+        }
+    }
+
+    /// Checks the member that an offset query names, if the group's protocol does.
+    pub(super) fn check_fetch(
+        &self,
+        name: &GroupName,
+        member: Option<&str>,
+        member_epoch: i32,
+    ) -> Result<(), GroupError> {
+        self.group(name).map_or(Ok(()), |group| group.machine.check_fetch(member, member_epoch))
+    }
+
+    /// Deletes an empty group's row, if it has one, and then sends `reply`.
+    pub(super) fn delete(
+        &mut self,
+        ctx: &mut Context,
+        name: &GroupName,
+        reply: Option<(RequestId, GroupReply)>,
+    ) -> Result<(), GroupError> {
+        self.epoch(name).ok_or(GroupError::NotCoordinator)?;
+        match self.groups.get_mut(name) {
+            Some(group) if !group.is_empty() => return Err(GroupError::NonEmpty),
+            Some(group) => {
+                group.mark_deleted();
+                reply.into_iter().for_each(|(id, reply)| group.hold(id, reply));
+                self.advance(ctx, name);
+            }
+            None => reply.into_iter().for_each(|(id, reply)| ctx.reply(id, reply)),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,126 @@
+//! Keeps the topics that groups subscribe to loaded, and notices when their partitions change.
+//!
+//! The scan is periodic, because a topic stays loaded only while something asks for it. Events only bring the
+//! next scan forward, so a change that arrives in a snapshot is noticed too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use metadata::vnode::{TopicKind, TopicState};
+use peer::message::follow::TopicKey;
+use types::{GroupName, TopicId, TopicName};
+
+use super::roster::Roster;
+use crate::context::Context;
+use crate::runtime::scan::{STEP_PAUSE, Scan};
+use crate::runtime::tags::kafka_groups::KafkaGroupsTimer;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Lets a burst of events share one scan.
+const EVENT_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Default)]
+pub(super) struct Watches {
+    topics: BTreeMap<TopicName, Watch>,
+    scan: Scan<TopicName>,
+}
+
+#[derive(Debug)]
+struct Watch {
+    groups: BTreeSet<GroupName>,
+    /// `None` until the name is loaded, and `Some(None)` if no topic has it.
+    seen: Option<Option<Shape>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Shape {
+    pub(super) id: TopicId,
+    pub(super) partitions: u32,
+    /// Whether a new partition takes over keys of an existing one.
+    pub(super) is_elastic: bool,
+}
+
+impl Watches {
+    /// The last known shape of a watched topic.
+    pub(super) fn get(&self, name: &TopicName) -> Option<Shape> {
+        self.topics.get(name)?.seen?
+    }
+
+    /// Whether `None` from [`Self::get`] means that there is no such topic.
+    pub(super) fn is_known(&self, name: &TopicName) -> bool {
+        self.topics.get(name).is_some_and(|watch| watch.seen.is_some())
+    }
+
+    /// Catches up with a group's subscriptions. Returns whether it has a new one.
+    pub(super) fn follow(&mut self, ctx: &mut Context, group: &GroupName, roster: &mut Roster) -> bool {
+        let mut has_new = false;
+        for name in roster.take_touched() {
+            if roster.has_topic(&name) {
+                let new = |name: &TopicName| Watch { groups: BTreeSet::new(), seen: look_up(ctx, name) };
+                has_new |= self.topics.entry(name).or_insert_with_key(new).groups.insert(group.clone());
+            } else {
+                self.unwatch(group, &name);
+            }
+        }
+        if has_new {
+            self.check_soon(ctx);
+        }
+        has_new
+    }
+
+    pub(super) fn forget(&mut self, group: &GroupName, roster: &Roster) {
+        roster.topics().for_each(|name| self.unwatch(group, name));
+    }
+
+    fn unwatch(&mut self, group: &GroupName, name: &TopicName) {
+        if self.topics.get_mut(name).is_some_and(|it| it.groups.remove(group) && it.groups.is_empty()) {
+            self.topics.remove(name);
+        }
+    }
+
+    pub(super) fn check_soon(&self, ctx: &mut Context) {
+        self.check_within(ctx, EVENT_DELAY);
+    }
+
+    fn check_within(&self, ctx: &mut Context, delay: Duration) {
+        if !self.topics.is_empty() {
+            ctx.rt.timers.set_earliest(KafkaGroupsTimer::Watch, ctx.rt.now.plus(delay));
+        }
+    }
+
+    /// Runs one step of the scan. Returns the groups whose topics have changed.
+    pub(super) fn check(&mut self, ctx: &mut Context) -> BTreeSet<GroupName> {
+        let (names, is_finished) = self.scan.next_keys(ctx.rt.config.scan_batch_max, |bounds| {
+            self.topics.range(bounds).map(|(name, _)| name.clone())
+        });
+        let mut affected = BTreeSet::new();
+        for name in names {
+            let watch = self.topics.get_mut(&name).expect("listed above");
+            if look_up(ctx, &name).is_some_and(|shape| watch.seen.replace(shape) != Some(shape)) {
+                affected.extend(watch.groups.iter().cloned());
+            }
+        }
+        self.check_within(ctx, if is_finished { INTERVAL } else { STEP_PAUSE });
+        affected
+    }
+
+    #[cfg(test)]
+    pub(super) fn set(&mut self, name: TopicName, shape: Option<Shape>) {
+        self.topics.insert(name, Watch { groups: BTreeSet::new(), seen: Some(shape) });
+    }
+}
+
+/// Also starts to load the topic, or postpones its eviction.
+fn look_up(ctx: &mut Context, name: &TopicName) -> Option<Option<Shape>> {
+    if ctx.follower.tracks_interest() {
+        ctx.follower.load(&mut ctx.rt, &ctx.meta, &ctx.raft, &TopicKey::Name(name.clone()), None);
+    }
+    ctx.meta.is_name_loaded(name).then(|| {
+        let (id, topic) = ctx.meta.topic_by_name(name).filter(|(_, it)| it.state != TopicState::Deleting)?;
+        Some(Shape {
+            id,
+            partitions: topic.partition_count() as u32,
+            is_elastic: topic.kind() != TopicKind::Fixed,
+        })
+    })
+}

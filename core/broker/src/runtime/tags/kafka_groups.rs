@@ -1,0 +1,29 @@
+//! What `kafka_groups` waits for.
+
+use types::{GroupName, Term, TopicName, VnodeId};
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KafkaGroupsTimer {
+    /// One of the group's deadlines may have passed.
+    Group(GroupName),
+    /// Looks at the subscribed topics.
+    Watch,
+    /// Opens the coordinator topics that a failed proposal has closed.
+    Reopen,
+    /// Looks for groups that have been empty for too long.
+    Expiry,
+}
+
+#[derive(Debug)]
+pub(crate) enum KafkaGroupsProposal {
+    Open { topic: TopicName, leadership: (VnodeId, Term) },
+    Store { group: GroupName, epoch: u64 },
+}
+
+#[derive(Debug)]
+pub(crate) enum KafkaGroupsCall {
+    /// The node that answers for this vnode is its leader.
+    FindLeader(VnodeId),
+    /// The change of offsets with this sequence number.
+    Commit(u64),
+}

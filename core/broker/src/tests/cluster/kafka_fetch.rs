@@ -1,0 +1,85 @@
+//! Kafka reads on a node that is behind, cut off, or not the primary.
+
+use super::false_end::read_to_the_end;
+use super::races::carries_entries;
+use super::*;
+use crate::api::kafka::fetch::{Error, PartitionFetch, Target};
+use crate::tests::kafka_fetch::{at, kafka_fetch, list, results};
+
+#[test]
+fn cut_off_node_reports_neither_an_end_nor_an_offset_out_of_range() {
+    for node in 0..3 {
+        let (mut cluster, _) = read_to_the_end(OnDisk, 3);
+        let first = at(&cluster.nodes[node], 1);
+        assert_eq!(results(cluster.call(node, kafka_fetch(&[first], 0))), [Ok((0, 1, 1))]);
+        cluster.isolate(node);
+        cluster.in_flight.retain(|(to, ..)| *to != node);
+        cluster.deliver_all();
+        assert_eq!(cluster.call((node + 1) % 3, produce("t", &["new"])), produced(1));
+        for offset in [1, 2] {
+            let next = PartitionFetch { offset, continues: true, ..first };
+            assert_eq!(results(cluster.call(node, kafka_fetch(&[next], 100))), [Err(Error::Unavailable)]);
+        }
+        assert_eq!(cluster.call(node, list(Target::End)), failed(Reason::Unavailable));
+    }
+}
+
+#[test]
+fn node_that_has_missed_a_split_serves_no_new_reader_until_it_knows() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let records = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|key| (key, key));
+    assert_eq!(cluster.call(0, produce_keyed("t", &records)), produced(8));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let primary = forwarding::primary(&mut cluster, "t");
+    let stale = (0..3).find(|node| ![leader, primary].contains(node)).unwrap();
+    let request = kafka_fetch(&[at(&cluster.nodes[stale], 0)], 0);
+    assert_eq!(results(cluster.call(stale, request.clone())), [Ok((8, 8, 8))]);
+    cluster.hold(move |_, to, message| to == stale && carries_entries(message));
+    assert!(matches!(cluster.call(leader, split(0)), Reply::Ok(_)));
+    let id = cluster.nodes[stale].send(request);
+    cluster.deliver_all();
+    cluster.release();
+    let results = results(cluster.await_reply(stale, id));
+    assert!(matches!(results[..], [Ok((1..8, 8, 8))]), "{results:?}");
+}
+
+#[test]
+fn every_node_wakes_its_fetch_and_knows_of_acknowledged_records() {
+    for node in 0..3 {
+        let (mut cluster, _) = read_to_the_end(OnDisk, 3);
+        let (primary, first) = (forwarding::primary(&mut cluster, "t"), at(&cluster.nodes[node], 1));
+        let parked = cluster.nodes[node].send(kafka_fetch(&[first], 10_000));
+        cluster.deliver_all();
+        assert_eq!(cluster.call(primary, produce("t", &["wakes"])), produced(1));
+        assert_eq!(results(cluster.nodes[node].reply(parked).unwrap()), [Ok((1, 2, 2))]);
+
+        cluster.nodes[primary].log.stalled = true;
+        assert_eq!(cluster.call(primary, produce("t", &["fsynced by the followers"])), produced(1));
+        let ids = [2, 3]
+            .map(|offset| cluster.nodes[node].send(kafka_fetch(&[PartitionFetch { offset, ..first }], 0)));
+        cluster.advance(Duration::from_millis(100));
+        cluster.nodes[primary].log.stalled = false;
+        assert_eq!(ids.map(|id| results(cluster.await_reply(node, id))), [[Ok((1, 3, 3))], [Ok((0, 3, 3))]]);
+    }
+}
+
+#[test]
+fn silent_primary_holds_up_no_other_partition() {
+    let (mut cluster, _) = read_to_the_end(OnDisk, 3);
+    let node = (forwarding::primary(&mut cluster, "t") + 1) % 3;
+    assert_eq!(cluster.call(node, create("u")), Reply::DONE);
+    assert_eq!(cluster.call(node, produce("u", &["a"])), produced(1));
+    let silent = at(&cluster.nodes[node], 1);
+    let other = PartitionFetch {
+        topic: cluster.nodes[node].node.ctx.meta.topic(&"u".into()).unwrap(),
+        offset: 0,
+        ..silent
+    };
+    cluster.hold(
+        move |_, _, it| matches!(it, peer::Message::Watermark(it) if it.segment.range.topic == silent.topic),
+    );
+    let id = cluster.nodes[node].send(kafka_fetch(&[silent, other], 10_000));
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(results(cluster.nodes[node].reply(id).unwrap()), [Err(Error::Unavailable), Ok((1, 1, 1))]);
+}

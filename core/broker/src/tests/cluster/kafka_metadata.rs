@@ -1,0 +1,117 @@
+//! What Kafka clients learn of brokers, leaders and topics in a cluster.
+
+use types::TopicId;
+
+use super::census::{TOPICS, cluster_with_outsider};
+use super::*;
+use crate::api::kafka::admin::{Replicas, Reply as Answer, Request as Ask, VisibleTopic};
+use crate::api::kafka::{Exchange, Listener};
+
+#[track_caller]
+fn ask(cluster: &mut Cluster, node: usize, request: Ask) -> Answer {
+    let reply = cluster.call(node, request);
+    Ask::reply(reply.clone()).unwrap_or_else(|| panic!("{reply:?}"))
+}
+
+fn list(cluster: &mut Cluster, node: usize) -> Vec<VisibleTopic> {
+    let Answer::AllTopics(topics) = ask(cluster, node, Ask::AllTopics) else { panic!("not a list") };
+    topics
+}
+
+fn names(cluster: &mut Cluster, node: usize) -> String {
+    list(cluster, node).iter().map(|it| it.topic.name.as_str()).collect()
+}
+
+fn topic_name(text: &str) -> TopicName {
+    TopicName::new(text.as_bytes()).unwrap()
+}
+
+fn delete(topic: &'static str) -> wire::Request {
+    wire::Request::DeleteTopic { topic: name(topic) }
+}
+
+#[test]
+fn list_is_paged_and_cached_and_shows_changes_at_once() {
+    let (mut cluster, outsider) = cluster_with_outsider(4);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.rt.config.scan_batch_max = 1);
+    assert_eq!(names(&mut cluster, outsider), TOPICS.concat());
+    assert_eq!(cluster.nodes[outsider].node.ctx.meta.vnode_state(FIRST_VNODE).topic_count(), 0);
+    let before = list(&mut cluster, outsider).remove(0).topic;
+    assert!(std::sync::Arc::ptr_eq(&before, &list(&mut cluster, outsider)[0].topic));
+
+    // No count changes.
+    let other = (outsider + 1) % 5;
+    assert_eq!([cluster.call(other, delete("a")), cluster.call(other, create("a"))], [Reply::DONE; 2]);
+    assert_ne!(list(&mut cluster, outsider)[0].topic.id, before.id);
+    assert_eq!(
+        cluster.call(other, Ask::DeleteTopic(topic_name("a"), before.id)),
+        failed(Reason::NoSuchTopic)
+    );
+    assert_eq!([cluster.call(other, delete("t")), cluster.call(other, delete("c"))], [Reply::DONE; 2]);
+    assert_eq!(names(&mut cluster, outsider), "abdefghijk");
+}
+
+#[test]
+fn topics_of_a_silent_vnode_stay_listed_and_are_never_unknown() {
+    let (mut cluster, outsider) = cluster_with_outsider(1);
+    let known = list(&mut cluster, outsider)[0].topic.id;
+    let (members, others): (Vec<usize>, Vec<usize>) =
+        (0..5).partition(|node| !cluster.nodes[*node].node.ctx.meta.is_partial(FIRST_VNODE));
+    ask(&mut cluster, others[1], Ask::Topic(topic_name("t")));
+    members.into_iter().for_each(|node| cluster.isolate(node));
+    cluster.advance(Duration::from_secs(6));
+    assert_eq!(names(&mut cluster, outsider), TOPICS.concat());
+    assert_eq!(names(&mut cluster, others[1]), "t");
+    assert_eq!(
+        ask(&mut cluster, outsider, Ask::TopicNames(vec![known])),
+        Answer::TopicNames(vec![Err(Reason::Unavailable)])
+    );
+    assert_eq!(cluster.call(outsider, Ask::Topic(topic_name("a"))), failed(Reason::Unavailable));
+}
+
+#[test]
+fn lookups_of_unknown_ids_are_spaced_per_user() {
+    let (mut cluster, outsider) = cluster_with_outsider(1);
+    let lookup = Ask::TopicNames(vec![list(&mut cluster, outsider)[0].topic.id, TopicId(5)]);
+    let found = |first| Reply::from(Answer::TopicNames(vec![first, Err(Reason::NoSuchTopic)]));
+    assert_eq!(cluster.call(outsider, lookup.clone()), found(Ok("a".into())));
+    let again = cluster.nodes[outsider].send(lookup.clone());
+    let stranger = cluster.nodes[outsider].send_as(Permissions::default(), lookup.into());
+    cluster.deliver_all();
+    assert_eq!(cluster.nodes[outsider].reply(stranger), Some(found(Err(Reason::PermissionDenied))));
+    assert_eq!(cluster.nodes[outsider].reply(again), None);
+    assert_eq!(cluster.await_reply(outsider, again), found(Ok("a".into())));
+}
+
+fn replicas(cluster: &mut Cluster, node: usize) -> Replicas {
+    let Answer::Topic(it) = ask(cluster, node, Ask::Topic(topic_name("t"))) else { panic!("no topic") };
+    let Answer::Cluster(view) = ask(cluster, node, Ask::Cluster(Listener::Main)) else { panic!("no view") };
+    let replicas = view.replicas(&it.topic, &it.topic.partitions[0]);
+    assert_eq!(view.brokers[&replicas.all[0]].host, format!("n{}", replicas.all[0] - 1));
+    assert_eq!(replicas.all.len(), 3);
+    replicas
+}
+
+#[test]
+fn nodes_agree_on_the_leader_and_on_its_substitute() {
+    let mut cluster = Cluster::with_nodes(3);
+    for node in 0..3 {
+        cluster.nodes[node].config.kafka.address = Some(format!("n{node}:9092").into());
+        cluster.restart(node);
+        cluster.advance(Duration::from_secs(5));
+    }
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let leader = replicas(&mut cluster, 0).all[0];
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    for node in 0..3 {
+        let replicas = replicas(&mut cluster, node);
+        assert_eq!((replicas.all[0], replicas.in_sync.len()), (leader, 3));
+    }
+    let [dead, one, other] = [2, 0, 1].map(|step| (leader as usize + step) % 3);
+    cluster.isolate(dead);
+    let substitute = replicas(&mut cluster, one);
+    assert_eq!((substitute.in_sync.len(), &substitute.offline[..]), (2, &[leader][..]));
+    assert_eq!(replicas(&mut cluster, other), substitute);
+    assert_eq!(cluster.call(one, produce("t", &["b"])), produced(1));
+    assert_eq!(replicas(&mut cluster, other).in_sync, substitute.in_sync);
+}

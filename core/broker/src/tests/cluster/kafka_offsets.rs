@@ -1,0 +1,208 @@
+//! Kafka's committed offsets across vnodes, in outages, and beside native members.
+
+use std::collections::BTreeSet;
+
+use peer::Message;
+use wire::request::Subject;
+
+use super::kafka_groups::{ask, coordinator, group_name, request, start_group};
+use super::members::{as_member, fetch_page};
+use super::remote_positions::{OUTSIDER, cluster_with_outsider};
+use super::*;
+use crate::api::kafka::Exchange;
+use crate::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply};
+use crate::api::kafka::offsets::{self, CommittedOffset};
+
+const STORED: GroupReply = GroupReply::OffsetsChanged { partitions: 4 };
+
+fn topic() -> TopicName {
+    TopicName::new(b"t").unwrap()
+}
+
+/// Native requests ask the Kafka coordinator only if some node has the port.
+fn cluster_with_kafka_port() -> Cluster {
+    let mut cluster = cluster_with_outsider();
+    let ctx = &mut cluster.nodes[0].node.ctx;
+    ctx.rt.config.kafka.address = Some("n0:9092".into());
+    ctx.emit(crate::runtime::InternalEvent::ClusterChanged);
+    let node = ctx.rt.config.node;
+    cluster.wait_until("every node knows of the port", |cluster| {
+        cluster.nodes.iter().all(|it| it.node.ctx.meta.cluster().kafka_address(node, 0).is_some())
+    });
+    cluster
+}
+
+/// Commits `offset` in all four partitions of `t`.
+fn commit_of(group: &str, offset: i64) -> Request {
+    let by = Committer { member: "".into(), instance: None, generation: -1, knows_member_epochs: true };
+    let offsets = (0..4).map(|partition| (partition, CommittedOffset::new(offset))).collect();
+    request(group, GroupOp::Commit { by, topic: topic(), offsets })
+}
+
+fn commit_offset(cluster: &mut Cluster, group: &str, offset: i64) -> GroupReply {
+    ask(cluster, coordinator(cluster, group), commit_of(group, offset))
+}
+
+/// Returns the leader of the topic's vnode, and a group at offset 1 that another node coordinates.
+fn cluster_with_remote_coordinator() -> (Cluster, usize, String) {
+    let mut cluster = cluster_with_kafka_port();
+    cluster.reshard(4);
+    cluster.advance(Duration::from_secs(5));
+    let leader = cluster.leader(cluster.nodes[0].node.ctx.meta.vnode_for_name(&topic())).unwrap();
+    let group = (0..100).map(|it| format!("g{it}")).find(|it| coordinator(&cluster, it) != leader).unwrap();
+    assert_eq!(commit_offset(&mut cluster, &group, 1), STORED);
+    (cluster, leader, group)
+}
+
+fn query(group: &str, is_named: bool) -> Request {
+    let topics = is_named.then(|| [(topic(), BTreeSet::from([0]))].into());
+    offsets::Request::Fetch { group: group_name(group), topics }.into()
+}
+
+/// `None` for an error. Panics if the reply says that there is no offset.
+fn offset_in(reply: Reply) -> Option<i64> {
+    let offsets::Reply::Fetched(fetched) = offsets::Request::reply(reply)? else { panic!() };
+    Some(fetched.topics["t"][&0].offset)
+}
+
+#[test]
+fn query_loads_no_topic_and_fails_rather_than_miss_a_commit() {
+    let mut cluster = cluster_with_outsider();
+    let stale = (coordinator(&cluster, "g") + 1) % 3;
+    cluster.isolate(stale);
+    assert_eq!(commit_offset(&mut cluster, "g", 3), STORED);
+    for is_named in [true, false] {
+        assert_eq!(offset_in(cluster.call(stale, query("g", is_named))), None);
+        assert_eq!(offset_in(cluster.call(OUTSIDER, query("g", is_named))), Some(3));
+    }
+    assert!(cluster.nodes[OUTSIDER].node.ctx.meta.topic_by_name(&topic()).is_none());
+}
+
+#[test]
+fn offsets_follow_their_topic_and_the_vnode_that_it_has_left_does_not_answer() {
+    let (mut cluster, groups) = (cluster_with_outsider(), ["a", "b", "c", "d"]);
+    groups.iter().for_each(|group| assert_eq!(commit_offset(&mut cluster, group, 1), STORED));
+    cluster.hold(|from, _, message| from == OUTSIDER && matches!(message, Message::Forward(_)));
+    let late = [true, false].map(|is_named| cluster.nodes[OUTSIDER].send(query("a", is_named)));
+    let has_moved = [8, 16, 32].into_iter().any(|vnodes| {
+        cluster.reshard(vnodes);
+        cluster.nodes[0].node.ctx.meta.vnode_for_name(&topic()) != FIRST_VNODE
+    });
+    assert!(has_moved);
+    cluster.release();
+    cluster.advance(Duration::from_secs(2));
+    assert_eq!(late.map(|id| offset_in(cluster.nodes[OUTSIDER].reply(id).unwrap())), [None, Some(1)]);
+    for (node, group) in groups.into_iter().enumerate() {
+        assert_eq!(offset_in(cluster.call(node, query(group, true))), Some(1));
+        assert_eq!(commit_offset(&mut cluster, group, 2), STORED);
+        assert_eq!(offset_in(cluster.call(node, query(group, false))), Some(2));
+    }
+}
+
+#[test]
+fn native_members_start_at_kafka_offsets_and_block_a_reset() {
+    let mut cluster = cluster_with_kafka_port();
+    assert_eq!(commit_offset(&mut cluster, "far", i64::MAX), STORED);
+    let beyond = Request::Fetch(Fetch { group: name("far"), ..fetch("t") });
+    assert_eq!(cluster.call(OUTSIDER, beyond), failed(Reason::PositionBeyondEnd));
+
+    assert_eq!(commit_offset(&mut cluster, "g", 2), STORED);
+    assert_eq!(fetch_page(&mut cluster, OUTSIDER, &as_member("a")).values.len(), 32);
+    assert_eq!(commit_offset(&mut cluster, "g", 0), GroupReply::Failed(GroupError::UnknownMember));
+    start_group(&mut cluster, "g");
+    let reply =
+        cluster.call(OUTSIDER, wire::Request::Explain(Subject::Group { topic: name("t"), group: name("g") }));
+    assert!(
+        matches!(&reply, Reply::Ok(Payload::Explanation(it)) if it.cause == "mixed_protocols"),
+        "{reply:?}"
+    );
+}
+
+#[test]
+fn kafka_members_without_a_commit_are_counted_and_not_called_stalled() {
+    let mut cluster = cluster_with_kafka_port();
+    start_group(&mut cluster, "g");
+    let explain = wire::Request::Explain(Subject::Group { topic: name("t"), group: name("g") });
+    let Reply::Ok(Payload::Explanation(it)) = cluster.call(OUTSIDER, explain) else { panic!() };
+    assert_eq!(it.cause, "no_commit_yet");
+    assert!(it.facts.iter().any(|(name, value)| name == "members" && value != "0"), "{it:?}");
+}
+
+#[test]
+fn group_is_described_but_not_deleted_while_its_kafka_coordinator_is_silent() {
+    let mut cluster = cluster_with_kafka_port();
+    assert_eq!(commit_offset(&mut cluster, "g", 2), STORED);
+    cluster.hold(|_, _, message| matches!(message, Message::KafkaGroup { .. }));
+    let delete = wire::Request::DeleteGroup { topic: name("t"), group: name("g"), force: false };
+    let describe = wire::Request::DescribeGroup { topic: name("t"), group: name("g") };
+    let ids = [delete, describe].map(|request| cluster.nodes[OUTSIDER].send(request));
+    cluster.advance(Duration::from_secs(2));
+    // Timeouts are the driver's job.
+    for (node, action) in std::mem::take(&mut cluster.held) {
+        let Action::SendRequest { to, rpc, .. } = action else { panic!("only requests are held") };
+        cluster.in_flight.push_back((node, to, PeerEvent::RpcFailed { rpc }));
+    }
+    let [deleted, reply] = ids.map(|id| cluster.await_reply(OUTSIDER, id));
+    assert_eq!(deleted, failed(Reason::Unavailable));
+    assert!(matches!(reply, Reply::Ok(Payload::Group(_))), "{reply:?}");
+}
+
+#[test]
+fn coordinator_that_has_lost_its_quorum_sends_no_commit_and_acknowledges_none() {
+    for (was_sent, stored) in [(false, 1), (true, 2)] {
+        let (mut cluster, leader, group) = cluster_with_remote_coordinator();
+        let old = coordinator(&cluster, &group);
+        let sent = was_sent.then(|| {
+            cluster.hold(|_, _, message| matches!(message, Message::OffsetCommit(_)));
+            let id = cluster.nodes[old].send(commit_of(&group, 2));
+            cluster.wait_until("the commit is in flight", |cluster| !cluster.held.is_empty());
+            cluster.release();
+            id
+        });
+        cluster.hold(move |from, _, it| from == old && matches!(it, Message::Raft(_) | Message::RaftBulk(_)));
+        let id = sent.unwrap_or_else(|| cluster.nodes[old].send(commit_of(&group, 2)));
+        cluster.advance(Duration::from_secs(6));
+        assert_eq!(cluster.nodes[old].reply(id), Some(GroupReply::Failed(GroupError::NotCoordinator).into()));
+        assert_eq!(offset_in(cluster.call(leader, query(&group, true))), Some(stored));
+    }
+}
+
+#[test]
+fn delayed_commit_does_not_undo_a_deletion() {
+    let (mut cluster, leader, group) = cluster_with_remote_coordinator();
+    let node = coordinator(&cluster, &group);
+    cluster.hold(|_, _, message| matches!(message, Message::OffsetCommit(_)));
+    let id = cluster.nodes[node].send(commit_of(&group, 2));
+    let delete =
+        wire::Request::DeleteGroup { topic: name("t"), group: Some(group.clone().into()), force: false };
+    assert_eq!(cluster.call(leader, delete), Reply::DONE);
+    cluster.release();
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.nodes[node].reply(id), Some(GroupReply::Failed(GroupError::Unavailable).into()));
+    assert_eq!(commit_offset(&mut cluster, &group, 3), STORED);
+}
+
+#[test]
+fn any_node_shows_native_members_to_those_who_may_see_their_topic() {
+    let mut cluster = cluster_with_kafka_port();
+    fetch_page(&mut cluster, 0, &as_member("a"));
+    let query = || Request::from(offsets::Request::NativeMembers(Some([group_name("g")].into())));
+    let members = [(types::MemberName::new(b"a").unwrap(), [(topic(), (0..4).collect())].into())].into();
+    let all = offsets::Reply::NativeMembers([(group_name("g"), members)].into());
+    assert_eq!(cluster.call(OUTSIDER, query()), all.into());
+    let none = offsets::Reply::NativeMembers([].into());
+    assert_eq!(cluster.call_as(OUTSIDER, Permissions::default(), query()), none.into());
+}
+
+#[test]
+fn one_users_queries_leave_room_for_those_of_others() {
+    let mut cluster = cluster_with_outsider();
+    assert_eq!(commit_offset(&mut cluster, "g", 3), STORED);
+    cluster.hold(|_, _, message| matches!(message, Message::Forward(_)));
+    let ids = Vec::from_iter((0..500).map(|_| cluster.nodes[OUTSIDER].send(query("g", true))));
+    cluster.advance(Duration::from_millis(10));
+    assert_eq!(cluster.nodes[OUTSIDER].reply(ids[499]), Some(failed(Reason::Overloaded)));
+    cluster.hold = None;
+    let consumer = Permissions { consume: true, ..Permissions::default() };
+    assert_eq!(offset_in(cluster.call_as(OUTSIDER, consumer, query("g", true))), Some(3));
+}

@@ -1,0 +1,258 @@
+//! Kafka batches keep their order and their offsets through pins, forwarding, splits and failovers.
+
+use ::kafka::batch::{self, Codec, NATIVE_BYTES_MAX};
+use peer::Message;
+
+use super::write_order::with_primary;
+use super::*;
+use crate::api::kafka::Exchange;
+use crate::api::kafka::produce::{self as api, Error};
+use crate::payload::KafkaBatch;
+use crate::tests::ranges::low_and_high_keys;
+
+/// A batch of producer 0 if `first` is set. Each record has its value as its key.
+fn batch_of(first: Option<i32>, values: &[&str]) -> KafkaBatch {
+    batch_at(0, first, values)
+}
+
+fn batch_at(timestamp: u64, first: Option<i32>, values: &[&str]) -> KafkaBatch {
+    let fields = values.iter().map(|value| Some(value.as_bytes()));
+    let records: Vec<_> =
+        fields.map(|field| batch::Record::new(timestamp.cast_signed(), field, field)).collect();
+    let producer = first.map(|base_sequence| batch::Producer { id: 0, epoch: 0, base_sequence });
+    let sent = ::kafka::client::batch(&records, Codec::None, producer);
+    KafkaBatch::new(batch::validate(&sent, 11, NATIVE_BYTES_MAX).unwrap())
+}
+
+fn to(partition: u32, batch: KafkaBatch) -> Request {
+    api::Request::Append { topic: types::TopicName::new(b"t").unwrap(), batches: vec![(partition, batch)] }
+        .into()
+}
+
+pub(super) fn numbered(first: i32, values: &[&str]) -> Request {
+    to(0, batch_of(Some(first), values))
+}
+
+#[track_caller]
+pub(super) fn offset(reply: Reply) -> Result<u64, Error> {
+    let Some(api::Reply::Appended(results)) = api::Request::reply(reply.clone()) else { panic!("{reply:?}") };
+    results[0].map(|stored| stored.base)
+}
+
+fn values(cluster: &mut Cluster, node: usize) -> Vec<String> {
+    let Reply::Fetched(fetched) = cluster.call(node, Request::Fetch(fetch("t"))) else { panic!("no page") };
+    Page::decode(fetched).values
+}
+
+fn force_split(range: u64) -> wire::Request {
+    wire::Request::ForceSplitRange { topic: name("t"), range }
+}
+
+#[test]
+fn pipelined_batches_keep_their_order_through_a_pin_and_forwarding() {
+    let (mut cluster, primary) = with_primary();
+    let node = (primary + 1) % 3;
+    let ids = ["a", "b", "c"].map(|value| cluster.nodes[node].send(to(0, batch_of(None, &[value]))));
+    assert_eq!(ids.map(|id| offset(cluster.await_reply(node, id))), [1, 2, 3].map(Ok));
+    assert_eq!(values(&mut cluster, node), ["first", "a", "b", "c"]);
+}
+
+#[test]
+fn batch_that_arrives_with_the_pin_does_not_overtake_a_held_one() {
+    let mut broker = TestBroker::with_topic();
+    let held = broker.send(to(0, batch_of(None, &["a"])));
+    // Apply the pin without the flush that releases the held batch.
+    while let Some(completion) = broker.raft.run_one() {
+        let mut actions = Actions::new();
+        broker.node.step(broker.now, Event::Disk(Volume::Raft, completion), &mut actions);
+        broker.perform(actions);
+    }
+    let topic = broker.root_range().topic;
+    assert!(broker.node.ctx.meta.state_for(topic).chain(topic, 0).unwrap().write_target().is_some());
+    assert_eq!(offset(broker.call(to(0, batch_of(None, &["b"])))), Ok(1));
+    assert_eq!(broker.reply(held).map(offset), Some(Ok(0)));
+}
+
+#[test]
+fn batch_whose_pin_does_not_arrive_fails_and_is_never_stored() {
+    let (mut cluster, _) = with_primary();
+    let node = (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3;
+    cluster.hold(|_, _, message| matches!(message, Message::Propose { .. }));
+    let id = cluster.nodes[node].send(numbered(0, &["a"]));
+    cluster.advance(Duration::from_secs(11));
+    assert_eq!(cluster.nodes[node].reply(id).map(offset), Some(Err(Error::Transient(Reason::Unavailable))));
+    cluster.release();
+    assert_eq!(offset(cluster.call(node, to(0, batch_of(None, &["b"])))), Ok(1));
+}
+
+#[test]
+fn retry_gets_its_original_offset_after_a_failover_and_a_split() {
+    let (mut cluster, primary) = with_primary();
+    let node = (primary + 1) % 3;
+    assert_eq!(offset(cluster.call(node, numbered(0, &["a", "b"]))), Ok(1));
+    assert_eq!(offset(cluster.call(node, numbered(3, &["x"]))), Err(Error::WrongSequence));
+    cluster.isolate(primary);
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(offset(cluster.call(node, numbered(0, &["a", "b"]))), Ok(1));
+    assert_eq!(offset(cluster.call(node, numbered(2, &["c"]))), Ok(3));
+    assert!(matches!(cluster.call(node, force_split(0)), Reply::Ok(_)));
+    // The seal of a segment with two replicas does not prove that both have the original, so they are asked first.
+    assert!(matches!(offset(cluster.call(node, numbered(2, &["c"]))), Err(Error::Unknown(_))));
+    assert_eq!(offset(cluster.call(node, numbered(2, &["c"]))), Ok(3));
+    assert_eq!(offset(cluster.call(node, numbered(3, &["d"]))), Ok(4));
+    let upper = to(1, batch_of(Some(0), &["e", "f"]));
+    assert_eq!(offset(cluster.call(node, upper)), Ok(4), "a new partition has sequences of its own");
+}
+
+#[test]
+fn deposed_primary_does_not_call_the_next_batch_out_of_sequence() {
+    let (mut cluster, primary) = with_primary();
+    assert_eq!(offset(cluster.call(primary, numbered(0, &["a"]))), Ok(1));
+    cluster.isolate(primary);
+    // It cannot know whether the others have stored the batch in between.
+    let refusal = offset(cluster.call(primary, numbered(2, &["c"])));
+    assert_eq!(refusal, Err(Error::Transient(Reason::Unavailable)));
+}
+
+#[test]
+fn duplicate_is_acknowledged_only_with_its_original() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(offset(broker.call(numbered(0, &["a"]))), Ok(0));
+    let ids = [(); 2].map(|()| broker.send(numbered(1, &["b"])));
+    assert_eq!(ids.map(|id| broker.reply(id)), [None, None]);
+    broker.run_to_idle();
+    assert_eq!(ids.map(|id| broker.reply(id).map(offset)), [Some(Ok(1)); 2]);
+}
+
+#[test]
+fn retry_during_recovery_is_not_taken_for_the_next_batch() {
+    let large = "x".repeat(150_000);
+    // With so uneven sizes, the last chunk takes several reads.
+    let requests = [1000, 1001, 1002, 1003].map(|first| numbered(first, &[&large]));
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(offset(broker.call(numbered(0, &["a"; 1000]))), Ok(0));
+    requests.iter().for_each(|request| assert!(offset(broker.call(request.clone())).is_ok()));
+    broker.restart();
+    let mut sent = Vec::new();
+    while sent.is_empty() || broker.run_jobs(1) == 0 {
+        sent.push(requests.clone().map(|request| broker.send(request)));
+    }
+    broker.run_to_idle();
+    for ids in sent {
+        assert_eq!(ids.map(|id| offset(broker.reply(id).unwrap())), [1000, 1001, 1002, 1003].map(Ok));
+    }
+}
+
+#[test]
+fn retry_is_recognized_after_a_long_outage_or_much_other_data() {
+    let other = to(0, batch_of(None, &[&"x".repeat(500_000)]));
+    let cases = [
+        (0, 20, false, 0),
+        (3, 20, true, 0),
+        (3, 20, true, 60_000),
+        (3, 20, true, 1 << 50),
+        (70, 1, true, 0),
+    ];
+    for (megabytes, minutes, restarts, lead_ms) in cases {
+        let mut broker = TestBroker::with_topic_on(OnDisk);
+        let request = to(0, batch_at(broker.wall.0 + lead_ms, Some(0), &["a"]));
+        assert_eq!(offset(broker.call(request.clone())), Ok(0));
+        (0..megabytes).for_each(|_| assert!(offset(broker.call(other.clone())).is_ok()));
+        broker.advance(Duration::from_secs(60 * minutes));
+        if restarts {
+            broker.restart();
+        }
+        assert_eq!(offset(broker.call(request)), Ok(0), "{megabytes} MB, {minutes} min, {lead_ms} ms ahead");
+    }
+}
+
+#[test]
+fn segment_of_tiny_records_stays_within_the_offsets_that_its_loss_reserves() {
+    let count = NATIVE_BYTES_MAX / types::limits::RECORD_BYTES_MIN;
+    let sent =
+        ::kafka::client::batch(&vec![batch::Record::new(0, None, Some(b"")); count], Codec::Zstd, None);
+    let request = to(0, KafkaBatch::new(batch::validate(&sent, 11, NATIVE_BYTES_MAX).unwrap()));
+    let mut broker = TestBroker::with(|config| config.frame_bytes_max = 2 << 20);
+    let settings = wire::request::SettingChanges([("max.message.bytes".into(), name("2000000"))].into());
+    broker.call(wire::Request::CreateFixedTopic {
+        topic: name("t"),
+        partitions: 1,
+        settings,
+        dry_run: false,
+    });
+    (0..10).for_each(|index| assert_eq!(offset(broker.call(request.clone())), Ok(index * count as u64)));
+    let range = broker.root_range();
+    let (_, first) = broker.node.ctx.meta.state_for(range.topic).segments_of(range).next().unwrap();
+    assert!(first.end().unwrap().0 <= crate::write::replica_records_max(&broker.config));
+}
+
+#[test]
+fn repair_copies_kafka_frames() {
+    let (mut cluster, primary) = with_primary();
+    let absent = (primary + 1) % 3;
+    cluster.isolate(absent);
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(offset(cluster.call(primary, numbered(0, &["a", "b", "c"]))), Ok(1));
+    assert_eq!(cluster.call(primary, wire::Request::SealTopic { topic: name("t") }), Reply::DONE);
+    cluster.advance(Duration::from_secs(10));
+    cluster.reconnect(absent);
+    cluster.wait_until("the replica is repaired", |it| it.is_fully_replicated(primary, "t", 3));
+    assert_eq!(cluster.read_all(absent, "t"), ["first", "a", "b", "c"]);
+}
+
+#[test]
+fn scan_fills_a_window_that_ends_inside_a_kafka_batch() {
+    let mut broker = TestBroker::with_topic();
+    [numbered(0, &["a", "b"]), numbered(2, &["c", "d"])].into_iter().for_each(|it| _ = broker.call(it));
+    let scan = Some(crate::Scan { span: None, until: Some(types::Offset(3)) });
+    assert_eq!(broker.fetch_page(Fetch { scan, ..fetch("t") }).values, ["a", "b", "c"]);
+}
+
+#[test]
+fn native_stream_divides_a_kafka_batch() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(offset(broker.call(numbered(0, &["a", "b", "c"]))), Ok(0));
+    let stream = broker.subscribe(Membership { topic: name("t"), group: name("g"), member: None }, 10, 2);
+    assert_eq!(broker.take_push().unwrap().values, ["a", "b"]);
+    broker.step(Event::Pushed { stream });
+    broker.run_to_idle();
+    assert_eq!(broker.take_push().unwrap().values, ["c"]);
+}
+
+#[test]
+fn batch_for_a_retired_range_is_not_repartitioned() {
+    let (mut cluster, primary) = with_primary();
+    let node = (primary + 1) % 3;
+    assert_eq!(offset(cluster.call(node, numbered(0, &["a"]))), Ok(1));
+    cluster.hold(|_, _, message| matches!(message, Message::Append(_)));
+    let (low, high) = low_and_high_keys();
+    let id = cluster.nodes[node].send(numbered(1, &[&low, &high]));
+    assert!(matches!(cluster.call(primary, force_split(0)), Reply::Ok(_)));
+    cluster.release();
+    assert_eq!(offset(cluster.await_reply(node, id)), Err(Error::Transient(Reason::Unavailable)));
+    assert_eq!(offset(cluster.call(node, numbered(1, &[&low, &high]))), Ok(2));
+}
+
+#[test]
+fn restore_stages_no_kafka_frame_before_the_upgrade_is_finalized() {
+    use storage::format::batch::{Batch, Flags, Header, Seed};
+    use wire::backup::{Request::Stage, Response::End, Write};
+    let range = types::RangeId { topic: types::TopicId(7), seq: types::RangeSeq(0) };
+    let segment = types::SegmentId { range, seq: types::SegmentSeq(0) };
+    let (seed, base, payload) = (Seed::of(segment), types::Offset::ZERO, batch_of(None, &["a"]).stored);
+    let blank = Batch::gap(seed, base, 1, payload.len() as u32).header;
+    let header =
+        Header { flags: Flags::KAFKA, epoch: types::Epoch(1), payload_crc: seed.crc(&payload), ..blank };
+    let frames = storage::format::portable::encode(&[Batch { header, payload }], seed);
+    for (build, expected) in [
+        (crate::Build::PREVIOUS, failed(Reason::UpgradePending)),
+        (crate::Build::CURRENT, Payload::Backup(End(base.plus(1))).into()),
+    ] {
+        let mut broker =
+            TestBroker::with(|config| (config.build, config.orphans) = (build, crate::OrphanPolicy::Known));
+        let node = broker.config.node;
+        let mut stage = |write| broker.call(wire::Request::Backup(Stage { segment, node, write }));
+        assert_eq!(stage(Write::Open { base }), Payload::Backup(End(base)).into());
+        assert_eq!(stage(Write::Append { source: range.topic, frames: frames.clone() }), expected);
+    }
+}

@@ -1,0 +1,154 @@
+//! The node's side of Kafka reads: lost records, memory, summaries, and how a deletion affects native readers.
+
+use super::corruption::broker_with_sealed_segment;
+use super::*;
+use crate::api::kafka::Exchange;
+use crate::api::kafka::fetch::{self as api, Error, PartitionFetch, Target};
+
+/// A first fetch of partition 0 of `t`.
+pub(super) fn at(broker: &TestBroker, offset: u64) -> PartitionFetch {
+    let topic = broker.root_range().topic;
+    PartitionFetch { topic, partition: 0, offset, bytes_max: 1 << 20, span: None, continues: false }
+}
+
+pub(super) fn kafka_fetch(partitions: &[PartitionFetch], wait_ms: u64) -> api::Request {
+    let (partitions, wait) = (partitions.to_vec(), Duration::from_millis(wait_ms));
+    api::Request::Fetch(api::Fetch {
+        partitions,
+        wait,
+        bytes_min: 1,
+        bytes_max: usize::MAX,
+        accepts_zstd: true,
+    })
+}
+
+pub(super) fn list(target: Target) -> api::Request {
+    api::Request::ListOffsets { topic: types::TopicName::new(b"t").unwrap(), partitions: vec![(0, target)] }
+}
+
+/// Each partition's number of records, next offset and high watermark.
+pub(super) fn results(reply: Reply) -> Vec<Result<(u32, u64, u64), Error>> {
+    let Some(api::Reply::Fetched(fetched)) = api::Request::reply(reply) else { panic!("no fetch reply") };
+    let row = |it: api::PartitionData| (it.frames.serve(true).unwrap().count, it.next, it.bounds.end);
+    fetched.partitions.into_iter().map(|result| result.map(row)).collect()
+}
+
+impl TestBroker {
+    fn fetch_partition(&mut self, offset: u64) -> Result<(u32, u64, u64), Error> {
+        results(self.call(kafka_fetch(&[at(self, offset)], 0)))[0]
+    }
+
+    fn first_segment(&self) -> &metadata::vnode::Segment {
+        let range = self.root_range();
+        self.node.ctx.meta.state_for(range.topic).segments_of(range).next().unwrap().1
+    }
+}
+
+#[test]
+fn lost_records_stop_a_consumer_or_are_counted() {
+    let mut broker = broker_with_sealed_segment();
+    broker.corrupt_batch(2, 80);
+    broker.node.ctx.rt.config.retention.stop_at_loss = true;
+    let results = [0, 4].map(|offset| broker.fetch_partition(offset).map(|(count, next, _)| (count, next)));
+    assert_eq!(results, [Ok((4, 4)), Err(Error::Storage)]);
+    assert_eq!(
+        broker.log_events.iter().filter(|it| format!("{it:?}").contains("STOP_AT_DATA_LOSS")).count(),
+        1
+    );
+    broker.node.ctx.rt.config.retention.stop_at_loss = false;
+    assert_eq!((broker.fetch_partition(4), broker.skipped_offsets()), (Ok((5, 11, 11)), vec![(4, 6)]));
+}
+
+#[test]
+fn search_summarizes_only_a_segment_that_it_has_read_completely() {
+    for is_intact in [true, false] {
+        let mut broker = broker_with_sealed_segment();
+        if !is_intact {
+            broker.corrupt_batch(2, 80);
+        }
+        assert_eq!(broker.first_segment().summary(), None);
+        assert_eq!(broker.call(list(Target::Time(1 << 60))), api::Reply::Offsets(vec![Ok(None)]).into());
+        assert_eq!(broker.first_segment().summary().is_some(), is_intact);
+    }
+}
+
+#[test]
+fn scans_share_a_pace_and_are_not_repeated() {
+    let mut broker = TestBroker::with_topic();
+    (0..10).for_each(|_| _ = broker.call(produce("t", &[&"x".repeat(500_000)])));
+    let (search, nothing) =
+        (|| list(Target::Time(1 << 60)), Reply::from(api::Reply::Offsets(vec![Ok(None)])));
+    // Each search decodes 5 MB, which pauses scans for 20 ms.
+    let ids = [(); 2].map(|()| broker.send(search()));
+    for expected in [None, Some(nothing.clone())] {
+        broker.advance(Duration::from_millis(30));
+        assert_eq!(ids.map(|id| broker.reply(id)), [expected.clone(), expected]);
+    }
+    assert_eq!(broker.call(search()), nothing);
+    let Some(api::Reply::Offsets(found)) = api::Request::reply(broker.call(list(Target::Time(0)))) else {
+        panic!()
+    };
+    assert_eq!(found[0].unwrap().map(|it| it.offset), Some(0));
+}
+
+#[test]
+fn native_readers_and_retention_obey_a_deletion() {
+    let mut broker = broker_with_sealed_segment();
+    let cursor = Some(broker.fetch_page(Fetch { max: 1, ..fetch("t") }).cursor);
+    for (below, left, first_stored) in [(7, 4, 0), (10, 1, 10)] {
+        let topic = types::TopicName::new(b"t").unwrap();
+        broker.call(api::Request::DeleteRecords { topic, partitions: vec![(0, Some(below))] });
+        for (cursor, expired) in [(None, 0), (cursor.clone(), below - 1)] {
+            let request = Fetch { cursor, format: crate::FetchFormat::Compressed, ..fetch("t") };
+            let Reply::Fetched(fetched) = broker.call(Request::Fetch(request)) else { panic!() };
+            assert_eq!((fetched.count, fetched.notices.expired), (left, expired));
+        }
+        let Node { ctx, writer, reader, .. } = &broker.node;
+        assert_eq!(reader.bounds(ctx, writer, broker.root_range()).start.0, below, "lag counts from here");
+        broker.advance(2 * broker.config.retention.interval);
+        assert_eq!(broker.first_segment().start.0, first_stored);
+    }
+}
+
+#[test]
+fn unread_replies_stay_within_the_share_of_their_user() {
+    let mut broker = TestBroker::with(|config| config.budget.reply_bytes = 8 << 20);
+    broker.call(create("t"));
+    broker.call(produce("t", &[&"x".repeat(500_000)]));
+    (0..10).for_each(|_| _ = broker.send(kafka_fetch(&[at(&broker, 0); 8], 10_000)));
+    let mut served = 0;
+    while served < 10 {
+        broker.advance(Duration::from_millis(50));
+        let used = broker.node.gauges().reads.replies.used;
+        assert!((1_000_000..5 << 20).contains(&used), "{used}");
+        for (_, reply) in broker.replies.drain(..) {
+            let results = results(reply);
+            assert!(results.contains(&Ok((1, 1, 1))) && results.iter().all(Result::is_ok), "{results:?}");
+            served += 1;
+        }
+    }
+    assert_eq!(broker.node.gauges().reads.replies.used, 0);
+}
+
+#[test]
+fn primary_summarizes_only_a_segment_of_kafka_batches() {
+    use ::kafka::batch::{self, Codec};
+    for is_mixed in [false, true] {
+        let mut broker = TestBroker::with(|config| config.segment_bytes = 1000);
+        broker.call(create("t"));
+        let newest = broker.wall.0 + 40;
+        for timestamp in [newest, 5] {
+            let record = batch::Record::new(timestamp as i64, None, Some(&[0; 500]));
+            let valid = batch::validate(&::kafka::client::batch(&[record], Codec::None, None), 11, 1000);
+            let batches = vec![(0, crate::payload::KafkaBatch::new(valid.unwrap()))];
+            let topic = types::TopicName::new(b"t").unwrap();
+            broker.call(crate::api::kafka::produce::Request::Append { topic, batches });
+            if is_mixed {
+                broker.call(produce("t", &["native"]));
+            }
+        }
+        let (segment, summary) =
+            (broker.first_segment(), metadata::vnode::Summary { timestamp_max: newest, lead_ms_max: 40 });
+        assert_eq!((segment.is_active(), segment.summary()), (false, (!is_mixed).then_some(summary)));
+    }
+}

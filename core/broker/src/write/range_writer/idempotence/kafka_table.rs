@@ -1,0 +1,270 @@
+//! The Kafka producers of one range, each with its epoch, its next sequence number and its last batches.
+//!
+//! Kafka consumers see producer ids. In the native table, one of them could thus fence a native producer.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use types::{Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeSeq, WallTime, limits};
+
+use crate::api::append::StoredBatch;
+
+/// An idempotent Kafka producer has at most this many batches in flight to a partition.
+const BATCHES_KEPT: usize = 5;
+
+/// How a batch relates to the earlier ones of its producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    /// It may be appended.
+    New,
+    /// It was appended before, but may not be committed yet.
+    Duplicate(StoredBatch),
+    /// The producer has a newer epoch.
+    Fenced,
+    /// It names a predecessor that the range lacks, and that the producer will send again.
+    Early,
+    WrongSequence,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct KafkaTable {
+    producers: BTreeMap<ProducerId, Producer>,
+    /// Total over all producers.
+    batches: usize,
+    /// From then on, recovery could bring a producer back with an outdated sequence number.
+    has_evicted: bool,
+}
+
+#[derive(Debug)]
+struct Producer {
+    epoch: ProducerEpoch,
+    next: u32,
+    used_at: WallTime,
+    /// Oldest first, each with its first sequence number.
+    batches: VecDeque<(u32, StoredBatch)>,
+}
+
+impl Producer {
+    fn find(&self, epoch: ProducerEpoch, first: u32) -> Option<StoredBatch> {
+        self.batches.iter().find(|it| it.0 == first && self.epoch == epoch).map(|it| it.1)
+    }
+}
+
+impl KafkaTable {
+    /// The numbers of tracked producers and batches.
+    pub(super) fn len(&self) -> (usize, usize) {
+        (self.producers.len(), self.batches)
+    }
+
+    /// Looks up a batch of `count` records.
+    pub(super) fn classify(&self, sequence: &ProducerSequence, count: u32) -> Status {
+        let &ProducerSequence { producer, epoch, first, after, .. } = sequence;
+        let Some(known) = self.producers.get(&producer) else {
+            // A retry may have any sequence: librdkafka keeps counting when a topic is recreated.
+            return if after.is_some() { Status::Early } else { Status::New };
+        };
+        if epoch < known.epoch {
+            Status::Fenced
+        } else if first == if epoch == known.epoch { known.next } else { 0 } {
+            Status::New
+        } else if let Some(original) = known.find(epoch, first).filter(|it| it.count == count) {
+            Status::Duplicate(original)
+        } else if after.is_some_and(|after| {
+            after != ProducerSequence::KAFKA_UNSEEN && known.find(epoch, after).is_none()
+        }) {
+            Status::Early
+        } else {
+            Status::WrongSequence
+        }
+    }
+
+    /// Whether frames that are older than all recorded ones could change the batch's status.
+    pub(super) fn needs_older_frames(&self, sequence: &ProducerSequence) -> bool {
+        self.producers.get(&sequence.producer).map_or(!self.has_evicted, |known| {
+            let oldest = known.batches.front().map_or(known.next, |it| it.0);
+            known.epoch == sequence.epoch
+                && known.batches.len() < BATCHES_KEPT
+                && sequence.kafka_precedes(oldest)
+        })
+    }
+
+    /// Records a [`Status::New`] batch. Those beyond `committed_end` all stay, because a seal may undo them.
+    pub(super) fn on_append(
+        &mut self,
+        sequence: &ProducerSequence,
+        batch: StoredBatch,
+        committed_end: Offset,
+    ) {
+        if self.has_no_room_for(sequence.producer) {
+            self.evict_oldest();
+        }
+        let known = self.entry(sequence, batch.count, batch.time);
+        let before = known.batches.len();
+        if known.epoch != sequence.epoch {
+            known.batches.clear();
+        }
+        let is_committed = |old: StoredBatch| old.range != batch.range || old.end() <= committed_end;
+        while known.batches.len() >= BATCHES_KEPT && is_committed(known.batches[0].1) {
+            known.batches.pop_front();
+        }
+        known.batches.push_back((sequence.first, batch));
+        (known.epoch, known.next, known.used_at) =
+            (sequence.epoch, sequence.kafka_next(batch.count), batch.time);
+        self.batches = known.batches.len() + self.batches - before;
+    }
+
+    /// Records a stored batch that is older than all recorded ones. Its producer is idle from `since`.
+    pub(super) fn on_recovered(&mut self, sequence: &ProducerSequence, batch: StoredBatch, since: WallTime) {
+        if self.has_no_room_for(sequence.producer)
+            || (self.has_evicted && !self.producers.contains_key(&sequence.producer))
+        {
+            return;
+        }
+        let known = self.entry(sequence, batch.count, since);
+        if known.epoch == sequence.epoch && known.batches.len() < BATCHES_KEPT {
+            known.batches.push_front((sequence.first, batch));
+            self.batches += 1;
+        }
+    }
+
+    fn has_no_room_for(&self, producer: ProducerId) -> bool {
+        self.producers.len() >= limits::PRODUCERS_PER_RANGE_MAX && !self.producers.contains_key(&producer)
+    }
+
+    fn entry(&mut self, sequence: &ProducerSequence, count: u32, used_at: WallTime) -> &mut Producer {
+        let (epoch, next, batches) = (sequence.epoch, sequence.kafka_next(count), VecDeque::new());
+        self.producers.entry(sequence.producer).or_insert(Producer { epoch, next, used_at, batches })
+    }
+
+    /// Forgets the appends to `range` beyond `end`, which were not stored.
+    pub(super) fn truncate(&mut self, range: RangeSeq, end: Offset) {
+        for known in self.producers.values_mut() {
+            while let Some(&(first, _)) =
+                known.batches.back().filter(|(_, it)| it.range == range && it.end() > end)
+            {
+                known.next = first;
+                known.batches.pop_back();
+                self.batches -= 1;
+            }
+        }
+    }
+
+    /// Evicts the quarter of the producers whose last batches are oldest, which amortizes the search. Times
+    /// would not do, because all recovered producers have the same one.
+    pub(super) fn evict_oldest(&mut self) {
+        let position = |known: &Producer| known.batches.back().map(|(_, last)| (last.range, last.base));
+        let mut positions: Vec<_> = self.producers.values().map(position).collect();
+        positions.sort_unstable();
+        self.retain(|known| position(known) > positions[positions.len() / 4]);
+    }
+
+    /// Evicts the producers last active at or before `limit`.
+    pub(super) fn evict_until(&mut self, limit: WallTime) {
+        self.retain(|known| known.used_at > limit);
+    }
+
+    fn retain(&mut self, keeps: impl Fn(&Producer) -> bool) {
+        let before = self.producers.len();
+        self.producers.retain(|_, known| keeps(known));
+        self.has_evicted |= self.producers.len() < before;
+        self.batches = self.producers.values().map(|known| known.batches.len()).sum();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALL: Offset = Offset(u64::MAX);
+
+    fn sequence(epoch: u32, first: u32) -> ProducerSequence {
+        ProducerSequence::kafka(ProducerId(0), ProducerEpoch(epoch), first)
+    }
+
+    fn pair_at(base: u32) -> StoredBatch {
+        StoredBatch { range: RangeSeq(1), base: Offset(base.into()), count: 2, time: WallTime(9) }
+    }
+
+    /// Seven batches of epoch 1, whose offsets equal their sequence numbers.
+    fn filled(committed_end: Offset) -> KafkaTable {
+        let mut table = KafkaTable::default();
+        (0..14)
+            .step_by(2)
+            .for_each(|first| table.on_append(&sequence(1, first), pair_at(first), committed_end));
+        table
+    }
+
+    #[test]
+    fn known_producer_continues_repeats_or_restarts() {
+        let mut table = filled(ALL);
+        for (epoch, first, count, after, status) in [
+            (0, 14, 2, None, Status::Fenced),
+            (1, 4, 2, Some(2), Status::Duplicate(pair_at(4))),
+            (1, 4, 1, None, Status::WrongSequence),
+            (1, 2, 2, None, Status::WrongSequence),
+            (1, 14, 2, Some(12), Status::New),
+            (1, 16, 2, Some(14), Status::Early),
+            (1, 16, 2, None, Status::WrongSequence),
+            (2, 0, 2, None, Status::New),
+            (2, 12, 2, Some(10), Status::Early),
+            (2, 14, 2, None, Status::WrongSequence),
+        ] {
+            let batch = ProducerSequence { after, ..sequence(epoch, first) };
+            assert_eq!(table.classify(&batch, count), status, "{batch:?}");
+        }
+        table.on_append(&sequence(2, 0), pair_at(14), ALL);
+        assert_eq!((table.len(), table.classify(&sequence(2, 12), 2)), ((1, 1), Status::WrongSequence));
+    }
+
+    #[test]
+    fn unknown_producer_starts_anywhere_and_wraps() {
+        let (mut table, last) = (KafkaTable::default(), sequence(0, ProducerSequence::KAFKA_END - 1));
+        assert_eq!(table.classify(&ProducerSequence { after: Some(3), ..last }, 2), Status::Early);
+        assert_eq!(table.classify(&last, 2), Status::New);
+        table.on_append(&last, pair_at(0), ALL);
+        assert_eq!(table.classify(&sequence(0, 1), 2), Status::New);
+    }
+
+    #[test]
+    fn seal_undoes_any_number_of_uncommitted_batches() {
+        let mut table = filled(Offset(2));
+        table.truncate(RangeSeq(2), Offset::ZERO);
+        assert_eq!(table.len(), (1, 6), "an ancestor's batches stay");
+        table.truncate(RangeSeq(1), Offset(2));
+        assert_eq!(
+            [2, 4].map(|at| table.classify(&sequence(1, at), 2)),
+            [Status::New, Status::WrongSequence]
+        );
+    }
+
+    #[test]
+    fn recovery_goes_back_only_as_far_as_a_batch_needs() {
+        let mut table = KafkaTable::default();
+        let needs = |table: &KafkaTable| [2, 4, 6].map(|first| table.needs_older_frames(&sequence(1, first)));
+        assert_eq!(needs(&table), [true; 3]);
+        table.on_recovered(&sequence(1, 4), pair_at(4), WallTime(9));
+        assert_eq!(needs(&table), [true, false, false]);
+        table.on_recovered(&sequence(1, 2), pair_at(2), WallTime(9));
+        table.on_recovered(&sequence(0, 0), pair_at(0), WallTime(9));
+        let statuses = [0, 2, 6].map(|first| table.classify(&sequence(1, first), 2));
+        assert_eq!(statuses, [Status::WrongSequence, Status::Duplicate(pair_at(2)), Status::New]);
+    }
+
+    #[test]
+    fn recovery_does_not_bring_back_an_evicted_producer() {
+        let mut table = filled(ALL);
+        table.evict_oldest();
+        table.on_recovered(&sequence(1, 0), pair_at(0), WallTime(9));
+        assert_eq!(table.classify(&sequence(1, 14), 2), Status::New);
+    }
+
+    #[test]
+    fn full_table_keeps_the_recent_producers() {
+        let (mut table, max) = (KafkaTable::default(), limits::PRODUCERS_PER_RANGE_MAX);
+        let of = |id: u32| ProducerSequence { producer: ProducerId(id.into()), ..sequence(0, 0) };
+        (0..=max as u32).for_each(|id| table.on_append(&of(id), pair_at(2 * id), ALL));
+        assert_eq!(table.len(), (max / 4 * 3, max / 4 * 3));
+        assert_eq!([0, max as u32 / 2].map(|id| table.classify(&of(id), 2) == Status::New), [true, false]);
+        table.evict_until(WallTime(9));
+        assert_eq!(table.len(), (0, 0));
+    }
+}

@@ -1,0 +1,52 @@
+//! Summarizes the record timestamps of a segment that holds only Kafka batches, from their headers.
+//!
+//! Native batches would have to be decoded. The first search by time summarizes their segments instead, and also
+//! those whose primary has failed.
+
+use metadata::vnode::{Command, Summary};
+use storage::format::batch::Batch;
+use types::{Offset, SegmentId};
+
+use super::RangeWriter;
+use crate::context::Context;
+use crate::payload;
+use crate::runtime::tags::Proposal;
+
+/// Covers the records from the start of `segment` to `end`, committed or not.
+#[derive(Debug)]
+pub(super) struct RunningSummary {
+    segment: SegmentId,
+    end: Offset,
+    summary: Summary,
+}
+
+impl RunningSummary {
+    /// Accounts for a Kafka batch in the segment that starts at `base`.
+    pub(super) fn extend(running: &mut Option<Box<Self>>, segment: SegmentId, base: Offset, batch: &Batch) {
+        let header = &batch.header;
+        if header.base_offset == base {
+            *running = Some(Box::new(Self { segment, end: base, summary: Summary::default() }));
+        }
+        if let Some(running) =
+            running.as_mut().filter(|it| (it.segment, it.end) == (segment, header.base_offset))
+            && let Some(timestamp) = payload::declared_timestamp_max(batch)
+        {
+            running.summary.add(timestamp, header.append_time);
+            running.end = header.end_offset();
+        }
+    }
+}
+
+impl RangeWriter {
+    /// A summary of at least the segment's records below `end`, if this primary has one.
+    pub(crate) fn summary(&self, segment: SegmentId, end: Offset) -> Option<Summary> {
+        self.summary.as_ref().filter(|it| it.segment == segment && it.end >= end).map(|it| it.summary)
+    }
+
+    /// Follows the seal of `segment` at `end`.
+    pub(super) fn propose_summary(&self, ctx: &mut Context, segment: SegmentId, end: Offset) {
+        if let Some(summary) = self.summary(segment, end) {
+            ctx.propose(&Command::SummarizeSegment { segment, summary }, Proposal::Ignore);
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Only topics have settings that clients can change.
+
+use broker::api::kafka::admin::{Broker, Request, Setting};
+use kafka::messages::describe_configs_request::DescribeConfigsResource;
+use kafka::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
+};
+use kafka::messages::{
+    AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, alter_configs_response,
+    incremental_alter_configs_response,
+};
+use kafka::{ErrorCode, StrBytes};
+use types::topic_settings::{self, Kind};
+use types::{Instant, TopicName};
+use wire::Reason;
+use wire::request::SettingChanges;
+
+use super::{
+    Call, Failure, RETRY_MS_MAX, ask, bytes, change, deadline, distinct, each, ensure, ensure_unique, status,
+};
+
+/// The approximate memory of one setting in a response.
+const SETTING_BYTES: usize = 400;
+
+// Resource types.
+const TOPIC: i8 = 2;
+pub(super) const BROKER: i8 = 4;
+const BROKER_LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
+const GROUP: i8 = 32;
+
+// Sources of a value.
+const FROM_TOPIC: i8 = 1;
+const FROM_BROKER: i8 = 4;
+const FROM_DEFAULT: i8 = 5;
+
+// Operations of an incremental change.
+pub(super) const SET: i8 = 0;
+const DELETE: i8 = 1;
+pub(super) const APPEND: i8 = 2;
+pub(super) const SUBTRACT: i8 = 3;
+
+enum Type {
+    Boolean = 1,
+    String = 2,
+    Int = 3,
+    Long = 5,
+    Double = 6,
+    List = 7,
+}
+
+/// Topic settings, each with the broker setting that holds its default.
+const BROKER_NAMES: [(&str, &str); 22] = [
+    ("cleanup.policy", "log.cleanup.policy"),
+    ("compression.type", "compression.type"),
+    ("delete.retention.ms", "log.cleaner.delete.retention.ms"),
+    ("file.delete.delay.ms", "log.segment.delete.delay.ms"),
+    ("flush.messages", "log.flush.interval.messages"),
+    ("flush.ms", "log.flush.interval.ms"),
+    ("index.interval.bytes", "log.index.interval.bytes"),
+    ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
+    ("max.message.bytes", "message.max.bytes"),
+    ("message.timestamp.after.max.ms", "log.message.timestamp.after.max.ms"),
+    ("message.timestamp.before.max.ms", "log.message.timestamp.before.max.ms"),
+    ("message.timestamp.type", "log.message.timestamp.type"),
+    ("min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio"),
+    ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
+    ("min.insync.replicas", "min.insync.replicas"),
+    ("preallocate", "log.preallocate"),
+    ("retention.bytes", "log.retention.bytes"),
+    ("retention.ms", "log.retention.ms"),
+    ("segment.bytes", "log.segment.bytes"),
+    ("segment.index.bytes", "log.index.size.max.bytes"),
+    ("segment.ms", "log.roll.ms"),
+    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
+];
+
+pub(super) fn topic_source(is_own: bool) -> i8 {
+    if is_own { FROM_TOPIC } else { FROM_DEFAULT }
+}
+
+/// Reserves the memory to list all settings of `topics`, and returns the defaults.
+pub(super) async fn defaults_for(cx: &Call, topics: usize) -> Result<Vec<Setting>, Reason> {
+    cx.reserve(topics * topic_settings::ALL.len() * SETTING_BYTES).await?;
+    ask!(cx, Request::DefaultSettings, Settings)
+}
+
+pub(in crate::kafka) async fn describe_configs(
+    cx: &Call,
+    request: DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let (defaults, with_synonyms) =
+        (&defaults_for(cx, request.resources.len()).await, request.include_synonyms);
+    let describe = |(resource, _): (DescribeConfigsResource, bool)| async move {
+        let described = match defaults {
+            Ok(defaults) => describe_resource(cx, &resource, defaults).await,
+            Err(reason) => Err(Failure::from(*reason)),
+        };
+        let mut result = DescribeConfigsResult::default();
+        (result.error_code, result.error_message) = status(&described);
+        let (mut configs, keys) =
+            (described.unwrap_or_default(), resource.configuration_keys.unwrap_or_default());
+        configs.retain(|config| keys.is_empty() || keys.contains(&config.name));
+        configs.iter_mut().filter(|_| !with_synonyms).for_each(|config| config.synonyms = Vec::new());
+        result
+            .with_resource_type(resource.resource_type)
+            .with_resource_name(resource.resource_name)
+            .with_configs(configs)
+    };
+    let resources = distinct(request.resources, |it| (it.resource_type, it.resource_name.clone()));
+    DescribeConfigsResponse::default().with_results(each(resources, describe).await)
+}
+
+async fn describe_resource(
+    cx: &Call,
+    resource: &DescribeConfigsResource,
+    defaults: &[Setting],
+) -> Result<Vec<DescribeConfigsResourceResult>, Failure> {
+    let name = resource.resource_name.as_str();
+    match resource.resource_type {
+        TOPIC => {
+            let topic = TopicName::new(name.as_bytes()).map_err(|_| Reason::InvalidTopicName)?;
+            let settings = ask!(cx, Request::Settings { topic, to_change: false }, Settings)?;
+            Ok(settings.iter().map(|setting| topic_config(setting, defaults)).collect())
+        }
+        BROKER if !name.is_empty() => {
+            let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
+            let local = cluster.local.to_string();
+            ensure(
+                name == local,
+                ErrorCode::InvalidRequest,
+                &format!("This is broker {local}, not {name}."),
+            )?;
+            let mut own = ask!(cx, Request::BrokerSettings, Settings)?;
+            own.extend(cluster.brokers.get(&cluster.local).map(advertised_listener));
+            let own = own.iter().map(|it| config(it.name, it, FROM_BROKER));
+            let defaults = defaults.iter().filter_map(|it| Some(config(broker_name(it)?, it, FROM_DEFAULT)));
+            Ok(own.chain(defaults).map(|config| config.with_read_only(true)).collect())
+        }
+        // These list what clients have set, and they can set nothing.
+        BROKER | BROKER_LOGGER | CLIENT_METRICS | GROUP => Ok(Vec::new()),
+        _ => Err(Failure::new(ErrorCode::InvalidRequest, "The resource type is unknown.")),
+    }
+}
+
+/// Only the listener that the client uses: outside clients need not learn internal addresses.
+fn advertised_listener(Broker { host, port, .. }: &Broker) -> Setting {
+    let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+    Setting { name: "advertised.listeners", value: format!("CLIENT://{host}:{port}"), is_own: false }
+}
+
+fn topic_config(setting: &Setting, defaults: &[Setting]) -> DescribeConfigsResourceResult {
+    let mut config = config(setting.name, setting, topic_source(setting.is_own));
+    let default = defaults.iter().find(|default| default.name == setting.name);
+    // A value from a bound policy also takes precedence over the broker's.
+    config.synonyms.retain(|_| default != Some(setting));
+    config.synonyms.extend(default.and_then(|it| Some(synonym(broker_name(it)?, it, FROM_DEFAULT))));
+    config
+}
+
+fn broker_name(setting: &Setting) -> Option<&'static str> {
+    BROKER_NAMES.iter().find(|(name, _)| *name == setting.name).map(|(_, name)| *name)
+}
+
+fn config(name: &'static str, setting: &Setting, source: i8) -> DescribeConfigsResourceResult {
+    let itself = synonym(name, setting, source);
+    DescribeConfigsResourceResult::default()
+        .with_name(itself.name.clone())
+        .with_value(itself.value.clone())
+        .with_config_source(source)
+        .with_config_type(type_of(setting.name) as i8)
+        .with_documentation(None)
+        .with_synonyms(vec![itself])
+}
+
+fn synonym(name: &'static str, setting: &Setting, source: i8) -> DescribeConfigsSynonym {
+    let synonym = DescribeConfigsSynonym::default().with_name(StrBytes::from_static_str(name));
+    synonym.with_value(Some(kafka::string(&setting.value))).with_source(source)
+}
+
+fn type_of(name: &str) -> Type {
+    match topic_settings::definition(name).map(|definition| &definition.kind) {
+        Some(Kind::Boolean) => Type::Boolean,
+        Some(Kind::Long(..)) => Type::Long,
+        Some(Kind::Ratio) => Type::Double,
+        Some(Kind::Choice(_)) => Type::String,
+        Some(Kind::List(_) | Kind::Replicas) => Type::List,
+        None if name.ends_with(".enable") => Type::Boolean,
+        None if name == "advertised.listeners" => Type::List,
+        None if name == "broker.rack" => Type::String,
+        Some(Kind::Int(..)) | None => Type::Int,
+    }
+}
+
+/// Validated changes of a topic's settings, in request order. `None` removes a setting.
+#[derive(Debug, Default)]
+pub(super) struct Changes(Vec<(String, Option<String>)>);
+
+impl Changes {
+    pub(super) fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), Failure> {
+        let value = value.map(str::trim);
+        topic_settings::check(name, value)
+            .map_err(|it| Failure::new(ErrorCode::InvalidConfig, &it.to_string()))?;
+        self.0.retain(|(other, _)| other != name);
+        self.0.push((name.to_owned(), value.map(str::to_owned)));
+        Ok(())
+    }
+
+    pub(super) fn value_of(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(other, _)| other == name)?.1.as_deref()
+    }
+
+    fn contains(&self, name: &str) -> bool {
+        self.0.iter().any(|(other, _)| other == name)
+    }
+
+    pub(super) fn to_wire(&self) -> SettingChanges {
+        SettingChanges(
+            self.0.iter().map(|(name, value)| (bytes(name), value.as_deref().map(bytes))).collect(),
+        )
+    }
+}
+
+/// What either request asks of one resource.
+struct Alteration {
+    resource: (i8, StrBytes),
+    /// Each setting's name, operation and value.
+    edits: Vec<(StrBytes, i8, Option<StrBytes>)>,
+    /// Whether the Kafka settings that are not named return to their defaults.
+    resets_others: bool,
+}
+
+pub(in crate::kafka) async fn alter_configs(cx: &Call, request: AlterConfigsRequest) -> AlterConfigsResponse {
+    let all = Vec::from_iter(request.resources.into_iter().map(|it| Alteration {
+        resource: (it.resource_type, it.resource_name),
+        edits: it.configs.into_iter().map(|config| (config.name, SET, config.value)).collect(),
+        resets_others: true,
+    }));
+    let results = alter_all(cx, all, request.validate_only).await.into_iter().map(|(resource, altered)| {
+        let mut result = alter_configs_response::AlterConfigsResourceResponse::default();
+        (result.resource_type, result.resource_name) = resource;
+        (result.error_code, result.error_message) = status(&altered);
+        result
+    });
+    AlterConfigsResponse::default().with_responses(results.collect())
+}
+
+pub(in crate::kafka) async fn incremental_alter_configs(
+    cx: &Call,
+    request: IncrementalAlterConfigsRequest,
+) -> IncrementalAlterConfigsResponse {
+    let all = Vec::from_iter(request.resources.into_iter().map(|it| Alteration {
+        resource: (it.resource_type, it.resource_name),
+        edits: it.configs.into_iter().map(|it| (it.name, it.config_operation, it.value)).collect(),
+        resets_others: false,
+    }));
+    let results = alter_all(cx, all, request.validate_only).await.into_iter().map(|(resource, altered)| {
+        let mut result = incremental_alter_configs_response::AlterConfigsResourceResponse::default();
+        (result.resource_type, result.resource_name) = resource;
+        (result.error_code, result.error_message) = status(&altered);
+        result
+    });
+    IncrementalAlterConfigsResponse::default().with_responses(results.collect())
+}
+
+async fn alter_all(
+    cx: &Call,
+    all: Vec<Alteration>,
+    dry_run: bool,
+) -> Vec<((i8, StrBytes), Result<(), Failure>)> {
+    let deadline = deadline(cx, RETRY_MS_MAX);
+    let alter = |(it, is_unique): (Alteration, bool)| async move {
+        let result = if is_unique { it.run(cx, deadline, dry_run).await } else { ensure_unique(false) };
+        (it.resource, result)
+    };
+    each(distinct(all, |it| it.resource.clone()), alter).await
+}
+
+impl Alteration {
+    async fn run(&self, cx: &Call, deadline: Instant, dry_run: bool) -> Result<(), Failure> {
+        let (kind, name) = &self.resource;
+        let message = "Only topics can be configured here. A broker reads its MALACHI_ settings at startup.";
+        ensure(*kind == TOPIC, ErrorCode::InvalidRequest, message)?;
+        let topic = TopicName::new(name.as_bytes()).map_err(|_| Reason::InvalidTopicName)?;
+        let mut current = Vec::new();
+        if dry_run || self.edits.iter().any(|(_, operation, _)| matches!(*operation, APPEND | SUBTRACT)) {
+            current = ask!(cx, Request::Settings { topic, to_change: true }, Settings)?;
+        }
+        let changes = self.changes(&current)?;
+        if dry_run {
+            let name = topic_settings::TIMESTAMP_TYPE;
+            let new = changes.value_of(name).or(topic_settings::definition(name).map(|it| it.default));
+            let old = current.iter().find(|it| it.name == name).map(|it| it.value.as_str());
+            return if changes.contains(name) && new != old {
+                Err(Reason::ImmutableTopicSetting.into())
+            } else {
+                Ok(())
+            };
+        }
+        let alter = wire::Request::AlterTopic { topic: Some(bytes(name)), settings: changes.to_wire() };
+        Ok(change(cx, deadline, alter).await?)
+    }
+
+    fn changes(&self, current: &[Setting]) -> Result<Changes, Failure> {
+        let mut changes = Changes::default();
+        for (name, operation, value) in &self.edits {
+            let invalid =
+                |problem| Err(Failure::new(ErrorCode::InvalidRequest, &format!("{name} {problem}.")));
+            match (*operation, value.as_deref()) {
+                _ if changes.contains(name) => invalid("appears twice"),
+                (DELETE, _) => changes.set(name, None),
+                (_, None) => invalid("cannot be null"),
+                (SET, value) => changes.set(name, value),
+                (APPEND | SUBTRACT, Some(items)) => {
+                    changes.set(name, Some(&edit_list(current, name, *operation, items)?))
+                }
+                _ => invalid("has an unknown operation"),
+            }?;
+        }
+        for definition in topic_settings::ALL.iter().filter(|it| self.resets_others && it.is_kafka) {
+            if !changes.contains(definition.name) {
+                changes.set(definition.name, None)?;
+            }
+        }
+        Ok(changes)
+    }
+}
+
+fn edit_list(current: &[Setting], name: &str, operation: i8, items: &str) -> Result<String, Failure> {
+    fn split(list: &str) -> impl Iterator<Item = &str> {
+        list.split(',').map(str::trim).filter(|item| !item.is_empty())
+    }
+    ensure(matches!(type_of(name), Type::List), ErrorCode::InvalidConfig, &format!("{name} is not a list."))?;
+    ensure(items.len() <= topic_settings::BYTES_MAX, ErrorCode::InvalidConfig, "The value is too long.")?;
+    let mut list: Vec<&str> =
+        current.iter().filter(|it| it.name == name).flat_map(|it| split(&it.value)).collect();
+    for item in split(items) {
+        if operation == SUBTRACT {
+            list.retain(|other| *other != item);
+        } else if !list.contains(&item) {
+            list.push(item);
+        }
+    }
+    Ok(list.join(","))
+}

@@ -1,0 +1,136 @@
+//! Metadata. Only a topic that the request names can have an error, and a partition never has one: some
+//! clients fail the whole response on any.
+
+use broker::api::kafka::admin::{Cluster, Reply, Request, VisibleTopic};
+use kafka::messages::metadata_request::MetadataRequestTopic;
+use kafka::messages::metadata_response::{
+    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+use kafka::messages::{BrokerId, MetadataRequest, MetadataResponse};
+use kafka::{ErrorCode, Uuid};
+use types::{TopicId, TopicName};
+use wire::Reason;
+
+use super::{Call, acls, ask, bytes, distinct, each};
+
+/// Tools probe for these. An empty topic of that name would tell them that there are no groups.
+const KAFKA_INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
+/// The approximate memory of one topic or partition in a response.
+const PARTITION_BYTES: usize = 200;
+
+type Found = Result<VisibleTopic, (MetadataRequestTopic, ErrorCode)>;
+
+/// Fails if this node cannot answer. An empty response would say that there are no topics.
+pub(in crate::kafka) async fn metadata(
+    cx: &Call,
+    request: MetadataRequest,
+) -> Result<MetadataResponse, Reason> {
+    let found: Vec<Found> = match request.topics.filter(|topics| cx.version > 0 || !topics.is_empty()) {
+        None => ask!(cx, Request::AllTopics, AllTopics)?.into_iter().map(Ok).collect(),
+        Some(topics) => find_all(cx, topics, request.allow_auto_topic_creation).await,
+    };
+    let partitions: usize = found.iter().flatten().map(|it| it.topic.partitions.len()).sum();
+    let size = (found.len() + partitions) * PARTITION_BYTES;
+    cx.reserve(size).await?;
+    let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
+    let brokers = cluster.brokers.values().map(|broker| {
+        MetadataResponseBroker::default()
+            .with_node_id(BrokerId(broker.id))
+            .with_host(kafka::string(&broker.host))
+            .with_port(broker.port.into())
+            .with_rack(broker.rack.as_ref().map(kafka::string))
+    });
+    let mut response = MetadataResponse::default()
+        .with_brokers(brokers.collect())
+        .with_cluster_id(Some(super::cluster::cluster_id(cx)))
+        .with_controller_id(BrokerId(cluster.local));
+    if request.include_cluster_authorized_operations {
+        response.cluster_authorized_operations = acls::cluster_operations(cluster.is_admin);
+    }
+    let with_operations = request.include_topic_authorized_operations;
+    let topics = move || found.into_iter().map(|it| describe(&cluster, it, with_operations)).collect();
+    Ok(response.with_topics(cx.compute(size, topics).await))
+}
+
+async fn find_all(cx: &Call, topics: Vec<MetadataRequestTopic>, allows_creation: bool) -> Vec<Found> {
+    let topics = distinct(topics, |it| (it.topic_id, it.name.clone().filter(|_| it.topic_id.is_nil())));
+    let find = |(topic, _): (MetadataRequestTopic, bool)| async move {
+        // Java sends an empty name with an id.
+        if !topic.topic_id.is_nil() || topic.name.is_none() {
+            let found = find_by_id(cx, TopicId(topic.topic_id.as_u128())).await;
+            return found.map_err(|reason| (topic.with_name(None), code(reason, ErrorCode::UnknownTopicId)));
+        }
+        let found = find_by_name(cx, topic.name.as_ref().map_or("", |it| it.as_str()), allows_creation).await;
+        found.map_err(|reason| (topic, code(reason, ErrorCode::UnknownTopicOrPartition)))
+    };
+    each(topics, find).await
+}
+
+pub(super) async fn name_of(cx: &Call, id: TopicId) -> Result<TopicName, Reason> {
+    let name = ask!(cx, Request::TopicNames(vec![id]), TopicNames)?.pop().ok_or(Reason::InternalError)??;
+    TopicName::new(&name).map_err(|_| Reason::NoSuchTopic)
+}
+
+async fn find_by_id(cx: &Call, id: TopicId) -> Result<VisibleTopic, Reason> {
+    let found = find_by_name(cx, name_of(cx, id).await?.as_str(), false).await?;
+    if found.topic.id == id { Ok(found) } else { Err(Reason::NoSuchTopic) }
+}
+
+pub(super) async fn find_by_name(
+    cx: &Call,
+    name: &str,
+    allows_creation: bool,
+) -> Result<VisibleTopic, Reason> {
+    let request = Request::Topic(TopicName::new(name.as_bytes()).map_err(|_| Reason::InvalidTopicName)?);
+    match cx.send(request.clone()).await? {
+        Reply::Topic(topic) => return Ok(topic),
+        Reply::Missing { may_create: true } if allows_creation && !KAFKA_INTERNAL_TOPICS.contains(&name) => {}
+        _ => return Err(Reason::NoSuchTopic),
+    }
+    let partitions = ask!(cx, Request::Cluster(cx.listener), Cluster)?.partitions;
+    let (topic, settings) = (Some(bytes(name)), Default::default());
+    match cx.send(wire::Request::CreateFixedTopic { topic, partitions, settings, dry_run: false }).await {
+        Ok(_) | Err(Reason::AlreadyExists) => ask!(cx, request, Topic),
+        Err(reason) => Err(reason),
+    }
+}
+
+fn code(reason: Reason, unknown: ErrorCode) -> ErrorCode {
+    match reason {
+        Reason::NoSuchTopic => unknown,
+        Reason::InvalidTopicName => ErrorCode::InvalidTopicException,
+        Reason::PermissionDenied => ErrorCode::TopicAuthorizationFailed,
+        Reason::TooManyTopics | Reason::TooManyRanges | Reason::InvalidPartitions => {
+            ErrorCode::PolicyViolation
+        }
+        _ => ErrorCode::LeaderNotAvailable,
+    }
+}
+
+fn describe(cluster: &Cluster, found: Found, with_operations: bool) -> MetadataResponseTopic {
+    let mut response = MetadataResponseTopic::default();
+    let VisibleTopic { topic, allowed } = match found {
+        Ok(found) => found,
+        Err((asked, code)) => {
+            return response.with_name(asked.name).with_topic_id(asked.topic_id).with_error_code(code.code());
+        }
+    };
+    if with_operations {
+        response.topic_authorized_operations = acls::topic_operations(allowed.into_iter().flatten());
+    }
+    let ids = |ids: Vec<i32>| ids.into_iter().map(BrokerId).collect();
+    let partitions = (0..).zip(&topic.partitions).map(|(number, partition)| {
+        let replicas = cluster.replicas(&topic, partition);
+        MetadataResponsePartition::default()
+            .with_partition_index(number)
+            .with_leader_id(BrokerId(replicas.all[0]))
+            .with_leader_epoch(kafka::LEADER_EPOCH)
+            .with_replica_nodes(ids(replicas.all))
+            .with_isr_nodes(ids(replicas.in_sync))
+            .with_offline_replicas(ids(replicas.offline))
+    });
+    response
+        .with_name(Some(kafka::string(topic.name.as_str()).into()))
+        .with_topic_id(Uuid::from_u128(topic.id.0))
+        .with_partitions(partitions.collect())
+}

@@ -1,0 +1,135 @@
+//! Metadata, and the requests that administer topics, settings and ACLs.
+
+mod acls;
+mod cluster;
+mod configs;
+mod metadata;
+#[cfg(test)]
+mod tests;
+mod topics;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use broker::api::kafka::Exchange;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use kafka::{ErrorCode, StrBytes};
+use types::Instant;
+use wire::Reason;
+
+pub(super) use self::acls::{create_acls, delete_acls, describe_acls};
+pub(super) use self::cluster::{
+    describe_client_quotas, describe_cluster, describe_log_dirs, list_partition_reassignments,
+};
+pub(super) use self::configs::{alter_configs, describe_configs, incremental_alter_configs};
+pub(super) use self::metadata::metadata;
+pub(super) use self::topics::{create_partitions, create_topics, delete_topics};
+use super::Call;
+
+/// Items of one request that are in progress together.
+const CONCURRENCY: usize = 256;
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Outlasts an election, but not a client's own timeout.
+const RETRY_MS_MAX: i32 = 10_000;
+/// A message may quote the request, and must fit a Kafka string.
+const MESSAGE_CHARS_MAX: usize = 1000;
+
+/// Sends a node request, and yields the contents of the reply `$variant` or a `Reason`.
+macro_rules! ask {
+    ($cx:expr, $request:expr, $variant:ident) => {
+        $cx.send($request).await.and_then(|reply| match reply {
+            broker::api::kafka::admin::Reply::$variant(it) => Ok(it),
+            _ => Err(wire::Reason::InternalError),
+        })
+    };
+}
+use ask;
+
+/// Why one item of a request failed.
+#[derive(Clone, Debug)]
+struct Failure {
+    code: ErrorCode,
+    message: StrBytes,
+}
+
+impl Failure {
+    fn new(code: ErrorCode, message: &str) -> Self {
+        Self { code, message: kafka::string(message.chars().take(MESSAGE_CHARS_MAX).collect::<String>()) }
+    }
+}
+
+impl From<Reason> for Failure {
+    fn from(reason: Reason) -> Self {
+        let code = match reason {
+            Reason::PermissionDenied => {
+                let message =
+                    "Seeing a topic needs any grant on it, and changing it `manage` (Kafka's Delete).";
+                return Self::new(ErrorCode::TopicAuthorizationFailed, message);
+            }
+            Reason::NoSuchTopic => ErrorCode::UnknownTopicOrPartition,
+            Reason::InvalidTopicName | Reason::Sealed => ErrorCode::InvalidTopicException,
+            Reason::InvalidPartitions | Reason::TopicNotFixed => ErrorCode::InvalidPartitions,
+            Reason::InvalidTopicSetting | Reason::ImmutableTopicSetting => ErrorCode::InvalidConfig,
+            Reason::TooManyTopics | Reason::TooManyRanges => ErrorCode::PolicyViolation,
+            Reason::InternalError => ErrorCode::UnknownServerError,
+            Reason::TopicDeleting | Reason::Timeout => ErrorCode::RequestTimedOut,
+            _ if reason.is_retriable() => ErrorCode::RequestTimedOut,
+            _ => ErrorCode::InvalidRequest,
+        };
+        Self::new(code, reason.description().trim())
+    }
+}
+
+fn ensure(is_valid: bool, code: ErrorCode, message: &str) -> Result<(), Failure> {
+    if is_valid { Ok(()) } else { Err(Failure::new(code, message)) }
+}
+
+/// The error code and message of a response.
+fn status<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
+    result.as_ref().err().map_or((0, None), |failure| (failure.code.code(), Some(failure.message.clone())))
+}
+
+/// Handles the items concurrently, and returns the results in their order.
+async fn each<T, F: Future>(items: Vec<T>, handle: impl Fn(T) -> F) -> Vec<F::Output> {
+    let (mut items, mut running, mut results) = (items.into_iter(), FuturesOrdered::new(), Vec::new());
+    loop {
+        running.extend(items.by_ref().take(CONCURRENCY - running.len()).map(&handle));
+        let Some(result) = running.next().await else { return results };
+        results.push(result);
+    }
+}
+
+/// The first item with each key, and whether it is the only one.
+fn distinct<T, K: Ord>(items: Vec<T>, key: impl Fn(&T) -> K) -> Vec<(T, bool)> {
+    let mut counts = BTreeMap::<K, usize>::new();
+    items.iter().for_each(|item| *counts.entry(key(item)).or_default() += 1);
+    items.into_iter().filter_map(|item| counts.remove(&key(&item)).map(|count| (item, count == 1))).collect()
+}
+
+fn ensure_unique(is_unique: bool) -> Result<(), Failure> {
+    ensure(is_unique, ErrorCode::InvalidRequest, "The request has duplicate entries for this resource.")
+}
+
+fn deadline(cx: &Call, timeout_ms: i32) -> Instant {
+    cx.now().plus(Duration::from_millis(timeout_ms.clamp(0, RETRY_MS_MAX).cast_unsigned().into()))
+}
+
+/// Repeats a change that was transiently refused, because admin clients do not retry single items.
+async fn change<R: Exchange + Clone>(cx: &Call, deadline: Instant, request: R) -> Result<(), Reason> {
+    loop {
+        let result = cx.send(request.clone()).await.map(drop);
+        let retry_at = cx.now().plus(RETRY_PAUSE);
+        let is_transient =
+            matches!(result, Err(Reason::Unavailable | Reason::Migrating | Reason::StalePermissions));
+        if !is_transient || retry_at >= deadline {
+            return result;
+        }
+        cx.sleep_until(retry_at).await;
+    }
+}
+
+fn bytes(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}

@@ -1,0 +1,338 @@
+//! Metadata and administration through a connection and a real node. Codes are Kafka's numbers.
+
+use broker::ConnectionId;
+use kafka::ErrorCode::*;
+use kafka::messages::create_acls_request::AclCreation;
+use kafka::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
+};
+use kafka::messages::create_topics_response::CreatableTopicResult;
+use kafka::messages::delete_acls_request::DeleteAclsFilter;
+use kafka::messages::delete_topics_request::DeleteTopicState;
+use kafka::messages::describe_configs_request::DescribeConfigsResource;
+use kafka::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use kafka::messages::metadata_request::MetadataRequestTopic;
+use kafka::messages::metadata_response::MetadataResponseTopic;
+use kafka::messages::*;
+use kafka::{Uuid, string};
+
+use super::acls::{
+    ALL, ALLOW, ALTER, ANY, CREATE, DELETE, DESCRIBE, LITERAL, MATCH, PREFIXED, READ, TOPIC, WRITE,
+};
+use super::configs::{APPEND, BROKER, SET, SUBTRACT};
+use crate::kafka::testing::Broker;
+
+struct Client {
+    broker: Broker,
+    connection: ConnectionId,
+}
+
+impl Client {
+    fn start(auto_create: bool) -> Self {
+        let mut broker = Broker::with(|it| (it.kafka.auto_create, it.kafka.partitions) = (auto_create, 3));
+        Self { connection: broker.connect("admin"), broker }
+    }
+
+    fn login(&mut self, user: &str) -> &mut Self {
+        self.connection = self.broker.connect(user);
+        self
+    }
+
+    fn call<R: kafka::client::Request>(&mut self, version: i16, request: R) -> R::Response {
+        self.broker.call(self.connection, version, request)
+    }
+
+    fn create(&mut self, topic: CreatableTopic) -> CreatableTopicResult {
+        self.call(7, CreateTopicsRequest::default().with_topics(vec![topic])).topics.remove(0)
+    }
+
+    fn find(&mut self, name: &str, id: Uuid, creates: bool) -> MetadataResponseTopic {
+        let topic = MetadataRequestTopic::default().with_name(Some(string(name).into())).with_topic_id(id);
+        let request =
+            MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(creates);
+        self.call(12, request.with_include_topic_authorized_operations(true)).topics.remove(0)
+    }
+
+    /// In version 0, an empty list asks for all topics.
+    fn list(&mut self) -> Vec<String> {
+        let topics = self.call(0, MetadataRequest::default()).topics;
+        topics.into_iter().map(|it| format!("{}/{}", it.name.unwrap().0, it.partitions.len())).collect()
+    }
+
+    fn delete(&mut self, name: Option<&str>, id: Uuid) -> i16 {
+        let topic = DeleteTopicState::default().with_name(name.map(|it| string(it).into())).with_topic_id(id);
+        self.call(6, DeleteTopicsRequest::default().with_topics(vec![topic])).responses[0].error_code
+    }
+
+    fn grow(&mut self, name: &str, count: i32) -> i16 {
+        let topic = CreatePartitionsTopic::default().with_name(string(name).into()).with_count(count);
+        self.call(3, CreatePartitionsRequest::default().with_topics(vec![topic])).results[0].error_code
+    }
+
+    fn alter(&mut self, name: &str, operation: i8, value: &str, dry_run: bool) -> i16 {
+        let config = AlterableConfig::default().with_name(string(name)).with_value(Some(string(value)));
+        let resource =
+            AlterConfigsResource::default().with_resource_type(TOPIC).with_resource_name(string("t"));
+        let resources = vec![resource.with_configs(vec![config.with_config_operation(operation)])];
+        let request = IncrementalAlterConfigsRequest::default().with_resources(resources);
+        self.call(1, request.with_validate_only(dry_run)).responses[0].error_code
+    }
+
+    fn configs(&mut self, kind: i8, name: &str, source: i8) -> Vec<String> {
+        let resource =
+            DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(string(name));
+        let result =
+            self.call(4, DescribeConfigsRequest::default().with_resources(vec![resource])).results.remove(0);
+        assert_eq!(result.error_code, 0);
+        let configs = result.configs.into_iter().filter(|it| it.config_source == source);
+        configs.map(|it| format!("{}={}", it.name, it.value.unwrap())).collect()
+    }
+
+    fn allow(&mut self, acls: &[AclCreation]) -> Vec<i16> {
+        let results = self.call(3, CreateAclsRequest::default().with_creations(acls.to_vec())).results;
+        results.iter().map(|it| it.error_code).collect()
+    }
+
+    /// Returns the error code of each ACL that applies to the topic and has one of the operations.
+    fn revoke(&mut self, name: &str, operations: &[i8]) -> Vec<i16> {
+        let mut any = DeleteAclsFilter::default().with_principal_filter(None).with_host_filter(None);
+        (any.resource_type_filter, any.pattern_type_filter, any.permission_type) = (TOPIC, MATCH, ANY);
+        any.resource_name_filter = Some(string(name));
+        let filters = operations.iter().map(|it| any.clone().with_operation(*it)).collect();
+        let results = self.call(3, DeleteAclsRequest::default().with_filters(filters)).filter_results;
+        results.iter().flat_map(|it| &it.matching_acls).map(|it| it.error_code).collect()
+    }
+
+    fn acls(&mut self) -> Result<Vec<i8>, i16> {
+        let mut any = DescribeAclsRequest::default().with_operation(ANY).with_permission_type(ANY);
+        (any.resource_type_filter, any.pattern_type_filter) = (ANY, ANY);
+        (any.resource_name_filter, any.principal_filter, any.host_filter) = (None, None, None);
+        let response = self.call(3, any);
+        let operations = response.resources.iter().flat_map(|it| &it.acls).map(|it| it.operation);
+        if response.error_code == 0 { Ok(operations.collect()) } else { Err(response.error_code) }
+    }
+}
+
+const NO_ID: Uuid = Uuid::nil();
+
+fn topic(name: &str) -> CreatableTopic {
+    CreatableTopic::default()
+        .with_name(string(name).into())
+        .with_num_partitions(-1)
+        .with_replication_factor(-1)
+}
+
+fn configured(name: &str, value: &str) -> CreatableTopic {
+    topic("t").with_configs(vec![
+        CreatableTopicConfig::default().with_name(string(name)).with_value(Some(string(value))),
+    ])
+}
+
+fn acl(pattern_type: i8, name: &str, operation: i8) -> AclCreation {
+    let mut acl = AclCreation::default().with_principal(string("User:nobody")).with_host(string("*"));
+    (acl.resource_type, acl.resource_pattern_type, acl.resource_name) = (TOPIC, pattern_type, string(name));
+    acl.with_operation(operation).with_permission_type(ALLOW)
+}
+
+#[test]
+fn invalid_or_only_validated_creation_stores_nothing() {
+    let mut client = Client::start(false);
+    let assigned = |partition, broker| {
+        let assignment = CreatableReplicaAssignment::default().with_partition_index(partition);
+        topic("t").with_assignments(vec![assignment.with_broker_ids(vec![BrokerId(broker)])])
+    };
+    for (topic, code) in [
+        (topic("a b"), InvalidTopicException),
+        (topic("t").with_num_partitions(0), InvalidPartitions),
+        (topic("t").with_num_partitions(-2), InvalidPartitions),
+        (topic("t").with_replication_factor(0), InvalidReplicationFactor),
+        (assigned(0, 1).with_num_partitions(1), InvalidRequest),
+        (assigned(1, 1), InvalidReplicaAssignment),
+        (assigned(0, 2), InvalidReplicaAssignment),
+        (configured("no.such", "1"), InvalidConfig),
+        (configured("retention.ms", "soon"), InvalidConfig),
+    ] {
+        assert_eq!(client.create(topic.clone()).error_code, code.code(), "{topic:?}");
+    }
+    let request = CreateTopicsRequest::default().with_topics(vec![topic("a"), assigned(0, 1), topic("a")]);
+    let results = client.call(5, request.with_validate_only(true)).topics;
+    assert_eq!(Vec::from_iter(results.iter().map(|it| it.error_code)), [InvalidRequest.code(), 0]);
+    assert!(client.list().is_empty());
+}
+
+#[test]
+fn topic_is_created_grown_and_deleted() {
+    let mut client = Client::start(false);
+    let created = client.create(topic("t").with_replication_factor(3));
+    assert_eq!((created.error_code, created.num_partitions, created.replication_factor), (0, 3, 1));
+    assert_eq!(client.create(topic("t")).error_code, TopicAlreadyExists.code());
+    assert_eq!(client.list(), ["t/3"]);
+    let codes = [client.grow("t", 5), client.grow("t", 5), client.grow("u", 5)];
+    assert_eq!(codes, [0, InvalidPartitions.code(), UnknownTopicOrPartition.code()]);
+    assert_eq!(client.list(), ["t/5"]);
+    assert!(client.call(1, MetadataRequest::default()).topics.is_empty());
+    assert_eq!(client.find("", created.topic_id, false).partitions[4].isr_nodes, [BrokerId(1)]);
+    assert_eq!(client.delete(Some("t"), created.topic_id), InvalidRequest.code());
+    assert_eq!([0; 2].map(|_| client.delete(None, created.topic_id)), [0, UnknownTopicId.code()]);
+    assert_eq!(client.delete(Some("t"), NO_ID), UnknownTopicOrPartition.code());
+    assert_eq!(client.find("", created.topic_id, false).error_code, UnknownTopicId.code());
+}
+
+#[test]
+fn automatic_creation_needs_the_setting_the_flag_and_the_permission() {
+    let (mut client, unknown) = (Client::start(true), UnknownTopicOrPartition.code());
+    assert_eq!(Client::start(false).find("t", NO_ID, true).error_code, unknown);
+    assert_eq!(client.find("t", NO_ID, false).error_code, unknown);
+    assert_eq!(client.find("__consumer_offsets", NO_ID, true).error_code, unknown);
+    assert_eq!(client.find("a b", NO_ID, true).error_code, InvalidTopicException.code());
+    assert_eq!(client.login("nobody").find("t", NO_ID, true).error_code, TopicAuthorizationFailed.code());
+    assert_eq!(client.login("consumer").find("t", NO_ID, true).error_code, unknown);
+    assert_eq!(client.login("producer").find("t", NO_ID, true).partitions.len(), 3);
+}
+
+#[test]
+fn only_what_was_set_has_the_topic_as_its_source() {
+    let mut client = Client::start(false);
+    client.create(configured("retention.ms", "5000"));
+    assert_eq!(client.alter("segment.ms", SET, "9000", true), 0);
+    assert_eq!(client.alter("cleanup.policy", APPEND, "compact", false), 0);
+    assert_eq!(client.configs(TOPIC, "t", 1), ["cleanup.policy=delete,compact", "retention.ms=5000"]);
+    assert_eq!(client.alter("cleanup.policy", SUBTRACT, "delete", false), 0);
+    for dry_run in [true, false] {
+        assert_eq!(client.alter("retention.ms", APPEND, "1", dry_run), InvalidConfig.code());
+        assert_eq!(
+            client.alter("message.timestamp.type", SET, "LogAppendTime", dry_run),
+            InvalidConfig.code()
+        );
+    }
+    assert_eq!(client.configs(TOPIC, "t", 1), ["cleanup.policy=compact", "retention.ms=5000"]);
+    let mut reset = alter_configs_request::AlterConfigsResource::default().with_resource_type(TOPIC);
+    reset.resource_name = string("t");
+    client.call(2, AlterConfigsRequest::default().with_resources(vec![reset]));
+    assert!(client.configs(TOPIC, "t", 1).is_empty());
+
+    let broker = [client.configs(BROKER, "1", 4), client.configs(BROKER, "1", 5)].concat();
+    for read_by_tools in [
+        "message.max.bytes=1048588",
+        "num.partitions=3",
+        "advertised.listeners=CLIENT://localhost:9092",
+        "default.replication.factor=1",
+        "delete.topic.enable=true",
+    ] {
+        assert!(broker.iter().any(|it| it == read_by_tools), "{broker:?}");
+    }
+}
+
+#[test]
+fn changing_a_topic_needs_manage_and_seeing_it_any_grant() {
+    let (mut client, denied) = (Client::start(false), TopicAuthorizationFailed.code());
+    let [id, ..] = ["t", "tt", "u", "uu", "vv"].map(|name| client.create(topic(name)).topic_id);
+    let changes = |client: &mut Client| {
+        let [validated, altered] =
+            [true, false].map(|dry_run| client.alter("retention.ms", SET, "1", dry_run));
+        [validated, altered, client.grow("t", 4), client.delete(None, id), client.delete(Some("tt"), NO_ID)]
+    };
+    assert_eq!(changes(client.login("producer")), [denied; 5]);
+    assert!(client.login("nobody").list().is_empty());
+    let hidden = client.find("", id, false);
+    assert_eq!((hidden.error_code, hidden.name), (denied, None));
+
+    client.login("admin").allow(&[
+        acl(PREFIXED, "t", DELETE),
+        acl(LITERAL, "u", READ),
+        acl(LITERAL, "v", READ),
+    ]);
+    assert_eq!(client.login("nobody").list(), ["t/3", "tt/3", "u/3"]);
+    assert_eq!(client.find("u", NO_ID, false).topic_authorized_operations, 0b101_0000_1000);
+    assert_eq!(changes(&mut client), [0; 5]);
+    assert_eq!(client.delete(Some("u"), NO_ID), denied);
+}
+
+#[test]
+fn acl_that_no_grant_can_express_is_refused() {
+    let (mut client, read) = (Client::start(false), || acl(LITERAL, "t", READ));
+    for refused in [
+        vec![read(), read().with_permission_type(2)],
+        vec![
+            read().with_host(string("192.0.2.1")),
+            read().with_resource_type(4),
+            read().with_resource_type(5),
+        ],
+        ["User:*", "Group:nobody", "nobody"].map(|it| read().with_principal(string(it))).to_vec(),
+        vec![
+            acl(LITERAL, "t*", READ),
+            acl(PREFIXED, "", READ),
+            acl(PREFIXED, "*", READ),
+            acl(MATCH, "t", READ),
+        ],
+        [DESCRIBE, CREATE, ALTER, ANY].map(|operation| acl(LITERAL, "t", operation)).to_vec(),
+    ] {
+        assert_eq!(client.allow(&refused), vec![InvalidRequest.code(); refused.len()], "{refused:?}");
+    }
+    assert_eq!(client.login("producer").allow(&[read()]), [ClusterAuthorizationFailed.code()]);
+    assert_eq!(client.acls(), Err(ClusterAuthorizationFailed.code()));
+    assert_eq!(client.login("admin").acls(), Ok(vec![]));
+}
+
+#[test]
+fn producer_and_consumer_acls_come_and_go_independently() {
+    let (mut client, producer) = (Client::start(false), [DESCRIBE, CREATE, WRITE]);
+    assert_eq!(client.allow(&producer.map(|it| acl(PREFIXED, "t", it))), [0; 3]);
+    assert_eq!(client.allow(&[DESCRIBE, READ].map(|it| acl(PREFIXED, "t", it))), [0; 2]);
+    assert_eq!(client.revoke("tt", &[CREATE, ALL]), [InvalidRequest.code()]);
+    assert!(client.revoke("u", &[ANY]).is_empty());
+    assert_eq!(client.acls(), Ok(vec![READ, WRITE]));
+    assert_eq!(client.revoke("tt", &producer), [0; 3]);
+    assert_eq!(client.allow(&[acl(LITERAL, "*", ALL)]), [0]);
+    assert_eq!(client.acls(), Ok(vec![READ, WRITE, DELETE, READ]));
+    assert_eq!(client.revoke("tt", &[ALL]), [0]);
+    assert_eq!(client.acls(), Ok(vec![READ]));
+}
+
+#[test]
+fn log_dir_lists_the_visible_replicas_of_all_pages() {
+    let mut broker = Broker::with(|config| config.scan_batch_max = 1);
+    let mut client = Client { connection: broker.connect("admin"), broker };
+    client.create(topic("t").with_num_partitions(3));
+    let batch = kafka::client::batch(
+        &[kafka::batch::Record::new(1, None, Some(b"v"))],
+        kafka::batch::Codec::None,
+        None,
+    );
+    let partition = produce_request::PartitionProduceData::default().with_records(Some(batch));
+    let mut data = produce_request::TopicProduceData::default().with_name(string("t").into());
+    data.partition_data = vec![partition.clone(), partition.with_index(2)];
+    client.call(9, ProduceRequest::default().with_acks(-1).with_timeout_ms(5000).with_topic_data(vec![data]));
+    let mut stored = |user| {
+        let dir =
+            client.login(user).call(4, DescribeLogDirsRequest::default().with_topics(None)).results.remove(0);
+        let partitions = dir.topics.iter().flat_map(|it| &it.partitions).filter(|it| it.partition_size > 0);
+        Vec::from_iter(partitions.map(|it| it.partition_index))
+    };
+    assert_eq!([stored("consumer"), stored("nobody")], [vec![0, 2], vec![]]);
+}
+
+#[test]
+fn escaping_the_default_retention_needs_manage() {
+    let mut broker =
+        Broker::with(|it| (it.retention.age_ms_max, it.retention.bytes_max) = (Some(9), Some(9)));
+    let mut client = Client { connection: broker.connect("admin"), broker };
+    client.allow(&[acl(LITERAL, "t", DELETE)]);
+    for (name, open, reserved) in [
+        ("cleanup.policy", "compact,delete", "compact"),
+        ("cleanup.policy", "delete", ""),
+        ("retention.ms", "9", "10"),
+        ("retention.ms", "0", "-1"),
+        ("retention.bytes", "9", "10"),
+        ("retention.bytes", "0", "-2"),
+    ] {
+        let refused = client.login("producer").create(configured(name, reserved));
+        assert_eq!(refused.error_code, TopicAuthorizationFailed.code(), "{name}={reserved}");
+        assert!(refused.error_message.unwrap().contains("`manage`"));
+        for (user, value) in [("producer", open), ("nobody", reserved)] {
+            assert_eq!(client.login(user).create(configured(name, value)).error_code, 0, "{name}={value}");
+            client.login("admin").delete(Some("t"), NO_ID);
+        }
+    }
+}

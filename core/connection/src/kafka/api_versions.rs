@@ -1,0 +1,43 @@
+//! ApiVersions: the requests and features that the listener supports.
+
+use kafka::messages::api_versions_response::{FinalizedFeatureKey, SupportedFeatureKey};
+use kafka::messages::{ApiVersionsRequest, ApiVersionsResponse};
+use kafka::{ErrorCode, string};
+
+use super::Call;
+
+/// Each feature's name, lowest level and current level. Tools derive the broker's release from
+/// `metadata.version`, in which 25 is Kafka 4.0.
+const FEATURES: [(&str, i16, i16); 2] = [("group.version", 0, 1), ("metadata.version", 25, 25)];
+
+pub(super) async fn api_versions(cx: &Call, request: ApiVersionsRequest) -> ApiVersionsResponse {
+    let response = ApiVersionsResponse::default();
+    if cx.version >= 3
+        && !(is_label(&request.client_software_name) && is_label(&request.client_software_version))
+    {
+        return response.with_error_code(ErrorCode::InvalidRequest.code());
+    }
+    // Older clients cannot parse a lowest level of 0.
+    let supported =
+        FEATURES.into_iter().filter(|(_, min, _)| *min > 0 || cx.version >= 4).map(|(name, min, max)| {
+            SupportedFeatureKey::default().with_name(string(name)).with_min_version(min).with_max_version(max)
+        });
+    let finalized = FEATURES.map(|(name, _, level)| {
+        let feature = FinalizedFeatureKey::default().with_name(string(name));
+        feature.with_min_version_level(level).with_max_version_level(level)
+    });
+    response
+        .with_api_keys(kafka::api_versions())
+        .with_supported_features(supported.collect())
+        // The Java client ignores the features at the default of -1.
+        .with_finalized_features_epoch(0)
+        .with_finalized_features(finalized.into())
+}
+
+/// Kafka's rule for the name and version of a client's software (KIP-511).
+fn is_label(text: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric();
+    text.starts_with(is_plain)
+        && text.ends_with(is_plain)
+        && text.chars().all(|c| is_plain(c) || "-.".contains(c))
+}

@@ -1,0 +1,162 @@
+//! What a handler can do: ask the node, wait, and move heavy work off the connection's thread.
+//!
+//! A handler is an `async fn` from a Kafka request to its response. No runtime is involved: the connection
+//! polls it, and it can wait only for what [`Call`] returns. It is dropped when the connection closes.
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::api::kafka::{Exchange, Listener};
+use broker::budget::{Account, Charge};
+use broker::{Reply, Request};
+use bytes::Bytes;
+use types::{Instant, TopicName};
+use wire::Reason;
+
+use super::mailbox::{Answer, Effect, Job, Mailbox};
+
+/// Beyond this many topics, a connection asks again for some.
+const PERMITTED_TOPICS_MAX: usize = 512;
+/// A connection may always have a response of this size.
+const UNCHARGED_RESPONSE_BYTES_MAX: usize = 128 * 1024;
+/// How often and how long a handler looks for response memory. Slow readers lose theirs well within that.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What the handlers of one connection remember between requests.
+#[derive(Default)]
+pub(super) struct State {
+    /// The topics for which the node has confirmed the produce permission since it last denied a request.
+    pub(super) permitted_topics: BTreeSet<TopicName>,
+    pub(super) fetches: super::fetch::Progress,
+    pub(super) unacknowledged: super::produce::Unacknowledged,
+}
+
+/// One Kafka request, as its handler sees it.
+pub(super) struct Call {
+    pub(super) version: i16,
+    /// From the request header. Empty if that has none.
+    pub(super) client_id: Bytes,
+    /// The client's IP address, as text.
+    pub(super) client_host: Arc<str>,
+    pub(super) listener: Listener,
+    pub(super) settings: crate::Settings,
+    pub(super) mailbox: Mailbox,
+    pub(super) response_memory: Option<Account>,
+}
+
+impl Call {
+    /// Sends `request` now, and not when the result is first polled, so requests reach the node in the order of
+    /// these calls. Dropping the result discards the reply, but does not cancel the request.
+    pub(super) fn send<R: Exchange>(
+        &self,
+        request: R,
+    ) -> impl Future<Output = Result<R::Reply, Reason>> + Send + Unpin + use<R> {
+        self.mailbox.ask(
+            |number| Effect::Send(number, request.into()),
+            |answer| match answer {
+                Answer::Reply(Reply::Failed(reason)) => Err(reason),
+                Answer::Reply(reply) => R::reply(reply).ok_or(Reason::InternalError),
+                Answer::Computed(_) | Answer::Elapsed => Err(Reason::InternalError),
+            },
+        )
+    }
+
+    /// Has the driver run `work`, which handles about `bytes` of uncompressed data.
+    pub(super) async fn compute<T: Any + Send>(
+        &self,
+        bytes: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let job = |number| Effect::Run(Job { number, bytes, work: Box::new(|| Box::new(work())) });
+        let output = |answer| if let Answer::Computed(it) = answer { it.downcast::<T>().ok() } else { None };
+        *self.mailbox.ask(job, output).await.expect("a job is answered with its own output")
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.mailbox.lock().now
+    }
+
+    pub(super) fn sleep_until(&self, at: Instant) -> impl Future<Output = ()> + Send + Unpin + use<> {
+        self.mailbox.alarm(at)
+    }
+
+    /// `access` must not use this `Call`.
+    pub(super) fn state<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+        access(&mut self.mailbox.lock().state)
+    }
+
+    /// Fails with `PermissionDenied` or `StalePermissions` if validating records for `topic` would be wasted.
+    /// This only saves work: the node authorizes every produce.
+    pub(super) async fn may_produce(&self, topic: &TopicName) -> Result<(), Reason> {
+        if self.state(|state| state.permitted_topics.contains(topic)) {
+            return Ok(());
+        }
+        let name = Bytes::copy_from_slice(topic.as_str().as_bytes());
+        match self.send(Request::CheckProduce { topic: Some(name) }).await {
+            Err(denial @ (Reason::PermissionDenied | Reason::StalePermissions)) => return Err(denial),
+            // The produce itself will meet this error.
+            Err(_) => {}
+            Ok(_) => self.state(|state| {
+                if state.permitted_topics.len() == PERMITTED_TOPICS_MAX {
+                    state.permitted_topics.pop_first();
+                }
+                state.permitted_topics.insert(topic.clone());
+            }),
+        }
+        Ok(())
+    }
+
+    /// Lets the next request with the same key start once this handler waits. By then it must have sent all its
+    /// changes, so that later ones cannot overtake them.
+    pub(super) fn allow_overlap(&self) {
+        self.mailbox.push(Effect::AllowOverlap);
+    }
+
+    /// Waits for the memory to build a response of about `bytes`. Fails with `Overloaded` if that takes long.
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<(), Reason> {
+        let (account, deadline) = (self.response_memory.as_ref(), self.now().plus(MEMORY_TIMEOUT));
+        while self.now() < deadline {
+            if let Some(memory) = charge_response(account, bytes) {
+                self.hold(memory);
+                return Ok(());
+            }
+            let _waiting = account.map(Account::wait);
+            self.sleep_until(self.now().plus(MEMORY_CHECK_INTERVAL)).await;
+        }
+        Err(Reason::Overloaded)
+    }
+
+    /// Keeps reply memory until the response has been written.
+    pub(super) fn hold(&self, memory: Charge) {
+        self.mailbox.push(Effect::Hold(memory));
+    }
+
+    /// Holds the connection's next request for `delay` after this response.
+    pub(super) fn throttle(&self, delay: Duration) {
+        self.mailbox.push(Effect::Throttle(delay));
+    }
+
+    /// Counts a batch's uncompressed size against the produce quota.
+    pub(super) fn count_validated(&self, bytes: usize) {
+        self.mailbox.push(Effect::Validated { bytes });
+    }
+
+    /// Counts acknowledged records in the metrics.
+    pub(super) fn count_produced(&self, topic: &TopicName, records: u32, bytes: u64) {
+        self.mailbox.push(Effect::Produced { topic: topic.clone(), records, bytes });
+    }
+
+    /// Counts delivered records in the metrics.
+    pub(super) fn count_consumed(&self, topic: &TopicName, records: u32, bytes: u64) {
+        self.mailbox.push(Effect::Consumed { topic: topic.clone(), records, bytes });
+    }
+}
+
+/// `None` if the user has no room. An oversized response takes the user's whole share, but not that of others.
+pub(super) fn charge_response(account: Option<&Account>, bytes: usize) -> Option<Charge> {
+    let account = account.filter(|_| bytes > UNCHARGED_RESPONSE_BYTES_MAX);
+    account.map_or(Some(Charge::default()), |it| it.try_take(bytes.min(it.capacity() / 2)))
+}

@@ -1,0 +1,142 @@
+use std::time::Duration;
+
+use kafka::messages::create_topics_request::CreatableTopic;
+use kafka::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka::messages::leave_group_request::MemberIdentity;
+use kafka::messages::{CreateTopicsRequest, JoinGroupRequest, LeaveGroupRequest};
+
+use super::*;
+use crate::kafka::testing::Broker;
+
+fn call<R: kafka::client::Request>(broker: &mut Broker, user: &str, version: i16, request: R) -> R::Response {
+    let connection = broker.connect(user);
+    broker.call(connection, version, request)
+}
+
+fn create(broker: &mut Broker, name: &str) -> Uuid {
+    let topic = CreatableTopic::default()
+        .with_name(string(name).into())
+        .with_num_partitions(2)
+        .with_replication_factor(1);
+    call(broker, "admin", 7, CreateTopicsRequest::default().with_topics(vec![topic])).topics[0].topic_id
+}
+
+fn beat(epoch: i32) -> ConsumerGroupHeartbeatRequest {
+    ConsumerGroupHeartbeatRequest::default()
+        .with_group_id(string("g").into())
+        .with_member_id(string("m"))
+        .with_member_epoch(epoch)
+}
+
+fn join() -> ConsumerGroupHeartbeatRequest {
+    beat(JOINING)
+        .with_rebalance_timeout_ms(60_000)
+        .with_topic_partitions(Some(vec![]))
+        .with_subscribed_topic_names(Some(vec![string("t").into()]))
+}
+
+fn join_by(pattern: &str) -> ConsumerGroupHeartbeatRequest {
+    join().with_subscribed_topic_names(None).with_subscribed_topic_regex(Some(string(pattern)))
+}
+
+fn topics(response: &ConsumerGroupHeartbeatResponse) -> BTreeSet<Uuid> {
+    response.assignment.as_ref().unwrap().topic_partitions.iter().map(|it| it.topic_id).collect()
+}
+
+fn description(broker: &mut Broker, user: &str) -> described::DescribedGroup {
+    let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![string("g").into()]);
+    call(broker, user, 1, request).groups.remove(0)
+}
+
+#[test]
+fn first_reply_assigns_partitions_and_strangers_stay_out() {
+    let broker = &mut Broker::start();
+    let topic = create(broker, "t");
+    let joined = call(broker, "consumer", 0, join().with_member_id(string("")));
+    assert_eq!((topics(&joined), joined.member_epoch), ([topic].into(), 1));
+    assert_eq!(joined.heartbeat_interval_ms, 3000, "librdkafka's timeout for a heartbeat");
+    let (group, id) = (description(broker, "consumer"), joined.member_id.unwrap());
+    assert_eq!((&*group.group_state, &*group.assignor_name), ("Stable", "uniform"));
+    assert!(!id.is_empty() && group.members[0].member_id == id);
+    assert_eq!(group.members[0].assignment.topic_partitions[0].partitions, [0, 1]);
+
+    let denied = ErrorCode::GroupAuthorizationFailed.code();
+    assert_eq!(description(broker, "nobody").error_code, denied);
+    assert_eq!(call(broker, "nobody", 1, beat(-1).with_member_id(id.clone())).error_code, denied);
+    let members = vec![MemberIdentity::default().with_member_id(id)];
+    let remove = LeaveGroupRequest::default().with_group_id(string("g").into()).with_members(members);
+    assert_eq!(call(broker, "nobody", 5, remove.clone()).error_code, denied);
+    assert_eq!(call(broker, "admin", 5, remove).members[0].error_code, 0);
+    assert_eq!(&*description(broker, "admin").group_state, "Empty");
+}
+
+#[test]
+fn refused_heartbeats_create_no_group() {
+    let broker = &mut Broker::start();
+    for (user, request, error) in [
+        ("admin", join().with_member_id(string("")), ErrorCode::InvalidRequest),
+        ("admin", join().with_topic_partitions(None), ErrorCode::InvalidRequest),
+        ("admin", join().with_subscribed_topic_names(None), ErrorCode::InvalidRequest),
+        ("admin", beat(RESTARTING), ErrorCode::InvalidRequest),
+        ("admin", beat(3), ErrorCode::UnknownMemberId),
+        ("admin", join().with_server_assignor(Some(string("sticky"))), ErrorCode::UnsupportedAssignor),
+        ("admin", join_by("["), ErrorCode::InvalidRegularExpression),
+        ("producer", join(), ErrorCode::TopicAuthorizationFailed),
+    ] {
+        assert_eq!(call(broker, user, 1, request.clone()).error_code, error.code(), "{request:?}");
+    }
+    assert_eq!(description(broker, "admin").error_code, ErrorCode::GroupIdNotFound.code());
+}
+
+#[test]
+fn pattern_finds_the_topics_that_the_user_may_consume() {
+    let broker = &mut Broker::start();
+    let [first, _] = ["t1", "not1"].map(|name| create(broker, name));
+    assert_eq!(topics(&call(broker, "consumer", 1, join_by("t."))), [first].into());
+    let second = create(broker, "t2");
+    broker.advance(Duration::from_secs(5));
+    assert_eq!(topics(&call(broker, "consumer", 1, beat(1))), [first, second].into());
+
+    call(broker, "consumer", 1, join_by("t.").with_member_id(string("n")));
+    let third = create(broker, "t3");
+    broker.advance(Duration::from_secs(5));
+    call(broker, "consumer", 1, beat(2).with_subscribed_topic_regex(Some(string("t."))));
+    for member in description(broker, "admin").members {
+        assert!(member.target_assignment.topic_partitions.iter().any(|it| it.topic_id == third));
+    }
+    assert!(topics(&call(broker, "consumer", 1, join_by(""))).is_empty());
+    let [username, operation, pattern] = ["producer", "group", "h"].map(|it| Some(bytes::Bytes::from(it)));
+    broker.native(wire::Request::GrantAcl(wire::request::Acl { username, operation, pattern }));
+    assert!(topics(&call(broker, "producer", 1, join_by("t.").with_group_id(string("h").into()))).is_empty());
+}
+
+#[test]
+fn named_topics_are_assigned_before_those_of_a_pattern() {
+    let broker = &mut Broker::start();
+    let [named, matching] = ["t", "u1"].map(|name| create(broker, name));
+    let both = |pattern: &str| join().with_subscribed_topic_regex(Some(string(pattern)));
+    assert_eq!(call(broker, "consumer", 1, both("[")).error_code, ErrorCode::InvalidRegularExpression.code());
+    assert_eq!(topics(&call(broker, "consumer", 1, both("u."))), [named].into());
+    broker.advance(Duration::from_secs(5));
+    assert_eq!(topics(&call(broker, "consumer", 1, beat(1))), [named, matching].into());
+}
+
+#[test]
+fn group_changes_its_protocol_only_while_empty() {
+    let broker = &mut Broker::start();
+    let classic = JoinGroupRequest::default()
+        .with_group_id(string("g").into())
+        .with_session_timeout_ms(10_000)
+        .with_protocol_type(string("consumer"))
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(string("range"))]);
+    assert_eq!(call(broker, "admin", 1, join()).error_code, 0);
+    assert_eq!(
+        call(broker, "admin", 0, classic.clone()).error_code,
+        ErrorCode::InconsistentGroupProtocol.code()
+    );
+    assert_eq!(call(broker, "admin", 1, beat(-1)).member_epoch, -1);
+    assert_eq!(call(broker, "admin", 0, classic).error_code, 0);
+    assert_eq!(call(broker, "admin", 1, join()).error_code, ErrorCode::GroupIdNotFound.code());
+    broker.advance(Duration::from_secs(11));
+    assert_eq!(call(broker, "admin", 1, join()).error_code, 0);
+}

@@ -1,0 +1,202 @@
+//! DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554).
+
+use std::collections::BTreeMap;
+
+use broker::api::kafka::scram::{Changes, Mechanism, Reply, Request};
+use kafka::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
+use kafka::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
+use kafka::messages::describe_user_scram_credentials_response::{
+    CredentialInfo, DescribeUserScramCredentialsResult,
+};
+use kafka::messages::{
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
+};
+use kafka::{ErrorCode, StrBytes, string};
+use wire::Reason;
+
+use super::Call;
+use super::scram::Verifier;
+
+type Refusal = (ErrorCode, &'static str);
+/// A mechanism's number, and its new credential. `None` deletes it.
+type Change = (i8, Option<ScramCredentialUpsertion>);
+
+const NOT_FOUND: Refusal = (ErrorCode::ResourceNotFound, "The user has no such SCRAM credential");
+const DUPLICATE: Refusal = (ErrorCode::DuplicateResource, "The request names this credential twice");
+const UNKNOWN_MECHANISM: Refusal = (ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism");
+const UNACCEPTABLE: Refusal = (
+    ErrorCode::UnacceptableCredential,
+    "A credential needs 4096 to 16384 iterations, a salt of 1 to 128 bytes, and a password",
+);
+
+pub(super) async fn describe_user_scram_credentials(
+    cx: &Call,
+    request: DescribeUserScramCredentialsRequest,
+) -> DescribeUserScramCredentialsResponse {
+    let response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
+    let mut mentions = BTreeMap::<String, usize>::new();
+    for user in request.users.unwrap_or_default() {
+        *mentions.entry(user.name.to_string()).or_default() += 1;
+    }
+    let found = match cx.send(Request::Describe(mentions.keys().cloned().collect())).await.map_err(refusal) {
+        Ok(Reply(found)) => found,
+        Err((error, message)) => {
+            return response.with_error_code(error.code()).with_error_message(Some(string(message)));
+        }
+    };
+    if mentions.is_empty() {
+        mentions.extend(found.keys().map(|user| (user.clone(), 1)));
+    }
+    let info = |&(mechanism, iterations): &(Mechanism, i32)| {
+        CredentialInfo::default().with_mechanism(mechanism as i8).with_iterations(iterations)
+    };
+    let results = mentions.into_iter().map(|(user, count)| {
+        let credentials = if count > 1 { Err(DUPLICATE) } else { found.get(&user).ok_or(NOT_FOUND) };
+        DescribeUserScramCredentialsResult::default()
+            .with_user(string(user))
+            .with_error_code(credentials.err().map_or(0, |it| it.0.code()))
+            .with_error_message(credentials.err().map(|it| string(it.1)))
+            .with_credential_infos(credentials.into_iter().flatten().map(info).collect())
+    });
+    response.with_results(results.collect())
+}
+
+pub(super) async fn alter_user_scram_credentials(
+    cx: &Call,
+    request: AlterUserScramCredentialsRequest,
+) -> AlterUserScramCredentialsResponse {
+    let mut users = BTreeMap::<StrBytes, Vec<Change>>::new();
+    for deletion in request.deletions {
+        users.entry(deletion.name).or_default().push((deletion.mechanism, None));
+    }
+    for upsertion in request.upsertions {
+        users.entry(upsertion.name.clone()).or_default().push((upsertion.mechanism, Some(upsertion)));
+    }
+    let mut results = Vec::new();
+    for (user, changes) in users {
+        let refused = alter(cx, &user, changes).await.err();
+        results.push(
+            AlterUserScramCredentialsResult::default()
+                .with_user(user)
+                .with_error_code(refused.map_or(0, |it| it.0.code()))
+                .with_error_message(refused.map(|it| string(it.1))),
+        );
+    }
+    AlterUserScramCredentialsResponse::default().with_results(results)
+}
+
+/// Makes all of one user's changes, or none.
+async fn alter(cx: &Call, user: &str, changes: Vec<Change>) -> Result<(), Refusal> {
+    let mut verifiers = BTreeMap::new();
+    for (number, new) in changes {
+        let mechanism = Mechanism::ALL.into_iter().find(|it| *it as i8 == number).ok_or(UNKNOWN_MECHANISM)?;
+        let derive = |new: ScramCredentialUpsertion| {
+            let iterations = new.iterations.try_into().ok()?;
+            Some(Verifier::new(mechanism, iterations, &new.salt, &new.salted_password)?.to_text().into())
+        };
+        let verifier = new.map(|new| derive(new).ok_or(UNACCEPTABLE)).transpose()?;
+        if verifiers.insert(mechanism, verifier).is_some() {
+            return Err(DUPLICATE);
+        }
+    }
+    let request = Request::Alter { user: user.to_owned().into(), changes: Changes { verifiers } };
+    cx.send(broker::Request::from(request)).await.map(drop).map_err(refusal)
+}
+
+fn refusal(reason: Reason) -> Refusal {
+    match reason {
+        Reason::PermissionDenied => {
+            (ErrorCode::ClusterAuthorizationFailed, "This needs the admin permission")
+        }
+        Reason::UserNotFound => NOT_FOUND,
+        Reason::InvalidUsername => (ErrorCode::UnacceptableCredential, "The user name is not valid"),
+        _ => (ErrorCode::RequestTimedOut, reason.as_str()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use broker::{ConnectionId, MachineVersion, NewPassword};
+    use kafka::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
+    use kafka::messages::describe_user_scram_credentials_request::UserName;
+
+    use super::*;
+    use crate::kafka::testing::Broker;
+
+    /// Each change is a mechanism and its iterations, where 0 deletes.
+    fn change(
+        broker: &mut Broker,
+        from: ConnectionId,
+        user: &str,
+        changes: &[(i8, i32)],
+    ) -> Option<ErrorCode> {
+        let mut request = AlterUserScramCredentialsRequest::default();
+        for &(mechanism, iterations) in changes {
+            let deletion =
+                ScramCredentialDeletion::default().with_name(string(user)).with_mechanism(mechanism);
+            let upsertion =
+                ScramCredentialUpsertion::default().with_name(string(user)).with_mechanism(mechanism);
+            let upsertion = upsertion.with_salt(vec![1; 128].into()).with_salted_password("x".into());
+            request.deletions.extend((iterations == 0).then_some(deletion));
+            request.upsertions.extend((iterations != 0).then(|| upsertion.with_iterations(iterations)));
+        }
+        ErrorCode::try_from_code(broker.call(from, 0, request).results[0].error_code)
+    }
+
+    fn describe(broker: &mut Broker, from: ConnectionId, users: &[&str]) -> String {
+        let users = users.iter().map(|user| UserName::default().with_name(string(*user))).collect();
+        let response =
+            broker.call(from, 0, DescribeUserScramCredentialsRequest::default().with_users(Some(users)));
+        response.results.iter().fold(response.error_code.to_string(), |text, it| {
+            let found: Vec<_> = it.credential_infos.iter().map(|it| (it.mechanism, it.iterations)).collect();
+            format!("{text}, {} {} {found:?}", it.user, it.error_code)
+        })
+    }
+
+    #[test]
+    fn administrator_makes_all_of_a_users_changes_or_none() {
+        let broker = &mut Broker::start();
+        let [admin, producer] = ["admin", "producer"].map(|user| broker.connect(user));
+        for (from, user, second, error) in [
+            (producer, "ann", (2, 4096), ErrorCode::ClusterAuthorizationFailed),
+            (admin, "", (2, 4096), ErrorCode::UnacceptableCredential),
+            (admin, "ann", (2, 4095), ErrorCode::UnacceptableCredential),
+            (admin, "ann", (3, 4096), ErrorCode::UnsupportedSaslMechanism),
+            (admin, "ann", (1, 0), ErrorCode::DuplicateResource),
+            (admin, "ann", (2, 0), ErrorCode::ResourceNotFound),
+        ] {
+            assert_eq!(change(broker, from, user, &[(1, 4096), second]), Some(error));
+        }
+        assert_eq!([describe(broker, admin, &[]), describe(broker, producer, &[])], ["0", "31"]);
+        assert_eq!(change(broker, admin, "ann", &[(1, 4096), (2, 16_384)]), None);
+        assert_eq!(describe(broker, admin, &[]), "0, ann 0 [(1, 4096), (2, 16384)]");
+        assert_eq!(describe(broker, admin, &["ann", "bob", "ann"]), "0, ann 92 [], bob 91 []");
+        assert_eq!(broker.node.stored_user("ann").unwrap().1, broker::Permissions::default());
+
+        for (iterations, revokes) in [(4096, false), (0, true)] {
+            assert_eq!(change(broker, admin, "producer", &[(2, iterations)]), None);
+            assert_eq!(broker.is_closed(producer), revokes);
+        }
+        assert_eq!(broker.node.lookup_password_hash("producer"), Some("$hash"));
+    }
+
+    #[test]
+    fn verifiers_are_stored_only_from_machine_version_3() {
+        const HASH: &str = "$hash;SCRAM-SHA-256$4096:a$b:c";
+        for (version, stored) in [(2, "$hash"), (3, HASH)] {
+            let mut broker = Broker::with(|config| {
+                config.machine_version_pin = Some(MachineVersion(version));
+                config.seed_users[0].hash = HASH.into();
+            });
+            let (session, change) =
+                (broker.session("admin"), NewPassword::Change { username: "nobody".into() });
+            let request = broker::Request::SetPassword { change, hash: HASH.into() };
+            assert_eq!(broker.ask(|id| broker::Event::Request { id, session, request }), broker::Reply::DONE);
+            assert_eq!(
+                ["admin", "nobody"].map(|user| broker.node.lookup_password_hash(user)),
+                [Some(stored); 2]
+            );
+        }
+    }
+}

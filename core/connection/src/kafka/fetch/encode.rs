@@ -1,0 +1,105 @@
+//! Encodes a Fetch response. The codec's encoder would copy the records twice.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use kafka::ErrorCode;
+use kafka::messages::fetch_request::FetchTopic;
+
+use super::TOPIC_ID_VERSION;
+use crate::kafka::dispatch;
+
+const LOG_START_VERSION: i16 = 5;
+const SESSION_VERSION: i16 = 7;
+const READ_REPLICA_VERSION: i16 = 11;
+/// From this version on, lengths are varints, and each struct ends with its tagged fields.
+const FLEXIBLE_VERSION: i16 = 12;
+
+/// A partition's start and high watermark, and its batches.
+pub(super) type Partition = Result<(Range<u64>, Vec<Bytes>), ErrorCode>;
+
+pub(super) struct Body {
+    version: i16,
+    parts: Vec<Bytes>,
+    /// Follows `parts`.
+    fields: BytesMut,
+    errors: Vec<ErrorCode>,
+}
+
+impl Body {
+    pub(super) fn new(version: i16, throttle: Duration, error: Option<ErrorCode>, topics: usize) -> Self {
+        let mut body = Self {
+            version,
+            parts: Vec::new(),
+            fields: BytesMut::with_capacity(256),
+            errors: Vec::from_iter(error),
+        };
+        body.fields.put_i32(throttle.as_millis().try_into().unwrap_or(i32::MAX));
+        if version >= SESSION_VERSION {
+            body.fields.put_i16(error.map_or(0, |error| error.code()));
+            body.fields.put_i32(0); // No session.
+        }
+        body.put_length::<4>(topics);
+        body
+    }
+
+    /// Its partitions follow, and then [`Self::end_struct`].
+    pub(super) fn start_topic(&mut self, topic: &FetchTopic) {
+        if self.version >= TOPIC_ID_VERSION {
+            self.fields.put_slice(topic.topic_id.as_bytes());
+        } else {
+            self.put_length::<2>(topic.topic.len());
+            self.fields.put_slice(topic.topic.as_bytes());
+        }
+        self.put_length::<4>(topic.partitions.len());
+    }
+
+    pub(super) fn put_partition(&mut self, partition: i32, result: Partition) {
+        self.errors.extend(result.as_ref().err());
+        let (code, start, end, records) = match result {
+            Ok((bounds, records)) => (0, bounds.start.cast_signed(), bounds.end.cast_signed(), records),
+            Err(error) => (error.code(), -1, -1, Vec::new()),
+        };
+        self.fields.put_i32(partition);
+        self.fields.put_i16(code);
+        self.fields.put_i64(end);
+        self.fields.put_i64(end); // The last stable offset.
+        if self.version >= LOG_START_VERSION {
+            self.fields.put_i64(start);
+        }
+        self.put_length::<4>(0); // No aborted transactions.
+        if self.version >= READ_REPLICA_VERSION {
+            self.fields.put_i32(-1);
+        }
+        self.put_length::<4>(records.iter().map(Bytes::len).sum());
+        if !records.is_empty() {
+            self.parts.push(self.fields.split().freeze());
+            self.parts.extend(records);
+        }
+        self.end_struct();
+    }
+
+    pub(super) fn end_struct(&mut self) {
+        if self.version >= FLEXIBLE_VERSION {
+            self.fields.put_u8(0);
+        }
+    }
+
+    pub(super) fn finish(mut self) -> dispatch::Body {
+        self.end_struct();
+        self.parts.push(self.fields.freeze());
+        dispatch::Body::Encoded { parts: self.parts, errors: self.errors }
+    }
+
+    fn put_length<const FIXED_BYTES: usize>(&mut self, length: usize) {
+        if self.version < FLEXIBLE_VERSION {
+            return self.fields.put_uint(length as u64, FIXED_BYTES);
+        }
+        let mut rest = length + 1;
+        while rest > 0 {
+            self.fields.put_u8((rest & 0x7f) as u8 | if rest > 0x7f { 0x80 } else { 0 });
+            rest >>= 7;
+        }
+    }
+}

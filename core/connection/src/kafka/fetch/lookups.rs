@@ -1,0 +1,183 @@
+//! ListOffsets, OffsetForLeaderEpoch and DeleteRecords, each of which returns one offset per partition.
+
+use std::collections::BTreeMap;
+
+use broker::api::kafka::fetch::{Listed, Reply, Request, Target};
+use kafka::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
+use kafka::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
+use kafka::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
+use kafka::messages::{
+    DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse,
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
+};
+use kafka::{ErrorCode, LEADER_EPOCH};
+use types::TopicName;
+
+use super::{Call, check_epoch, code_of, code_of_reason};
+
+// What ListOffsets can ask for in place of a timestamp.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+
+/// The topics that are looked up concurrently. They share their read barriers.
+const TOPICS_IN_FLIGHT_MAX: usize = 256;
+
+pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
+    let mut queries = Queries::new();
+    for topic in &request.topics {
+        for asked in &topic.partitions {
+            let target = check_epoch(asked.current_leader_epoch).and(match asked.timestamp {
+                LATEST => Ok(Target::End),
+                EARLIEST => Ok(Target::Start),
+                MAX_TIMESTAMP if cx.version >= 7 => Ok(Target::MaxTimestamp),
+                EARLIEST_LOCAL if cx.version >= 8 => Ok(Target::Start),
+                // No record is tiered, so only the lookup's errors count.
+                LATEST_TIERED if cx.version >= 9 => Ok(Target::Start),
+                at => u64::try_from(at).map(Target::Time).map_err(|_| ErrorCode::UnsupportedVersion),
+            });
+            let entry = queries.entry(topic.name.as_str()).or_default().entry(asked.partition_index);
+            entry.and_modify(|repeated| *repeated = Err(ErrorCode::InvalidRequest)).or_insert(target);
+        }
+    }
+    let results = look_up(cx, queries, |topic, partitions| Request::ListOffsets { topic, partitions }).await;
+    let topics = request.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|asked| {
+            let found = results[&(topic.name.as_str(), asked.partition_index)];
+            let row = Row::of(found.map(|found| found.filter(|_| asked.timestamp != LATEST_TIERED)));
+            ListOffsetsPartitionResponse::default()
+                .with_partition_index(asked.partition_index)
+                .with_error_code(row.code)
+                .with_offset(row.offset)
+                .with_timestamp(row.timestamp)
+                .with_leader_epoch(row.epoch)
+        });
+        ListOffsetsTopicResponse::default()
+            .with_name(topic.name.clone())
+            .with_partitions(partitions.collect())
+    });
+    ListOffsetsResponse::default().with_topics(topics.collect())
+}
+
+/// The only epoch ends where the partition does. Clients take a lower end for data loss, so it must be confirmed.
+pub(in crate::kafka) async fn offset_for_leader_epoch(
+    cx: &Call,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let mut queries = Queries::new();
+    for topic in &request.topics {
+        for asked in &topic.partitions {
+            let target = check_epoch(asked.current_leader_epoch).map(|()| Target::End);
+            queries.entry(topic.topic.as_str()).or_default().insert(asked.partition, target);
+        }
+    }
+    let results = look_up(cx, queries, |topic, partitions| Request::ListOffsets { topic, partitions }).await;
+    let topics = request.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|asked| {
+            let end = results[&(topic.topic.as_str(), asked.partition)];
+            let row = Row::of(end.map(|end| end.filter(|_| asked.leader_epoch == LEADER_EPOCH)));
+            EpochEndOffset::default()
+                .with_partition(asked.partition)
+                .with_error_code(row.code)
+                .with_end_offset(row.offset)
+                .with_leader_epoch(row.epoch)
+        });
+        OffsetForLeaderTopicResult::default()
+            .with_topic(topic.topic.clone())
+            .with_partitions(partitions.collect())
+    });
+    OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
+}
+
+pub(in crate::kafka) async fn delete_records(
+    cx: &Call,
+    request: DeleteRecordsRequest,
+) -> DeleteRecordsResponse {
+    let mut queries = Queries::new();
+    for topic in &request.topics {
+        for asked in &topic.partitions {
+            let below = match asked.offset {
+                -1 => Ok(None),
+                offset => u64::try_from(offset).map(Some).map_err(|_| ErrorCode::OffsetOutOfRange),
+            };
+            queries.entry(topic.name.as_str()).or_default().insert(asked.partition_index, below);
+        }
+    }
+    let results =
+        look_up(cx, queries, |topic, partitions| Request::DeleteRecords { topic, partitions }).await;
+    let topics = request.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|asked| {
+            let row = Row::of(results[&(topic.name.as_str(), asked.partition_index)]);
+            DeleteRecordsPartitionResult::default()
+                .with_partition_index(asked.partition_index)
+                .with_error_code(row.code)
+                .with_low_watermark(row.offset)
+        });
+        DeleteRecordsTopicResult::default()
+            .with_name(topic.name.clone())
+            .with_partitions(partitions.collect())
+    });
+    DeleteRecordsResponse::default().with_topics(topics.collect())
+}
+
+/// What is asked of each topic and partition, or why it cannot be.
+type Queries<'a, T> = BTreeMap<&'a str, BTreeMap<i32, Result<T, ErrorCode>>>;
+type Outcome = Result<Option<Listed>, ErrorCode>;
+
+/// Returns a result for every query.
+async fn look_up<'a, T: Copy>(
+    cx: &Call,
+    mut queries: Queries<'a, T>,
+    request: fn(TopicName, Vec<(u32, T)>) -> Request,
+) -> BTreeMap<(&'a str, i32), Outcome> {
+    let mut results = BTreeMap::new();
+    while !queries.is_empty() {
+        let mut calls = Vec::new();
+        while calls.len() < TOPICS_IN_FLIGHT_MAX
+            && let Some((topic, partitions)) = queries.pop_first()
+        {
+            let mut valid = Vec::new();
+            for (partition, query) in partitions {
+                results.insert((topic, partition), query.and(Err(ErrorCode::UnknownTopicOrPartition)));
+                valid.extend(u32::try_from(partition).ok().zip(query.ok()));
+            }
+            if let Some(name) = TopicName::new(topic.as_bytes()).ok().filter(|_| !valid.is_empty()) {
+                calls.push((topic, cx.send(request(name, valid.clone())), valid));
+            }
+        }
+        for (topic, call, partitions) in calls {
+            let reply = call.await;
+            for (index, (partition, _)) in partitions.into_iter().enumerate() {
+                let result = match &reply {
+                    Ok(Reply::Offsets(offsets)) => offsets[index].map_err(code_of),
+                    Ok(_) => Err(ErrorCode::UnknownServerError),
+                    Err(reason) => Err(code_of_reason(*reason)),
+                };
+                results.insert((topic, partition.cast_signed()), result);
+            }
+        }
+    }
+    results
+}
+
+/// The fields of a result, with -1 for those that it lacks.
+struct Row {
+    code: i16,
+    offset: i64,
+    timestamp: i64,
+    epoch: i32,
+}
+
+impl Row {
+    fn of(result: Outcome) -> Self {
+        let listed = result.ok().flatten();
+        Self {
+            code: result.err().map_or(0, |error| error.code()),
+            offset: listed.map_or(-1, |it| it.offset.cast_signed()),
+            timestamp: listed.and_then(|it| it.timestamp).map_or(-1, u64::cast_signed),
+            epoch: listed.map_or(-1, |_| LEADER_EPOCH),
+        }
+    }
+}

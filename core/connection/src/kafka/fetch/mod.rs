@@ -1,0 +1,167 @@
+//! Fetch, and the requests that look up or move a partition's bounds.
+//!
+//! The node returns stored batches. The connection filters and converts them, and marks the gaps.
+
+mod encode;
+mod lookups;
+mod progress;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use broker::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch, Reply, Request};
+use broker::payload::Served;
+use kafka::messages::FetchRequest;
+use kafka::messages::fetch_request::FetchPartition;
+use kafka::{ErrorCode, LEADER_EPOCH};
+use wire::Reason;
+
+use self::encode::Body;
+use self::progress::{Key, Topic};
+use super::{Call, dispatch};
+
+pub(super) use lookups::{delete_records, list_offsets, offset_for_leader_epoch};
+pub(super) use progress::Progress;
+
+/// The first version of Fetch whose clients know `KAFKA_STORAGE_ERROR`.
+const STORAGE_ERROR_VERSION: i16 = 6;
+const ZSTD_VERSION: i16 = 10;
+/// Some older clients hand control records to the application.
+const GAP_MARKER_VERSION: i16 = 11;
+const TOPIC_ID_VERSION: i16 = 13;
+
+/// Returns the body of the response in parts, which share the buffers that the records were read into.
+pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Body {
+    // No session is ever created, so every fetch must be a full one.
+    if !matches!(request.session_epoch, -1 | 0) {
+        return Body::new(cx.version, Duration::ZERO, Some(ErrorCode::FetchSessionIdNotFound), 0).finish();
+    }
+    let deadline = cx.now().plus(Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0)));
+    let keys: Vec<_> = request.topics.iter().map(|topic| Key::of(cx.version, topic)).collect();
+    let mut listed = BTreeSet::new();
+    for (key, topic) in keys.iter().zip(&mut request.topics).filter(|(key, _)| **key != Key::Invalid) {
+        topic.partitions.retain(|it| listed.insert((key, it.partition)));
+    }
+    // A connection runs one fetch at a time.
+    let mut progress = cx.state(|state| std::mem::take(&mut state.fetches));
+    let errors = progress.resolve(cx, &keys, &request.topics).await;
+    let mut plans = Vec::with_capacity(listed.len());
+    for ((key, topic), error) in keys.iter().zip(&request.topics).zip(errors) {
+        let known = progress.get(key);
+        plans.extend(topic.partitions.iter().map(|asked| plan(known.as_deref(), error, asked)));
+    }
+    let may_wait = |plan: &Result<_, _>| matches!(plan, Ok(_) | Err(ErrorCode::NotLeaderOrFollower));
+    let waits = !plans.is_empty() && plans.iter().all(may_wait);
+    let fetch = Fetch {
+        partitions: plans.iter().flatten().copied().collect(),
+        wait: if waits { deadline.since(cx.now()) } else { Duration::ZERO },
+        bytes_min: request.min_bytes.try_into().unwrap_or(0),
+        bytes_max: request.max_bytes.try_into().unwrap_or(0),
+        accepts_zstd: cx.version >= ZSTD_VERSION,
+    };
+    let (results, throttle) = read(cx, fetch).await;
+    let (mut plans, mut results) = (plans.into_iter(), results.into_iter());
+    let mut body = Body::new(cx.version, throttle, None, request.topics.len());
+    for (key, topic) in keys.iter().zip(&request.topics) {
+        body.start_topic(topic);
+        for (asked, plan) in topic.partitions.iter().zip(&mut plans) {
+            let result = plan.and_then(|_| {
+                let known = progress.get(key).expect("a planned partition has a known topic");
+                deliver(cx, known, asked, results.next().unwrap_or(Err(Error::Unavailable)))
+            });
+            body.put_partition(asked.partition, result);
+        }
+        body.end_struct();
+    }
+    cx.state(|state| state.fetches = progress);
+    body.finish()
+}
+
+/// `unknown` is the error for a partition that is not known.
+fn plan(
+    topic: Option<&Topic>,
+    unknown: ErrorCode,
+    asked: &FetchPartition,
+) -> Result<PartitionFetch, ErrorCode> {
+    let found = topic.zip(u32::try_from(asked.partition).ok());
+    let (topic, partition) = found.filter(|(topic, partition)| topic.has(*partition)).ok_or(unknown)?;
+    check_epoch(asked.current_leader_epoch)?;
+    let offset = u64::try_from(asked.fetch_offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
+    Ok(topic.plan(partition, offset, asked.partition_max_bytes.try_into().unwrap_or(0)))
+}
+
+type Converted = Result<(PartitionData, Served), Error>;
+
+/// Returns no results if the node refuses the whole fetch.
+async fn read(cx: &Call, fetch: Fetch) -> (Vec<Converted>, Duration) {
+    let zstd = fetch.accepts_zstd;
+    let Ok(Reply::Fetched(fetched)) = cx.send(Request::Fetch(fetch)).await else { return Default::default() };
+    cx.hold(fetched.memory);
+    cx.throttle(fetched.throttle);
+    let partitions = fetched.partitions;
+    let bytes = partitions.iter().flatten().map(|data| data.frames.work_bytes(zstd)).sum();
+    let convert = move || -> Vec<Converted> {
+        let serve =
+            |data: PartitionData| data.frames.serve(zstd).map(|it| (data, it)).map_err(|_| Error::Storage);
+        partitions.into_iter().map(|result| result.and_then(serve)).collect()
+    };
+    (if bytes == 0 { convert() } else { cx.compute(bytes, convert).await }, fetched.throttle)
+}
+
+/// Notes where the client will continue.
+fn deliver(cx: &Call, topic: &mut Topic, asked: &FetchPartition, result: Converted) -> encode::Partition {
+    let partition = asked.partition.cast_unsigned();
+    let (data, Served { mut parts, count, end }) = result.map_err(|error| {
+        topic.on_error(partition, error);
+        match error {
+            Error::Storage if cx.version < STORAGE_ERROR_VERSION => ErrorCode::NotLeaderOrFollower,
+            error => code_of(error),
+        }
+    })?;
+    if count > 0 {
+        cx.count_consumed(&topic.name, count, parts.iter().map(|part| part.len() as u64).sum());
+    }
+    let mut position = end.unwrap_or(asked.fetch_offset.cast_unsigned());
+    // Without a marker, a client never reaches an end that follows lost records, or another partition's.
+    if position < data.next && cx.version >= GAP_MARKER_VERSION {
+        parts.push(kafka::batch::gap_marker((data.next - 1).cast_signed()));
+        position = data.next;
+    }
+    topic.on_delivered(partition, position, &data);
+    // For a client that gets no marker, the partition ends with its last record. Its lag would never reach 0.
+    let start = data.bounds.start;
+    let end = if data.next == data.bounds.end { position.max(start) } else { data.bounds.end };
+    Ok((start..end, parts))
+}
+
+/// The leader epoch is constant, because no node ever serves a record that could be truncated.
+fn check_epoch(epoch: i32) -> Result<(), ErrorCode> {
+    match epoch.cmp(&LEADER_EPOCH) {
+        Ordering::Greater => Err(ErrorCode::UnknownLeaderEpoch),
+        Ordering::Less if epoch != -1 => Err(ErrorCode::FencedLeaderEpoch),
+        _ => Ok(()),
+    }
+}
+
+fn code_of(error: Error) -> ErrorCode {
+    match error {
+        // The Java consumer throws on most other transient errors.
+        Error::Unavailable | Error::Unresolved | Error::Split => ErrorCode::NotLeaderOrFollower,
+        Error::NoSuchPartition => ErrorCode::UnknownTopicOrPartition,
+        Error::Denied => ErrorCode::TopicAuthorizationFailed,
+        Error::OutOfRange => ErrorCode::OffsetOutOfRange,
+        Error::Storage => ErrorCode::KafkaStorageError,
+        Error::NotDeletable => ErrorCode::PolicyViolation,
+    }
+}
+
+fn code_of_reason(reason: Reason) -> ErrorCode {
+    code_of(match reason {
+        Reason::NoSuchTopic => Error::NoSuchPartition,
+        Reason::PermissionDenied => Error::Denied,
+        _ => Error::Unavailable,
+    })
+}

@@ -1,0 +1,166 @@
+//! What a connection remembers of its fetches: the topics that the node has resolved, and where each partition's
+//! last fetch ended.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use broker::api::kafka::admin;
+use broker::api::kafka::fetch::{Error, PartitionData, PartitionFetch, Reply, Request};
+use futures_util::StreamExt;
+use futures_util::future::{Either, select};
+use futures_util::stream::FuturesUnordered;
+use kafka::ErrorCode;
+use kafka::messages::fetch_request::FetchTopic;
+use types::{KeySpan, TopicId, TopicName};
+use wire::Reason;
+
+use super::{Call, TOPIC_ID_VERSION, code_of_reason};
+
+/// Topics and partitions beyond which those that a fetch does not name are forgotten.
+const ENTRIES_MAX: usize = 16 * 1024;
+const RESOLVING_MAX: usize = 64;
+/// How long new topics may delay a fetch of others. The node goes on loading them.
+const RESOLVE_WAIT: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(in crate::kafka) struct Progress(BTreeMap<Key, Topic>);
+
+/// How a fetch names a topic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    Name(TopicName),
+    Id(TopicId),
+    Invalid,
+}
+
+#[derive(Debug)]
+pub(super) struct Topic {
+    pub(super) name: TopicName,
+    id: TopicId,
+    /// 0 while the topic must be resolved again.
+    partition_count: usize,
+    delivered: BTreeMap<u32, Delivered>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Delivered {
+    span: KeySpan,
+    /// The offset that the client will ask for.
+    position: u64,
+    /// The partition has no records from there to this offset. Only a gap marker could tell the client.
+    scanned: u64,
+}
+
+impl Key {
+    pub(super) fn of(version: i16, topic: &FetchTopic) -> Self {
+        if version >= TOPIC_ID_VERSION {
+            Self::Id(TopicId(topic.topic_id.as_u128()))
+        } else {
+            TopicName::new(topic.topic.as_bytes()).map_or(Self::Invalid, Self::Name)
+        }
+    }
+}
+
+impl Progress {
+    pub(super) fn get(&mut self, key: &Key) -> Option<&mut Topic> {
+        self.0.get_mut(key)
+    }
+
+    /// Has the node resolve the topics and partitions that are new. Returns, for each topic, the error of the
+    /// partitions that are still unknown.
+    pub(super) async fn resolve(&mut self, cx: &Call, keys: &[Key], topics: &[FetchTopic]) -> Vec<ErrorCode> {
+        if self.0.values().map(|topic| 1 + topic.delivered.len()).sum::<usize>() > ENTRIES_MAX {
+            self.0 = keys.iter().filter_map(|key| self.0.remove_entry(key)).collect();
+        }
+        let (mut errors, mut new) = (vec![ErrorCode::UnknownTopicOrPartition; keys.len()], Vec::new());
+        for (index, topic) in topics.iter().enumerate() {
+            let highest = topic.partitions.iter().map(|it| u32::try_from(it.partition).unwrap_or(0)).max();
+            if let Some(highest) =
+                highest.filter(|it| self.0.get(&keys[index]).is_none_or(|known| !known.has(*it)))
+            {
+                errors[index] = ErrorCode::NotLeaderOrFollower;
+                new.push((index, highest));
+            }
+        }
+        let (mut has_known, mut pending) = (new.len() < keys.len(), FuturesUnordered::new());
+        let deadline = cx.now().plus(RESOLVE_WAIT);
+        while !new.is_empty() || !pending.is_empty() {
+            while pending.len() < RESOLVING_MAX
+                && let Some((index, highest)) = new.pop()
+            {
+                pending.push(async move { (index, resolve(cx, &keys[index], highest).await) });
+            }
+            let timeout = async move {
+                if has_known { cx.sleep_until(deadline).await } else { std::future::pending().await }
+            };
+            let Either::Left((Some((index, result)), _)) = select(pending.next(), pin!(timeout)).await else {
+                break;
+            };
+            has_known |= result.is_ok();
+            errors[index] = self.on_resolved(&keys[index], result);
+        }
+        errors
+    }
+
+    fn on_resolved(&mut self, key: &Key, result: Result<Topic, Reason>) -> ErrorCode {
+        match result {
+            Ok(mut topic) => {
+                if let Some(before) = self.0.remove(key).filter(|before| before.id == topic.id) {
+                    topic.delivered = before.delivered;
+                }
+                self.0.insert(key.clone(), topic);
+                ErrorCode::UnknownTopicOrPartition
+            }
+            Err(Reason::NoSuchTopic) if matches!(key, Key::Id(_)) => ErrorCode::UnknownTopicId,
+            Err(reason) => code_of_reason(reason),
+        }
+    }
+}
+
+async fn resolve(cx: &Call, key: &Key, partition: u32) -> Result<Topic, Reason> {
+    let name = match key {
+        Key::Name(name) => name.clone(),
+        Key::Id(id) => {
+            let reply = cx.send(admin::Request::TopicNames(vec![*id])).await?;
+            let admin::Reply::TopicNames(mut names) = reply else { return Err(Reason::InternalError) };
+            TopicName::new(&names.pop().ok_or(Reason::InternalError)??).map_err(|_| Reason::NoSuchTopic)?
+        }
+        Key::Invalid => return Err(Reason::NoSuchTopic),
+    };
+    match cx.send(Request::Resolve { topic: name.clone(), partition }).await? {
+        // The topic was recreated, and this node may know only the earlier one.
+        Reply::Resolved { topic, .. } if matches!(key, Key::Id(id) if *id != topic) => {
+            Err(Reason::Unavailable)
+        }
+        Reply::Resolved { topic: id, partition_count } => {
+            Ok(Topic { name, id, partition_count, delivered: BTreeMap::new() })
+        }
+        _ => Err(Reason::InternalError),
+    }
+}
+
+impl Topic {
+    pub(super) fn has(&self, partition: u32) -> bool {
+        (partition as usize) < self.partition_count
+    }
+
+    pub(super) fn plan(&self, partition: u32, offset: u64, bytes_max: usize) -> PartitionFetch {
+        let last = self.delivered.get(&partition);
+        let resumed = last.filter(|last| last.position == offset).map(|last| last.scanned);
+        let (offset, span) = (resumed.unwrap_or(offset), last.map(|last| last.span));
+        PartitionFetch { topic: self.id, partition, offset, bytes_max, span, continues: resumed.is_some() }
+    }
+
+    pub(super) fn on_delivered(&mut self, partition: u32, position: u64, data: &PartitionData) {
+        self.delivered.insert(partition, Delivered { span: data.span, position, scanned: data.next });
+    }
+
+    pub(super) fn on_error(&mut self, partition: u32, error: Error) {
+        match error {
+            Error::Split => _ = self.delivered.remove(&partition),
+            Error::Unresolved | Error::Denied => self.partition_count = 0,
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! What a Kafka connection shares with the others of its process: budgets, quotas, metrics and the audit log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::budget::{Account, Charge};
+use broker::{Reply, Request};
+use kafka::{ApiKey, ErrorCode};
+use types::TopicName;
+
+/// The counterpart of [`crate::Host`]. No method may block. The defaults limit nothing and record nothing.
+pub trait Host {
+    /// Describes a change for the audit log, until its outcome is known.
+    type Change;
+
+    /// Hands over the memory that was reserved for the frame that is now complete.
+    fn finish_frame(&mut self) -> Charge {
+        Charge::default()
+    }
+
+    /// Whether a request that occupies `bytes` may start, in which case `memory` pays for it. After `false`,
+    /// each step asks again. `is_alone` says that the connection has nothing in flight.
+    fn may_start(&mut self, _bytes: usize, _memory: &mut Charge, _is_alone: bool) -> bool {
+        true
+    }
+
+    /// Pays for large responses, other than the records of a Fetch. Requests must not use the same pool,
+    /// because they hold their memory while they wait for this.
+    fn response_memory(&self) -> Option<Account> {
+        None
+    }
+
+    /// Counts a Produce against the user's request rate, or returns how long to wait before asking again.
+    fn admit_produce(&mut self, _user: &Arc<str>) -> Result<(), Duration> {
+        Ok(())
+    }
+
+    /// Counts `bytes` against the user's produce quota, and returns how long the user must now pause.
+    fn charge_quota(&mut self, _bytes: usize) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Returns `None` if the request is not audited.
+    fn describe_request(&self, _: &Request) -> Option<Self::Change> {
+        None
+    }
+
+    fn audit(&mut self, _: &Self::Change, _user: &str, _: ApiKey, _: &Reply) {}
+
+    /// Also reports a Produce that wants no response. `errors` has each code of the response once.
+    fn on_response(&mut self, _: ApiKey, _elapsed: Duration, _errors: &[ErrorCode]) {}
+
+    /// A request of this size was denied, and its response has not been written yet.
+    fn on_denied(&mut self, _bytes: usize) {}
+
+    fn on_produced(&mut self, _: &TopicName, _records: u32, _bytes: u64) {}
+
+    fn on_consumed(&mut self, _: &TopicName, _records: u32, _bytes: u64) {}
+}
+
+impl Host for crate::Unlimited {
+    type Change = ();
+}

@@ -1,0 +1,280 @@
+//! One Kafka client's connection: its buffers, its timeouts, and when it reads and closes.
+//!
+//! Invariants:
+//! - Responses leave in the order of their requests.
+//! - Only consecutive Produce or OffsetCommit requests overlap, and one starts only after its predecessor has
+//!   sent all its changes to the node. Every other request sees the effects of all earlier ones.
+//! - Before a login, only ApiVersions and SASL requests are decoded, and nothing reaches the node.
+//! - No request starts once the connection has a cause to close.
+
+mod login;
+mod requests;
+mod tasks;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::Event;
+use broker::api::kafka::Listener;
+use broker::budget::Charge;
+use bytes::BytesMut;
+use kafka::{ApiKey, ErrorCode};
+use types::Instant;
+use wire::frame::{self, PREFIX_BYTES};
+use wire::{Reason, VectoredBuf};
+
+use self::login::Sasl;
+pub use self::login::{Credential, Login, Verdict};
+use self::requests::Frame;
+use self::tasks::{Sent, Task};
+use super::Host;
+use super::mailbox::{Job, Mailbox};
+use crate::serving::{KEPT_BUFFER_BYTES_MAX, READAHEAD_BYTES_MAX, grow_buffer};
+
+/// The most requests that a connection has at the node. Further ones wait for a reply.
+pub const NODE_REQUESTS_MAX: usize = 16 * 1024;
+
+/// What all connections of a port have in common.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    pub node: crate::Settings,
+    pub listener: Listener,
+    /// Whether to offer OAUTHBEARER.
+    pub accepts_tokens: bool,
+    pub login_timeout: Duration,
+    /// Does not run while a request is in progress.
+    pub idle_timeout: Duration,
+}
+
+/// After any input, and at the [`deadline`](Self::deadline), the driver calls [`step`](Self::step) until it is
+/// blocked, writes [`outgoing`](Self::outgoing), passes on the [`events`](Self::events), and checks
+/// [`exit`](Self::exit).
+pub struct Connection<H: Host> {
+    host: H,
+    settings: Settings,
+    client_host: Arc<str>,
+    now: Instant,
+    opened_at: Instant,
+    last_read_at: Instant,
+    /// `None` until the first response.
+    last_response_at: Option<Instant>,
+    sasl: Sasl,
+    login: Option<Login>,
+    buffer: BytesMut,
+    is_eof: bool,
+    /// The frame that has left the buffer, but has not started.
+    next: Option<Frame>,
+    /// No request starts before this time, because of a quota.
+    throttled_until: Instant,
+    has_produced: bool,
+    /// The requests in progress, oldest first.
+    tasks: VecDeque<Task>,
+    /// The number of the first of `tasks`.
+    first_task: u64,
+    /// The size of their frames.
+    task_bytes: usize,
+    mailbox: Mailbox,
+    jobs: VecDeque<Job>,
+    /// The node requests without a reply, by number. Includes `backlog`.
+    sent: BTreeMap<u64, Sent<H::Change>>,
+    /// The node requests beyond [`NODE_REQUESTS_MAX`].
+    backlog: VecDeque<Event>,
+    events: Vec<Event>,
+    out: VectoredBuf,
+    /// Pays for the records and large responses in `out`.
+    unsent: Charge,
+    closing: Option<Close>,
+}
+
+/// The result of [`Connection::step`].
+pub enum Step {
+    /// Nothing can happen before the next input or the deadline.
+    Blocked,
+    /// Step again, perhaps after yielding to other connections.
+    Progress,
+    /// Run this, and call [`Connection::on_job_done`].
+    Run(Job),
+    /// Verify this, and call [`Connection::on_verdict`]. Later frames wait for it.
+    Verify(Credential),
+}
+
+/// Why a connection ends. The protocol cannot tell the client, so the driver logs it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Close {
+    #[error("the client has closed its side")]
+    Finished,
+    #[error("the idle timeout has passed")]
+    Idle,
+    #[error("the client began a TLS handshake, but this port is plaintext; check its security.protocol")]
+    UnexpectedTls,
+    #[error("a request has {length} bytes, and the limit is {limit}")]
+    TooLarge { length: usize, limit: usize },
+    #[error("{0}")]
+    BadRequest(String),
+    #[error("the client did not log in with SASL; check its security.protocol")]
+    LoginRequired,
+    #[error("the login failed: {}", .0.as_str())]
+    LoginFailed(Reason),
+    #[error("a Produce with acks=0 failed: {0}")]
+    ProduceFailed(ErrorCode),
+    #[error("the user's credentials were changed or deleted")]
+    Revoked,
+    #[error("the token has expired, and the client did not log in again")]
+    Expired,
+    #[error("cannot encode the response to {0:?} version {1}")]
+    Unencodable(ApiKey, i16),
+    /// See [`Connection::stop`].
+    #[error("{}", .0.as_str())]
+    Stopped(Reason),
+}
+
+impl<H: Host> Connection<H> {
+    /// `client_host` is the client's IP address, which group descriptions show.
+    pub fn new(settings: Settings, client_host: Arc<str>, host: H, now: Instant) -> Self {
+        Self {
+            host,
+            settings,
+            client_host,
+            now,
+            opened_at: now,
+            last_read_at: now,
+            last_response_at: None,
+            sasl: Sasl::Unused,
+            login: None,
+            buffer: BytesMut::new(),
+            is_eof: false,
+            next: None,
+            throttled_until: now,
+            has_produced: false,
+            tasks: VecDeque::new(),
+            first_task: 0,
+            task_bytes: 0,
+            mailbox: Mailbox::new(now),
+            jobs: VecDeque::new(),
+            sent: BTreeMap::new(),
+            backlog: VecDeque::new(),
+            events: Vec::new(),
+            out: VectoredBuf::new(),
+            unsent: Charge::default(),
+            closing: None,
+        }
+    }
+
+    /// Advances one request.
+    pub fn step(&mut self, now: Instant) -> Step {
+        self.now = now;
+        let ready = self.mailbox.lock().next_ready(now);
+        if let Some(task) = ready {
+            self.poll_task(task);
+            Step::Progress
+        } else if let Some(job) = self.jobs.pop_front() {
+            Step::Run(job)
+        } else if self.closing.is_some() || self.sasl.is_verifying() {
+            Step::Blocked
+        } else {
+            self.start_next().unwrap_or_else(|cause| {
+                self.close(cause);
+                Step::Blocked
+            })
+        }
+    }
+
+    /// When to step even without input. Valid while the connection is blocked.
+    pub fn deadline(&self) -> Option<Instant> {
+        let throttle = Some(self.throttled_until).filter(|until| self.next.is_some() && *until > self.now);
+        let alarm = self.mailbox.lock().next_alarm();
+        [throttle, alarm, self.times_out_at()].into_iter().flatten().min()
+    }
+
+    fn times_out_at(&self) -> Option<Instant> {
+        if self.closing.is_some() || self.sasl.is_verifying() {
+            return None;
+        } else if self.login.is_none() {
+            return Some(self.opened_at.plus(self.settings.login_timeout));
+        }
+        let active_at = self.last_response_at.unwrap_or(self.opened_at).max(self.last_read_at);
+        let is_idle = self.tasks.is_empty() && self.next.is_none();
+        is_idle.then(|| active_at.max(self.throttled_until).plus(self.settings.idle_timeout))
+    }
+
+    pub fn host(&mut self) -> &mut H {
+        &mut self.host
+    }
+
+    /// `None` before the login.
+    pub fn user(&self) -> Option<&str> {
+        self.login.as_ref().map(|login| &*login.session.user)
+    }
+
+    /// Events for the node, in order. The driver drains them.
+    pub fn events(&mut self) -> &mut Vec<Event> {
+        &mut self.events
+    }
+
+    /// Behind a request that cannot start, the connection reads just far enough to notice a disconnect.
+    pub fn wants_input(&self) -> bool {
+        let awaits_frame = self.next.is_none() && !self.sasl.is_verifying();
+        !self.is_eof && self.closing.is_none() && (awaits_frame || self.buffer.len() < READAHEAD_BYTES_MAX)
+    }
+
+    /// The received and the missing bytes of the frame that the driver should reserve memory for.
+    pub fn partial_frame(&self) -> Option<(usize, usize)> {
+        let (received, missing) = (self.buffer.len(), frame::missing_bytes(&self.buffer)?);
+        (self.next.is_none() && received + missing <= self.settings.node.frame_bytes_max + PREFIX_BYTES)
+            .then_some((received, missing))
+    }
+
+    /// Makes room for a read. `is_reserved` says that the current frame is already charged in full.
+    pub fn grow_buffer(&mut self, is_reserved: bool) {
+        grow_buffer(&mut self.buffer, is_reserved);
+    }
+
+    /// The buffer to append received bytes to. The host comes with it, so that a driver can wait for both.
+    pub fn incoming(&mut self) -> (&mut BytesMut, &mut H) {
+        (&mut self.buffer, &mut self.host)
+    }
+
+    pub fn on_read(&mut self, now: Instant) {
+        self.last_read_at = now;
+    }
+
+    /// The requests already received still run: a producer with `acks=0` closes right after its last one.
+    pub fn on_eof(&mut self) {
+        self.is_eof = true;
+    }
+
+    /// The bytes to write, and the reply memory that they hold.
+    pub fn outgoing(&mut self) -> (&mut VectoredBuf, &Charge) {
+        (&mut self.out, &self.unsent)
+    }
+
+    /// Call when all of the output, `bytes` in total, is written.
+    pub fn on_written(&mut self, bytes: usize) {
+        if bytes > KEPT_BUFFER_BYTES_MAX {
+            self.out = VectoredBuf::new();
+        }
+        self.unsent.resize(0);
+    }
+
+    /// Closes after the requests in progress, without waiting for a parked one.
+    pub fn stop(&mut self, reason: Reason) {
+        self.close(Close::Stopped(reason));
+    }
+
+    fn close(&mut self, cause: Close) {
+        self.closing.get_or_insert(cause);
+        (self.buffer, self.next) = (BytesMut::new(), None);
+    }
+
+    /// Returns the cause if the driver should close the socket, once the output is written.
+    pub fn exit(&self) -> Option<Close> {
+        match self.tasks.front() {
+            None => self.closing.clone(),
+            Some(task) if task.may_park() => self.closing.clone().or(self.is_eof.then_some(Close::Finished)),
+            Some(_) => None,
+        }
+    }
+}

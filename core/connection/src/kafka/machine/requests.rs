@@ -1,0 +1,174 @@
+//! Takes one frame at a time from the read buffer, and starts it once order, quotas and memory allow.
+
+use std::time::Duration;
+
+use broker::budget::Charge;
+use bytes::{Bytes, BytesMut};
+use kafka::{ApiKey, Decoded, ErrorCode, Request};
+use types::{Instant, limits};
+use wire::Reason;
+use wire::frame::{self, PREFIX_BYTES, TooLarge};
+
+use super::{Close, Connection, Sasl, Step};
+use crate::in_flight::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX};
+use crate::kafka::Host;
+use crate::serving::KEPT_BUFFER_BYTES_MAX;
+
+/// Up to this decoded size, a request that runs alone pays for its memory only if it is a Produce. A parked one
+/// must not keep the user's producers, or the rest of its group, waiting.
+const UNCHARGED_BYTES_MAX: usize = 256 * 1024;
+/// How a TLS handshake record begins.
+const TLS_PREFIX: [u8; 2] = [0x16, 0x03];
+
+/// A complete frame, without its length.
+pub(super) struct Frame {
+    pub(super) body: Bytes,
+    pub(super) memory: Charge,
+    pub(super) received_at: Instant,
+    is_within_rate: bool,
+    /// The decoded size, if the frame waits for that much memory. Meanwhile it is not kept decoded.
+    wanted_bytes: Option<usize>,
+}
+
+impl<H: Host> Connection<H> {
+    pub(super) fn start_next(&mut self) -> Result<Step, Close> {
+        if self.times_out_at().is_some_and(|at| at <= self.now) {
+            return match (&self.login, &self.sasl) {
+                (Some(_), _) => Err(Close::Idle),
+                // Clients open connections long before they have a request for them.
+                (None, Sasl::Unused) if self.last_response_at.is_some() => Ok(self.log_in_implicitly()),
+                (None, _) => Err(Close::LoginFailed(Reason::Timeout)),
+            };
+        }
+        if self.next.is_none() {
+            if self.login.is_none()
+                && let Some(step) = self.screen_before_login()?
+            {
+                return Ok(step);
+            }
+            self.next = self.take_frame()?;
+        }
+        let Some(mut frame) = self.next.take() else { return self.await_input() };
+        if let Sasl::Exchanging { mechanism, is_framed: false } = self.sasl {
+            return Ok(self.on_sasl_message(mechanism, None, frame.body));
+        }
+        let is_produce = has_key(&frame.body, ApiKey::Produce);
+        if !self.may_decode(&mut frame, is_produce) {
+            self.next = Some(frame);
+            return Ok(Step::Blocked);
+        }
+        let decoded = match kafka::decode(frame.body.clone()) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                self.out.push_shared(error.response().ok_or_else(|| Close::BadRequest(error.to_string()))?);
+                self.host.on_response(ApiKey::ApiVersions, Duration::ZERO, &[ErrorCode::UnsupportedVersion]);
+                return Ok(Step::Progress);
+            }
+        };
+        let bytes = frame.body.len() + decoded.heap_bytes;
+        if !is_produce && self.tasks.is_empty() && bytes <= UNCHARGED_BYTES_MAX {
+            frame.memory = Charge::default();
+        } else if frame.wanted_bytes.is_none()
+            && !self.host.may_start(bytes, &mut frame.memory, self.tasks.is_empty())
+        {
+            self.next = Some(Frame { wanted_bytes: Some(bytes), ..frame });
+            return Ok(Step::Blocked);
+        }
+        self.start(frame, decoded)
+    }
+
+    fn await_input(&self) -> Result<Step, Close> {
+        if self.is_eof && self.tasks.is_empty() { Err(Close::Finished) } else { Ok(Step::Blocked) }
+    }
+
+    /// Looks at the next frame's key before its size, because the first request of a client that needs no SASL
+    /// may be a large Produce.
+    fn screen_before_login(&mut self) -> Result<Option<Step>, Close> {
+        if !matches!(self.sasl, Sasl::Unused) {
+            return Ok(None);
+        } else if self.buffer.starts_with(&TLS_PREFIX) {
+            return Err(Close::UnexpectedTls);
+        }
+        let Some(key) = self.buffer.get(PREFIX_BYTES..PREFIX_BYTES + 2) else {
+            return self.await_input().map(Some);
+        };
+        let open = [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
+        let needs_login = kafka::APIS.iter().any(|api| has_key(key, api.key) && !open.contains(&api.key));
+        Ok(needs_login.then(|| self.log_in_implicitly()))
+    }
+
+    fn take_frame(&mut self) -> Result<Option<Frame>, Close> {
+        let mut limit = self.settings.node.frame_bytes_max;
+        if self.login.is_none() || matches!(self.sasl, Sasl::Exchanging { .. }) {
+            limit = limit.min(limits::FRAME_BYTES_UNAUTHENTICATED_MAX);
+        }
+        let body = frame::take(&mut self.buffer, limit);
+        let Some(body) = body.map_err(|TooLarge { length, limit }| Close::TooLarge { length, limit })? else {
+            return Ok(None);
+        };
+        if matches!(self.sasl, Sasl::Exchanging { is_framed: true, .. })
+            && !has_key(&body, ApiKey::SaslAuthenticate)
+        {
+            return Err(Close::BadRequest("another request interrupted the SASL exchange".to_owned()));
+        }
+        if body.len() > KEPT_BUFFER_BYTES_MAX {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        let (memory, received_at) = (self.host.finish_frame(), self.last_read_at);
+        Ok(Some(Frame { body, memory, received_at, is_within_rate: false, wanted_bytes: None }))
+    }
+
+    fn may_decode(&mut self, frame: &mut Frame, is_produce: bool) -> bool {
+        let has_room =
+            self.tasks.len().max(self.sent.len()) < IN_FLIGHT_MAX && self.task_bytes < IN_FLIGHT_BYTES_MAX;
+        let has_turn = self
+            .tasks
+            .back()
+            .is_none_or(|last| has_key(&frame.body, last.header.key) && last.allows_overlap && has_room);
+        if !has_turn || !self.backlog.is_empty() {
+            return false;
+        }
+        // Otherwise a client could escape its quota by reconnecting.
+        if is_produce && !std::mem::replace(&mut self.has_produced, true) {
+            self.charge_quota(0);
+        }
+        if self.now < self.throttled_until {
+            return false;
+        }
+        if let Some(login) = self.login.as_ref().filter(|_| is_produce && !frame.is_within_rate) {
+            if let Err(delay) = self.host.admit_produce(&login.session.user) {
+                self.throttle(delay.max(Duration::from_millis(1)));
+                return false;
+            }
+            frame.is_within_rate = true;
+        }
+        frame.wanted_bytes.is_none_or(|it| self.host.may_start(it, &mut frame.memory, self.tasks.is_empty()))
+    }
+
+    fn start(&mut self, frame: Frame, Decoded { header, request, .. }: Decoded) -> Result<Step, Close> {
+        let expires_at = self.login.as_ref().and_then(|login| login.expires_at);
+        match request {
+            Request::SaslHandshake(request) => self.on_sasl_handshake(&header, &request.mechanism)?,
+            Request::SaslAuthenticate(request) => {
+                return self.on_sasl_authenticate(header, request.auth_bytes);
+            }
+            // An idle connection outlives its token, because clients log in again only when they need it.
+            _ if expires_at.is_some_and(|at| at <= self.now) => return Err(Close::Expired),
+            request => self.start_task(frame, header, request),
+        }
+        Ok(Step::Progress)
+    }
+
+    pub(super) fn charge_quota(&mut self, bytes: usize) {
+        let delay = self.host.charge_quota(bytes);
+        self.throttle(delay);
+    }
+
+    pub(super) fn throttle(&mut self, delay: Duration) {
+        self.throttled_until = self.throttled_until.max(self.now.plus(delay));
+    }
+}
+
+fn has_key(body: &[u8], key: ApiKey) -> bool {
+    body.starts_with(&(key as i16).to_be_bytes())
+}

@@ -1,0 +1,232 @@
+//! Runs the handlers of the requests in progress, and writes their responses in order.
+
+use std::task::Poll;
+
+use broker::budget::Charge;
+use broker::{Event, Reply, RequestId};
+use bytes::{Buf, Bytes};
+use kafka::{ApiKey, Header, Request};
+use types::Instant;
+use wire::Reason;
+
+use super::requests::Frame;
+use super::{Close, Connection, NODE_REQUESTS_MAX};
+use crate::ClientEvent;
+use crate::kafka::call::charge_response;
+use crate::kafka::dispatch::{self, Body, Handler};
+use crate::kafka::mailbox::{Answer, Effect, JobResult};
+use crate::kafka::{Call, Host};
+
+/// A request that has started, and whose response has not been written.
+pub(super) struct Task {
+    pub(super) header: Header,
+    received_at: Instant,
+    frame_bytes: usize,
+    progress: Progress,
+    pub(super) allows_overlap: bool,
+    /// Set for a Produce with `acks=0`.
+    is_silent: bool,
+    was_denied: bool,
+    /// What its batches have not used of the frame's size, which the quota counted at the start.
+    prepaid_bytes: usize,
+    _request_memory: Charge,
+    reply_memory: Charge,
+}
+
+enum Progress {
+    Running(Handler),
+    Done(Body),
+}
+
+/// A node request without a reply. It can outlive its task.
+pub(super) struct Sent<C> {
+    task: u64,
+    key: ApiKey,
+    change: Option<C>,
+}
+
+impl Task {
+    /// Whether it may wait for other clients, and is safe to abandon.
+    pub(super) fn may_park(&self) -> bool {
+        matches!(self.header.key, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup)
+    }
+}
+
+impl<H: Host> Connection<H> {
+    pub(super) fn start_task(&mut self, frame: Frame, mut header: Header, request: Request) {
+        if header.key == ApiKey::Produce {
+            self.charge_quota(frame.body.len());
+        }
+        let call = Call {
+            version: header.version,
+            // A slice would keep the whole frame in memory.
+            client_id: Bytes::copy_from_slice(std::mem::take(&mut header.client_id).as_bytes()),
+            client_host: self.client_host.clone(),
+            listener: self.settings.listener,
+            settings: self.settings.node,
+            mailbox: self.mailbox.clone(),
+            response_memory: self.host.response_memory(),
+        };
+        self.task_bytes += frame.body.len();
+        self.tasks.push_back(Task {
+            header,
+            received_at: frame.received_at,
+            frame_bytes: frame.body.len(),
+            is_silent: matches!(&request, Request::Produce(produce) if produce.acks == 0),
+            progress: Progress::Running(dispatch::start(call, request)),
+            allows_overlap: false,
+            was_denied: false,
+            prepaid_bytes: frame.body.len(),
+            _request_memory: frame.memory,
+            reply_memory: Charge::default(),
+        });
+        self.poll_task(self.first_task + self.tasks.len() as u64 - 1);
+    }
+
+    fn index_of(&self, task: u64) -> Option<usize> {
+        usize::try_from(task.checked_sub(self.first_task)?).ok().filter(|index| *index < self.tasks.len())
+    }
+
+    pub(super) fn poll_task(&mut self, number: u64) {
+        let Some(index) = self.index_of(number) else { return };
+        let task = &mut self.tasks[index];
+        let Progress::Running(handler) = &mut task.progress else { return };
+        let (result, effects) = self.mailbox.poll(number, handler);
+        if let Poll::Ready(body) = result {
+            (task.progress, task.allows_overlap) = (Progress::Done(body), true);
+        }
+        effects.into_iter().for_each(|effect| self.perform(index, effect));
+        while matches!(self.tasks.front(), Some(Task { progress: Progress::Done(_), .. })) {
+            self.finish_first();
+        }
+    }
+
+    fn perform(&mut self, index: usize, effect: Effect) {
+        let task = &mut self.tasks[index];
+        match effect {
+            Effect::Send(number, request) => {
+                let Some(login) = &self.login else {
+                    return self
+                        .mailbox
+                        .lock()
+                        .answer(number, Answer::Reply(Err(Reason::AuthRequired).into()));
+                };
+                let (key, change) = (task.header.key, self.host.describe_request(&request));
+                self.sent.insert(number, Sent { task: self.first_task + index as u64, key, change });
+                let id = RequestId { connection: login.connection, number };
+                let event = Event::Request { id, session: login.session.clone(), request };
+                if self.sent.len() > NODE_REQUESTS_MAX {
+                    self.backlog.push_back(event);
+                } else {
+                    self.events.push(event);
+                }
+            }
+            Effect::Run(job) => self.jobs.push_back(job),
+            Effect::AllowOverlap => task.allows_overlap = true,
+            Effect::Hold(memory) => merge(&mut task.reply_memory, memory),
+            Effect::Throttle(delay) => self.throttle(delay),
+            Effect::Validated { bytes } if bytes <= task.prepaid_bytes => task.prepaid_bytes -= bytes,
+            Effect::Validated { bytes } => {
+                let unpaid = bytes - std::mem::take(&mut task.prepaid_bytes);
+                self.charge_quota(unpaid);
+            }
+            Effect::Produced { topic, records, bytes } => self.host.on_produced(&topic, records, bytes),
+            Effect::Consumed { topic, records, bytes } => self.host.on_consumed(&topic, records, bytes),
+        }
+    }
+
+    fn finish_first(&mut self) {
+        let Some(task) = self.tasks.pop_front() else { return };
+        let Progress::Done(body) = task.progress else { panic!("the first task is still running") };
+        self.first_task += 1;
+        self.task_bytes -= task.frame_bytes;
+        if task.was_denied {
+            self.host.on_denied(task.frame_bytes);
+        }
+        merge(&mut self.unsent, task.reply_memory);
+        if let Body::Hangup(reason) = body {
+            return self.close(Close::Stopped(reason));
+        }
+        if !task.is_silent {
+            return self.respond(&task.header, body, task.received_at);
+        }
+        let errors = body.errors();
+        self.host.on_response(task.header.key, self.now.since(task.received_at), &errors);
+        // Nothing else would make this producer refresh its metadata.
+        if let Some(error) = errors.first() {
+            self.close(Close::ProduceFailed(*error));
+        }
+    }
+
+    pub(super) fn respond(&mut self, header: &Header, body: Body, received_at: Instant) {
+        self.host.on_response(header.key, self.now.since(received_at), &body.errors());
+        self.last_response_at = Some(self.now);
+        let throttle = self.throttled_until.max(self.now).since(self.now);
+        let is_unpaid = matches!(body, Body::Message(_)) && self.unsent.amount() == 0;
+        let before = self.out.remaining();
+        if body.encode(header, throttle, &mut self.out).is_err() {
+            return self.abort(Close::Unencodable(header.key, header.version));
+        }
+        // Its handler could not foresee its size, and waiting would keep it in memory. The client retries.
+        let bytes = if is_unpaid { self.out.remaining() - before } else { 0 };
+        if let Some(memory) = charge_response(self.host.response_memory().as_ref(), bytes) {
+            merge(&mut self.unsent, memory);
+        } else {
+            self.out = wire::VectoredBuf::new();
+            self.abort(Close::Stopped(Reason::Overloaded));
+        }
+    }
+
+    /// Closes without the later responses, which the client would take for the missing one.
+    fn abort(&mut self, cause: Close) {
+        self.first_task += self.tasks.drain(..).count() as u64;
+        self.close(cause);
+    }
+
+    pub fn on_job_done(&mut self, JobResult(number, output): JobResult) {
+        self.mailbox.lock().answer(number, Answer::Computed(output));
+    }
+
+    pub fn on_event(&mut self, event: ClientEvent) {
+        match event {
+            ClientEvent::Reply { number, reply } => self.on_reply(number, reply),
+            ClientEvent::SessionRevoked => self.close(Close::Revoked),
+            // No Kafka request leads to these.
+            ClientEvent::SessionRenewed(_)
+            | ClientEvent::Push { .. }
+            | ClientEvent::StreamEnded { .. }
+            | ClientEvent::PasswordHashed { .. } => {}
+        }
+    }
+
+    fn on_reply(&mut self, number: u64, mut reply: Reply) {
+        let Some(sent) = self.sent.remove(&number) else { return };
+        self.events.extend(self.backlog.pop_front());
+        if let Some((change, login)) = sent.change.zip(self.login.as_ref()) {
+            self.host.audit(&change, &login.session.user, sent.key, &reply);
+        }
+        if let Reply::Failed(reason @ (Reason::PermissionDenied | Reason::StalePermissions)) = &mut reply {
+            // Clients take a denial as final, but this one may only need to log in again.
+            if self.closing == Some(Close::Revoked) {
+                *reason = Reason::StalePermissions;
+            }
+            self.mailbox.lock().state.permitted_topics.clear();
+            // Each denial costs a barrier and perhaps an audit entry, and one request can cause thousands.
+            if self
+                .index_of(sent.task)
+                .is_some_and(|it| std::mem::replace(&mut self.tasks[it].was_denied, true))
+            {
+                self.host.on_denied(0);
+            }
+        }
+        self.mailbox.lock().answer(number, Answer::Reply(reply));
+    }
+}
+
+/// The later account pays for both.
+fn merge(total: &mut Charge, mut more: Charge) {
+    if more.amount() > 0 {
+        more.resize(more.amount() + total.amount());
+        *total = more;
+    }
+}

@@ -1,0 +1,497 @@
+//! The machine alone. The tests play the node, so they choose the order of its replies.
+
+use broker::api::kafka::produce::{Error, Reply as Produced, Stored};
+use broker::budget::{Account, Pool};
+use broker::{ConnectionId, Reply, Request, Session};
+use bytes::{Buf, Bytes};
+use kafka::batch::{Codec, Producer, Record};
+use kafka::client;
+use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka::messages::{
+    ApiVersionsRequest, FetchRequest, ProduceRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+};
+
+use super::*;
+use crate::ClientEvent;
+use crate::kafka::testing::{SETTINGS, take_frames};
+
+const SECOND: Duration = Duration::from_secs(1);
+const IDLE: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+struct TestHost {
+    lacks_memory: bool,
+    responses: Option<Account>,
+    quota_delay: Duration,
+    charged: usize,
+    denied: usize,
+    errors: Vec<ErrorCode>,
+}
+
+impl Host for TestHost {
+    type Change = ();
+
+    fn may_start(&mut self, _: usize, _: &mut Charge, _: bool) -> bool {
+        !self.lacks_memory
+    }
+
+    fn response_memory(&self) -> Option<Account> {
+        self.responses.clone()
+    }
+
+    fn charge_quota(&mut self, bytes: usize) -> Duration {
+        self.charged += bytes;
+        self.quota_delay
+    }
+
+    fn on_denied(&mut self, bytes: usize) {
+        self.denied += bytes;
+    }
+
+    fn on_response(&mut self, _: ApiKey, _: Duration, errors: &[ErrorCode]) {
+        self.errors.extend(errors);
+    }
+}
+
+struct Client {
+    connection: Connection<TestHost>,
+    now: Instant,
+    last_id: i32,
+    jobs: Vec<Job>,
+    credential: Option<Credential>,
+    /// The numbers of the node requests so far, except permission checks, which get `permission` at once.
+    asked: Vec<u64>,
+    permission: Reply,
+}
+
+impl Client {
+    fn new() -> Self {
+        let (now, settings) = (Instant(0), Settings { idle_timeout: IDLE, ..SETTINGS });
+        let connection = Connection::new(settings, "192.0.2.1".into(), TestHost::default(), now);
+        let (jobs, asked) = Default::default();
+        Self { connection, now, last_id: 0, jobs, credential: None, asked, permission: Reply::DONE }
+    }
+
+    fn logged_in(expires_at: Option<Instant>) -> Self {
+        let mut client = Self::new();
+        client.offer("PLAIN", "\0ann\0secret");
+        client.accept("ann", expires_at);
+        client.last_id = 0;
+        assert_eq!(client.answered(), [2]);
+        client
+    }
+
+    fn run(&mut self) {
+        loop {
+            match self.connection.step(self.now) {
+                Step::Blocked => return,
+                Step::Progress => {}
+                Step::Run(job) => self.jobs.push(job),
+                Step::Verify(credential) => self.credential = Some(credential),
+            }
+            for event in std::mem::take(self.connection.events()) {
+                let Event::Request { id, request, .. } = event else { panic!("{event:?}") };
+                if let Request::CheckProduce { .. } = request {
+                    self.connection
+                        .on_event(ClientEvent::Reply { number: id.number, reply: self.permission.clone() });
+                } else {
+                    self.asked.push(id.number);
+                }
+            }
+        }
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        self.connection.incoming().0.extend_from_slice(bytes);
+        self.connection.on_read(self.now);
+        self.run();
+    }
+
+    fn send(&mut self, version: i16, request: impl client::Request) {
+        self.last_id += 1;
+        self.write(&client::request(version, self.last_id, &request));
+    }
+
+    fn ping(&mut self) {
+        self.send(0, ApiVersionsRequest::default());
+    }
+
+    fn response<R: client::Request>(&mut self, version: i16) -> R::Response {
+        let [frame] = take_frames(&mut self.connection).try_into().unwrap();
+        client::response::<R>(version, frame).unwrap().1
+    }
+
+    /// The correlation ids of the new responses.
+    fn answered(&mut self) -> Vec<i32> {
+        take_frames(&mut self.connection).iter().map(|frame| (&frame[4..]).get_i32()).collect()
+    }
+
+    fn reply(&mut self, index: usize, reply: Reply) {
+        self.connection.on_event(ClientEvent::Reply { number: self.asked[index], reply });
+        self.run();
+    }
+
+    fn store(&mut self, index: usize) {
+        self.reply(
+            index,
+            Produced::Appended(vec![Ok(Stored { base: 0, log_start: 0, append_time: None })]).into(),
+        );
+    }
+
+    /// Returns how long that took.
+    fn wait_for_deadline(&mut self) -> Duration {
+        let before = std::mem::replace(&mut self.now, self.connection.deadline().unwrap());
+        self.run();
+        self.now.since(before)
+    }
+
+    fn handshake(&mut self, version: i16, mechanism: &'static str) -> i16 {
+        self.send(version, SaslHandshakeRequest::default().with_mechanism(mechanism.into()));
+        self.response::<SaslHandshakeRequest>(version).error_code
+    }
+
+    fn offer(&mut self, mechanism: &'static str, message: &'static str) {
+        assert_eq!(self.handshake(1, mechanism), 0);
+        self.send(2, SaslAuthenticateRequest::default().with_auth_bytes(message.into()));
+    }
+
+    fn judge(&mut self, verdict: Verdict) {
+        self.credential.take().unwrap();
+        self.connection.on_verdict(verdict, self.now);
+        self.run();
+    }
+
+    fn accept(&mut self, user: &str, expires_at: Option<Instant>) {
+        let session = Session { user: user.into(), revision: 0, uses_role: false };
+        self.judge(Verdict::Accepted(
+            Login { session, connection: ConnectionId(1), expires_at },
+            Bytes::new(),
+        ));
+    }
+}
+
+/// One record with a key of `len` bytes.
+fn produce_of(len: usize, codec: Codec) -> ProduceRequest {
+    let batch = client::batch(&[Record::new(1, Some(&vec![0; len]), None)], codec, None);
+    let partitions = vec![PartitionProduceData::default().with_records(Some(batch))];
+    let topic =
+        TopicProduceData::default().with_name(kafka::string("t").into()).with_partition_data(partitions);
+    ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic])
+}
+
+fn produce() -> ProduceRequest {
+    produce_of(1, Codec::None)
+}
+
+#[test]
+fn stored_batch_is_not_acknowledged_before_its_predecessor() {
+    let mut client = Client::logged_in(None);
+    let mut is_acknowledged = |base_sequence, is_stored| {
+        let (mut request, producer) = (produce(), Some(Producer { id: 7, epoch: 0, base_sequence }));
+        let batch = client::batch(&[Record::new(1, None, None)], Codec::None, producer);
+        request.topic_data[0].partition_data[0].records = Some(batch);
+        client.send(9, request);
+        let index = client.asked.len() - 1;
+        if is_stored {
+            client.store(index);
+        } else {
+            client.reply(index, Produced::Appended(vec![Err(Error::Unknown(Reason::NoQuorum))]).into());
+        }
+        client.response::<ProduceRequest>(9).responses[0].partition_responses[0].error_code == 0
+    };
+    assert_eq!([0, 1, 2].map(|at| is_acknowledged(at, at > 0)), [false; 3]);
+    assert_eq!([0, 1, 2, 3].map(|at| is_acknowledged(at, true)), [true; 4]);
+    // The retry of batch 4 goes through another connection.
+    assert_eq!([4, 5, 5].map(|at| is_acknowledged(at, at > 4)), [false, false, true]);
+}
+
+#[test]
+fn produces_overlap_and_responses_keep_their_order() {
+    let mut client = Client::logged_in(None);
+    client.send(9, produce());
+    client.send(9, produce());
+    client.send(4, FetchRequest::default());
+    client.send(9, produce());
+    client.store(1);
+    assert_eq!((client.asked.len(), client.answered()), (2, vec![]));
+    client.store(0);
+    assert_eq!((client.asked.len(), client.answered()), (3, vec![1, 2]));
+    client.reply(2, Reply::Failed(Reason::Unavailable));
+    assert_eq!((client.asked.len(), client.answered()), (4, vec![3]));
+}
+
+#[test]
+fn produce_does_not_overtake_one_that_is_being_validated() {
+    let mut client = Client::logged_in(None);
+    client.send(9, produce_of(100_000, Codec::Lz4));
+    client.send(9, produce());
+    assert!(client.asked.is_empty() && client.connection.host.charged < 10_000);
+    client.connection.on_job_done(client.jobs.pop().unwrap().run());
+    client.run();
+    client.store(0);
+    assert_eq!((client.asked.len(), client.answered()), (2, vec![1]));
+    assert!((100_000..100_300).contains(&client.connection.host.charged), "quotas count uncompressed bytes");
+}
+
+#[test]
+fn denied_produce_is_not_decompressed() {
+    let mut client = Client::logged_in(None);
+    client.send(9, produce());
+    client.permission = Reply::Failed(Reason::PermissionDenied);
+    client.reply(0, client.permission.clone());
+    client.send(9, produce_of(100_000, Codec::Lz4));
+    assert!(client.jobs.is_empty() && client.connection.host.denied > 0);
+    assert_eq!(client.connection.host.errors, [ErrorCode::TopicAuthorizationFailed; 2]);
+}
+
+#[test]
+fn acks_0_is_silent_outlasts_the_socket_and_closes_on_failure() {
+    for (fails, cause) in
+        [(false, Close::Finished), (true, Close::ProduceFailed(ErrorCode::NotEnoughReplicas))]
+    {
+        let mut client = Client::logged_in(None);
+        client.connection.host.lacks_memory = true;
+        (0..2).for_each(|_| client.send(9, produce().with_acks(0)));
+        client.connection.on_eof();
+        client.run();
+        assert_eq!((client.asked.len(), client.connection.exit()), (0, None));
+        client.connection.host.lacks_memory = false;
+        client.run();
+        if fails {
+            client.reply(0, Reply::Failed(Reason::Unavailable))
+        } else {
+            client.store(0)
+        }
+        assert_eq!(client.connection.exit(), None);
+        client.store(1);
+        assert_eq!((client.answered(), client.connection.exit()), (vec![], Some(cause)));
+    }
+}
+
+#[test]
+fn requests_at_the_node_are_bounded_and_stay_in_order() {
+    let (mut client, mut request) = (Client::logged_in(None), produce_of(0, Codec::None));
+    request.topic_data = vec![request.topic_data[0].clone(); NODE_REQUESTS_MAX + 2];
+    client.send(9, request);
+    while let Some(job) = client.jobs.pop() {
+        client.connection.on_job_done(job.run());
+        client.run();
+    }
+    assert_eq!(client.asked.len(), NODE_REQUESTS_MAX);
+    (0..3).for_each(|index| client.store(index));
+    assert!(client.asked.len() == NODE_REQUESTS_MAX + 2 && client.asked.is_sorted());
+}
+
+#[test]
+fn throttled_client_is_answered_at_once_and_its_next_request_waits() {
+    let mut client = Client::logged_in(None);
+    client.connection.host.quota_delay = 3 * SECOND;
+    client.send(9, produce());
+    assert!(client.asked.is_empty(), "a new connection first waits out its user's debt");
+    client.wait_for_deadline();
+    client.now = client.now.plus(SECOND);
+    client.store(0);
+    assert_eq!(client.response::<ProduceRequest>(9).throttle_time_ms, 2000);
+    client.send(9, produce());
+    assert_eq!((client.asked.len(), client.wait_for_deadline(), client.asked.len()), (1, 2 * SECOND, 2));
+    assert_eq!(client.connection.host.errors, []);
+}
+
+#[test]
+fn parked_request_needs_no_memory_and_stops_the_idle_timeout() {
+    let mut client = Client::logged_in(None);
+    client.connection.host.lacks_memory = true;
+    client.send(4, FetchRequest::default());
+    assert_eq!(client.connection.deadline(), None);
+    client.now = client.now.plus(2 * IDLE);
+    client.reply(0, Reply::Failed(Reason::Unavailable));
+    assert_eq!((client.wait_for_deadline(), client.connection.exit()), (IDLE, Some(Close::Idle)));
+}
+
+#[test]
+fn closing_waits_for_a_produce_but_not_for_a_fetch() {
+    let mut client = Client::logged_in(None);
+    client.send(9, produce());
+    client.connection.on_event(ClientEvent::SessionRevoked);
+    client.send(9, produce());
+    assert_eq!((client.asked.len(), client.connection.exit()), (1, None));
+    client.reply(0, Reply::Failed(Reason::PermissionDenied));
+    assert_eq!((client.answered(), client.connection.exit()), (vec![1], Some(Close::Revoked)));
+    assert!(client.connection.host.errors[0].is_retriable());
+
+    let mut client = Client::logged_in(None);
+    client.send(4, FetchRequest::default());
+    client.connection.stop(Reason::ServerShutdown);
+    assert_eq!(client.connection.exit(), Some(Close::Stopped(Reason::ServerShutdown)));
+}
+
+#[test]
+fn api_versions_suits_old_and_future_clients() {
+    let mut client = Client::new();
+    client.write(&[0, 0, 0, 11, 0, 18, 0, 99, 0, 0, 0, 7, 0, 0, 0]);
+    assert_eq!(client.response::<ApiVersionsRequest>(0).error_code, ErrorCode::UnsupportedVersion.code());
+    let request = ApiVersionsRequest::default().with_client_software_name("a-b".into());
+    client.send(3, request.clone());
+    assert_eq!(client.response::<ApiVersionsRequest>(3).error_code, ErrorCode::InvalidRequest.code());
+    for version in [3, 4] {
+        client.send(version, request.clone().with_client_software_version("1.0".into()));
+        let response = client.response::<ApiVersionsRequest>(version);
+        assert_eq!(response.supported_features.iter().any(|it| it.min_version == 0), version == 4);
+        assert!(response.finalized_features.iter().any(|it| it.name.as_str() == "metadata.version"));
+        assert_eq!(response.finalized_features_epoch, 0);
+    }
+}
+
+#[test]
+fn bad_input_closes_without_a_response() {
+    for (input, cause) in [
+        (&[0x16, 3, 1, 2, 0, 1][..], "TLS"),
+        (b"GET / HTTP/1.1", "the limit is 65536"),
+        (&[0, 1, 0, 1, 0, 18], "the limit is 65536"),
+        (&[0, 0, 0, 10, 0, 200, 0, 0, 0, 0, 0, 1, 0, 0], "200"),
+        (&[0, 0, 0, 0, 0, 18], ""),
+    ] {
+        let mut client = Client::new();
+        client.write(input);
+        assert!(
+            client.connection.exit().unwrap().to_string().contains(cause) && client.answered().is_empty()
+        );
+    }
+}
+
+#[test]
+fn client_without_sasl_is_judged_before_its_first_request() {
+    for is_accepted in [true, false] {
+        let mut client = Client::new();
+        client.send(9, produce_of(100_000, Codec::None));
+        assert!(matches!(client.credential, Some(Credential::Implicit)) && client.asked.is_empty());
+        if is_accepted {
+            client.accept("ann", None)
+        } else {
+            client.judge(Verdict::Refused(Reason::AuthRequired))
+        }
+        assert_eq!(client.asked.len(), usize::from(is_accepted));
+        assert_eq!(client.connection.exit(), (!is_accepted).then_some(Close::LoginRequired));
+    }
+}
+
+#[test]
+fn login_timeout_spares_only_a_client_that_needs_no_sasl() {
+    let [mut silent, mut stalled, mut early] = [(); 3].map(|()| Client::new());
+    stalled.handshake(1, "PLAIN");
+    for client in [&mut silent, &mut stalled] {
+        assert_eq!(client.wait_for_deadline(), SETTINGS.login_timeout);
+        assert_eq!(client.connection.exit(), Some(Close::LoginFailed(Reason::Timeout)));
+    }
+    early.ping();
+    early.wait_for_deadline();
+    early.accept("ann", None);
+    assert_eq!(early.connection.exit(), None);
+
+    // It needs SASL after all. The Java client would give up on `ILLEGAL_SASL_STATE`.
+    early.send(1, SaslHandshakeRequest::default().with_mechanism(kafka::string("PLAIN")));
+    assert!(early.connection.host.errors.is_empty());
+    assert_eq!(early.connection.exit(), Some(Close::LoginFailed(Reason::Timeout)));
+}
+
+#[test]
+fn failed_or_abandoned_login_never_falls_back() {
+    let failed = [ErrorCode::SaslAuthenticationFailed];
+    for (reason, errors) in [(Reason::InvalidCredentials, &failed[..]), (Reason::Overloaded, &[])] {
+        let mut client = Client::new();
+        client.offer("PLAIN", "ann\0ann\0wrong");
+        client.judge(Verdict::Refused(reason));
+        client.send(9, produce());
+        assert_eq!((client.answered().len(), &client.connection.host.errors[..]), (errors.len(), errors));
+        assert!(client.credential.is_none() && client.connection.exit() == Some(Close::LoginFailed(reason)));
+    }
+    let starts: [fn(&mut Client); 4] = [
+        |client| assert_eq!(client.handshake(1, "PLAIN"), 0),
+        |client| assert_eq!(client.handshake(1, "GSSAPI"), ErrorCode::UnsupportedSaslMechanism.code()),
+        |client| client.offer("PLAIN", "admin\0ann\0secret"),
+        |client| client.send(2, SaslAuthenticateRequest::default()),
+    ];
+    for start in starts {
+        let mut client = Client::new();
+        start(&mut client);
+        client.send(9, produce());
+        assert!(client.credential.is_none() && client.asked.is_empty() && client.connection.exit().is_some());
+    }
+}
+
+#[test]
+fn messages_after_handshake_0_have_no_header() {
+    let mut client = Client::new();
+    assert_eq!(client.handshake(0, "SCRAM-SHA-512"), 0);
+    client.write(b"\0\0\0\x01a");
+    client.judge(Verdict::Challenge("b".into()));
+    client.write(b"\0\0\0\x01c");
+    assert!(matches!(&client.credential, Some(Credential::Scram(_, message)) if message == "c"));
+    client.accept("ann", None);
+    assert_eq!(take_frames(&mut client.connection).concat(), b"\0\0\0\x01b\0\0\0\0");
+    client.ping();
+    assert_eq!(client.answered(), [2]);
+}
+
+#[test]
+fn expired_token_allows_only_another_login() {
+    let mut client = Client::new();
+    for _ in 0..2 {
+        client.offer("OAUTHBEARER", "n,,\x01auth=Bearer a.b.c\x01x=y\x01\x01");
+        assert!(matches!(&client.credential, Some(Credential::Jwt(token)) if token == "a.b.c"));
+        client.accept("ann", Some(client.now.plus(SECOND)));
+        assert_eq!(client.response::<SaslAuthenticateRequest>(2).session_lifetime_ms, 1000);
+        client.ping();
+        assert_eq!(client.answered().len(), 1);
+        client.now = client.now.plus(SECOND);
+    }
+    client.send(9, produce());
+    assert_eq!((client.asked.len(), client.connection.exit()), (0, Some(Close::Expired)));
+}
+
+#[test]
+fn second_login_keeps_the_user_and_the_mechanism() {
+    let mut client = Client::logged_in(Some(Instant(1)));
+    client.offer("PLAIN", "\0bob\0secret");
+    client.accept("bob", None);
+    assert_eq!(client.connection.exit(), Some(Close::LoginFailed(Reason::PermissionDenied)));
+    assert_eq!(Client::logged_in(None).handshake(1, "OAUTHBEARER"), ErrorCode::IllegalSaslState.code());
+}
+
+#[test]
+fn commits_overlap_only_each_other() {
+    use kafka::messages::offset_commit_request::{OffsetCommitRequest, OffsetCommitRequestTopic};
+    let mut client = Client::logged_in(None);
+    let topic = OffsetCommitRequestTopic::default().with_name(kafka::string("t").into());
+    (0..2).for_each(|_| client.send(8, OffsetCommitRequest::default().with_topics(vec![topic.clone(); 40])));
+    client.send(9, produce());
+    assert_eq!(client.asked.len(), 80);
+}
+
+#[test]
+fn large_responses_are_paid_for_until_they_are_written() {
+    use kafka::messages::{DescribeConfigsRequest, FindCoordinatorRequest, MetadataRequest};
+    let account = Pool::new(1 << 20).account("ann");
+    let [mut slow, mut unforeseen, mut configs, mut metadata] = [(); 4].map(|()| {
+        let mut client = Client::logged_in(None);
+        client.connection.host.responses = Some(account.clone());
+        client
+    });
+    let keys = vec![kafka::string("x".repeat(30_000)); 15];
+    let echo = FindCoordinatorRequest::default().with_key_type(1).with_coordinator_keys(keys);
+    slow.send(4, echo.clone());
+    unforeseen.send(4, echo);
+    assert!(unforeseen.answered().is_empty());
+    assert_eq!(unforeseen.connection.exit(), Some(Close::Stopped(Reason::Overloaded)));
+
+    configs.send(4, DescribeConfigsRequest::default().with_resources(vec![Default::default(); 10]));
+    let topic = kafka::messages::metadata_request::MetadataRequestTopic::default();
+    let invalid = (0..700).map(|it| topic.clone().with_name(Some(kafka::string(format!("?{it}")).into())));
+    metadata.send(9, MetadataRequest::default().with_topics(Some(invalid.collect())));
+    assert!(configs.asked.is_empty() && metadata.asked.is_empty() && account.is_contended());
+    assert_eq!((slow.answered(), account.held()), (vec![1], 0));
+    for mut client in [configs, metadata] {
+        client.wait_for_deadline();
+        assert!(client.asked.len() == 1 && account.held() > 0);
+    }
+}

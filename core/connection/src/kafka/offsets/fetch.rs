@@ -1,0 +1,160 @@
+//! OffsetFetch.
+//!
+//! A consumer that is told of no offset resets its position. If the offsets are unknown, the error is therefore
+//! in the group and in each partition, so that no client overlooks it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use broker::api::kafka::groups::{GroupError, GroupOp, GroupReply};
+use broker::api::kafka::offsets::{CommittedOffset, Fetched, Reply, Request, Selection};
+use futures_util::future::join_all;
+use kafka::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
+use kafka::messages::offset_fetch_response::{
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+};
+use kafka::messages::{self, GroupId, OffsetFetchRequest, OffsetFetchResponse};
+use kafka::{ErrorCode, string};
+use types::{GroupName, Instant, TopicName};
+use wire::Reason;
+
+use crate::kafka::Call;
+use crate::kafka::groups::{ask, code, text};
+
+/// The groups of one request that are read at a time. Each may need every vnode.
+pub(in crate::kafka) const GROUPS_AT_ONCE: usize = 16;
+/// How long unknown offsets are asked for again. Some clients do not retry.
+const PATIENCE: Duration = Duration::from_secs(2);
+const BACKOFF: Duration = Duration::from_millis(200);
+
+pub(in crate::kafka) async fn offset_fetch(
+    cx: &Call,
+    mut request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
+    let (mut response, deadline) = (OffsetFetchResponse::default(), cx.now().plus(PATIENCE));
+    if cx.version >= 8 {
+        // Repetitions, of groups here and of partitions below, would multiply the response.
+        let mut seen = BTreeSet::new();
+        request.groups.retain(|group| seen.insert(group.group_id.clone()));
+        for groups in request.groups.chunks(GROUPS_AT_ONCE) {
+            response
+                .groups
+                .extend(join_all(groups.iter().map(|group| fetch_group(cx, group, deadline))).await);
+        }
+        return response;
+    }
+    let topics = request.topics.map(|topics| {
+        Vec::from_iter(topics.into_iter().map(|it| {
+            OffsetFetchRequestTopics::default()
+                .with_name(it.name)
+                .with_partition_indexes(it.partition_indexes)
+        }))
+    });
+    let group = OffsetFetchRequestGroup::default().with_group_id(request.group_id).with_topics(topics);
+    let group = fetch_group(cx, &group, deadline).await;
+    response
+        .with_error_code(group.error_code)
+        .with_topics(group.topics.into_iter().map(before_version_8).collect())
+}
+
+async fn fetch_group(
+    cx: &Call,
+    group: &OffsetFetchRequestGroup,
+    deadline: Instant,
+) -> OffsetFetchResponseGroup {
+    let mut wanted: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+    for topic in group.topics.iter().flatten() {
+        wanted.entry(topic.name.as_str()).or_default().extend(&topic.partition_indexes);
+    }
+    let selection = group.topics.is_some().then(|| {
+        Selection::from_iter(wanted.iter().filter_map(|(name, partitions)| {
+            let partitions = partitions.iter().flat_map(|it| u32::try_from(*it)).collect();
+            Some((TopicName::new(name.as_bytes()).ok()?, partitions))
+        }))
+    });
+    let (fetched, error) = loop {
+        match attempt(cx, group, selection.clone()).await {
+            Ok(fetched) => break (fetched, 0),
+            Err(GroupError::Unavailable) if cx.now() < deadline => {
+                cx.sleep_until(cx.now().plus(BACKOFF)).await
+            }
+            // Java before 3.9 throws on COORDINATOR_NOT_AVAILABLE.
+            Err(GroupError::Unavailable) => {
+                break (Fetched::default(), ErrorCode::CoordinatorLoadInProgress.code());
+            }
+            Err(error) => break (Fetched::default(), code(error)),
+        }
+    };
+    for (name, offsets) in fetched.topics.iter().filter(|(_, it)| selection.is_none() && !it.is_empty()) {
+        wanted.insert(name.as_str(), offsets.keys().map(|it| it.cast_signed()).collect());
+    }
+    let none = CommittedOffset::none();
+    let topics = wanted.into_iter().map(|(name, partitions)| {
+        let error =
+            if fetched.hidden.contains(name) { ErrorCode::TopicAuthorizationFailed.code() } else { error };
+        let partitions = partitions.into_iter().map(|index| {
+            let found =
+                fetched.topics.get(name).and_then(|it| it.get(&index.cast_unsigned())).unwrap_or(&none);
+            OffsetFetchResponsePartitions::default()
+                .with_partition_index(index)
+                .with_committed_offset(found.offset)
+                .with_committed_leader_epoch(if found.has_leader_epoch { kafka::LEADER_EPOCH } else { -1 })
+                .with_metadata(Some(string(&*found.metadata)))
+                .with_error_code(error)
+        });
+        OffsetFetchResponseTopics::default()
+            .with_name(messages::TopicName(string(name)))
+            .with_partitions(partitions.collect())
+    });
+    OffsetFetchResponseGroup::default()
+        .with_group_id(group.group_id.clone())
+        .with_error_code(error)
+        .with_topics(topics.collect())
+}
+
+async fn attempt(
+    cx: &Call,
+    group: &OffsetFetchRequestGroup,
+    topics: Option<Selection>,
+) -> Result<Fetched, GroupError> {
+    if group.member_id.is_some() || group.member_epoch >= 0 {
+        let check =
+            GroupOp::CheckFetch { member: group.member_id.as_ref().map(text), epoch: group.member_epoch };
+        if let GroupReply::Failed(error) = ask(cx, &group.group_id, check).await {
+            return Err(error);
+        }
+    }
+    let fetched = read(cx, &group.group_id, topics.clone()).await?;
+    let Some(denied) = fetched.hidden.first().filter(|_| topics.is_some()) else { return Ok(fetched) };
+    // A denial is fatal to a consumer, so it must not rest on stale grants.
+    match cx.send(Request::CheckAccess(denied.clone())).await {
+        Err(Reason::PermissionDenied) => read(cx, &group.group_id, topics).await,
+        _ => Err(GroupError::Unavailable),
+    }
+}
+
+fn before_version_8(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
+    let partitions = topic.partitions.into_iter().map(|it| {
+        OffsetFetchResponsePartition::default()
+            .with_partition_index(it.partition_index)
+            .with_committed_offset(it.committed_offset)
+            .with_committed_leader_epoch(it.committed_leader_epoch)
+            .with_metadata(it.metadata)
+            .with_error_code(it.error_code)
+    });
+    OffsetFetchResponseTopic::default().with_name(topic.name).with_partitions(partitions.collect())
+}
+
+pub(super) async fn read(
+    cx: &Call,
+    group: &GroupId,
+    topics: Option<Selection>,
+) -> Result<Fetched, GroupError> {
+    let group = GroupName::new(group.as_bytes()).map_err(|_| GroupError::InvalidGroup)?;
+    match cx.send(Request::Fetch { group, topics }).await {
+        Ok(Reply::Fetched(fetched)) => Ok(fetched),
+        Err(Reason::PermissionDenied) => Err(GroupError::Denied),
+        _ => Err(GroupError::Unavailable),
+    }
+}

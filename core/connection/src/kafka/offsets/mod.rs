@@ -1,0 +1,201 @@
+//! The requests that commit and delete offsets, and delete groups.
+
+mod fetch;
+mod native_groups;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use broker::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply, GroupRequest, Request};
+use broker::api::kafka::offsets::{CommittedOffset, Selection};
+use futures_util::future::join_all;
+use kafka::messages::delete_groups_response::DeletableGroupResult;
+use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use kafka::messages::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
+use kafka::messages::offset_delete_request::OffsetDeleteRequestTopic;
+use kafka::messages::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
+use kafka::messages::{
+    DeleteGroupsRequest, DeleteGroupsResponse, GroupId, OffsetCommitRequest, OffsetCommitResponse,
+    OffsetDeleteRequest, OffsetDeleteResponse,
+};
+use kafka::{ErrorCode, consumer};
+use types::TopicName;
+use wire::Reason;
+
+use super::Call;
+use super::groups::{ask, code, code_of, text};
+pub(super) use fetch::{GROUPS_AT_ONCE, offset_fetch};
+pub(super) use native_groups::{complete_list, describe_all};
+
+/// The topics of one request that are changed at a time.
+const FAN_OUT: usize = 256;
+
+pub(super) async fn offset_commit(cx: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    let by = Committer {
+        member: text(&request.member_id),
+        instance: request.group_instance_id.as_ref().map(text),
+        generation: request.generation_id_or_member_epoch,
+        knows_member_epochs: cx.version >= 9,
+    };
+    // An application that commits without waiting would otherwise queue its heartbeats behind an fsync each.
+    if request.topics.len() <= FAN_OUT {
+        cx.allow_overlap();
+    }
+    let mut response = OffsetCommitResponse::default();
+    for topics in request.topics.chunks(FAN_OUT) {
+        response
+            .topics
+            .extend(join_all(topics.iter().map(|it| commit(cx, &request.group_id, &by, it))).await);
+    }
+    response
+}
+
+async fn commit(
+    cx: &Call,
+    group: &GroupId,
+    by: &Committer,
+    topic: &OffsetCommitRequestTopic,
+) -> OffsetCommitResponseTopic {
+    let fits = |partition: &OffsetCommitRequestPartition| {
+        partition.committed_metadata.as_ref().is_none_or(|it| it.len() <= CommittedOffset::METADATA_BYTES_MAX)
+    };
+    let offsets = topic.partitions.iter().filter(|it| fits(it)).filter_map(|it| {
+        let offset = CommittedOffset {
+            offset: it.committed_offset,
+            has_leader_epoch: it.committed_leader_epoch >= 0,
+            metadata: it.committed_metadata.as_ref().map(text).unwrap_or_default(),
+        };
+        Some((u32::try_from(it.partition_index).ok()?, offset))
+    });
+    let offsets = offsets.collect();
+    let result =
+        change(cx, group, &topic.name, |topic| GroupOp::Commit { by: by.clone(), topic, offsets }).await;
+    let partitions = topic.partitions.iter().map(|it| {
+        let error = if fits(it) {
+            partition_code(result, it.partition_index)
+        } else {
+            ErrorCode::OffsetMetadataTooLarge.code()
+        };
+        OffsetCommitResponsePartition::default()
+            .with_partition_index(it.partition_index)
+            .with_error_code(error)
+    });
+    OffsetCommitResponseTopic::default().with_name(topic.name.clone()).with_partitions(partitions.collect())
+}
+
+/// Changes the offsets on one topic. Returns its partition count, or an error code.
+async fn change(
+    cx: &Call,
+    group: &GroupId,
+    topic: &str,
+    op: impl FnOnce(TopicName) -> GroupOp,
+) -> Result<u32, i16> {
+    let topic = TopicName::new(topic.as_bytes()).map_err(|_| code(GroupError::UnknownPartition))?;
+    let request = GroupRequest { group: group.0.clone().into_bytes(), op: op(topic) };
+    match cx.send(Request::Group(request)).await {
+        Ok(GroupReply::OffsetsChanged { partitions }) => Ok(partitions),
+        Ok(other) => Err(code_of(&other)),
+        // Kafka tells which of the two permissions is missing.
+        Err(Reason::PermissionDenied) => Err(match fetch::read(cx, group, Some(Selection::new())).await {
+            Ok(_) => ErrorCode::TopicAuthorizationFailed.code(),
+            Err(error) => code(error),
+        }),
+        Err(_) => Err(code(GroupError::Unavailable)),
+    }
+}
+
+fn partition_code(result: Result<u32, i16>, partition: i32) -> i16 {
+    match result {
+        Ok(count) if u32::try_from(partition).is_ok_and(|partition| partition < count) => 0,
+        Ok(_) => code(GroupError::UnknownPartition),
+        Err(code) => code,
+    }
+}
+
+pub(super) async fn offset_delete(cx: &Call, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
+    let (group, mut response) = (&request.group_id, OffsetDeleteResponse::default());
+    if group.is_empty() {
+        return response.with_error_code(code(GroupError::InvalidGroup));
+    }
+    // Only consumers say which topics they use.
+    if let Err(error) = check_deletion(cx, group, Some(consumer::PROTOCOL_TYPE)).await {
+        return response.with_error_code(code(error));
+    }
+    for topics in request.topics.chunks(FAN_OUT) {
+        response.topics.extend(join_all(topics.iter().map(|topic| delete_offsets(cx, group, topic))).await);
+    }
+    // Clients expect these only as errors of the whole request.
+    let of_group = [GroupError::NotCoordinator, GroupError::Unavailable, GroupError::Denied].map(code);
+    let mut codes = response.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code);
+    let error = codes.find(|code| of_group.contains(code));
+    response.with_error_code(error.unwrap_or(0))
+}
+
+async fn delete_offsets(
+    cx: &Call,
+    group: &GroupId,
+    topic: &OffsetDeleteRequestTopic,
+) -> OffsetDeleteResponseTopic {
+    let partitions = topic.partitions.iter().flat_map(|it| u32::try_from(it.partition_index)).collect();
+    let result = change(cx, group, &topic.name, |topic| GroupOp::DeleteOffsets { topic, partitions }).await;
+    let partitions = topic.partitions.iter().map(|it| {
+        OffsetDeleteResponsePartition::default()
+            .with_partition_index(it.partition_index)
+            .with_error_code(partition_code(result, it.partition_index))
+    });
+    OffsetDeleteResponseTopic::default().with_name(topic.name.clone()).with_partitions(partitions.collect())
+}
+
+pub(super) async fn delete_groups(cx: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+    let (mut response, mut seen) = (DeleteGroupsResponse::default(), BTreeSet::new());
+    for group in request.groups_names {
+        if seen.insert(group.clone()) {
+            let error = delete_group(cx, &group).await.err().map_or(0, code);
+            response
+                .results
+                .push(DeletableGroupResult::default().with_group_id(group).with_error_code(error));
+        }
+    }
+    response
+}
+
+/// Deletes the group on each of its topics as a native client would, and then at the coordinator. A retry
+/// finishes a deletion that has failed halfway.
+async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
+    check_deletion(cx, group, None).await?;
+    let fetched = fetch::read(cx, group, None).await?;
+    if !fetched.hidden.is_empty() {
+        return Err(GroupError::Denied);
+    }
+    for topics in Vec::from_iter(fetched.topics.into_keys()).chunks(FAN_OUT) {
+        let deletions = topics.iter().map(|topic| {
+            let (topic, group) = (Some(topic.as_str().to_owned().into()), Some(group.0.clone().into_bytes()));
+            cx.send(wire::Request::DeleteGroup { topic, group, force: false })
+        });
+        for result in join_all(deletions).await {
+            match result {
+                // A name that only Kafka allows is invalid once its group is gone.
+                Ok(_) | Err(Reason::NoSuchTopic | Reason::NoSuchGroup | Reason::InvalidGroup) => {}
+                Err(Reason::GroupActive) => return Err(GroupError::NonEmpty),
+                Err(Reason::PermissionDenied) => return Err(GroupError::Denied),
+                Err(_) => return Err(GroupError::Unavailable),
+            }
+        }
+    }
+    if let GroupReply::Failed(error) = ask(cx, group, GroupOp::Delete).await { Err(error) } else { Ok(()) }
+}
+
+/// Fails unless the group exists, and is empty or has members of the `tolerated` protocol type.
+async fn check_deletion(cx: &Call, group: &GroupId, tolerated: Option<&str>) -> Result<(), GroupError> {
+    match native_groups::describe_group(cx, group).await {
+        GroupReply::Failed(error) => Err(error),
+        GroupReply::Described { description: it, .. }
+            if it.members.is_empty() || tolerated == Some(&it.protocol_type) =>
+        {
+            Ok(())
+        }
+        _ => Err(GroupError::NonEmpty),
+    }
+}

@@ -1,0 +1,318 @@
+//! Offset requests as bytes, against a node, and how the native protocol sees their groups.
+
+use std::time::Duration;
+
+use broker::{ConnectionId, Reply};
+use kafka::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka::messages::offset_delete_request::OffsetDeleteRequestPartition;
+use kafka::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic};
+use kafka::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka::messages::{
+    self, DescribeGroupsRequest, JoinGroupRequest, ListGroupsRequest, OffsetFetchRequest, SyncGroupRequest,
+};
+use kafka::{StrBytes, string};
+use wire::request::{ResetGroup, SettingChanges, Subject};
+use wire::{Payload, Request as Native, Str};
+
+use super::*;
+use crate::kafka::testing::Broker;
+
+const RETENTION: Duration = Duration::from_secs(10);
+
+/// A client of a broker whose topics `t` and `u` have two partitions each.
+struct Client {
+    broker: Broker,
+    connection: ConnectionId,
+}
+
+fn id(group: &str) -> GroupId {
+    GroupId(string(group))
+}
+
+fn name(name: &str) -> Str {
+    Some(name.to_owned().into())
+}
+
+fn commit_of(group: &str, topic: &str, offsets: &[(i32, i64, &str)]) -> OffsetCommitRequest {
+    let partitions = offsets.iter().map(|&(partition, offset, metadata)| {
+        OffsetCommitRequestPartition::default()
+            .with_partition_index(partition)
+            .with_committed_offset(offset)
+            .with_committed_metadata(Some(string(metadata)))
+    });
+    let topic = OffsetCommitRequestTopic::default().with_name(messages::TopicName(string(topic)));
+    OffsetCommitRequest::default()
+        .with_group_id(id(group))
+        .with_topics(vec![topic.with_partitions(partitions.collect())])
+}
+
+fn fetch_of(group: &str, topic: &str) -> OffsetFetchRequest {
+    let topic = OffsetFetchRequestTopic::default().with_name(messages::TopicName(string(topic)));
+    OffsetFetchRequest::default()
+        .with_group_id(id(group))
+        .with_topics(Some(vec![topic.with_partition_indexes(vec![0, 1, 1])]))
+}
+
+fn copy_of(source: &str, group: &str) -> ResetGroup {
+    ResetGroup {
+        topic: name("t"),
+        group: name(group),
+        cursor: None,
+        source_group: name(source),
+        force: true,
+        dry_run: false,
+    }
+}
+
+impl Client {
+    fn start() -> Self {
+        Self::with(|_| {})
+    }
+
+    fn with(configure: impl FnOnce(&mut broker::Config)) -> Self {
+        let mut broker = Broker::with(|config| {
+            (config.kafka.group_initial_delay, config.kafka.group_retention) = (Duration::ZERO, RETENTION);
+            configure(config);
+        });
+        for topic in ["t", "u"].map(name) {
+            let create = Native::CreateFixedTopic {
+                topic,
+                partitions: 2,
+                settings: SettingChanges::default(),
+                dry_run: false,
+            };
+            assert_eq!(broker.native(create), Reply::Ok(Payload::Empty));
+        }
+        Self { connection: broker.connect("admin"), broker }
+    }
+
+    fn call<R: kafka::client::Request>(&mut self, version: i16, request: R) -> R::Response {
+        self.broker.call(self.connection, version, request)
+    }
+
+    fn codes(&mut self, version: i16, commit: OffsetCommitRequest) -> Vec<i16> {
+        self.call(version, commit).topics[0].partitions.iter().map(|it| it.error_code).collect()
+    }
+
+    fn commit(&mut self, group: &str, topic: &str, offset: i64) -> i16 {
+        self.codes(9, commit_of(group, topic, &[(0, offset, ""), (1, offset, "")]))[0]
+    }
+
+    fn offsets(&mut self, group: &str, topic: &str) -> Vec<i64> {
+        let response = self.call(7, fetch_of(group, topic));
+        assert_eq!(response.error_code, 0);
+        response.topics[0].partitions.iter().map(|it| it.committed_offset).collect()
+    }
+
+    /// Joins for `2 * RETENTION`, with partition 1 of `t`.
+    fn join(&mut self, group: &str) -> StrBytes {
+        let protocol = JoinGroupRequestProtocol::default().with_name(string("range"));
+        let join = JoinGroupRequest::default()
+            .with_group_id(id(group))
+            .with_session_timeout_ms(20_000)
+            .with_protocol_type(string("consumer"))
+            .with_protocols(vec![protocol.with_metadata(consumer::subscription(&["t"]))]);
+        let member = self.call(3, join).member_id;
+        let own = SyncGroupRequestAssignment::default()
+            .with_member_id(member.clone())
+            .with_assignment(consumer::assignment(&[("t", vec![1])]));
+        let sync = SyncGroupRequest::default().with_group_id(id(group)).with_member_id(member.clone());
+        assert_eq!(self.call(3, sync.with_generation_id(1).with_assignments(vec![own])).error_code, 0);
+        member
+    }
+
+    fn delete(&mut self, group: &str) -> i16 {
+        self.call(2, DeleteGroupsRequest::default().with_groups_names(vec![id(group)])).results[0].error_code
+    }
+
+    /// Deletes the offset of partition 0. Returns the codes of the group and of the partition.
+    fn delete_offset(&mut self, group: &str, topic: &str) -> (i16, Option<i16>) {
+        let topic = OffsetDeleteRequestTopic::default()
+            .with_name(messages::TopicName(string(topic)))
+            .with_partitions(vec![OffsetDeleteRequestPartition::default()]);
+        let response =
+            self.call(0, OffsetDeleteRequest::default().with_group_id(id(group)).with_topics(vec![topic]));
+        (response.error_code, response.topics.first().map(|it| it.partitions[0].error_code))
+    }
+
+    fn groups(&mut self) -> Vec<String> {
+        self.call(5, ListGroupsRequest::default()).groups.iter().map(|it| it.group_id.to_string()).collect()
+    }
+}
+
+#[test]
+fn offsets_come_back_as_sent_at_every_version() {
+    let (mut client, group) = (Client::start(), &"ü ".repeat(85));
+    for version in 1..=9 {
+        let offset = i64::MAX - i64::from(version);
+        let mut commit = commit_of(group, "t", &[(1, offset, "note")]);
+        commit.topics[0].partitions[0].committed_leader_epoch = if version == 7 { 5 } else { -1 };
+        assert_eq!(client.codes(version.max(2), commit), [0]);
+        let found = client.call(version.min(7), fetch_of(group, "t")).topics.remove(0).partitions;
+        let found =
+            found.iter().map(|it| (it.committed_offset, it.committed_leader_epoch, it.metadata.as_deref()));
+        let epoch = if version == 7 { kafka::LEADER_EPOCH } else { -1 };
+        assert_eq!(Vec::from_iter(found), [(-1, -1, Some("")), (offset, epoch, Some("note"))]);
+    }
+    assert_eq!(client.offsets(group, "missing"), [-1, -1]);
+    client.commit(group, "u", 1);
+    client.commit("z", "u", 1);
+    for version in 8..=9 {
+        let groups = [group, "z", "none"]
+            .map(|it| OffsetFetchRequestGroup::default().with_group_id(id(it)).with_topics(None));
+        let groups = client.call(version, OffsetFetchRequest::default().with_groups(groups.into())).groups;
+        let counts = groups
+            .iter()
+            .map(|it| (it.error_code, Vec::from_iter(it.topics.iter().map(|it| it.partitions.len()))));
+        assert_eq!(Vec::from_iter(counts), [(0, vec![1, 2]), (0, vec![2]), (0, vec![])]);
+    }
+}
+
+#[test]
+fn bad_partitions_fail_alone_and_metadata_is_within_the_budget() {
+    let mut client = Client::with(|config| config.position_bytes_max = 16 * 1024);
+    let (unknown, long) = (ErrorCode::UnknownTopicOrPartition.code(), &"x".repeat(4097));
+    assert_eq!([client.commit("g", "missing", 1), client.commit("g", "a/b", 1)], [unknown; 2]);
+    assert_eq!(client.commit("a\n", "t", 1), ErrorCode::InvalidGroupId.code());
+    assert!(client.groups().is_empty());
+    let commit = commit_of("g", "t", &[(2, 1, ""), (-1, 1, ""), (0, 1, long), (1, 1, &long[1..])]);
+    assert_eq!(client.codes(9, commit), [unknown, unknown, ErrorCode::OffsetMetadataTooLarge.code(), 0]);
+    let codes =
+        [0, 1].map(|partition| client.codes(9, commit_of("g", "t", &[(partition, 2, &long[1..])]))[0]);
+    assert_eq!(codes, [ErrorCode::InvalidCommitOffsetSize.code(), 0]);
+    assert_eq!(client.offsets("g", "t"), [-1, 2]);
+}
+
+#[test]
+fn only_its_current_members_change_an_active_groups_offsets() {
+    let mut client = Client::start();
+    assert_eq!([client.commit("g", "t", 0), client.commit("g", "u", 0)], [0, 0]);
+    let member = client.join("g");
+    let codes = [1, 2].map(|generation| {
+        let commit = commit_of("g", "t", &[(1, generation.into(), "")]).with_member_id(member.clone());
+        client.codes(9, commit.with_generation_id_or_member_epoch(generation))[0]
+    });
+    assert_eq!(codes, [0, ErrorCode::IllegalGeneration.code()]);
+    assert_eq!(client.commit("g", "t", 9), ErrorCode::UnknownMemberId.code());
+    assert_eq!(client.delete("g"), ErrorCode::NonEmptyGroup.code());
+    assert_eq!(client.delete_offset("g", "t"), (0, Some(ErrorCode::GroupSubscribedToTopic.code())));
+    assert_eq!(client.delete_offset("g", "u"), (0, Some(0)));
+    client.commit("other", "t", 0);
+    let delete = Native::DeleteGroup { topic: name("t"), group: name("g"), force: true };
+    for request in [delete, Native::ResetGroup(copy_of("other", "g"))] {
+        assert_eq!(client.broker.native(request), Reply::Failed(Reason::GroupActive));
+    }
+    assert_eq!([client.offsets("g", "t"), client.offsets("g", "u")], [[0, 1], [-1, 0]]);
+}
+
+#[test]
+fn deletion_covers_all_topics_and_groups_with_only_offsets_and_frees_the_name() {
+    let (mut client, not_found) = (Client::start(), ErrorCode::GroupIdNotFound.code());
+    assert_eq!([client.commit("a b", "t", 0), client.commit("a b", "u", 0)], [0, 0]);
+    client.broker.native(Native::CreateGroup(copy_of("a b", "native")));
+    assert_eq!(client.groups(), ["a b", "native"]);
+    let described = client.call(5, DescribeGroupsRequest::default().with_groups(vec![id("native")]));
+    assert_eq!((&*described.groups[0].group_state, client.offsets("native", "t")), ("Empty", vec![0, 0]));
+    assert_eq!(["a b", "native", "a b"].map(|group| client.delete(group)), [0, 0, not_found]);
+    assert_eq!((client.groups(), client.delete_offset("a b", "t")), (vec![], (not_found, None)));
+    assert_eq!(client.commit("a b", "t", 3), 0);
+    assert_eq!([client.offsets("a b", "t"), client.offsets("a b", "u")], [[3, 3], [-1, -1]]);
+}
+
+#[test]
+fn offsets_need_access_to_the_topic_and_deletions_need_a_grant() {
+    let [topic, group] =
+        [ErrorCode::TopicAuthorizationFailed, ErrorCode::GroupAuthorizationFailed].map(|it| it.code());
+    let mut client = Client::start();
+    client.connection = client.broker.connect("consumer");
+    assert_eq!(
+        [client.commit("g", "t", 1), client.delete("g"), client.delete_offset("g", "t").0],
+        [0, group, group]
+    );
+    client.connection = client.broker.connect("nobody");
+    assert_eq!(client.commit("g", "t", 2), topic);
+    let found = &client.call(7, fetch_of("g", "t")).topics[0].partitions[0];
+    assert_eq!((found.error_code, found.committed_offset), (topic, -1));
+    assert!(client.call(7, fetch_of("g", "t").with_topics(None)).topics.is_empty());
+
+    let mut client = Client::with(|config| config.group_acl_strict = true);
+    client.commit("g", "t", 1);
+    client.connection = client.broker.connect("consumer");
+    assert_eq!([client.commit("g", "t", 2), client.call(7, fetch_of("g", "t")).error_code], [group; 2]);
+    assert!(client.groups().is_empty());
+}
+
+#[test]
+fn unknown_offsets_are_an_error_of_the_group_and_of_every_partition() {
+    let (mut client, loading) = (Client::start(), ErrorCode::CoordinatorLoadInProgress.code());
+    client.commit("g", "t", 1);
+    client.broker.failure = Some(Reason::Unavailable);
+    let response = client.call(7, fetch_of("g", "t"));
+    let partitions = &response.topics[0].partitions;
+    assert_eq!([response.error_code, partitions[0].error_code, partitions[1].error_code], [loading; 3]);
+    let patient = client.broker.send(client.connection, 7, fetch_of("g", "t"));
+    client.broker.failure = None;
+    assert_eq!(client.broker.receive(&patient).topics[0].partitions[0].committed_offset, 1);
+}
+
+#[test]
+fn offsets_expire_after_the_last_member_and_the_last_commit_unless_they_are_native() {
+    let (mut client, groups) = (Client::start(), ["idle", "committing", "joined", "native"]);
+    groups[..3].iter().for_each(|group| assert_eq!(client.commit(group, "t", 0), 0));
+    client.broker.native(Native::CreateGroup(copy_of("idle", "native")));
+    client.join("joined");
+    for expected in [[0, 0, 0, 0], [-1, 0, 0, 0], [-1, 0, 0, 0], [-1, 0, -1, 0]] {
+        client.broker.advance(RETENTION * 9 / 10);
+        assert_eq!(groups.map(|group| client.offsets(group, "t")[0]), expected);
+        client.commit("committing", "t", 0);
+    }
+    assert_eq!(client.groups(), ["committing", "native"]);
+}
+
+#[test]
+fn native_requests_show_kafka_members_and_offsets_beyond_the_end() {
+    let mut client = Client::start();
+    client.commit("g", "t", i64::MAX);
+    let (member, topic, group) = (client.join("g"), || name("t"), || name("g"));
+    client.broker.advance(Duration::from_secs(1));
+    let requests = [
+        Native::DescribeGroup { topic: topic(), group: group() },
+        Native::DescribeKafkaGroup { topic: topic(), group: group() },
+        Native::Explain(Subject::Group { topic: topic(), group: group() }),
+    ];
+    let replies = requests.map(|request| client.broker.native(request));
+    let [
+        Reply::Ok(Payload::Group(info)),
+        Reply::Ok(Payload::KafkaGroup(Some(kafka))),
+        Reply::Ok(Payload::Explanation(why)),
+    ] = &replies
+    else {
+        panic!("{replies:?}")
+    };
+    let listed = &info.members[0];
+    assert_eq!((&listed.name[..], listed.ranges, listed.idle_ms, info.lag), (member.as_bytes(), 1, 1000, 0));
+    assert_eq!([&kafka.state, &kafka.assignor, &kafka.members[0].host], ["Stable", "range", "192.0.2.1"]);
+    assert_eq!(kafka.members[0].partitions, [1]);
+    assert_eq!(why.cause, "position_beyond_end");
+}
+
+#[test]
+fn group_with_native_members_is_a_stable_group_of_consumers() {
+    let mut client = Client::start();
+    client.commit("committed", "t", 0);
+    for group in ["committed", "new"] {
+        let (topic, member) = (name("t"), name("m"));
+        let fetch =
+            wire::request::Fetch { topic, cursor: None, group: name(group), member, max: 1, wait_ms: 1000 };
+        client.broker.native(Native::Fetch(fetch));
+        let found =
+            client.call(5, DescribeGroupsRequest::default().with_groups(vec![id(group)])).groups.remove(0);
+        assert_eq!(
+            [&*found.group_state, &found.protocol_type, &found.members[0].member_id],
+            ["Stable", "consumer", "m"]
+        );
+        assert_eq!(found.members[0].member_assignment, consumer::assignment(&[("t", vec![0, 1])]));
+    }
+    let stable = ListGroupsRequest::default().with_states_filter(vec![string("Stable")]);
+    assert_eq!(client.call(5, stable).groups.len(), 2);
+}

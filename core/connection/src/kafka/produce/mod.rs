@@ -1,0 +1,274 @@
+//! Produce and InitProducerId.
+//!
+//! The connection validates each batch and sends one node request per topic. Every value of `acks` waits for a
+//! quorum. The request's timeout is not used, because the write path bounds each of its own waits.
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+mod unacknowledged;
+
+use broker::api::kafka::produce::{Error, Reply, Request, Stored};
+use broker::payload::KafkaBatch;
+use bytes::Bytes;
+use kafka::ErrorCode;
+use kafka::batch::{self, NATIVE_BYTES_MAX, Record, Records};
+use kafka::messages::produce_request::TopicProduceData;
+use kafka::messages::produce_response::{
+    BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
+};
+use kafka::messages::{InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse};
+use types::TopicName;
+use wire::Reason;
+
+pub(super) use self::unacknowledged::Unacknowledged;
+use super::Call;
+use crate::ORDINARY_REQUEST_BYTES_MAX;
+
+/// The native size up to which validating a compressed batch is an ordinary job. librdkafka's batches of 1 MB fit.
+const ORDINARY_NATIVE_BYTES_MAX: usize = 2 * ORDINARY_REQUEST_BYTES_MAX;
+/// The invalid records that one response names.
+const RECORD_ERRORS_MAX: usize = 10_000;
+
+pub(super) async fn init_producer_id(cx: &Call, request: InitProducerIdRequest) -> InitProducerIdResponse {
+    let result = match request.transactional_id {
+        Some(id) if id.is_empty() => Err(ErrorCode::InvalidRequest),
+        Some(_) => Err(Refusal::Transactional.code()),
+        None if (request.producer_id.0 == -1) != (request.producer_epoch == -1) => {
+            Err(ErrorCode::InvalidRequest)
+        }
+        // A producer that names its current id gets a new one too, as in Kafka.
+        None => match cx.send(Request::NewProducer).await {
+            Ok(Reply::Producer(id)) => Ok(id.0.cast_signed()),
+            Err(Reason::PermissionDenied) => Err(ErrorCode::ClusterAuthorizationFailed),
+            Ok(_) | Err(_) => Err(ErrorCode::CoordinatorLoadInProgress),
+        },
+    };
+    let (code, id, epoch) = result.map_or_else(|error| (error.code(), -1, -1), |id| (0, id, 0));
+    InitProducerIdResponse::default()
+        .with_error_code(code)
+        .with_producer_id(id.into())
+        .with_producer_epoch(epoch)
+}
+
+pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceResponse {
+    let refusal = match request.transactional_id {
+        Some(id) if !id.is_empty() => Some(Refusal::Transactional),
+        _ => (!(-1..=1).contains(&request.acks)).then_some(Refusal::Acks),
+    };
+    let mut produce =
+        Produce { cx, inline_bytes: ORDINARY_REQUEST_BYTES_MAX, record_errors: RECORD_ERRORS_MAX };
+    let (mut responses, mut appends) = (Vec::with_capacity(request.topic_data.len()), Vec::new());
+    for topic in request.topic_data {
+        let (response, append) = produce.prepare(topic, refusal).await;
+        if let Some(mut append) = append {
+            appends.push((responses.len(), cx.send(append.request(cx)), append));
+        }
+        responses.push(response);
+    }
+    cx.allow_overlap();
+    for (index, reply, append) in appends {
+        produce.finish(append, reply.await, &mut responses[index]).await;
+    }
+    ProduceResponse::default().with_responses(responses)
+}
+
+/// One request, and what is left of its limits.
+struct Produce<'a> {
+    cx: &'a Call,
+    /// Uncompressed bytes that may be validated without a job.
+    inline_bytes: usize,
+    record_errors: usize,
+}
+
+/// The valid batches of one topic, each with its partition.
+struct Append {
+    topic: TopicName,
+    batches: Vec<(u32, KafkaBatch)>,
+}
+
+impl Append {
+    fn request(&mut self, cx: &Call) -> Request {
+        for (partition, KafkaBatch { sequence, .. }) in &mut self.batches {
+            if let Some(sequence) = sequence {
+                cx.state(|state| state.unacknowledged.on_send(&self.topic, *partition, sequence));
+            }
+        }
+        Request::Append { topic: self.topic.clone(), batches: self.batches.clone() }
+    }
+}
+
+impl Produce<'_> {
+    /// Validates a topic's batches. In the response, exactly those of the [`Append`] have no error yet.
+    async fn prepare(
+        &mut self,
+        data: TopicProduceData,
+        refusal: Option<Refusal>,
+    ) -> (TopicProduceResponse, Option<Append>) {
+        const UNKNOWN: Refusal = Refusal::Node(Error::NoSuchPartition);
+        let topic = match (refusal, TopicName::new(data.name.as_bytes())) {
+            (Some(refusal), _) => Err(refusal),
+            (None, Err(_)) => Err(UNKNOWN),
+            (None, Ok(topic)) => match self.cx.may_produce(&topic).await {
+                Err(Reason::PermissionDenied) => Err(Refusal::Denied),
+                // A batch that fails transiently must be known to `Unacknowledged`.
+                Ok(()) | Err(_) => Ok(topic),
+            },
+        };
+        // A copy, because a slice would keep the request in memory beside its batches.
+        let mut response =
+            TopicProduceResponse::default().with_name(kafka::string(data.name.as_str()).into());
+        let mut batches = Vec::new();
+        for partition in data.partition_data {
+            let mut entry =
+                PartitionProduceResponse::default().with_index(partition.index).with_base_offset(-1);
+            match (&topic, u32::try_from(partition.index)) {
+                (Err(refusal), _) => refusal.report(&mut entry),
+                (Ok(_), Err(_)) => UNKNOWN.report(&mut entry),
+                (Ok(_), Ok(number)) => match self.validate(partition.records.unwrap_or_default()).await {
+                    Ok(batch) => {
+                        let header = batch::Header::of(&batch.stored);
+                        self.cx.count_validated(header.map_or(0, |it| it.native_bytes as usize));
+                        batches.push((number, batch));
+                    }
+                    Err(refusal) => refusal.report(&mut entry),
+                },
+            }
+            response.partition_responses.push(entry);
+        }
+        (response, topic.ok().filter(|_| !batches.is_empty()).map(|topic| Append { topic, batches }))
+    }
+
+    /// A compressed batch does not declare its size, so one that turns out to be large starts again as a large job.
+    async fn validate(&mut self, records: Bytes) -> Result<KafkaBatch, Refusal> {
+        let (version, len) = (self.cx.version, records.len());
+        if len <= self.inline_bytes && !batch::is_compressed(&records) {
+            self.inline_bytes -= len;
+            return validate(&records, version, NATIVE_BYTES_MAX);
+        }
+        if len <= ORDINARY_REQUEST_BYTES_MAX {
+            let records = records.clone();
+            let work = move || validate(&records, version, ORDINARY_NATIVE_BYTES_MAX);
+            match self.cx.compute(ORDINARY_REQUEST_BYTES_MAX, work).await {
+                Err(refusal) if refusal.code() == ErrorCode::MessageTooLarge => {}
+                result => return result,
+            }
+        }
+        self.cx.compute(NATIVE_BYTES_MAX, move || validate(&records, version, NATIVE_BYTES_MAX)).await
+    }
+
+    async fn finish(
+        &mut self,
+        append: Append,
+        reply: Result<Reply, Reason>,
+        response: &mut TopicProduceResponse,
+    ) {
+        let Append { topic, batches } = append;
+        let (mut records, mut value_bytes) = (0_u32, 0);
+        let entries = response.partition_responses.iter_mut();
+        let entries: Vec<_> = entries.filter(|entry| entry.error_code == 0).collect();
+        for (index, ((partition, batch), entry)) in batches.into_iter().zip(entries).enumerate() {
+            let mut result = match &reply {
+                Ok(Reply::Appended(results)) => results[index].map_err(Refusal::Node),
+                Ok(Reply::Producer(_)) => unreachable!("the request was an append"),
+                Err(Reason::PermissionDenied) => Err(Refusal::Denied),
+                // The request did not reach its handler.
+                Err(reason) => Err(Refusal::Node(Error::Transient(*reason))),
+            };
+            if let Some(sequence) = batch.sequence {
+                let is_retried = result.is_err_and(|refusal| refusal.code().is_retriable());
+                if self.cx.state(|it| it.unacknowledged.on_result(&topic, partition, sequence, is_retried)) {
+                    result = result.and(Err(Refusal::Node(Error::Unknown(Reason::Unavailable))));
+                }
+            }
+            match result {
+                Ok(Stored { base, log_start, append_time }) => {
+                    (entry.base_offset, entry.log_start_offset) =
+                        (base.cast_signed(), log_start.cast_signed());
+                    entry.log_append_time_ms = append_time.map_or(-1, |time| time.0.cast_signed());
+                    records = records.saturating_add(batch.count);
+                    value_bytes += batch.value_bytes as u64;
+                }
+                Err(refusal) => {
+                    refusal.report(entry);
+                    entry.record_errors = self.invalid_records(batch.stored, refusal).await;
+                }
+            }
+        }
+        if records > 0 {
+            self.cx.count_produced(&topic, records, value_bytes);
+        }
+    }
+
+    /// Names the records that broke a topic's rule, so that a producer can tell them from the rest of the batch.
+    async fn invalid_records(&mut self, stored: Bytes, refusal: Refusal) -> Vec<BatchIndexAndErrorMessage> {
+        let limit = self.record_errors;
+        let (Refusal::Node(error @ (Error::NullKey | Error::Timestamp { .. })), 1..) = (refusal, limit)
+        else {
+            return Vec::new();
+        };
+        let find = move || {
+            let is_invalid = |record: &Record<'_>| match error {
+                Error::Timestamp { min, max } => {
+                    record.timestamp != KafkaBatch::NO_TIMESTAMP && !(min..=max).contains(&record.timestamp)
+                }
+                _ => record.key.is_none(),
+            };
+            let name = |record: Record<'_>| {
+                BatchIndexAndErrorMessage::default().with_batch_index(record.offset_delta.cast_signed())
+            };
+            Records::of(&stored)
+                .map(|all| all.iter().flatten().filter(is_invalid).take(limit).map(name).collect())
+        };
+        let found: Vec<_> = self.cx.compute(NATIVE_BYTES_MAX, find).await.unwrap_or_default();
+        self.record_errors -= found.len();
+        found
+    }
+}
+
+fn validate(records: &[u8], version: i16, native_bytes_max: usize) -> Result<KafkaBatch, Refusal> {
+    let valid = batch::validate(records, version, native_bytes_max).map_err(Refusal::Batch)?;
+    if valid.header.transactional { Err(Refusal::Transactional) } else { Ok(KafkaBatch::new(valid)) }
+}
+
+/// Why a partition's batch is not acknowledged.
+#[derive(Clone, Copy)]
+enum Refusal {
+    Acks,
+    Transactional,
+    Denied,
+    Batch(batch::Error),
+    Node(Error),
+}
+
+impl Refusal {
+    fn code(self) -> ErrorCode {
+        match self {
+            Self::Acks => ErrorCode::InvalidRequiredAcks,
+            // Clients give up on this at once, and would retry most other errors for minutes.
+            Self::Transactional => ErrorCode::TransactionalIdAuthorizationFailed,
+            Self::Denied => ErrorCode::TopicAuthorizationFailed,
+            Self::Batch(error) => error.code(),
+            Self::Node(Error::NoSuchPartition) => ErrorCode::UnknownTopicOrPartition,
+            Self::Node(Error::NotWritable(_)) => ErrorCode::InvalidTopicException,
+            Self::Node(Error::TooLarge { .. }) => ErrorCode::MessageTooLarge,
+            Self::Node(Error::NullKey) => ErrorCode::InvalidRecord,
+            Self::Node(Error::Timestamp { .. }) => ErrorCode::InvalidTimestamp,
+            Self::Node(Error::Fenced) => ErrorCode::InvalidProducerEpoch,
+            Self::Node(Error::WrongSequence) => ErrorCode::OutOfOrderSequenceNumber,
+            Self::Node(Error::Transient(_)) => ErrorCode::NotEnoughReplicas,
+            Self::Node(Error::Unknown(_)) => ErrorCode::RequestTimedOut,
+        }
+    }
+
+    fn report(self, entry: &mut PartitionProduceResponse) {
+        entry.error_code = self.code().code();
+        entry.error_message = Some(match self {
+            Self::Acks => "acks must be -1, 0 or 1.".into(),
+            Self::Transactional => "This broker does not support transactions.".into(),
+            Self::Denied => "The user may not produce to this topic.".into(),
+            Self::Batch(error) => kafka::string(error.to_string()),
+            Self::Node(error) => kafka::string(error.to_string()),
+        });
+    }
+}

@@ -1,0 +1,205 @@
+//! Produce and InitProducerId, from the bytes of the request to those of the response.
+
+use kafka::batch::{Codec, Producer};
+use kafka::messages::produce_request::PartitionProduceData;
+use types::{ProducerEpoch, ProducerId, ProducerSequence};
+
+use super::*;
+use crate::kafka::testing::Broker;
+
+/// Creates the topic `t` with two partitions.
+fn create(broker: &mut Broker, settings: &[(&'static str, &'static str)]) {
+    let settings = settings.iter().map(|&(name, value)| (name.into(), Some(value.into())));
+    let (topic, settings) = (Some("t".into()), wire::request::SettingChanges(settings.collect()));
+    let reply =
+        broker.native(wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false });
+    assert_eq!(reply, broker::Reply::DONE);
+}
+
+fn with_topic(settings: &[(&'static str, &'static str)]) -> Broker {
+    let mut broker = Broker::start();
+    create(&mut broker, settings);
+    broker
+}
+
+/// A batch of one record whose value has `len` bytes.
+fn sized(len: usize, codec: Codec) -> Bytes {
+    kafka::client::batch(&[Record::new(1, None, Some(&vec![0; len]))], codec, None)
+}
+
+fn numbered(epoch: i16, base_sequence: i32) -> ProduceRequest {
+    let producer = Some(Producer { id: 7, epoch, base_sequence });
+    request([("t", 0, kafka::client::batch(&[Record::new(1, None, None)], Codec::None, producer))])
+}
+
+fn request<const N: usize>(batches: [(&str, i32, Bytes); N]) -> ProduceRequest {
+    let topics = batches.chunk_by(|a, b| a.0 == b.0).map(|batches| {
+        let partitions = batches.iter().map(|(_, index, records)| {
+            PartitionProduceData::default().with_index(*index).with_records(Some(records.clone()))
+        });
+        TopicProduceData::default()
+            .with_name(kafka::string(batches[0].0).into())
+            .with_partition_data(partitions.collect())
+    });
+    ProduceRequest::default().with_acks(-1).with_topic_data(topics.collect())
+}
+
+fn offsets(response: &ProduceResponse) -> Vec<Result<i64, ErrorCode>> {
+    let result = |entry: &PartitionProduceResponse| {
+        assert_eq!(entry.error_code != 0, entry.base_offset == -1);
+        ErrorCode::try_from_code(entry.error_code).map_or(Ok(entry.base_offset), Err)
+    };
+    response.responses.iter().flat_map(|topic| &topic.partition_responses).map(result).collect()
+}
+
+#[test]
+fn each_partition_gets_its_own_result_in_every_version() {
+    let (mut broker, good) = (with_topic(&[]), || sized(1, Codec::Gzip));
+    let client = broker.connect("producer");
+    let mut corrupt = good().to_vec();
+    corrupt[30] ^= 1;
+    let mixed = request([
+        ("missing", 0, good()),
+        ("t", 0, corrupt.into()),
+        ("t", 1, good()),
+        ("t", 2, good()),
+        ("t", -1, good()),
+        ("not a name", 0, good()),
+    ]);
+    let unknown = Err(ErrorCode::UnknownTopicOrPartition);
+    for (offset, version) in (0..).zip(3..=11) {
+        let expected = [unknown, Err(ErrorCode::CorruptMessage), Ok(offset), unknown, unknown, unknown];
+        assert_eq!(offsets(&broker.call(client, version, mixed.clone())), expected);
+    }
+}
+
+#[test]
+fn refused_requests_store_nothing() {
+    let (mut broker, good) = (with_topic(&[]), || request([("t", 0, sized(1, Codec::None))]));
+    let transactional = good().with_transactional_id(Some(kafka::string("id").into()));
+    // The transactional attribute, and the checksum that goes with it.
+    let mut marked = sized(1, Codec::None).to_vec();
+    marked[22] |= 0x10;
+    marked[17..21].copy_from_slice(&0xd01e_df80_u32.to_be_bytes());
+    for (user, request, expected) in [
+        ("producer", request([("t", 0, marked.into())]), Err(ErrorCode::TransactionalIdAuthorizationFailed)),
+        ("consumer", good(), Err(ErrorCode::TopicAuthorizationFailed)),
+        ("producer", good().with_acks(2), Err(ErrorCode::InvalidRequiredAcks)),
+        ("producer", transactional, Err(ErrorCode::TransactionalIdAuthorizationFailed)),
+        ("producer", good().with_acks(1), Ok(0)),
+    ] {
+        let client = broker.connect(user);
+        assert_eq!(offsets(&broker.call(client, 11, request)), [expected]);
+    }
+    assert_eq!(broker.native(wire::Request::SealTopic { topic: Some("t".into()) }), broker::Reply::DONE);
+    let client = broker.connect("producer");
+    assert_eq!(offsets(&broker.call(client, 11, good())), [Err(ErrorCode::InvalidTopicException)]);
+}
+
+#[test]
+fn both_the_sent_and_the_converted_size_are_limited() {
+    let mut broker = with_topic(&[("max.message.bytes", "1070")]);
+    let client = broker.connect("producer");
+    assert_eq!(sized(1000, Codec::None).len(), 1070);
+    for (len, codec, expected) in [
+        (1001, Codec::None, Err(ErrorCode::MessageTooLarge)),
+        (1000, Codec::None, Ok(0)),
+        (NATIVE_BYTES_MAX, Codec::Zstd, Err(ErrorCode::MessageTooLarge)),
+        (ORDINARY_NATIVE_BYTES_MAX, Codec::Zstd, Ok(1)),
+    ] {
+        assert_eq!(offsets(&broker.call(client, 11, request([("t", 0, sized(len, codec))]))), [expected]);
+    }
+}
+
+#[test]
+fn records_that_break_a_setting_are_named() {
+    let records =
+        [Record::new(1, Some(b"k"), None), Record::new(-1, None, None), Record::new(1 << 60, None, None)];
+    let request = request([("t", 0, kafka::client::batch(&records, Codec::Lz4, None))]);
+    let (before, after) = (("message.timestamp.before.max.ms", "0"), ("message.timestamp.after.max.ms", "0"));
+    for (settings, expected, named) in [
+        (&[("cleanup.policy", "compact")][..], Err(ErrorCode::InvalidRecord), &[1, 2][..]),
+        (&[after], Err(ErrorCode::InvalidTimestamp), &[2]),
+        (&[after, before], Err(ErrorCode::InvalidTimestamp), &[0, 2]),
+        (&[after, ("message.timestamp.type", "LogAppendTime")], Ok(0), &[]),
+    ] {
+        let mut broker = with_topic(settings);
+        let client = broker.connect("producer");
+        let response = broker.call(client, 11, request.clone());
+        let entry = &response.responses[0].partition_responses[0];
+        assert_eq!((offsets(&response), entry.log_append_time_ms > 0), (vec![expected], expected.is_ok()));
+        assert_eq!(Vec::from_iter(entry.record_errors.iter().map(|it| it.batch_index)), named);
+    }
+}
+
+#[test]
+fn successor_of_a_failed_batch_is_not_stored_before_it() {
+    let mut broker = Broker::start();
+    let client = broker.connect("producer");
+    assert_eq!(offsets(&broker.call(client, 11, numbered(0, 0))), [Err(ErrorCode::UnknownTopicOrPartition)]);
+    create(&mut broker, &[]);
+    for (epoch, sequence, expected) in [
+        (0, 1, Err(ErrorCode::NotEnoughReplicas)),
+        (0, 2, Err(ErrorCode::NotEnoughReplicas)),
+        (0, 0, Ok(0)),
+        (0, 1, Ok(1)),
+        (0, 0, Ok(0)),
+        (0, 3, Err(ErrorCode::OutOfOrderSequenceNumber)),
+        (1, 0, Ok(2)),
+        (0, 2, Err(ErrorCode::InvalidProducerEpoch)),
+    ] {
+        assert_eq!(
+            offsets(&broker.call(client, 11, numbered(epoch, sequence))),
+            [expected],
+            "{epoch} {sequence}"
+        );
+    }
+}
+
+#[test]
+fn unknown_producer_starts_beyond_zero_only_with_a_retry() {
+    let early = Err(ErrorCode::NotEnoughReplicas);
+    let overtaken_on_another_connection = [(1, 1, early), (0, 0, Ok(0)), (1, 1, Ok(1))];
+    let forgotten = [(0, 5, early), (0, 6, early), (0, 5, Ok(0))];
+    for steps in [overtaken_on_another_connection, forgotten] {
+        let mut broker = with_topic(&[]);
+        let clients = [(); 2].map(|()| broker.connect("producer"));
+        for (client, sequence, expected) in steps {
+            assert_eq!(offsets(&broker.call(clients[client], 11, numbered(0, sequence))), [expected]);
+        }
+    }
+}
+
+#[test]
+fn batch_that_is_retried_without_its_predecessor_does_not_wait_for_it() {
+    let (mut sent, topic) = (Unacknowledged::default(), TopicName::new(b"t").unwrap());
+    let links = [0, 1, 1, 2, 1, 3].map(|first| {
+        let mut sequence = ProducerSequence::kafka(ProducerId(7), ProducerEpoch(0), first);
+        sent.on_send(&topic, 0, &mut sequence);
+        sequence.after
+    });
+    assert_eq!(links, [None, Some(0), None, Some(1), None, Some(1)]);
+}
+
+#[test]
+fn producer_ids_are_new_and_never_transactional() {
+    let mut broker = Broker::start();
+    let (client, mut ids) = (broker.connect("producer"), Vec::new());
+    let request = |id: Option<&str>| {
+        InitProducerIdRequest::default().with_transactional_id(id.map(|id| kafka::string(id).into()))
+    };
+    for version in 0..=4 {
+        let response = broker.call(client, version, request(None));
+        assert_eq!((response.error_code, response.producer_epoch), (0, 0));
+        assert!(response.producer_id.0 > 0 && !ids.contains(&response.producer_id));
+        ids.push(response.producer_id);
+    }
+    for (request, error) in [
+        (request(Some("id")), ErrorCode::TransactionalIdAuthorizationFailed),
+        (request(Some("")), ErrorCode::InvalidRequest),
+        (request(None).with_producer_epoch(0), ErrorCode::InvalidRequest),
+    ] {
+        let response = broker.call(client, 4, request);
+        assert_eq!((response.error_code, response.producer_id.0), (error.code(), -1));
+    }
+}

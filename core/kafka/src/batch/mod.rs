@@ -1,0 +1,282 @@
+//! Kafka's record batches (format 2): validation, the stored form, and conversion to and from native records.
+//!
+//! ```text
+//! wire    = base offset:i64  length:i32  leader epoch:i32  magic:i8  crc:u32  checked
+//! stored  =                              native size:u32   magic:i8  crc:u32  checked
+//! checked = attributes:i16  last offset delta:i32  base timestamp:i64  max timestamp:i64
+//!           producer id:i64  producer epoch:i16  base sequence:i32  count:i32  records
+//! ```
+//!
+//! The CRC-32C covers only `checked`, so a stored batch is served by replacing its first field with 16 bytes.
+//! The *native size* is the length of the records in the native encoding, which readers budget by.
+
+mod builder;
+mod native;
+mod record;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+
+use bytes::{BufMut, Bytes};
+
+pub use builder::{Builder, gap_marker};
+pub use compression::kafka::Codec;
+pub use native::{TOMBSTONE_HEADER, native_timestamp, to_native};
+pub use record::{Record, Records};
+
+use crate::reader::Reader;
+use crate::{ErrorCode, LEADER_EPOCH};
+
+/// Maximum size of a batch's records, both decompressed and in the native encoding.
+pub const NATIVE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Bytes before the records on the wire.
+pub const HEADER_BYTES: usize = 61;
+/// Bytes before the records in the stored form.
+pub const STORED_HEADER_BYTES: usize = 49;
+/// Bytes before the magic number on the wire.
+pub const PREFIX_BYTES: usize = 16;
+/// The smallest uncompressed record. A compressed one can take less than a byte.
+pub const RECORD_BYTES_MIN: usize = 7;
+
+const MAGIC: u8 = 2;
+/// Positions in the stored form.
+const MAGIC_AT: usize = 4;
+const CRC_AT: usize = 5;
+const CHECKED_AT: usize = 9;
+/// Bits of the attributes.
+const CODEC: i16 = 0x07;
+const APPEND_TIME: i16 = 0x08;
+const TRANSACTIONAL: i16 = 0x10;
+const CONTROL: i16 = 0x20;
+/// The first version of Produce that may use Zstandard.
+const ZSTD_PRODUCE_VERSION: i16 = 7;
+
+/// Why a batch is refused or cannot be read. The text is meant for the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("a partition must have exactly one complete record batch")]
+    NotOneBatch,
+    #[error("only record batches of format 2 (Kafka 0.11 and later) are supported")]
+    Format,
+    #[error("the record batch does not match its checksum")]
+    Checksum,
+    #[error("the compression type is not supported in this version of the request")]
+    UnsupportedCodec,
+    #[error("the records cannot be decompressed")]
+    Undecodable,
+    #[error("the uncompressed records exceed the limit of {max} bytes")]
+    TooLarge { max: usize },
+    #[error("clients may not write control records")]
+    Control,
+    #[error("a batch with a producer id needs an epoch and a sequence number that are not negative")]
+    Sequence,
+    #[error("the offsets in a batch must count up from 0 to its last offset")]
+    Offsets,
+    #[error("the batch does not contain the declared number of valid records")]
+    Malformed,
+}
+
+impl Error {
+    /// The code for a Produce response. Clients retry only after a checksum mismatch.
+    #[must_use]
+    pub fn code(self) -> ErrorCode {
+        match self {
+            Self::Checksum => ErrorCode::CorruptMessage,
+            Self::UnsupportedCodec => ErrorCode::UnsupportedCompressionType,
+            Self::TooLarge { .. } => ErrorCode::MessageTooLarge,
+            Self::NotOneBatch
+            | Self::Format
+            | Self::Undecodable
+            | Self::Control
+            | Self::Sequence
+            | Self::Offsets
+            | Self::Malformed => ErrorCode::InvalidRecord,
+        }
+    }
+}
+
+/// A batch that may be stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Valid {
+    /// The stored form, in a buffer of its own.
+    pub stored: Bytes,
+    pub header: Header,
+    /// The total length of the values.
+    pub value_bytes: usize,
+    pub has_null_key: bool,
+    pub min_timestamp: i64,
+}
+
+/// Checks every record of one partition of a Produce request, and makes the stored form.
+///
+/// Corrects the maximum timestamp, and clears the attributes that only a broker may set. `native_bytes_max`
+/// is capped at [`NATIVE_BYTES_MAX`]. Topic settings and transactions are left to the caller.
+pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usize) -> Result<Valid, Error> {
+    let WireBatch { header: sent, body, .. } = WireBatch::split_off(&mut records)?;
+    require(records.is_empty(), Error::NotOneBatch)?;
+    require(sent.codec != Codec::Zstd || produce_version >= ZSTD_PRODUCE_VERSION, Error::UnsupportedCodec)?;
+    require(!sent.control, Error::Control)?;
+    require(sent.producer.is_none_or(|it| it.epoch >= 0 && it.base_sequence >= 0), Error::Sequence)?;
+    require(i64::from(sent.last_offset_delta) + 1 == i64::from(sent.count), Error::Offsets)?;
+
+    let max = native_bytes_max.min(NATIVE_BYTES_MAX);
+    let (mut native_bytes, mut value_bytes, mut has_null_key) = (0, 0, false);
+    let (mut min_timestamp, mut max_timestamp) = (i64::MAX, i64::MIN);
+    for (index, record) in Records::within(body, max)?.iter().enumerate() {
+        let record = record?;
+        require(record.offset_delta as usize == index, Error::Offsets)?;
+        native_bytes += record.native_len();
+        value_bytes += record.value.map_or(0, <[u8]>::len);
+        has_null_key |= record.key.is_none();
+        min_timestamp = min_timestamp.min(record.timestamp);
+        max_timestamp = max_timestamp.max(record.timestamp);
+    }
+    require(native_bytes <= max, Error::TooLarge { max })?;
+
+    let mut stored = body.to_vec();
+    let mut header = Header { attributes: sent.attributes & (CODEC | TRANSACTIONAL), max_timestamp, ..sent };
+    if header != sent {
+        let (head, records) = stored.split_at_mut(STORED_HEADER_BYTES);
+        header.write(head, records);
+    }
+    header.native_bytes = native_bytes as u32;
+    stored[..MAGIC_AT].copy_from_slice(&header.native_bytes.to_be_bytes());
+    Ok(Valid { stored: stored.into(), header, value_bytes, has_null_key, min_timestamp })
+}
+
+/// Whether [`validate`] would have to decompress `records`. Checks nothing else.
+#[must_use]
+pub fn is_compressed(records: &[u8]) -> bool {
+    let body = records.get(HEADER_BYTES - STORED_HEADER_BYTES..).unwrap_or_default();
+    Header::of(body).is_ok_and(|header| header.codec != Codec::None)
+}
+
+/// The wire form of a stored batch, in two parts. The second shares the buffer of `stored`.
+///
+/// With `append_time`, in epoch milliseconds, consumers see that time on every record (`LogAppendTime`).
+pub fn serve(stored: &Bytes, base_offset: i64, append_time: Option<i64>) -> Result<[Bytes; 2], Error> {
+    let header = Header::of(stored)?;
+    let mut head = [0; HEADER_BYTES];
+    write_prefix(&mut head, base_offset, stored.len());
+    let Some(time) = append_time else {
+        return Ok([Bytes::copy_from_slice(&head[..PREFIX_BYTES]), stored.slice(MAGIC_AT..)]);
+    };
+    let records = stored.slice(STORED_HEADER_BYTES..);
+    header.with_append_time(time).write(&mut head[HEADER_BYTES - STORED_HEADER_BYTES..], &records);
+    Ok([Bytes::copy_from_slice(&head), records])
+}
+
+/// The fields before the records of a stored batch. Timestamps are in epoch milliseconds, and may be
+/// negative.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    /// The length of the records in the native encoding.
+    pub native_bytes: u32,
+    /// At least 1.
+    pub count: u32,
+    pub codec: Codec,
+    pub transactional: bool,
+    pub control: bool,
+    pub base_timestamp: i64,
+    pub max_timestamp: i64,
+    /// Set by idempotent producers.
+    pub producer: Option<Producer>,
+    pub(crate) last_offset_delta: i32,
+    attributes: i16,
+}
+
+/// Identifies a batch of an idempotent producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Producer {
+    pub id: i64,
+    pub epoch: i16,
+    /// The sequence number of the first record.
+    pub base_sequence: i32,
+}
+
+impl Header {
+    /// Reads the header of a stored batch, without verifying the checksum.
+    pub fn of(stored: &[u8]) -> Result<Self, Error> {
+        Self::read(&mut Reader(stored)).ok_or(Error::Malformed)
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let native_bytes = u32::from_be_bytes(reader.fixed()?);
+        let [MAGIC, _crc @ ..] = reader.fixed::<5>()? else { return None };
+        let attributes = reader.i16()?;
+        Some(Self {
+            native_bytes,
+            attributes,
+            codec: *Codec::ALL.get((attributes & CODEC) as usize)?,
+            transactional: attributes & TRANSACTIONAL != 0,
+            control: attributes & CONTROL != 0,
+            last_offset_delta: reader.i32()?,
+            base_timestamp: reader.i64()?,
+            max_timestamp: reader.i64()?,
+            producer: Some(Producer {
+                id: reader.i64()?,
+                epoch: reader.i16()?,
+                base_sequence: reader.i32()?,
+            })
+            .filter(|producer| producer.id >= 0),
+            count: u32::try_from(reader.i32()?).ok().filter(|count| *count > 0)?,
+        })
+    }
+
+    /// Overwrites a stored header from its magic number on, with a new checksum.
+    fn write(&self, head: &mut [u8], records: &[u8]) {
+        let producer = self.producer.unwrap_or(Producer { id: -1, epoch: -1, base_sequence: -1 });
+        let mut out = &mut head[CHECKED_AT..];
+        out.put_i16(self.attributes);
+        out.put_i32(self.last_offset_delta);
+        out.put_i64(self.base_timestamp);
+        out.put_i64(self.max_timestamp);
+        out.put_i64(producer.id);
+        out.put_i16(producer.epoch);
+        out.put_i32(producer.base_sequence);
+        out.put_u32(self.count);
+        let crc = crc32c::crc32c_append(crc32c::crc32c(&head[CHECKED_AT..]), records);
+        head[MAGIC_AT] = MAGIC;
+        head[CRC_AT..CHECKED_AT].copy_from_slice(&crc.to_be_bytes());
+    }
+
+    fn with_append_time(self, time: i64) -> Self {
+        Self { attributes: self.attributes | APPEND_TIME, max_timestamp: time, ..self }
+    }
+
+    pub(crate) fn has_append_time(&self) -> bool {
+        self.attributes & APPEND_TIME != 0
+    }
+}
+
+/// A batch from the wire that matches its checksum.
+pub(crate) struct WireBatch<'a> {
+    pub(crate) base_offset: i64,
+    pub(crate) header: Header,
+    /// Laid out like the stored form, but without a native size.
+    pub(crate) body: &'a [u8],
+}
+
+impl<'a> WireBatch<'a> {
+    pub(crate) fn split_off(batches: &mut &'a [u8]) -> Result<Self, Error> {
+        let mut reader = Reader(batches);
+        let base_offset = reader.i64().ok_or(Error::NotOneBatch)?;
+        let body =
+            reader.i32().and_then(|len| reader.take(len.try_into().ok()?)).ok_or(Error::NotOneBatch)?;
+        require(body.get(MAGIC_AT).is_none_or(|magic| *magic == MAGIC), Error::Format)?;
+        let crc = body.get(CHECKED_AT..).map(crc32c::crc32c);
+        require(crc.is_some_and(|crc| crc.to_be_bytes() == body[CRC_AT..CHECKED_AT]), Error::Checksum)?;
+        *batches = reader.0;
+        Ok(Self { base_offset, header: Header::of(body)?, body })
+    }
+}
+
+fn write_prefix(mut out: &mut [u8], base_offset: i64, stored_bytes: usize) {
+    out.put_i64(base_offset);
+    out.put_u32(stored_bytes as u32);
+    out.put_i32(LEADER_EPOCH);
+}
+
+fn require(condition: bool, otherwise: Error) -> Result<(), Error> {
+    if condition { Ok(()) } else { Err(otherwise) }
+}

@@ -1,0 +1,79 @@
+//! Broker ids, Kafka addresses and the `manage` grant.
+
+use types::{Incarnation, NodeId};
+
+use super::settings::{add, three_nodes};
+use super::*;
+
+fn ids(cluster: &Cluster) -> Vec<Option<i32>> {
+    assert_eq!(Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
+    (1..=4).map(|node| cluster.broker_id(NodeId(node))).collect()
+}
+
+fn advertise(incarnation: u64) -> Command {
+    let addresses = [(0, NodeAddress::new(b"h:9092").unwrap())].into();
+    Command::SetKafkaAddresses { node: NodeId(1), incarnation: Incarnation(incarnation), addresses }
+}
+
+#[test]
+fn broker_ids_come_with_version_3_and_are_never_reused() {
+    let mut cluster = three_nodes(Version(2));
+    assert_eq!(ids(&cluster), [None; 4]);
+    run(&mut cluster, &Command::Upgrade { to: Version::V3 });
+    assert_eq!(ids(&cluster), [Some(1), Some(2), Some(3), None]);
+    let change = ChangeNode { node: NodeId(3), expected: cluster.nodes_revision() };
+    run(&mut cluster, &Command::RemoveNode { change, force: true });
+    add(&mut cluster, 4);
+    assert_eq!(ids(&cluster), [Some(1), Some(2), None, Some(4)]);
+    assert_eq!(ids(&cluster.forced(&[NodeId(1)].into(), cluster.applied())), [None, Some(2), None, Some(4)]);
+}
+
+#[test]
+fn recovery_skips_the_ids_that_lost_entries_may_have_assigned() {
+    let stale = three_nodes(Version::V3);
+    let recovered = stale.recovered(NodeId(1), std::iter::empty(), Version::V3, stale.applied());
+    for mut cluster in [recovered, stale.forced(&[NodeId(2), NodeId(3)].into(), stale.applied())] {
+        add(&mut cluster, 4);
+        assert_eq!(cluster.broker_id(NodeId(4)), Some(1004));
+    }
+}
+
+#[test]
+fn former_process_cannot_change_the_kafka_address() {
+    let mut cluster = three_nodes(Version::V3);
+    assert_refused(&mut cluster, &advertise(1), Refusal::StaleIncarnation);
+    run(&mut cluster, &advertise(2));
+    let cluster = Cluster::decode_snapshot(cluster.encode_snapshot()).unwrap();
+    assert_eq!(cluster.kafka_address(NodeId(1), 0).map(NodeAddress::as_str), Some("h:9092"));
+    assert_eq!(cluster.kafka_address(NodeId(1), 1), None);
+}
+
+#[test]
+fn addresses_and_manage_grants_need_version_3() {
+    let (mut cluster, manage) = (three_nodes(Version(2)), grant("ann", Operation::Manage, "a*"));
+    assert_refused(&mut cluster, &advertise(2), Refusal::UnknownCommand);
+    assert_refused(&mut cluster, &manage, Refusal::UnknownCommand);
+    run(&mut cluster, &Command::Upgrade { to: Version::V3 });
+    run(&mut cluster, &manage);
+    let cluster = Cluster::decode_snapshot(cluster.encode_snapshot()).unwrap();
+    assert_eq!(Operation::ALL.map(|it| cluster.is_granted("ann", it, "ab")), [false, false, false, true]);
+}
+
+#[test]
+fn group_grants_take_any_printable_name_from_version_3() {
+    let (mut cluster, of) = (three_nodes(Version(2)), |pattern| grant("ann", Operation::Group, pattern));
+    assert_refused(&mut cluster, &of("a b"), Refusal::UnknownCommand);
+    run(&mut cluster, &Command::Upgrade { to: Version::V3 });
+    for bad in ["", "a\n", "a*b"] {
+        assert_refused(&mut cluster, &of(bad), Refusal::InvalidPattern);
+    }
+    for good in ["a b", "ä*"] {
+        run(&mut cluster, &of(good));
+    }
+    let cluster = Cluster::decode_snapshot(cluster.encode_snapshot()).unwrap();
+    // The last name shares half a character with the prefix.
+    assert_eq!(
+        ["a b", "äx", "ö"].map(|it| cluster.is_granted("ann", Operation::Group, it)),
+        [true, true, false]
+    );
+}

@@ -1,0 +1,230 @@
+//! Partition offsets, and the three kinds of topic.
+
+use proptest::prelude::*;
+
+use super::range_removal::{REMOVE, apply, expire, id, leaves, topic_at, write};
+use super::*;
+
+const UNPIN: Command = Command::UnpinTopic { topic: TOPIC };
+
+fn pin(is_implicit: bool) -> Command {
+    Command::PinTopic { topic: TOPIC, pin: Pin { user: "ann".to_owned(), at: WallTime(7), is_implicit } }
+}
+
+fn create_fixed(ranges: u32) -> Command {
+    let create = CreateTopic { name: "orders".into(), id: TOPIC, keyspace_bits: 14, key_hash: 2 };
+    Command::CreateTopicWith { create, ranges, settings: Settings::default() }
+}
+
+fn fixed(partitions: u32) -> Vnode {
+    let mut vnode = Vnode::new(Version::V3);
+    apply(&mut vnode, create_fixed(partitions));
+    vnode
+}
+
+fn add(total: u32) -> Command {
+    Command::AddPartitions { topic: TOPIC, total }
+}
+
+fn restored(vnode: &Vnode) -> Vnode {
+    let segments = vnode.segments().map(|(id, row)| (id, row.clone())).collect();
+    Export::decode(vnode.export(TOPIC).unwrap().encode_restored(TOPIC, None, &segments)).unwrap().into_vnode()
+}
+
+/// Every record in the order of its append. A partition's offsets count those whose range covers it.
+type Log = Vec<SpanPosition>;
+
+fn appended(log: &Log, range: RangeId) -> u64 {
+    log.iter().filter(|record| record.range == range.seq).count() as u64
+}
+
+fn append(vnode: &mut Vnode, log: &mut Log, range: RangeId) {
+    let Range { span, next_segment_seq: seq, sealed_end: start, .. } = *vnode.range(range).unwrap();
+    let (segment, replicas, opened_at) = (SegmentId { range, seq }, vec![NodeId(1)], WallTime(1));
+    run(vnode, &Command::RegisterSegment(RegisterSegment { segment, start, replicas, opened_at }));
+    if vnode.active_segment(range).is_some() {
+        log.push(SpanPosition { range: range.seq, span, next: Offset(appended(log, range)) });
+    }
+}
+
+fn close(vnode: &mut Vnode, log: &Log, range: RangeId) {
+    let Some((segment, row)) = vnode.active_segment(range) else { return };
+    let Command::SealSegment(seal) = seal(0, appended(log, range) - row.start.0) else { unreachable!() };
+    apply(vnode, Command::SealSegment(SealSegment { segment, ..seal }));
+}
+
+fn check_offsets(vnode: &Vnode, log: &Log) {
+    let topic = vnode.topic(TOPIC).unwrap();
+    assert!(vnode.chain(TOPIC, topic.partition_count() as u32).is_none());
+    for Partition { number, span, .. } in topic.partitions() {
+        let chain = vnode.chain(TOPIC, number).unwrap();
+        let records: Vec<_> = log.iter().filter(|record| record.span.covers(span)).collect();
+        for (offset, &&record) in (0..).zip(&records) {
+            assert_eq!(chain.position_at(offset), SpanPosition { span, ..record });
+            assert_eq!(chain.offset_of(&[record]), Some(offset));
+            let is_kept = !vnode.is_range_removed(id(record.range.0));
+            let found = chain.locate(offset).map(|link| (link.range_offset(offset), link.is_shared));
+            assert_eq!(found, is_kept.then_some((record.next, record.span != span)));
+        }
+        let (tail, end) = (chain.tail(), records.len() as u64);
+        assert_eq!(tail.partition_offset(Offset(appended(log, tail.range))), end);
+        assert_eq!(chain.links().last(), Some(tail));
+        assert!(chain.links().all(|link| chain.link(link.range.seq) == Some(link)));
+        assert_eq!(chain.link(chain.leaf().seq).is_some(), chain.leaf() == tail.range);
+        assert!(chain.write_target().is_none_or(|link| !link.is_shared && link.range == chain.leaf()));
+        for offset in [0, end, end + 9] {
+            let position = chain.position_at(offset);
+            assert!(vnode.is_valid_position(TOPIC, &position));
+            assert_eq!(chain.offset_of(&[position]), Some(offset));
+        }
+    }
+    assert_eq!(&Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap(), vnode);
+}
+
+proptest! {
+    #[test]
+    fn a_record_keeps_its_offset_through_splits_merges_pins_and_removals(
+        is_fixed in prop::bool::weighted(0.1),
+        steps in prop::collection::vec((0..20_u8, 0..64_usize), 0..60),
+    ) {
+        let (vnode, log) = (&mut if is_fixed { fixed(3) } else { topic_at(Version::V3, 3) }, &mut Log::new());
+        let open = |vnode: &Vnode| Vec::from_iter(vnode.active_segments().map(|(id, _)| id.range));
+        for (kind, pick) in steps {
+            let (leaves, open) = (leaves(vnode), open(vnode));
+            let [a, b] = [pick, pick + 1].map(|at| leaves[at % leaves.len()]);
+            // It may be retired: its primary goes on until it hears of that.
+            let writing = open.get(pick % open.len().max(1)).copied().unwrap_or(a);
+            match kind {
+                0 if is_fixed => _ = run(vnode, &add(pick as u32 % 8)),
+                0 => _ = run(vnode, &Command::SplitByLoad { range: a }),
+                1 => _ = run(vnode, &Command::ForceSplit { range: a }),
+                2..6 => _ = run(vnode, &Command::MergeRanges { a, b }),
+                6..9 => append(vnode, log, a),
+                9 => append(vnode, log, writing),
+                10..14 => close(vnode, log, writing),
+                14 => _ = run(vnode, &pin(pick % 2 == 0)),
+                15..17 => _ = run(vnode, &UNPIN),
+                17 => expire(vnode, |(_, segment)| !segment.is_active()),
+                _ => apply(vnode, REMOVE),
+            }
+            if pick % 4 == 0 {
+                check_offsets(vnode, log);
+            }
+        }
+        open(vnode).into_iter().for_each(|range| close(vnode, log, range));
+        check_offsets(vnode, log);
+        prop_assert_eq!(restored(vnode).export(TOPIC), vnode.export(TOPIC));
+    }
+}
+
+#[test]
+fn pin_undoes_merges_and_yields_only_to_force() {
+    let vnode = &mut topic_at(Version::V3, 4);
+    write(vnode, ROOT, 5, 1);
+    apply(vnode, Command::SplitRange { range: ROOT });
+    write(vnode, id(2), 2, 1);
+    apply(vnode, Command::MergeRanges { a: id(1), b: id(2) });
+    let target = |vnode: &Vnode, number| {
+        vnode.chain(TOPIC, number)?.write_target().map(|link| (link.range.seq.0, link.base))
+    };
+    assert_eq!(target(vnode, 0), None);
+    assert_eq!(run(vnode, &pin(true)), Reply::TopicPinned { replaced: vec![id(3)] });
+    assert_eq!(run(vnode, &pin(false)), Reply::TopicAltered);
+    let (a, b) = (id(4), id(5));
+    for command in [
+        Command::SplitRange { range: a },
+        Command::SplitByLoad { range: a },
+        Command::MergeRanges { a, b },
+        Command::MergeByLoad { a, b },
+    ] {
+        assert_refused(vnode, &command, Refusal::Pinned);
+    }
+    assert_refused(vnode, &add(3), Refusal::NotFixed);
+    apply(vnode, Command::ForceSplit { range: a });
+    assert_eq!([0, 1, 2].map(|number| target(vnode, number)), [(6, 5), (5, 7), (7, 5)].map(Some));
+    apply(vnode, UNPIN);
+    apply(vnode, Command::MergeRanges { a: id(6), b: id(7) });
+    assert!(vnode.topic(TOPIC).unwrap().has_unrouted_keys());
+}
+
+#[test]
+fn automatic_split_prevents_an_implicit_pin_even_after_its_rows_are_gone() {
+    let mut old = topic_at(Version(2), 4);
+    apply(&mut old, Command::SplitByLoad { range: ROOT });
+    apply(&mut old, Command::MergeByLoad { a: id(1), b: id(2) });
+    assert_refused(&mut old, &pin(false), Refusal::UnknownCommand);
+    let mut vnode = old;
+    for command in [Command::Upgrade { to: Version::V3 }, REMOVE] {
+        apply(&mut vnode, command);
+        vnode = Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap();
+        assert_refused(&mut vnode, &pin(true), Refusal::SplitByLoad);
+    }
+    assert_eq!(run(&mut vnode, &pin(false)), Reply::TopicPinned { replaced: vec![id(3)] });
+}
+
+#[test]
+fn fixed_topic_only_grows() {
+    let vnode = &mut fixed(3);
+    assert_eq!(vnode.export(TOPIC).unwrap().version(), Version::V3);
+    for command in [Command::ForceSplit { range: ROOT }, Command::MergeRanges { a: ROOT, b: id(1) }, UNPIN] {
+        assert_refused(vnode, &command, Refusal::Fixed);
+    }
+    [0, 3, 16_385]
+        .into_iter()
+        .for_each(|total| assert_refused(vnode, &add(total), Refusal::InvalidPartitions));
+    let fourth = SpanPosition { range: RangeSeq(3), ..span_position(3, 4, 0) };
+    assert!(!vnode.is_valid_position(TOPIC, &fourth));
+    apply(vnode, add(5));
+    assert_eq!(vnode.chain(TOPIC, 3).unwrap().position_at(0), fourth);
+    let topic = vnode.topic(TOPIC).unwrap();
+    assert_eq!((topic.partition_count(), topic.keyspace.routed_size(topic.key_hash)), (5, 3));
+    apply(vnode, Command::SealTopic { topic: TOPIC });
+    assert_refused(vnode, &add(6), Refusal::Sealed);
+}
+
+#[test]
+fn recovery_adds_lost_partitions() {
+    let (mut vnode, node, now) = (fixed(1), NodeId(1), WallTime(9));
+    let segment = SegmentId { range: id(2), seq: SegmentSeq(0) };
+    let replica =
+        LocalReplica { base: Offset(0), end: Offset(5), bytes: 1, sample_key: None, has_kafka_batch: false };
+    let (best, holders) = ([(segment, replica)].into(), [(segment, vec![node])].into());
+    let mut recovered = Vnode::new(Version::V3);
+    assert!(recovered.recover_topic(&vnode, TOPIC, &best, Survivor { node, former_peers: [None; 2], now }));
+    let inventory = Inventory { best, holders, gone: Vec::new(), replication_factor: 1, now };
+    assert!(vnode.adopt_replicas(&inventory, None).is_empty());
+    assert!(vnode.segment(segment).is_some() && leaves(&vnode).len() == 3);
+    assert_eq!(recovered.export(TOPIC), vnode.export(TOPIC));
+}
+
+#[test]
+fn recovery_redoes_a_lost_pin_but_keeps_an_unpin() {
+    for (has_kafka_batch, commands, expected) in [
+        (true, vec![], TopicKind::Pinned),
+        (false, vec![], TopicKind::Elastic),
+        (true, vec![pin(true), UNPIN], TopicKind::Elastic),
+    ] {
+        let (mut stale, mut recovered) = (Vnode::new(Version::V3), Vnode::new(Version::V3));
+        run(&mut stale, &create("orders", TOPIC, 16));
+        commands.iter().for_each(|command| _ = run(&mut stale, command));
+        let replica =
+            LocalReplica { base: Offset(0), end: Offset(5), bytes: 1, sample_key: None, has_kafka_batch };
+        let replicas = [(SegmentId { range: id(0), seq: SegmentSeq(0) }, replica)].into();
+        let survivor = Survivor { node: NodeId(1), former_peers: [None; 2], now: WallTime(9) };
+        assert!(recovered.recover_topic(&stale, TOPIC, &replicas, survivor));
+        assert_eq!(recovered.topic(TOPIC).unwrap().kind(), expected);
+    }
+}
+
+#[test]
+fn mutated_snapshot_of_a_fixed_topic_is_refused_or_usable() {
+    let good = fixed(3).encode_snapshot();
+    for (at, flip) in (0..good.len()).flat_map(|at| [1, 2, 0x80].map(|flip| (at, flip))) {
+        let mut bytes = good.to_vec();
+        bytes[at] ^= flip;
+        let Ok(mut state) = Vnode::decode_snapshot(bytes.into()) else { continue };
+        run(&mut state, &add(5));
+        assert_eq!(state.chain(TOPIC, 2).unwrap().tail().range, id(2));
+        assert_eq!(Vnode::decode_snapshot(state.encode_snapshot()), Ok(state));
+    }
+}

@@ -1,0 +1,137 @@
+//! Kafka's committed offsets: what they return, where they put native readers, and what fences them.
+
+use super::*;
+
+fn upgraded() -> Vnode {
+    let mut vnode = vnode();
+    run(&mut vnode, &Command::Upgrade { to: Version::V3 });
+    vnode
+}
+
+fn g() -> GroupName {
+    GroupName::new(b"g").unwrap()
+}
+
+fn sent(offset: i64) -> Option<CommittedOffset> {
+    Some(CommittedOffset { offset, has_leader_epoch: true, metadata: "m".into() })
+}
+
+fn change_at(
+    vnode: &mut Vnode,
+    order: (u64, u64),
+    partition: u32,
+    to: Option<CommittedOffset>,
+) -> Result<(), Refusal> {
+    let order = CommitOrder { coordinator_epoch: order.0, sequence: order.1 };
+    let kafka = Some(Box::new(OffsetChanges { order, offsets: [(partition, to)].into() }));
+    let reset_epoch = vnode.reset_epoch(TOPIC);
+    let commits =
+        vec![Commit { kafka, reset_epoch, ..Commit::new(TOPIC, "g".into(), Vec::new(), WallTime(3)) }];
+    let Reply::PositionsCommitted(results) = run(vnode, &Command::CommitWithEpochs { commits }) else {
+        panic!()
+    };
+    assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).as_ref(), Ok(&*vnode));
+    results[0]
+}
+
+fn change(vnode: &mut Vnode, partition: u32, to: Option<CommittedOffset>) {
+    change_at(vnode, (1, vnode.applied().0), partition, to).unwrap();
+}
+
+fn offsets(vnode: &Vnode) -> [Option<CommittedOffset>; 2] {
+    [0, 1].map(|partition| vnode.committed_offset(TOPIC, &g(), partition))
+}
+
+fn split_at_ten(vnode: &mut Vnode) {
+    for command in [register(0, 0), seal(0, 10), Command::SplitRange { range: ROOT }] {
+        assert!(!matches!(run(vnode, &command), Reply::Refused(_)));
+    }
+}
+
+#[test]
+fn any_offset_comes_back_as_sent_and_counts_against_the_budget() {
+    let mut vnode = upgraded();
+    for offset in [0, 7, i64::MAX, -1, i64::MIN] {
+        change(&mut vnode, 0, sent(offset));
+        assert_eq!(offsets(&vnode), [sent(offset), None]);
+    }
+    assert_eq!(positions(&vnode, "g"), [span_position(0, 16, 0)]);
+    assert_eq!(vnode.export(TOPIC).unwrap().version(), Version::V3);
+    let before = vnode.position_usage().bytes();
+    change(
+        &mut vnode,
+        0,
+        Some(CommittedOffset { offset: 1, has_leader_epoch: false, metadata: "m".repeat(4096).into() }),
+    );
+    assert_eq!(vnode.position_usage().bytes(), before + 4095);
+    change(&mut vnode, 0, None);
+    assert_eq!(vnode.tables, upgraded().tables);
+}
+
+#[test]
+fn new_partition_inherits_the_offset_and_later_commits_leave_it_alone() {
+    let mut vnode = upgraded();
+    change(&mut vnode, 0, sent(4));
+    split_at_ten(&mut vnode);
+    assert_eq!(offsets(&vnode), [sent(4), sent(4)]);
+    change(&mut vnode, 0, sent(13));
+    assert_eq!(offsets(&vnode), [sent(13), sent(4)]);
+    let in_child = SpanPosition { range: RangeSeq(1), ..span_position(0, 8, 3) };
+    assert_eq!(positions(&vnode, "g"), [in_child, span_position(8, 16, 4)]);
+    change(&mut vnode, 1, None);
+    assert_eq!((offsets(&vnode), positions(&vnode, "g")), ([sent(13), None], vec![in_child]));
+}
+
+#[test]
+fn native_commit_replaces_the_offsets_that_it_covers_and_ends_expiry() {
+    let mut vnode = upgraded();
+    change(&mut vnode, 0, sent(4));
+    split_at_ten(&mut vnode);
+    assert_eq!(vnode.expirable_since(TOPIC, &g()), Some(WallTime(3)));
+    run(&mut vnode, &commit("g", vec![SpanPosition { range: RangeSeq(2), ..span_position(8, 16, 2) }]));
+    assert_eq!(offsets(&vnode), [sent(4), Some(CommittedOffset::new(12))]);
+    change(&mut vnode, 1, sent(13));
+    assert_eq!(vnode.expirable_since(TOPIC, &g()), None);
+}
+
+#[test]
+fn commit_of_a_former_coordinator_or_an_overtaken_one_is_refused() {
+    let mut vnode = upgraded();
+    change_at(&mut vnode, (2, 5), 0, sent(9)).unwrap();
+    for order in [(1, 9), (2, 4), (2, 5)] {
+        assert_eq!(change_at(&mut vnode, order, 0, sent(1)), Err(Refusal::StaleCommit));
+    }
+    assert_eq!(change_at(&mut vnode, (3, 0), 1, sent(1)), Err(Refusal::InvalidPosition));
+    assert_eq!(offsets(&vnode), [sent(9), None]);
+    assert_eq!(change_at(&mut vnode, (3, 0), 0, sent(1)), Ok(()));
+}
+
+#[test]
+fn group_commits_again_after_a_reset_or_a_deletion() {
+    for (to, rows_left) in [(vec![span_position(0, 16, 0)], 1), (Vec::new(), 0)] {
+        let mut vnode = upgraded();
+        change(&mut vnode, 0, sent(4));
+        let reset = Command::ResetGroup(Commit::new(TOPIC, "g".into(), to, WallTime(3)));
+        assert_eq!(run(&mut vnode, &reset), Reply::GroupReset);
+        change(&mut vnode, 0, sent(5));
+        assert_eq!(offsets(&vnode), [sent(5), None]);
+        change(&mut vnode, 0, None);
+        assert_eq!((offsets(&vnode), vnode.position_usage().groups), ([None, None], rows_left));
+    }
+}
+
+#[test]
+fn restore_keeps_offsets_within_the_records_and_forgets_the_epoch() {
+    let mut vnode = upgraded();
+    split_at_ten(&mut vnode);
+    change(&mut vnode, 0, sent(4));
+    change(&mut vnode, 1, sent(15));
+    let export = Export::decode(vnode.export(TOPIC).unwrap().encode()).unwrap();
+    let segments = export.segments().map(|(id, segment)| (id, segment.clone())).collect();
+    let restored = Export::decode(export.encode_restored(TOPIC, None, &segments)).unwrap();
+    let mut vnode = Vnode::new(Version::V3);
+    run(&mut vnode, &Command::RestoreTopic(Box::new(restored)));
+    assert_eq!(offsets(&vnode), [sent(4), Some(CommittedOffset::new(10))]);
+    assert_eq!(vnode.expirable_since(TOPIC, &g()), None);
+    assert_eq!(change_at(&mut vnode, (1, 0), 0, sent(5)), Ok(()));
+}

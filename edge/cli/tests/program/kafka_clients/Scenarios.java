@@ -1,0 +1,205 @@
+import java.time.Duration;
+import java.util.*;
+import java.util.concurrent.*;
+import org.apache.kafka.clients.admin.*;
+import org.apache.kafka.clients.consumer.*;
+import org.apache.kafka.clients.producer.*;
+import org.apache.kafka.common.*;
+import org.apache.kafka.common.errors.*;
+import org.apache.kafka.common.serialization.*;
+
+/** Scenarios with the Java client, which logs in with SCRAM over TLS. mod.rs starts the broker. */
+class Scenarios {
+    static final int KEYS = 32;
+
+    public static void main(String[] arguments) throws Exception {
+        Thread main = Thread.currentThread();
+        // The interruption ends any call of the client with a stack trace.
+        CompletableFuture.delayedExecutor(3, TimeUnit.MINUTES).execute(main::interrupt);
+        try (Admin admin = Admin.create(settings())) {
+            eachProtocolReadsWhatTheOtherWrote(admin);
+            pipelinedBatchesKeepTheirOrderAndShareTheNativeKeyHash(admin);
+            groupsFollowASplitAndAMerge(admin);
+            transactionsAreRefusedAtOnce();
+        }
+    }
+
+    static void eachProtocolReadsWhatTheOtherWrote(Admin admin) throws Exception {
+        admin.createTopics(List.of(new NewTopic("records", 1, (short) 1))).all().get();
+        String json = "";
+        List<String> written = new ArrayList<>();
+        for (String codec : List.of("gzip", "snappy", "lz4", "zstd")) {
+            long time = written.size();
+            try (var producer = producer("compression.type=" + codec)) {
+                var record = new ProducerRecord<>("records", 0, time, codec, "v");
+                record.headers().add("a", "1".getBytes()).add("a", "2".getBytes());
+                producer.send(record);
+                var tombstone = new ProducerRecord<String, String>("records", 0, time + 1, codec, null);
+                equal(producer.send(tombstone).get().offset(), time + 1);
+            }
+            written.addAll(List.of(codec + " v " + time + " a=1 a=2", codec + " null " + (time + 1)));
+            json += """
+                {"key":"%s","value":"v","timestamp":%d,"headers":[["a","1"],["a","2"]]}
+                {"key":"%s","value":"","timestamp":%d,"headers":[["malachi-tombstone",""]]}
+                """.formatted(codec, time, codec, time + 1);
+        }
+        equal(malachi("consume records --json", ""), json);
+        malachi("produce records --format json -z zstd", json);
+        written.addAll(List.copyOf(written));
+
+        try (var consumer = consumer()) {
+            var partition = new TopicPartition("records", 0);
+            consumer.assign(List.of(partition));
+            List<String> read = new ArrayList<>();
+            while (read.size() < written.size()) {
+                for (var record : consumer.poll(Duration.ofSeconds(1))) {
+                    String line = record.key() + " " + record.value() + " " + record.timestamp();
+                    for (var header : record.headers()) {
+                        line += " " + header.key() + "=" + new String(header.value());
+                    }
+                    read.add(line);
+                }
+            }
+            equal(read, written);
+            equal(consumer.offsetsForTimes(Map.of(partition, 5L)).get(partition).offset(), 5L);
+            equal(consumer.offsetsForTimes(Map.of(partition, 8L)).get(partition), null);
+        }
+    }
+
+    /** Unlike librdkafka, this client fails if responses leave out of order. */
+    static void pipelinedBatchesKeepTheirOrderAndShareTheNativeKeyHash(Admin admin) throws Exception {
+        admin.createTopics(List.of(new NewTopic("fixed", 3, (short) 1))).all().get();
+        writeNatively("fixed", 0);
+        try (var producer = producer("enable.idempotence=true", "batch.size=100", "linger.ms=0")) {
+            List<Future<RecordMetadata>> sends = new ArrayList<>();
+            for (int index = KEYS; index < 9 * KEYS; index++) {
+                var record = new ProducerRecord<>("fixed", "key-" + index % KEYS, "" + index / KEYS);
+                sends.add(producer.send(record));
+            }
+            for (var send : sends) send.get();
+        }
+        writeNatively("fixed", 9);
+        var member = new Member("fixed", "group.id=static", "group.instance.id=only");
+        readUpTo(10, List.of(member));
+        equal(member.deliveries, 10 * KEYS);
+        member.consumer.close();
+        // A static member does not leave.
+        fails(GroupNotEmptyException.class, () -> admin.deleteConsumerGroups(List.of("static")).all().get());
+    }
+
+    static void groupsFollowASplitAndAMerge(Admin admin) throws Exception {
+        malachi("topic create elastic", "");
+        String quick = "heartbeat.interval.ms=100";
+        String cooperative = "partition.assignment.strategy=" + CooperativeStickyAssignor.class.getName();
+        var members = List.of(
+            new Member("elastic", "group.id=eager", quick),
+            new Member("elastic", "group.id=cooperative", quick, cooperative),
+            new Member("elastic", "group.id=kip-848", "group.protocol=consumer"));
+        int number = 0;
+        writeNatively("elastic", number++);
+        readUpTo(number, members);
+        for (String change : List.of("split elastic 0", "merge elastic 1 2")) {
+            writeNatively("elastic", number++);
+            malachi("range " + change, "");
+            writeNatively("elastic", number++);
+            readUpTo(number, members);
+        }
+        for (Member member : members) {
+            String group = member.consumer.groupMetadata().groupId();
+            var description = admin.describeConsumerGroups(List.of(group)).all().get().get(group);
+            equal(description.members().iterator().next().assignment().topicPartitions().size(), 2);
+            member.consumer.close();
+            equal(malachi("consume elastic -g " + group, ""), "");
+        }
+    }
+
+    /** A retriable error would end as a timeout instead. */
+    static void transactionsAreRefusedAtOnce() {
+        try (var producer = producer("transactional.id=x")) {
+            Runnable start = producer::initTransactions;
+            fails(TransactionalIdAuthorizationException.class, Executors.callable(start));
+        }
+    }
+
+    /** Reads numbered records. One may come again, but never before its key's earlier ones. */
+    static class Member {
+        final Consumer<String, String> consumer;
+        final Map<String, Integer> counts = new HashMap<>();
+        int deliveries;
+
+        Member(String topic, String... settings) {
+            consumer = consumer(settings);
+            consumer.subscribe(List.of(topic));
+        }
+
+        void poll() {
+            for (var record : consumer.poll(Duration.ofMillis(20))) {
+                int number = Integer.parseInt(record.value()), next = counts.getOrDefault(record.key(), 0);
+                if (number > next) throw new AssertionError("expected " + next + ", read " + record);
+                counts.put(record.key(), Math.max(next, number + 1));
+                deliveries++;
+            }
+        }
+    }
+
+    static void readUpTo(int count, List<Member> members) {
+        while (members.stream().anyMatch(it -> Collections.frequency(it.counts.values(), count) < KEYS)) {
+            members.forEach(Member::poll);
+        }
+    }
+
+    static void writeNatively(String topic, int number) throws Exception {
+        String lines = "";
+        for (int key = 0; key < KEYS; key++) lines += "key-" + key + "\t" + number + "\n";
+        malachi("produce " + topic + " --format kv", lines);
+    }
+
+    static String malachi(String line, String input) throws Exception {
+        var command = new ProcessBuilder(System.getenv("MALACHI"));
+        command.command().addAll(List.of((line + " --ca ca.pem").split(" ")));
+        Process process = command.redirectError(ProcessBuilder.Redirect.INHERIT).start();
+        try (var stdin = process.getOutputStream()) {
+            stdin.write(input.getBytes());
+        }
+        // The output fits in the pipe.
+        equal(process.waitFor(), 0);
+        return new String(process.getInputStream().readAllBytes());
+    }
+
+    static Producer<String, String> producer(String... settings) {
+        return new KafkaProducer<>(settings(settings), new StringSerializer(), new StringSerializer());
+    }
+
+    static Consumer<String, String> consumer(String... settings) {
+        return new KafkaConsumer<>(settings(settings), new StringDeserializer(), new StringDeserializer());
+    }
+
+    static Map<String, Object> settings(String... more) {
+        Map<String, Object> settings = new HashMap<>(Map.of(
+            "bootstrap.servers", System.getenv("BOOTSTRAP"),
+            "security.protocol", "SASL_SSL",
+            "ssl.truststore.type", "PEM",
+            "ssl.truststore.location", "ca.pem",
+            "sasl.mechanism", "SCRAM-SHA-512",
+            "sasl.jaas.config", "org.apache.kafka.common.security.scram.ScramLoginModule required"
+                + " username=admin password=admin123;",
+            "auto.offset.reset", "earliest",
+            "fetch.max.wait.ms", "50"));
+        for (String setting : more) settings.put(setting.split("=")[0], setting.split("=")[1]);
+        return settings;
+    }
+
+    static void equal(Object actual, Object expected) {
+        if (!Objects.equals(actual, expected)) throw new AssertionError(actual + ", expected " + expected);
+    }
+
+    static void fails(Class<?> expected, Callable<?> call) {
+        try {
+            call.call();
+        } catch (Exception error) {
+            if (expected.isInstance(error) || expected.isInstance(error.getCause())) return;
+            throw new AssertionError("expected " + expected, error);
+        }
+        throw new AssertionError("no error, expected " + expected);
+    }
+}

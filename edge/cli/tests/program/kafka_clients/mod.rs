@@ -1,0 +1,91 @@
+//! Unmodified Kafka clients against a real broker. `make test-kafka` runs their own, much longer suites.
+//!
+//! The scenarios are in `scenarios.py` and `Scenarios.java`. Each runs in the broker's directory, with the
+//! Kafka address in `BOOTSTRAP`, and in `MALACHI` the binary that it uses as the native client.
+
+pub(crate) mod install;
+
+use std::process::Command;
+
+use crate::process::{Fixture, ports};
+use crate::shell::{assert_ok, text};
+
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/kafka_clients");
+
+/// Runs `client` against a new broker.
+fn run(fixture: Fixture, client: &mut Command) {
+    let [port] = ports::allocate();
+    let fixture = fixture
+        .with("MALACHI_KAFKA_PORT", &port.to_string())
+        .with("MALACHI_KAFKA_GROUP_INITIAL_DELAY_MS", "0");
+    let _broker = fixture.start();
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MALACHI_")) {
+        client.env_remove(name);
+    }
+    let output = client
+        .current_dir(&fixture.dir)
+        .env("BOOTSTRAP", format!("{}:{port}", fixture.host))
+        .env("MALACHI", env!("CARGO_BIN_EXE_malachi"))
+        .env("MALACHI_PROFILE", "none")
+        .env("MALACHI_HOST", &fixture.host)
+        .env("MALACHI_PORT", fixture.port.to_string())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+}
+
+fn python(fixture: Fixture, scenario: &str) {
+    // Isolated mode ignores `PYTHONOPTIMIZE`, which would remove the assertions.
+    run(fixture, install::python().args(["-I", &format!("{SOURCES}/scenarios.py"), scenario]));
+}
+
+/// A broker that demands TLS and a login. Its CA is in `ca.pem`.
+fn secured() -> Fixture {
+    let fixture = Fixture::new();
+    let mut init = fixture.command(&["cert", "init", "--dir", ".", "n1=127.0.0.1"]);
+    assert_ok(&init.current_dir(&fixture.dir).output().unwrap());
+    let dir = fixture.dir.path().display().to_string();
+    fixture
+        .with("MALACHI_ENABLE_TLS", "true")
+        .with("MALACHI_TLS_CERTFILE", &format!("{dir}/n1.pem"))
+        .with("MALACHI_TLS_KEYFILE", &format!("{dir}/n1-key.pem"))
+        .with("MALACHI_KAFKA_ANONYMOUS_USER", "none")
+        .with("MALACHI_KAFKA_SCRAM", "true")
+}
+
+#[test]
+#[ignore = "needs kcat, python"]
+fn kcat_lists_writes_reads_and_resumes_as_a_group() {
+    python(Fixture::new().with_shared_thread(), "kcat_session");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn each_protocol_reads_what_the_other_wrote_and_finds_it_by_time() {
+    python(Fixture::new(), "records");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn every_kind_of_group_hands_over_partitions_with_their_offsets() {
+    python(Fixture::new(), "groups");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn groups_follow_splits_and_merges_in_key_order() {
+    python(Fixture::new(), "splits_and_merges");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn administration_and_logins_work_over_tls() {
+    python(secured(), "administration");
+}
+
+/// One test, because a JVM takes seconds to start.
+#[test]
+#[ignore = "needs java, python"]
+fn java_client_works_over_tls() {
+    run(secured(), install::java().arg(format!("{SOURCES}/Scenarios.java")));
+}

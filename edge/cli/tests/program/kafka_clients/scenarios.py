@@ -1,0 +1,300 @@
+"""Scenarios with kcat and confluent-kafka. The argument names one, and mod.rs starts its broker."""
+
+import faulthandler
+import json
+import os
+import subprocess
+import sys
+import time
+from collections import Counter
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import (
+    AclBinding,
+    AclBindingFilter,
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+    OffsetSpec,
+)
+
+DEADLINE_SECONDS = 60
+BOOTSTRAP = os.environ["BOOTSTRAP"]
+BROKER = {"bootstrap.servers": BOOTSTRAP}
+CODECS = ["gzip", "snappy", "lz4", "zstd"]
+# librdkafka sends a batch uncompressed unless compression makes it smaller.
+COMPRESSIBLE = "abc" * 20_000
+CLASSIC = {"heartbeat.interval.ms": 100}
+GROUPS = {
+    "eager": CLASSIC,
+    "cooperative": CLASSIC | {"partition.assignment.strategy": "cooperative-sticky"},
+    "kip-848": {"group.protocol": "consumer"},
+}
+
+
+def kcat_session():
+    def kcat(line, stdin=""):
+        return run(["kcat", "-b", BOOTSTRAP, *line.split()], stdin)
+
+    for codec in CODECS:
+        lines = f"{codec}:{COMPRESSIBLE}\ngone:\n"
+        log = kcat(f"-P -t t -K: -Z -H a=1 -H a=2 -z {codec} -X enable.idempotence=true -d msg", lines).stderr
+        assert f", {codec})" in log, f"kcat did not compress: {log}"
+    assert 'topic "t" with 1 partitions' in kcat("-L").stdout
+    written = "".join(f"{codec}\t{COMPRESSIBLE}\ngone\t\n" for codec in CODECS)
+    equal(malachi("consume t --format kv"), written)
+
+    read = r"-G g -X auto.offset.reset=earliest -e -Z -f %k:%s:%h\n t"
+    equal(kcat(read).stdout, "".join(f"{it}:{COMPRESSIBLE}:a=1,a=2\ngone:NULL:a=1,a=2\n" for it in CODECS))
+    malachi("produce t -k k -H b=3", "native")
+    equal(kcat(read).stdout, "k:native:b=3\n")
+    equal(kcat("-C -t t -o -1 -e -f %o:%s").stdout, "8:native")
+    equal(malachi("consume t -g g"), "")
+
+
+def records():
+    def batch(start):
+        """Key, value, timestamp and headers. The timestamps are not in order."""
+        return [
+            (b"k", COMPRESSIBLE.encode(), start + 10, [("a", b"1"), ("a", b"2")]),
+            (b"k", None, start + 30, []),
+            (None, b"", start + 20, [("empty", b"")]),
+        ]
+
+    def native(key, value, timestamp, headers):
+        headers = [[name, it.decode()] for name, it in headers]
+        headers += [["malachi-tombstone", ""]] if value is None else []
+        record = {"value": (value or b"").decode(), "timestamp": timestamp}
+        return record | ({"key": key.decode()} if key else {}) | ({"headers": headers} if headers else {})
+
+    malachi("topic create t")
+    written, offsets = [], []
+    for codec in ["none", "lz4", "zstd"]:
+        written += batch(len(written) * 100)
+        malachi(
+            f"produce t --format json -z {codec}", "\n".join(json.dumps(native(*it)) for it in written[-3:])
+        )
+    for codec in ["none", *CODECS]:
+        written += batch(len(written) * 100)
+        statistics = []
+        settings = {"compression.type": codec, "enable.idempotence": True, "linger.ms": 10_000}
+        producer = Producer(BROKER | settings | {"statistics.interval.ms": 50, "stats_cb": statistics.append})
+        for key, value, timestamp, headers in written[-3:]:
+            producer.produce(
+                "t",
+                value,
+                key,
+                timestamp=timestamp,
+                headers=headers,
+                on_delivery=lambda error, record: offsets.append(error or record.offset()),
+            )
+        equal(producer.flush(DEADLINE_SECONDS), 0)
+        statistics.clear()
+        while len(statistics) < 2:
+            producer.poll(0.05)
+        equal(json.loads(statistics[-1])["tx_bytes"] < len(COMPRESSIBLE), codec != "none")
+    equal(offsets, list(range(9, 24)))
+
+    equal(
+        [json.loads(it) for it in malachi("consume t --json").splitlines()], [native(*it) for it in written]
+    )
+    group = Group("g", {"check.crcs": True})
+    consumer = group.join()
+    poll_until([group], lambda it: len(it.read) >= len(written))
+    equal([(it.key(), it.value(), it.timestamp()[1], it.headers() or []) for it in group.read], written)
+    equal([it.offset() for it in group.read], list(range(24)))
+
+    times = [timestamp for _, _, timestamp, _ in written]
+    for wanted in [*times, max(times) + 1]:
+        [found] = consumer.offsets_for_times([TopicPartition("t", 0, wanted)], DEADLINE_SECONDS)
+        equal(found.offset, next((offset for offset, it in enumerate(times) if it >= wanted), -1))
+
+    # A retriable error would end as a timeout instead.
+    producer = Producer(BROKER | {"transactional.id": "x"})
+    fails(
+        KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, lambda: producer.init_transactions(DEADLINE_SECONDS)
+    )
+
+
+def groups():
+    def change_members(change, shares):
+        """After the change, every group reads new records exactly once."""
+        for group in all_groups:
+            change(group)
+        poll_until(all_groups, lambda it: it.shares() == shares)
+        writer.write()
+        poll_until(all_groups, writer.was_read)
+        for group in all_groups:
+            equal((group.name, len(group.read)), (group.name, writer.counts.total()))
+            for member in group.members:
+                member.commit(asynchronous=False)
+
+    malachi("topic create t --fixed -p 4")
+    writer = NativeWriter()
+    all_groups = [Group(name, settings | {"enable.auto.commit": False}) for name, settings in GROUPS.items()]
+    static = {"group.instance.id": "second"}
+    change_members(Group.join, [4])
+    change_members(lambda it: it.join(static), [2, 2])
+    equal([group.revoked for group in all_groups], [4, 2, 2])
+    # A static member restarts, and the other one keeps its partitions meanwhile.
+    change_members(lambda it: (it.members.pop().close(), it.join(static)), [2, 2])
+    equal([group.revoked for group in all_groups], [6, 4, 4])
+    change_members(lambda it: it.members.pop(0).close(), [4])
+    for name in GROUPS:
+        assert name in malachi("group list t")
+
+
+def splits_and_merges():
+    malachi("topic create t")
+    writer = NativeWriter()
+    all_groups = [Group(name, settings) for name, settings in GROUPS.items()]
+    for group in all_groups * 2:
+        group.join()
+    writer.write()
+    poll_until(all_groups, writer.was_read)
+    for change, partitions in [("split t 0", 2), ("split t 2", 3), ("merge t 3 4", 3), ("merge t 1 5", 3)]:
+        # Nobody polls meanwhile, so unread records lie on both sides of the change.
+        writer.write()
+        malachi(f"range {change}")
+        writer.write()
+        poll_until(all_groups, lambda it, count=partitions: writer.was_read(it) and sum(it.shares()) == count)
+    replay = Group("replay", CLASSIC)
+    replay.join()
+    poll_until([replay], writer.was_read)
+    equal(len(replay.read), writer.counts.total())
+
+
+def administration():
+    def login(user, mechanism, password=None):
+        tls = {"security.protocol": "SASL_SSL", "ssl.ca.location": "ca.pem", "sasl.mechanism": mechanism}
+        return BROKER | tls | {"sasl.username": user, "sasl.password": password or f"{user}123"}
+
+    def result(futures):
+        [future] = futures.values()
+        return future.result(DEADLINE_SECONDS)
+
+    def send_as_consumer():
+        producer, errors = Producer(login("consumer", "SCRAM-SHA-256")), []
+        producer.produce("t", "v", partition=2, on_delivery=lambda error, _: errors.append(error))
+        equal(producer.flush(DEADLINE_SECONDS), 0)
+        return errors[0] and errors[0].code()
+
+    admin = AdminClient(login("admin", "PLAIN"))
+    result(admin.create_topics([NewTopic("t", 2, config={"retention.ms": "3600000"})]))
+    fails(KafkaError.TOPIC_ALREADY_EXISTS, lambda: result(admin.create_topics([NewTopic("t")])))
+    result(admin.create_partitions([NewPartitions("t", 3)]))
+    equal(sorted(admin.list_topics(timeout=DEADLINE_SECONDS).topics["t"].partitions), [0, 1, 2])
+
+    change = ConfigEntry("max.message.bytes", "54321", incremental_operation=AlterConfigOpType.SET)
+    result(admin.incremental_alter_configs([ConfigResource("topic", "t", incremental_configs=[change])]))
+    assert "54321" in malachi("topic describe t --json --ca ca.pem")
+    malachi("topic alter t --retention 2h --ca ca.pem")
+    configs = result(admin.describe_configs([ConfigResource("topic", "t")])).values()
+    changed = {it.name: it.value for it in configs if not it.is_default}
+    equal(changed, {"retention.ms": "7200000", "max.message.bytes": "54321"})
+
+    acl = ("topic", "t", "literal", "User:consumer", "*", "write", "allow")
+    result(admin.create_acls([AclBinding(*acl)]))
+    equal(send_as_consumer(), None)
+    equal(result(admin.delete_acls([AclBindingFilter(*acl)])), [AclBinding(*acl)])
+    equal(send_as_consumer(), KafkaError.TOPIC_AUTHORIZATION_FAILED)
+    equal(result(admin.list_offsets({TopicPartition("t", 2): OffsetSpec.latest()})).offset, 1)
+    equal(result(admin.delete_records([TopicPartition("t", 2, 1)])).low_watermark, 1)
+    equal(malachi("consume t --ca ca.pem"), "")
+    result(admin.delete_topics(["t"]))
+    equal(admin.list_topics(timeout=DEADLINE_SECONDS).topics, {})
+
+    errors = []
+    once = {"reconnect.backoff.ms": 60_000, "reconnect.backoff.max.ms": 60_000}
+    intruder = Producer(login("app", "PLAIN", "wrong") | once | {"error_cb": errors.append})
+    while not errors:
+        intruder.poll(0.05)
+    equal(errors[0].code(), KafkaError._AUTHENTICATION)
+
+
+class Group:
+    """Consumers of topic `t`. One thread polls them all, so `read` has the order of delivery."""
+
+    def __init__(self, name, settings):
+        quick = {"fetch.wait.max.ms": 50, "fetch.error.backoff.ms": 50}
+        self.settings = BROKER | quick | {"group.id": name, "auto.offset.reset": "earliest"} | settings
+        self.name, self.members, self.read, self.revoked = name, [], [], 0
+
+    def join(self, settings=None):
+        def count(_, partitions):
+            self.revoked += len(partitions)
+
+        self.members.append(Consumer(self.settings | (settings or {})))
+        self.members[-1].subscribe(["t"], on_revoke=count)
+        return self.members[-1]
+
+    def poll(self):
+        for member in self.members:
+            while (record := member.poll(0.005)) is not None:
+                assert not record.error(), f"{self.name}: {record.error()}"
+                self.read.append(record)
+
+    def shares(self):
+        """The number of partitions of each member."""
+        return [len(member.assignment()) for member in self.members]
+
+
+class NativeWriter:
+    """Numbers the records of each key of topic `t`."""
+
+    def __init__(self):
+        self.counts = Counter()
+
+    def write(self):
+        keys = [f"key-{number}" for number in range(32)]
+        malachi("produce t --format kv", "".join(f"{key}\t{self.counts[key]}\n" for key in keys))
+        self.counts.update(keys)
+
+    def was_read(self, group):
+        """Whether the group has every record. One may come again, but never before its key's earlier ones."""
+        seen = Counter()
+        for record in group.read:
+            key, number = record.key().decode(), int(record.value())
+            assert number <= seen[key], f"{group.name} read {number} of {key} before {seen[key]}"
+            seen[key] = max(seen[key], number + 1)
+        return seen == self.counts
+
+
+def poll_until(groups, condition):
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while waiting := [(it.name, it.shares(), len(it.read)) for it in groups if not condition(it)]:
+        assert time.monotonic() < deadline, f"timed out with these shares and record counts: {waiting}"
+        for group in groups:
+            group.poll()
+
+
+def malachi(line, stdin=""):
+    return run([os.environ["MALACHI"], *line.split()], stdin).stdout
+
+
+def run(command, stdin):
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
+    assert done.returncode == 0, done
+    return done
+
+
+def equal(actual, expected):
+    assert actual == expected, f"{actual!r}, expected {expected!r}".replace(COMPRESSIBLE, "...")
+
+
+def fails(code, call):
+    try:
+        call()
+    except KafkaException as error:
+        equal(error.args[0].code(), code)
+    else:
+        raise AssertionError(f"no error, expected {code}")
+
+
+if __name__ == "__main__":
+    # Some of the client's calls have no timeout.
+    faulthandler.dump_traceback_later(3 * DEADLINE_SECONDS, exit=True)
+    globals()[sys.argv[1]]()

@@ -1,0 +1,168 @@
+//! Logins on the Kafka ports, and when those ports are open.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use kafka::batch::{Codec, Record};
+use kafka::messages::metadata_request::MetadataRequestTopic;
+use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka::messages::{
+    MetadataRequest, ProduceRequest, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+};
+use ring::{digest, hmac, pbkdf2};
+
+use super::cli;
+use crate::process::{DEADLINE, Fixture, ports, wait_for};
+
+pub(super) fn with_kafka(fixture: Fixture) -> (Fixture, u16) {
+    let [port] = ports::allocate();
+    (fixture.with("MALACHI_KAFKA_PORT", &port.to_string()), port)
+}
+
+pub(super) struct Client<S>(pub(super) S);
+
+pub(super) fn connect(port: u16) -> Client<TcpStream> {
+    let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    Client(stream)
+}
+
+impl<S: Read + Write> Client<S> {
+    /// Returns `None` if the broker closes the connection.
+    fn call<R: kafka::client::Request>(&mut self, request: R) -> Option<R::Response> {
+        let version = R::VERSIONS.min.max(1);
+        self.0.write_all(&kafka::client::request(version, 7, &request)).ok()?;
+        let mut length = [0; 4];
+        let read = self.0.read_exact(&mut length);
+        read.inspect_err(|error| assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock)).ok()?;
+        let mut body = vec![0; u32::from_be_bytes(length) as usize];
+        self.0.read_exact(&mut body).unwrap();
+        Some(kafka::client::response::<R>(version, [&length[..], &body].concat().into()).unwrap().1)
+    }
+
+    /// The broker's advertised address, if it serves this client.
+    pub(super) fn address(&mut self) -> Option<String> {
+        let brokers = self.call(MetadataRequest::default())?.brokers;
+        Some(format!("{}:{}", brokers[0].host, brokers[0].port))
+    }
+
+    pub(super) fn offer(
+        &mut self,
+        mechanism: &'static str,
+        message: String,
+    ) -> Result<SaslAuthenticateResponse, String> {
+        assert_eq!(
+            self.call(SaslHandshakeRequest::default().with_mechanism(mechanism.into())).unwrap().error_code,
+            0
+        );
+        self.authenticate(message)
+    }
+
+    fn authenticate(&mut self, message: String) -> Result<SaslAuthenticateResponse, String> {
+        let response = self.call(SaslAuthenticateRequest::default().with_auth_bytes(message.into())).unwrap();
+        if response.error_code == 0 { Ok(response) } else { Err(response.error_message.unwrap().to_string()) }
+    }
+
+    /// Returns the final message for this password, and the salt.
+    fn start_scram(&mut self, user: &str, password: &str) -> (String, String) {
+        let challenge = self.offer("SCRAM-SHA-512", format!("n,,n={user},r=abc")).unwrap().auth_bytes;
+        let challenge = str::from_utf8(&challenge).unwrap();
+        let [nonce, salt, count] = [0, 1, 2].map(|index| &challenge.split(',').nth(index).unwrap()[2..]);
+        let (mut salted, count, raw_salt) = ([0; 64], count.parse().unwrap(), BASE64.decode(salt).unwrap());
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, count, &raw_salt, password.as_bytes(), &mut salted);
+        let sign =
+            |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA512, key), text.as_bytes());
+        let (key, transcript) =
+            (sign(&salted, "Client Key"), format!("n={user},r=abc,{challenge},c=biws,r={nonce}"));
+        let signature = sign(digest::digest(&digest::SHA512, key.as_ref()).as_ref(), &transcript);
+        let proof: Vec<u8> = key.as_ref().iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
+        (format!("c=biws,r={nonce},p={}", BASE64.encode(proof)), salt.to_owned())
+    }
+
+    fn scram(&mut self, user: &str, password: &str) -> Result<SaslAuthenticateResponse, String> {
+        let (proof, _) = self.start_scram(user, password);
+        self.authenticate(proof)
+    }
+}
+
+#[test]
+fn passwords_have_the_lockouts_audit_and_revocation_of_the_client_port() {
+    let (fixture, port) = with_kafka(Fixture::new());
+    let fixture = fixture
+        .with("MALACHI_KAFKA_ANONYMOUS_USER", "none")
+        .with("MALACHI_KAFKA_SCRAM", "true")
+        .with("MALACHI_MAX_AUTH_ATTEMPTS", "2");
+    let mut broker = fixture.start();
+    broker.allow_log("locked");
+    assert_eq!(connect(port).address(), None);
+    broker.wait_for_output("did not log in with SASL");
+
+    let [mut plain, mut scram, mut late] = [port; 3].map(connect);
+    plain.offer("PLAIN", "\0consumer\0consumer123".to_owned()).unwrap();
+    scram.scram("consumer", "consumer123").unwrap();
+    assert!(plain.address().is_some() && scram.address().is_some());
+
+    let (right_proof, _) = late.start_scram("consumer", "consumer123");
+    let wrong = connect(port).scram("consumer", "wrong").unwrap_err();
+    assert_eq!(connect(port).scram("stranger", "wrong"), Err(wrong));
+    assert_eq!(connect(port).start_scram("stranger", "").1, connect(port).start_scram("stranger", "").1);
+    connect(port).offer("PLAIN", "\0consumer\0wrong".to_owned()).unwrap_err();
+    assert!(late.authenticate(right_proof).unwrap_err().contains("locked out"));
+    assert!(broker.wait_for_output("user_not_found").contains("kafka:scram"));
+
+    cli(&fixture, "user delete consumer").unwrap();
+    assert_eq!([plain, scram].map(|mut it| it.0.read(&mut [0]).unwrap()), [0, 0]);
+}
+
+#[test]
+fn ports_open_after_the_upgrade_and_each_advertises_its_own_address() {
+    let ((fixture, port), [internal]) = (with_kafka(Fixture::new().with_shared_thread()), ports::allocate());
+    let mut fixture = fixture
+        .with("MALACHI_KAFKA_ADVERTISED_ADDRESS", "outside.test:1")
+        .with("MALACHI_KAFKA_INTERNAL_PORT", &internal.to_string())
+        .with("MALACHI_RA_MACHINE_VERSION", "2");
+    let start = |fixture: &Fixture| {
+        let mut broker = fixture.start();
+        broker.allow_log("refusing Kafka clients");
+        broker
+    };
+    assert!(start(&fixture).stop().success());
+    fixture.env.pop();
+    let broker = start(&fixture);
+    wait_for("the new version", || cli(&fixture, "upgrade finalize --yes").is_ok());
+    assert_eq!(connect(port).address(), None);
+    broker.wait_for_output("the upgrade is incomplete");
+    cli(&fixture, "flag enable format-3").unwrap();
+    broker.wait_for_output("accepting Kafka clients");
+    let [mut outside, mut inside] = [port, internal].map(connect);
+    assert_eq!(outside.address().unwrap(), "outside.test:1");
+    assert!(inside.address().unwrap().ends_with(&format!(":{internal}")));
+    assert!(broker.stop().success());
+}
+
+#[test]
+fn client_behind_a_proxy_is_audited_by_its_own_address_and_throttled() {
+    let (fixture, port) = with_kafka(Fixture::new());
+    let fixture =
+        fixture.with("MALACHI_PROXY_PROTOCOL_RANGES", "127.0.0.1").with("MALACHI_PRODUCE_BYTE_RATE", "1000");
+    let broker = fixture.start();
+    let [mut anonymous, mut client] = [port; 2].map(connect);
+    for it in [&mut anonymous, &mut client] {
+        it.0.write_all(b"PROXY TCP4 198.51.100.7 127.0.0.1 1 2\r\n").unwrap();
+    }
+    assert_eq!(anonymous.address(), None, "a proxy's clients are not local");
+    client.offer("PLAIN", "\0producer\0producer123".to_owned()).unwrap();
+    let topic = MetadataRequestTopic::default().with_name(Some(kafka::string("t").into()));
+    client.call(MetadataRequest::default().with_topics(Some(vec![topic]))).unwrap();
+    let log = broker.wait_for_output("kafka:Metadata");
+    assert!(log.lines().any(|line| line.contains("topic_created") && line.contains("198.51.100.7")), "{log}");
+
+    let batch = kafka::client::batch(&[Record::new(1, Some(&vec![0; 500_000]), None)], Codec::Lz4, None);
+    let mut topic = TopicProduceData::default().with_name(kafka::string("t").into());
+    topic.partition_data = vec![PartitionProduceData::default().with_records(Some(batch))];
+    let response = client.call(ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic])).unwrap();
+    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    assert!(response.throttle_time_ms > 0);
+}

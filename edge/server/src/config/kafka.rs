@@ -1,0 +1,120 @@
+//! The settings of the Kafka ports.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use broker::api::kafka::{self, Listener};
+
+use super::cluster::{Cluster, advertised_address};
+use super::{Environment, Values};
+
+const DEVELOPMENT_PORT: u16 = 9092;
+const OTHER_PORTS: [&str; 4] = ["TCP_PORT", "DASHBOARD_PORT", "CONSOLE_PORT", "PEER_PORT"];
+
+#[derive(Clone, Debug)]
+pub(crate) struct Kafka {
+    /// Empty if the listener is off.
+    pub(crate) ports: Vec<Port>,
+    /// The user of clients that neither use SASL nor log in by certificate.
+    pub(crate) anonymous_user: Option<String>,
+    pub(crate) idle_timeout: Duration,
+    /// Without the addresses, which are known only once the ports are bound.
+    pub(crate) node: kafka::Config,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Port {
+    pub(crate) listener: Listener,
+    pub(crate) setting: &'static str,
+    pub(crate) number: u16,
+    /// As `host:port`.
+    pub(crate) advertised: String,
+    /// Whether nobody asked for this number, so that any free port will do if it is taken.
+    pub(crate) may_move: bool,
+}
+
+pub(super) fn kafka(
+    values: &mut Values,
+    environment: Environment,
+    cluster: &Cluster,
+    bind: Option<IpAddr>,
+) -> Kafka {
+    let ports = ports(values, environment, cluster);
+    if ports.is_empty() {
+        for name in ["KAFKA_ADVERTISED_ADDRESS", "KAFKA_INTERNAL_PORT", "KAFKA_ANONYMOUS_USER"] {
+            if values.is_set(name) {
+                values.warn(name, "has no effect without MALACHI_KAFKA_PORT");
+            }
+        }
+    }
+    Kafka {
+        ports,
+        anonymous_user: anonymous_user(values, environment, bind),
+        idle_timeout: values.millis("KAFKA_IDLE_TIMEOUT_MS"),
+        node: kafka::Config {
+            auto_create: values
+                .optional_flag("KAFKA_AUTO_CREATE")
+                .unwrap_or(environment != Environment::Production),
+            partitions: values.number("KAFKA_PARTITIONS") as u32,
+            group_initial_delay: values.millis("KAFKA_GROUP_INITIAL_DELAY_MS"),
+            group_session_timeouts: session_timeouts(values),
+            consumer_session_timeout: values.millis("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
+            group_retention: values.millis("KAFKA_GROUP_RETENTION_MS"),
+            ..kafka::Config::default()
+        },
+    }
+}
+
+fn session_timeouts(values: &mut Values) -> std::ops::RangeInclusive<Duration> {
+    const MAX: &str = "KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS";
+    let allowed = values.millis("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS")..=values.millis(MAX);
+    if allowed.is_empty() {
+        values.refuse(MAX, "must not be below MALACHI_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS");
+    }
+    allowed
+}
+
+fn ports(values: &mut Values, environment: Environment, cluster: &Cluster) -> Vec<Port> {
+    let mut taken: Vec<u64> = OTHER_PORTS.iter().filter_map(|name| values.optional_number(name)).collect();
+    let default = Some(DEVELOPMENT_PORT.into())
+        .filter(|port| environment == Environment::Development && !taken.contains(port));
+    let mut ports = Vec::new();
+    for (listener, setting, default, address_setting, like) in [
+        (Listener::Main, "KAFKA_PORT", default, "KAFKA_ADVERTISED_ADDRESS", &cluster.client),
+        (Listener::Internal, "KAFKA_INTERNAL_PORT", None, "KAFKA_INTERNAL_ADVERTISED_ADDRESS", &cluster.peer),
+    ] {
+        let Some(number @ 1..) = values.optional_number(setting).or(default) else { break };
+        if taken.contains(&number) {
+            values.refuse(setting, "is already used for another port of this node");
+        }
+        taken.push(number);
+        let (number, host) = (number as u16, like.rsplit_once(':').map_or(&**like, |(host, _)| host));
+        let advertised = advertised_address(values, address_setting, number);
+        let may_move = !values.is_set(setting) && advertised.is_none();
+        let advertised = advertised.unwrap_or_else(|| format!("{host}:{number}"));
+        ports.push(Port { listener, setting, number, advertised, may_move });
+    }
+    ports
+}
+
+fn anonymous_user(values: &mut Values, environment: Environment, bind: Option<IpAddr>) -> Option<String> {
+    const NAME: &str = "KAFKA_ANONYMOUS_USER";
+    let user = match values.text(NAME) {
+        Some("none") => return None,
+        Some(user) if !user.is_empty() => user.to_owned(),
+        _ => {
+            // A login protects nothing while the password is public and only this host can connect.
+            let is_public = ["ADMIN_PASS", "DEFAULT_USERS"].iter().all(|name| !values.is_set(name))
+                && !values.flag("DISABLE_DEFAULT_USERS");
+            let is_local = bind.is_some_and(|ip| ip.is_loopback()) && !values.is_set("PROXY_PROTOCOL_RANGES");
+            return (environment != Environment::Production && is_public && is_local)
+                .then(|| "admin".to_owned());
+        }
+    };
+    if environment == Environment::Production {
+        values.refuse(NAME, "is not allowed in production; clients must use SASL or a certificate");
+    } else if !crate::identity::is_valid_username(user.as_bytes()) {
+        values.refuse(NAME, "is not a valid user name");
+    }
+    Some(user)
+}

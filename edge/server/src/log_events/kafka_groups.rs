@@ -1,0 +1,70 @@
+//! Log lines about Kafka groups.
+
+use broker::api::kafka::groups::{Cause, Change};
+use types::GroupName;
+use types::name::escape;
+
+pub(super) fn log(group: &GroupName, change: &Change) {
+    let group = escape(group.as_bytes());
+    match change {
+        Change::Rebalancing { cause, is_first, subject, client_reason } => {
+            let subject = escape(subject.as_bytes());
+            let client_reason = client_reason.as_ref().map(|reason| escape(reason.as_bytes()));
+            let (is_eviction, cause) = (is_eviction(*cause), cause.name());
+            if is_eviction {
+                tracing::warn!(
+                    group,
+                    cause,
+                    subject,
+                    "kafka group rebalances without an unresponsive member"
+                );
+            } else if *is_first {
+                tracing::info!(group, cause, subject, client_reason, "kafka group rebalances");
+            } else {
+                tracing::info!(
+                    group,
+                    cause,
+                    subject,
+                    client_reason,
+                    "kafka group changed during a rebalance"
+                );
+            }
+        }
+        Change::Stable { generation, members, took } => {
+            tracing::info!(
+                group,
+                generation,
+                members,
+                took_ms = took.as_millis() as u64,
+                "kafka group is stable"
+            );
+        }
+        Change::Replaced { subject } => {
+            tracing::info!(
+                group,
+                subject = escape(subject.as_bytes()),
+                "static member of a kafka group restarted"
+            );
+        }
+        Change::Full => {
+            tracing::warn!(
+                group,
+                "kafka group cannot grow: it has too many members, or its user's groups use too much memory"
+            );
+        }
+    }
+}
+
+pub(super) fn kind(change: &Change) -> &'static str {
+    match change {
+        Change::Rebalancing { cause, .. } if is_eviction(*cause) => "kafka_member_evicted",
+        Change::Rebalancing { .. } => "kafka_group_rebalancing",
+        Change::Stable { .. } => "kafka_group_stable",
+        Change::Replaced { .. } => "kafka_member_replaced",
+        Change::Full => "kafka_group_full",
+    }
+}
+
+fn is_eviction(cause: Cause) -> bool {
+    matches!(cause, Cause::SessionExpired | Cause::RebalanceTimeout)
+}

@@ -1,0 +1,77 @@
+//! Gives a Kafka connection's state machine the server's budgets, metrics and audit log.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::budget::{Account, Charge};
+use broker::{Reply, Request};
+use connection::kafka::Host;
+use kafka::{ApiKey, ErrorCode};
+use types::TopicName;
+
+use crate::audit::Change;
+use crate::tcp::Shared;
+use crate::tcp::recv_budget::RecvBudget;
+
+pub(super) struct KafkaHost<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) client: IpAddr,
+    /// That of anonymous clients until the login.
+    pub(super) budget: RecvBudget,
+}
+
+impl Host for KafkaHost<'_> {
+    type Change = Box<Change>;
+
+    fn finish_frame(&mut self) -> Charge {
+        self.budget.finish_frame()
+    }
+
+    fn may_start(&mut self, bytes: usize, memory: &mut Charge, is_alone: bool) -> bool {
+        self.budget.may_occupy(self.budget.produce_cost(bytes), 0, memory, is_alone)
+    }
+
+    fn response_memory(&self) -> Option<Account> {
+        Some(self.budget.user.http_pages.account.clone())
+    }
+
+    fn admit_produce(&mut self, user: &Arc<str>) -> Result<(), Duration> {
+        let Some(limiter) = &self.shared.auth.produce_limiter else { return Ok(()) };
+        let acquired = limiter.acquire(user, tokio::time::Instant::now());
+        acquired.inspect_err(|_| self.shared.metrics.record_rate_limited("publish"))
+    }
+
+    fn charge_quota(&mut self, bytes: usize) -> Duration {
+        self.budget.user.charge_produce(bytes)
+    }
+
+    fn describe_request(&self, request: &Request) -> Option<Self::Change> {
+        Change::from_request(request).map(Box::new)
+    }
+
+    fn audit(&mut self, change: &Self::Change, user: &str, key: ApiKey, reply: &Reply) {
+        change.log_reply(user, self.client, &format!("kafka:{key:?}"), reply);
+    }
+
+    fn on_response(&mut self, key: ApiKey, elapsed: Duration, errors: &[ErrorCode]) {
+        tracing::debug!(client = %self.client, api = ?key, ?errors, ?elapsed, "answered Kafka request");
+        self.shared.metrics.kafka.record_response(key, elapsed, errors);
+        if key == ApiKey::Produce && errors.is_empty() {
+            self.shared.metrics.produce_seconds.observe(elapsed.as_secs_f64());
+        }
+    }
+
+    fn on_denied(&mut self, bytes: usize) {
+        self.budget.on_denied(bytes);
+    }
+
+    fn on_produced(&mut self, topic: &TopicName, records: u32, bytes: u64) {
+        self.shared.metrics.records_produced.inc_by(records.into());
+        self.shared.metrics.record_produced_to(topic.as_str().as_bytes(), records, bytes);
+    }
+
+    fn on_consumed(&mut self, topic: &TopicName, records: u32, bytes: u64) {
+        self.shared.metrics.record_consumed_from(topic.as_str().as_bytes(), records, bytes);
+    }
+}

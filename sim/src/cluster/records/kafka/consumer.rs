@@ -1,0 +1,264 @@
+//! A consumer, with one request in flight. It sometimes restarts, or stalls for longer than its session and then
+//! carries on as if it still had its partitions.
+
+use std::collections::BTreeMap;
+
+use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka::messages::fetch_response::PartitionData;
+use kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka::messages::list_offsets_response::ListOffsetsPartitionResponse;
+use kafka::messages::{FetchRequest, ListOffsetsRequest};
+use kafka::{ErrorCode, client};
+use rand::Rng;
+use rand::rngs::SmallRng;
+use types::NodeId;
+
+use super::member::Member;
+use super::{Checked, Client, FIXED_TOPIC, View, name_of, unexpected};
+use crate::cluster::records::Records;
+use crate::cluster::records::model::{Progress, parse_record_id, record_label};
+use crate::cluster::world::World;
+use crate::invariants::kafka::Commits;
+use crate::invariants::{Violation, ensure};
+
+/// The special timestamps of ListOffsets.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const GAP_MARKER_VERSION: i16 = 11;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Protocol {
+    /// The consumer reads all partitions, and each from its start.
+    #[default]
+    None,
+    Classic,
+    /// KIP-848.
+    Consumer,
+}
+
+/// The consumers that read a topic together.
+#[derive(Default)]
+pub(super) struct Group {
+    progress: Progress,
+    pub(super) commits: Commits,
+    /// The fewest partitions that a classic leader has assigned in each generation.
+    pub(super) assigned: BTreeMap<i32, i32>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Consumer {
+    pub(super) group: usize,
+    pub(super) topic: usize,
+    pub(super) protocol: Protocol,
+    pub(super) member: Member,
+    pub(super) view: View,
+    /// The next offset of each assigned partition, once it is known.
+    pub(super) positions: BTreeMap<i32, Option<i64>>,
+    node: Option<NodeId>,
+    fetch_version: i16,
+    stalled_until: u64,
+}
+
+impl Consumer {
+    pub(super) fn new(group: usize, topic: usize, protocol: Protocol, rng: &mut SmallRng) -> Self {
+        let fetch_version = [4, 11, 12, 13][rng.random_range(0..4)];
+        Self { group, topic, protocol, fetch_version, ..Self::default() }
+    }
+
+    pub(super) fn on_disconnect(&mut self) {
+        (self.node, self.member.coordinator) = (None, None);
+    }
+
+    pub(super) fn offsets(&self) -> BTreeMap<i32, i64> {
+        self.positions.iter().filter_map(|(partition, offset)| Some((*partition, (*offset)?))).collect()
+    }
+}
+
+impl World {
+    pub(super) fn consumer(&mut self, index: usize) -> &mut Consumer {
+        &mut self.kafka().consumers[index]
+    }
+
+    pub(super) fn run_kafka_consumer(&mut self, index: usize, any_node: NodeId) -> Checked {
+        let (client, roll) = (Client::Consumer(index), self.records.rng.random_range(0..200));
+        let Consumer { group, topic, protocol, view, stalled_until, .. } = *self.consumer(index);
+        if self.requests_in_flight(client) > 0 || self.clock.now < stalled_until {
+            return Ok(());
+        }
+        let is_member = protocol != Protocol::None;
+        if view.partitions == 0 || (!is_member || topic == FIXED_TOPIC) && (3..15).contains(&roll) {
+            return self.fetch_metadata((client, any_node), topic, move |world, view| {
+                let consumer = world.consumer(index);
+                consumer.view = view;
+                for partition in (0..view.partitions).filter(|_| !is_member) {
+                    consumer.positions.entry(partition).or_insert(Some(0));
+                }
+                world.rejoin_if_grown(index);
+                Ok(())
+            });
+        }
+        if is_member && let Some(result) = self.coordinate(index, any_node) {
+            return result;
+        }
+        let partition = self.records.rng.random_range(0..view.partitions);
+        match roll {
+            0..3 if !self.healing => {
+                self.consumer(index).stalled_until = self.clock.now + self.pick(&[1_000_000, 5_000_000]);
+                Ok(())
+            }
+            15..20 if !self.healing && !is_member => {
+                self.kafka().groups[group] = Group::default();
+                self.consumer(index).positions = [(partition, Some(0))].into();
+                Ok(())
+            }
+            20..45 => {
+                let probe = self.records.kafka.offsets.before_end((topic, partition), self.clock.now);
+                self.list_offset(index, any_node, (partition, LATEST), move |world, found| {
+                    world.summary.kafka_ends += 1;
+                    world.kafka().offsets.confirm_end(probe, found.offset)
+                })
+            }
+            // Elsewhere, the record may have left the partition.
+            45..60 if topic == FIXED_TOPIC && !self.records.loss.is_enabled() => {
+                self.search_by_time(index, any_node, partition)
+            }
+            _ => {
+                let node = self.consumer(index).node.take().filter(|_| roll < 150).unwrap_or(any_node);
+                self.fetch_partitions(index, node)
+            }
+        }
+    }
+
+    fn fetch_partitions(&mut self, index: usize, node: NodeId) -> Checked {
+        let (wait_ms, bytes_min) = (self.pick(&[0, 50, 400]), self.pick(&[1, 1, 2000]));
+        let limits: &[i32] = if self.healing { &[1 << 20] } else { &[1, 500, 3000, 1 << 20] };
+        let (bytes_max, partition_bytes_max) = (self.pick(limits).saturating_mul(2), self.pick(limits));
+        self.consumer(index).node = Some(node);
+        let kafka = &self.records.kafka;
+        let consumer @ &Consumer { topic, view, fetch_version, .. } = &kafka.consumers[index];
+        let (mut asked, mut probes) = (FetchTopic::default(), Vec::new());
+        (asked.topic, asked.topic_id) = (name_of(topic), view.id);
+        for (partition, offset) in consumer.offsets() {
+            let entry = FetchPartition::default().with_partition(partition).with_fetch_offset(offset);
+            asked.partitions.push(entry.with_partition_max_bytes(partition_bytes_max));
+            probes.push((offset, kafka.offsets.before_end((topic, partition), self.clock.now)));
+        }
+        if probes.is_empty() {
+            return Ok(());
+        }
+        let mut request = FetchRequest::default().with_topics(vec![asked]);
+        (request.max_wait_ms, request.min_bytes, request.max_bytes) = (wait_ms, bytes_min, bytes_max);
+        self.ask((Client::Consumer(index), node), fetch_version, request, move |world, response| {
+            let partitions = &response.responses[0].partitions;
+            // An earlier version also gets no batches if all that the node read was filtered out.
+            let confirms_ends = fetch_version >= GAP_MARKER_VERSION
+                && partitions.iter().flat_map(|data| &data.records).all(|records| records.is_empty());
+            for ((offset, probe), data) in probes.into_iter().zip(partitions) {
+                match ErrorCode::try_from_code(data.error_code) {
+                    None if confirms_ends && data.high_watermark == offset => {
+                        world.summary.kafka_ends += 1;
+                        world.kafka().offsets.confirm_end(probe, offset)?;
+                    }
+                    None => world.on_batches(index, offset, data)?,
+                    Some(ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError) => {}
+                    Some(ErrorCode::OffsetOutOfRange) => {
+                        world.skip_expired(index, node, data.partition_index)?
+                    }
+                    Some(_) => unexpected(data)?,
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn on_batches(&mut self, index: usize, mut next: i64, data: &PartitionData) -> Checked {
+        let fetched = client::fetched(data.records.as_deref().unwrap_or_default());
+        let fetched = fetched.map_err(|error| Violation::new("CODEC", error.to_string()))?;
+        let Records { kafka, model, .. } = &mut self.records;
+        let Consumer { group, topic, ref mut positions, .. } = kafka.consumers[index];
+        for record in &fetched.records {
+            let id = record.value.as_deref().and_then(parse_record_id);
+            self.clock
+                .log(|| format!("Kafka partition {} has {id:?} at {}", data.partition_index, record.offset));
+            let sent = id.and_then(|id| model.sent(id)).filter(|sent| {
+                (&sent.key, Some(&sent.value), (sent.timestamp as i64).max(-1))
+                    == (&record.key, record.value.as_ref(), record.timestamp)
+            });
+            let never_sent = || Violation::new("INV-3", format!("{record:?} was never sent"));
+            let (id, sent) = id.zip(sent.cloned()).ok_or_else(never_sent)?;
+            kafka.offsets.place((topic, data.partition_index), record.offset, id)?;
+            if record.offset >= next {
+                next = record.offset + 1;
+                model.read_for_group(topic, &mut kafka.groups[group].progress, &sent)?;
+                self.summary.kafka_delivered += 1;
+            }
+        }
+        positions.insert(data.partition_index, fetched.next_offset.max(Some(next)));
+        ensure(fetched.next_offset <= Some(data.high_watermark), "KAFKA-END", || {
+            format!("records lie beyond the high watermark: {data:?}")
+        })
+    }
+
+    fn skip_expired(&mut self, index: usize, node: NodeId, partition: i32) -> Checked {
+        self.list_offset(index, node, (partition, EARLIEST), move |world, start| {
+            let refused = world.consumer(index).positions.insert(partition, Some(start.offset)).flatten();
+            ensure(refused < Some(start.offset), "KAFKA-END", || {
+                format!("consumer {index} was told that {refused:?} is out of range, but got {start:?}")
+            })
+        })
+    }
+
+    /// Searches for the highest timestamp that is known to be in a partition.
+    fn search_by_time(&mut self, index: usize, node: NodeId, partition: i32) -> Checked {
+        let Records { kafka, model, .. } = &self.records;
+        let known = kafka.offsets.records((FIXED_TOPIC, partition));
+        let highest = known.filter_map(|(offset, id)| Some((model.sent(id)?.timestamp as i64, offset))).max();
+        let Some((time @ 0.., offset)) = highest else { return Ok(()) };
+        self.list_offset(index, node, (partition, time), move |_, found| {
+            ensure((0..=offset).contains(&found.offset) && found.timestamp >= time, "SEEK", || {
+                format!("offset {offset} has the time {time}, but a search returned {found:?}")
+            })
+        })
+    }
+
+    fn list_offset(
+        &mut self,
+        index: usize,
+        node: NodeId,
+        (partition, time): (i32, i64),
+        then: impl FnOnce(&mut Self, &ListOffsetsPartitionResponse) -> Checked + 'static,
+    ) -> Checked {
+        let asked = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(time);
+        let topic = ListOffsetsTopic::default().with_name(name_of(self.consumer(index).topic));
+        let request = ListOffsetsRequest::default().with_topics(vec![topic.with_partitions(vec![asked])]);
+        self.ask(
+            (Client::Consumer(index), node),
+            7,
+            request.with_replica_id((-1).into()),
+            |world, response| {
+                let found = &response.topics[0].partitions[0];
+                match ErrorCode::try_from_code(found.error_code) {
+                    None => then(world, found),
+                    Some(ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError) => Ok(()),
+                    Some(_) => unexpected(found),
+                }
+            },
+        )
+    }
+
+    /// Describes a consumer whose group lacks a record, or that has not committed its positions, if any.
+    pub(super) fn find_unconsumed(&self) -> Option<String> {
+        let Records { kafka, model, .. } = &self.records;
+        kafka.consumers.iter().enumerate().find_map(|(index, consumer)| {
+            let seen = &kafka.groups[consumer.group].progress.seen;
+            if let Some(missing) = model.required(consumer.topic).difference(seen).next() {
+                return Some(format!(
+                    "Kafka consumer {index} lacks {}: {consumer:?}",
+                    record_label(*missing)
+                ));
+            }
+            (consumer.protocol != Protocol::None && !consumer.member.is_settled(&consumer.offsets()))
+                .then(|| format!("Kafka consumer {index} has not joined or committed: {consumer:?}"))
+        })
+    }
+}

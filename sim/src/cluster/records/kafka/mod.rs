@@ -1,0 +1,245 @@
+//! The `kafka` world: Kafka clients share the topics of `records` with its native producers and readers.
+//!
+//! The clients ([`producer`], [`consumer`], [`member`]) are models that exchange encoded requests with the real
+//! connection machine ([`port`]). They use any node, whatever the leader. Their records pass through
+//! [`super::model`] like the native ones, and [`crate::invariants::kafka`] adds the rules for offsets and commits.
+//!
+//! - Topic 0 splits and merges all the time, until a Kafka producer pins it. Topic 1 is fixed, and grows.
+//! - Even seeds have the faults of `records`, and odd ones the brief faults of `pipelines`.
+//! - In one seed in three, the operator also unpins topics and forces splits.
+//! - In one seed in seven, records expire and ranges are removed. There are no Kafka producers then, because a
+//!   batch that has expired may be stored again.
+
+mod consumer;
+mod member;
+mod port;
+mod producer;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use broker::{Config, ConnectionId, Request};
+use kafka::messages::metadata_request::MetadataRequestTopic;
+use kafka::messages::{MetadataRequest, TopicName};
+use kafka::{ErrorCode, Uuid};
+use rand::Rng;
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use types::NodeId;
+
+use self::consumer::{Consumer, Group, Protocol};
+use self::port::{Client, Socket};
+use self::producer::Producer;
+use super::loss::Loss;
+use super::{Records, bytes, topic_name};
+use crate::cluster::client::Op;
+use crate::cluster::world::{SimEvent, World};
+use crate::harness::{Options, Outcome, Simulation};
+use crate::invariants::Violation;
+use crate::invariants::kafka::Offsets;
+
+const FIXED_TOPIC: usize = 1;
+/// Short, so that a run has many expired members.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
+const BRIEF_FAULTS: usize = 30;
+
+type Checked = Result<(), Violation>;
+
+#[derive(Default)]
+pub(in crate::cluster) struct Kafka {
+    sockets: BTreeMap<ConnectionId, Socket>,
+    producers: Vec<Producer>,
+    consumers: Vec<Consumer>,
+    groups: Vec<Group>,
+    pub(super) offsets: Offsets,
+    /// Whether a topic may split after a Kafka write, which moves the keys of Kafka producers.
+    remaps_keys: bool,
+    is_closed: bool,
+}
+
+/// What a client knows of its topic.
+#[derive(Clone, Copy, Debug, Default)]
+struct View {
+    id: Uuid,
+    partitions: i32,
+}
+
+/// Runs one seed.
+pub fn run(seed: u64, options: Options) -> Outcome {
+    let (mut world, mut records) = (World::new(seed, options), Records::new(seed));
+    let (rng, kafka, topics) = (&mut records.rng, &mut records.kafka, records.topics.len());
+    kafka.remaps_keys = seed.is_multiple_of(3);
+    if seed % 7 == 6 {
+        records.loss = Loss::with_long_history(seed);
+    } else {
+        kafka.producers =
+            (0..rng.random_range(2..5)).map(|index| Producer::new(index % topics, rng)).collect();
+    }
+    for protocol in [Protocol::Classic, Protocol::Consumer, Protocol::None, Protocol::None] {
+        let topic = if rng.random() { 0 } else { rng.random_range(0..topics) };
+        kafka.add_group(topic, protocol, rng);
+    }
+    records.topics.iter().for_each(|topic| world.model.topic(topic).may_be_pinned = true);
+    world.records = records;
+    while world.nodes.len() < 3 {
+        world.add_node();
+    }
+    world.clock.schedule_in(1_500_000, SimEvent::KafkaTick);
+    world.run_script(|world| {
+        if seed.is_multiple_of(2) { world.run_fault_phase() } else { world.run_brief_faults() }?;
+        world.heal()
+    })
+}
+
+impl Kafka {
+    pub(super) fn is_enabled(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    pub(in crate::cluster) fn is_fixed(&self, topic: &str) -> bool {
+        self.is_enabled() && topic == topic_name(FIXED_TOPIC)
+    }
+
+    pub(super) fn configure(&self, config: &mut Config) {
+        if self.is_enabled() {
+            config.kafka.address = Some(format!("{}:9092", config.identity.name).into());
+            config.kafka.group_initial_delay = SESSION_TIMEOUT / 10;
+            config.kafka.group_session_timeouts = SESSION_TIMEOUT..=SESSION_TIMEOUT;
+            config.kafka.consumer_session_timeout = SESSION_TIMEOUT;
+        }
+    }
+
+    fn add_group(&mut self, topic: usize, protocol: Protocol, rng: &mut SmallRng) {
+        for _ in 0..if protocol == Protocol::None { 1 } else { rng.random_range(2..4) } {
+            self.consumers.push(Consumer::new(self.groups.len(), topic, protocol, rng));
+        }
+        self.groups.push(Group::default());
+    }
+}
+
+impl World {
+    fn kafka(&mut self) -> &mut Kafka {
+        &mut self.records.kafka
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.records.rng).expect("there is a choice")
+    }
+
+    /// Whether a client or its connection misbehaves now.
+    fn is_unlucky(&mut self, chance: f64) -> bool {
+        !self.healing && self.records.rng.random_bool(chance)
+    }
+
+    fn run_brief_faults(&mut self) -> Checked {
+        self.boot_all();
+        self.wait(Self::convergence_blocker)?;
+        self.create_missing_topics()?;
+        self.start_record_workload();
+        for _ in 0..BRIEF_FAULTS {
+            let micros = self.pick(&[100_000, 300_000, 300_000, 1_000_000, 2_500_000]);
+            self.inject_brief_fault(micros);
+            self.run_until(self.clock.now + micros)?;
+            self.heal_network();
+            if self.is_unlucky(0.1) {
+                self.request_reshard()?;
+            }
+            self.run_until(self.clock.now + 200_000)?;
+        }
+        Ok(())
+    }
+
+    /// Lets one producer and one consumer act, and sometimes the operator.
+    pub(in crate::cluster) fn kafka_tick(&mut self) -> Checked {
+        let (rng, kafka) = (&mut self.records.rng, &self.records.kafka);
+        if kafka.is_closed {
+            return Ok(());
+        }
+        self.clock.schedule_in(rng.random_range(500..25_000), SimEvent::KafkaTick);
+        // The producers share far fewer turns, because each record costs disk work.
+        let producer = Some(rng.random_range(0..20)).filter(|index| *index < kafka.producers.len());
+        let consumer = rng.random_range(0..kafka.consumers.len());
+        self.check_kafka_sockets()?;
+        let Some(node) = self.random_serving_node() else { return Ok(()) };
+        producer.map_or(Ok(()), |index| self.run_kafka_producer(index, node))?;
+        self.run_kafka_consumer(consumer, node)?;
+        if self.is_unlucky(0.02) { self.change_partitions(node) } else { Ok(()) }
+    }
+
+    fn change_partitions(&mut self, via: NodeId) -> Checked {
+        let (name, ranges) = (topic_name(0), self.pipeline_ranges());
+        match self.records.rng.random_range(0..20) {
+            0 => {
+                let (topic, total) = (Some(bytes(&topic_name(FIXED_TOPIC))), self.pick(&[3, 4]));
+                self.request(via, Op::Alter(wire::Request::AddPartitions { topic, total, dry_run: false }))
+            }
+            1..6 if self.kafka().remaps_keys => {
+                // A pause lets the ranges merge before the next write pins them again.
+                let until = self.clock.now + self.pick(&[0, 0, 2_000_000]);
+                self.kafka().producers.iter_mut().for_each(|it| it.idle_until = it.idle_until.max(until));
+                self.set_pinned(via, 0, false)
+            }
+            6..8 if self.kafka().remaps_keys && (1..6).contains(&ranges.len()) => {
+                let (topic, range) = (Some(bytes(&name)), self.pick(&ranges).0.seq.0);
+                let split = wire::Request::ForceSplitRange { topic, range };
+                self.send_request(via, Op::Split(name), Request::Wire(split))
+            }
+            _ => self.split_or_merge(),
+        }
+    }
+
+    fn set_pinned(&mut self, via: NodeId, topic: usize, pinned: bool) -> Checked {
+        self.request(
+            via,
+            Op::Alter(wire::Request::PinTopic { topic: Some(bytes(&topic_name(topic))), pinned }),
+        )
+    }
+
+    /// Calls `then` only if the node describes the topic.
+    fn fetch_metadata(
+        &mut self,
+        socket: (Client, NodeId),
+        topic: usize,
+        then: impl FnOnce(&mut Self, View) -> Checked + 'static,
+    ) -> Checked {
+        let topics = vec![MetadataRequestTopic::default().with_name(Some(name_of(topic)))];
+        let exists = self.model.topic(&topic_name(topic)).created.acked > 0;
+        self.ask(socket, 12, MetadataRequest::default().with_topics(Some(topics)), move |world, response| {
+            let found = &response.topics[0];
+            match ErrorCode::try_from_code(found.error_code) {
+                None => then(world, View { id: found.topic_id, partitions: found.partitions.len() as i32 }),
+                Some(ErrorCode::LeaderNotAvailable) => Ok(()),
+                Some(ErrorCode::UnknownTopicOrPartition) if !exists => Ok(()),
+                Some(_) => unexpected(&response),
+            }
+        })
+    }
+
+    /// Waits until every producer has stored its remaining batches, and a new one.
+    pub(super) fn heal_kafka_producers(&mut self) -> Checked {
+        self.wait_for(|world| {
+            let stuck = world.records.kafka.producers.iter().find(|producer| !producer.is_finished());
+            Ok(stuck.map(|producer| format!("a Kafka producer is stuck: {producer:?}")))
+        })
+    }
+
+    /// Waits until every group, and a new reader of each topic, has all records. Then all clients disconnect.
+    pub(super) fn heal_kafka_consumers(&mut self) -> Checked {
+        if !self.kafka().is_enabled() {
+            return Ok(());
+        }
+        let Records { kafka, rng, topics, .. } = &mut self.records;
+        (0..topics.len()).for_each(|topic| kafka.add_group(topic, Protocol::None, rng));
+        self.wait_for(|world| Ok(world.find_unconsumed()))?;
+        self.kafka().is_closed = true;
+        Vec::from_iter(self.kafka().sockets.keys().copied()).into_iter().try_for_each(|id| self.hang_up(id))
+    }
+}
+
+fn name_of(topic: usize) -> TopicName {
+    kafka::string(topic_name(topic)).into()
+}
+
+fn unexpected(response: &impl std::fmt::Debug) -> Checked {
+    Err(Violation::new("KAFKA-ERROR", format!("no fault explains {response:?}")))
+}

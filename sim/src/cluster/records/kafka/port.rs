@@ -1,0 +1,241 @@
+//! Kafka connections. The node's end is the real connection machine, and the client's a queue of callbacks.
+//!
+//! A client abandons a connection after a timeout, or at random. The node notices that late, and may receive the
+//! last requests only after the client has sent newer ones on another connection.
+
+use std::collections::VecDeque;
+use std::fmt::Debug;
+use std::time::Duration;
+
+use broker::api::kafka::Listener;
+use broker::test_hooks::TestHooks;
+use broker::{ConnectionId, Event, Reply, RequestId};
+use bytes::{Buf, Bytes};
+use connection::kafka::{Close, Connection, Login, Settings, Step, Verdict};
+use connection::{ClientEvent, Unlimited};
+use kafka::client;
+use types::{ControlPlaneId, Instant, NodeId, limits};
+
+use super::{Checked, unexpected};
+use crate::cluster::node::ADMIN;
+use crate::cluster::records::TIMEOUT;
+use crate::cluster::world::{ProcessId, SimEvent, World};
+use crate::invariants::{Violation, ensure};
+
+/// Above the ids of all native connections.
+const FIRST_ID: u64 = 1 << 50;
+const SETTINGS: Settings = Settings {
+    node: connection::Settings {
+        frame_bytes_max: limits::FRAME_BYTES_MAX,
+        cluster_id: ControlPlaneId(1),
+        is_development: false,
+    },
+    listener: Listener::Main,
+    accepts_tokens: false,
+    login_timeout: Duration::MAX,
+    idle_timeout: Duration::MAX,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Client {
+    Producer(usize),
+    Consumer(usize),
+}
+
+pub(super) struct Socket {
+    /// `None` once the client has abandoned it.
+    client: Option<Client>,
+    process: ProcessId,
+    connection: Connection<Unlimited>,
+    calls: VecDeque<Call>,
+    stalled_until: u64,
+    hangs_up_at: u64,
+}
+
+type OnResponse = Box<dyn FnOnce(&mut World, Bytes) -> Checked>;
+
+struct Call {
+    correlation_id: i32,
+    sent_at: u64,
+    timeout: u64,
+    on_response: OnResponse,
+}
+
+/// The client's end.
+impl World {
+    /// Sends a request, and connects first if necessary. If the connection fails, `then` is never called.
+    pub(super) fn ask<R: client::Request<Response: Debug> + Debug>(
+        &mut self,
+        (client, node): (Client, NodeId),
+        version: i16,
+        request: R,
+        then: impl FnOnce(&mut Self, R::Response) -> Checked + 'static,
+    ) -> Checked {
+        let correlation_id = self.next_number() as i32;
+        self.clock.log(|| format!("Kafka {client:?} sends {correlation_id} to node {node}: {request:?}"));
+        let on_response = Box::new(move |world: &mut Self, frame| {
+            let response = client::response::<R>(version, frame).filter(|(id, _)| *id == correlation_id);
+            world.clock.log(|| format!("Kafka {client:?} receives {response:?}"));
+            let broken = || Violation::new("WIRE", format!("expected the response to {correlation_id}"));
+            then(world, response.ok_or_else(broken)?.1)
+        });
+        let Some(id) = self.connect_kafka(client, node) else {
+            self.on_kafka_disconnect(client);
+            return Ok(());
+        };
+        let (sent_at, is_delayed) = (self.clock.now, self.is_unlucky(0.005));
+        let delay = if is_delayed { self.pick(&[50_000, 500_000, 5_000_000]) } else { 0 };
+        let timeout = if is_delayed { 0 } else { self.pick(&[2_000_000, 6_000_000, TIMEOUT]) };
+        let socket = self.socket(id);
+        socket.connection.incoming().0.extend_from_slice(&client::request(version, correlation_id, &request));
+        socket.calls.push_back(Call { correlation_id, sent_at, timeout, on_response });
+        socket.stalled_until = socket.stalled_until.max(sent_at + delay);
+        self.clock.schedule_in(0, SimEvent::KafkaServe(id));
+        Ok(())
+    }
+
+    pub(super) fn requests_in_flight(&self, client: Client) -> usize {
+        self.records
+            .kafka
+            .sockets
+            .values()
+            .filter(|it| it.client == Some(client))
+            .map(|it| it.calls.len())
+            .sum()
+    }
+
+    fn connect_kafka(&mut self, client: Client, to: NodeId) -> Option<ConnectionId> {
+        let id = ConnectionId(FIRST_ID + self.next_number());
+        let sockets = &mut self.records.kafka.sockets;
+        if let Some((id, _)) = sockets.iter().find(|(_, it)| it.client == Some(client) && it.process.0 == to)
+        {
+            return Some(*id);
+        }
+        let node = self.nodes.get(&to)?;
+        node.process.as_ref().filter(|process| process.ready && process.node.serves_kafka())?;
+        let socket = Socket {
+            client: Some(client),
+            process: (to, node.boot_id),
+            connection: Connection::new(SETTINGS, "192.0.2.1".into(), Unlimited, Instant(self.clock.now)),
+            calls: VecDeque::new(),
+            stalled_until: 0,
+            hangs_up_at: u64::MAX,
+        };
+        sockets.insert(id, socket);
+        Some(id)
+    }
+
+    fn abandon(&mut self, id: ConnectionId) {
+        let (now, delay) = (self.clock.now, self.pick(&[0, 20_000, 2_000_000]));
+        let socket = self.socket(id);
+        let Some(client) = socket.client.take() else { return };
+        socket.hangs_up_at = socket.stalled_until.max(now) + delay;
+        if !std::mem::take(&mut socket.calls).is_empty() {
+            self.on_kafka_disconnect(client);
+        }
+    }
+
+    fn on_kafka_disconnect(&mut self, client: Client) {
+        self.clock.log(|| format!("Kafka {client:?} loses its connection"));
+        match client {
+            Client::Producer(index) => self.kafka().producers[index].must_retry = true,
+            Client::Consumer(index) => self.kafka().consumers[index].on_disconnect(),
+        }
+    }
+
+    /// Notices crashed nodes, and runs the timers of both ends.
+    pub(super) fn check_kafka_sockets(&mut self) -> Checked {
+        for id in Vec::from_iter(self.kafka().sockets.keys().copied()) {
+            let (now, socket) = (self.clock.now, &self.records.kafka.sockets[&id]);
+            let Some(resumes_at) = self.resumes_at(id).filter(|at| now < socket.hangs_up_at.max(*at)) else {
+                self.hang_up(id)?;
+                continue;
+            };
+            if resumes_at <= now && socket.connection.deadline().is_some_and(|at| at.0 <= now) {
+                self.clock.schedule_in(0, SimEvent::KafkaServe(id));
+            }
+            let Some(call) = socket.calls.front() else { continue };
+            ensure(now < call.sent_at.max(resumes_at) + TIMEOUT, "INV-5", || {
+                format!("Kafka request {} has no response", call.correlation_id)
+            })?;
+            if !self.healing && now >= call.sent_at + call.timeout {
+                self.abandon(id);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The node's end.
+impl World {
+    fn socket(&mut self, id: ConnectionId) -> &mut Socket {
+        self.kafka().sockets.get_mut(&id).expect("the socket is open")
+    }
+
+    /// From when the connection can run. `None` if it, or its process, has ended.
+    fn resumes_at(&self, id: ConnectionId) -> Option<u64> {
+        let Socket { process: (node, boot_id), stalled_until, .. } = self.records.kafka.sockets.get(&id)?;
+        let node = self.nodes.get(node).filter(|node| node.boot_id == *boot_id && node.process.is_some())?;
+        Some(node.paused_until.max(*stalled_until))
+    }
+
+    pub(super) fn hang_up(&mut self, id: ConnectionId) -> Checked {
+        self.abandon(id);
+        let is_running = self.resumes_at(id).is_some();
+        let socket = self.kafka().sockets.remove(&id).filter(|_| is_running);
+        socket.map_or(Ok(()), |socket| self.step(socket.process.0, Event::Disconnected(id)))
+    }
+
+    pub(in crate::cluster) fn serve_kafka(&mut self, id: ConnectionId) -> Checked {
+        let Some(resumes_at) = self.resumes_at(id) else { return Ok(()) };
+        let (now, node) = (Instant(self.clock.now), self.socket(id).process.0);
+        if now.0 < resumes_at {
+            self.clock.schedule_at(resumes_at, SimEvent::KafkaServe(id));
+            return Ok(());
+        }
+        let session = self.process(node).node.session(ADMIN);
+        let connection = &mut self.socket(id).connection;
+        // The client may have connected before the node knew its user.
+        connection.on_event(ClientEvent::SessionRenewed(session.clone()));
+        loop {
+            match connection.step(now) {
+                Step::Blocked => break,
+                Step::Progress => {}
+                Step::Run(job) => connection.on_job_done(job.run()),
+                Step::Verify(_) => {
+                    let login = Login { session: session.clone(), connection: id, expires_at: None };
+                    connection.on_verdict(Verdict::Accepted(login, Bytes::new()), now);
+                }
+            }
+        }
+        let out = connection.outgoing().0;
+        let mut output = out.copy_to_bytes(out.remaining());
+        connection.on_written(output.len());
+        let (events, exit) = (std::mem::take(connection.events()), connection.exit());
+        events.into_iter().try_for_each(|event| self.step(node, event))?;
+        while let Some(&length) = output.first_chunk() {
+            let frame = output.split_to(4 + u32::from_be_bytes(length) as usize);
+            self.clock.mix_trace(crc32fast::hash(&frame).into());
+            if self.is_unlucky(0.01) {
+                self.abandon(id);
+            }
+            self.socket(id).calls.pop_front().map_or(Ok(()), |call| (call.on_response)(self, frame))?;
+        }
+        match exit {
+            None => Ok(()),
+            Some(Close::Stopped(_)) => self.hang_up(id),
+            Some(cause) => unexpected(&cause),
+        }
+    }
+
+    pub(in crate::cluster) fn is_of_kafka_client(request: RequestId) -> bool {
+        request.connection.0 >= FIRST_ID
+    }
+
+    pub(in crate::cluster) fn on_kafka_reply(&mut self, id: RequestId, reply: Reply) {
+        if let Some(socket) = self.kafka().sockets.get_mut(&id.connection) {
+            socket.connection.on_event(ClientEvent::Reply { number: id.number, reply });
+            self.clock.schedule_in(0, SimEvent::KafkaServe(id.connection));
+        }
+    }
+}
