@@ -57,7 +57,8 @@ impl World {
             }
             LogEvent::RangeReplaced { range } => {
                 self.started_ops.replaced.insert(*range);
-                self.sometimes_crash_if(41, |_| true);
+                let is_handover = self.model.segments.active(*range).is_some();
+                self.sometimes_crash_if(17, |_| is_handover);
                 self.schedule_audit();
             }
             LogEvent::GroupRebalanced { topic, group, generation, members } => {
