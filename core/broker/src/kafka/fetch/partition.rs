@@ -149,7 +149,7 @@ impl Partition {
         }
     }
 
-    /// Whether the client must act, so that the fetch should not wait for records. A client that is told of a
+    /// Whether the client must act, so that the fetch should not wait for records. A client that receives a
     /// transient error at once would retry without a pause.
     pub(super) fn is_urgent(&self) -> bool {
         matches!(self.state, State::Failed(Error::Unresolved | Error::Split | Error::OutOfRange))

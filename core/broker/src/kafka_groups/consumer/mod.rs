@@ -4,7 +4,7 @@
 //! each member's *target*. Members approach their targets independently, one heartbeat at a time:
 //!
 //! ```text
-//! is told to release partitions ─▶ reports that it has ─▶ gets the new epoch ─▶ gets those that are free
+//! must release partitions ─▶ reports that it has ─▶ gets the new epoch ─▶ gets those that are free
 //! ```
 //!
 //! Invariants:

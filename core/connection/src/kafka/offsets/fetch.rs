@@ -1,6 +1,6 @@
 //! OffsetFetch.
 //!
-//! A consumer that is told of no offset resets its position. If the offsets are unknown, the error is therefore
+//! A consumer that receives no offset resets its position. If the offsets are unknown, the error is therefore
 //! in the group and in each partition, so that no client overlooks it.
 
 use std::collections::{BTreeMap, BTreeSet};
