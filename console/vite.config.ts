@@ -8,6 +8,8 @@ const asset = "assets/[name]-0[hash:12]";
 export default defineConfig({
   plugins: [react()],
   resolve: { alias: { "@": `${import.meta.dirname}/src` } },
+  // The broker adds its path prefix only to index.html, so the other files refer to each other relatively.
+  experimental: { renderBuiltUrl: (_, { hostType }) => ({ relative: hostType !== "html" }) },
   build: {
     // One script: a tab that stays open during an upgrade never asks for a chunk that is gone.
     chunkSizeWarningLimit: 1200,

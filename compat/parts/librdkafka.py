@@ -50,6 +50,8 @@ ALONE = (
     "0041_*",
     "0044_*",
     "0127_*",
+    # Its metadata refresh, every 5 s, recreates its topics if other tests delay their deletion.
+    "0033_*",
     # These change ACLs or users, which would disturb any test beside them.
     "0081_*Acls*",
     "0081_*Scram*",

@@ -133,7 +133,8 @@ PART = Part(
     install=lambda _: java(),
     run=run,
     exceptions={
-        "acls: a rule *": "ACLs map to grants, which cannot deny, name a host or allow only Describe.",
+        "acls: a rule for one host": "ACLs map to grants, which cannot name a host.",
+        "acls: a rule that denies": "ACLs map to grants, which cannot deny.",
         "acls: list a rule for All *": "A list shows the grants that an ACL became: Read, Write and Delete.",
         "configs: change a *": "Brokers, quotas and groups are configured by the nodes' settings.",
         "configs: change the timestamp type": "`message.timestamp.type` is fixed when a topic is created.",

@@ -1,9 +1,10 @@
 import type { Page } from "@playwright/test";
+import { readFileSync } from "node:fs";
 import type { Cluster } from "./support/cluster";
 import { expect, expectAccessible, setTheme, test } from "./support/test";
 
 const rows = (page: Page) => page.getByRole("table", { name: "Records" }).locator("tbody tr");
-const button = (page: Page, name: string) => page.getByRole("button", { name, exact: true });
+const button = (page: Page, name: string | RegExp) => page.getByRole("button", { name, exact: true });
 const numbered = (count: number) =>
   Array.from({ length: count }, (_, n) => ({ key: `k${n % 10}`, value: `record ${n}.` }));
 
@@ -40,6 +41,41 @@ test("pages, filters and times are reproduced by their links", async ({ page, cl
   await page.getByText("Oldest", { exact: true }).click();
   await expect(rows(page)).toContainText(["record 19.", "record 119."]);
   await expect(page.getByLabel("From")).toHaveValue("2001-02-03T04:05:06");
+});
+
+test("records are filtered by JSON field and exported exactly", async ({ page, cluster }) => {
+  const produce = await createTopic(cluster, "rec-export");
+  const values = ["3", "2", "3"].map((digit, n) => `{"user":{"id":900719925474099${digit}},"price":${n}.10}`);
+  await produce([...numbered(1100), ...values.map((value) => ({ key_base64: "AP8=", value }))]);
+  async function save(label: string | RegExp) {
+    const [file] = await Promise.all([page.waitForEvent("download"), button(page, label).click()]);
+    const lines = readFileSync(await file.path(), "utf8")
+      .trimEnd()
+      .split("\n");
+    return { name: file.suggestedFilename(), records: lines.map((line) => JSON.parse(line)) };
+  }
+  await page.goto("/topics/rec-export/records");
+  expect((await save("Export")).records).toHaveLength(1103);
+
+  await page.route("**/records/search", (route) =>
+    route.request().postDataJSON().cursor ? undefined : route.continue(),
+  );
+  await button(page, "Export").click();
+  expect((await save(/^Stop export \([1-9]/)).name).toBe("rec-export.partial.jsonl");
+  await expect(
+    page.getByRole("alert").filter({ hasText: "The export is incomplete" }).getByLabel("Dismiss"),
+  ).toBeVisible();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+
+  await page.getByLabel("JSON field").fill("user.id");
+  await page.getByLabel("Equals").fill("9007199254740993");
+  await page.keyboard.press("Enter");
+  await expect(page).toHaveURL(/field=user.id&equals=9007199254740993/);
+  await expect(rows(page)).toHaveCount(2);
+  expect(await save("Export")).toMatchObject({
+    name: "rec-export.jsonl",
+    records: [values[0], values[2]].map((value) => ({ key_base64: "AP8=", value })),
+  });
 });
 
 test("hostile contents are shown as text", async ({ page, cluster }) => {

@@ -1,4 +1,5 @@
 import { createBrowserRouter } from "react-router";
+import { PREFIX } from "./lib/deployment";
 import { accessRoutes } from "./pages/access/routes";
 import { clusterRoutes } from "./pages/cluster/routes";
 import { groupRoutes } from "./pages/groups/routes";
@@ -16,11 +17,19 @@ const pages = [
   { path: "*", element: <NotFound /> },
 ];
 
-export const router = createBrowserRouter([
-  // The inner boundary keeps the navigation on the screen when a page fails.
-  {
-    element: <Shell />,
-    errorElement: <PageError />,
-    children: [{ errorElement: <PageError />, children: pages }],
-  },
-]);
+// A visitor who bypasses the proxy arrives without the prefix.
+if (!`${location.pathname}/`.startsWith(`${PREFIX}/`)) {
+  history.replaceState(null, "", PREFIX + location.pathname + location.search + location.hash);
+}
+
+export const router = createBrowserRouter(
+  [
+    // The inner boundary keeps the navigation on the screen when a page fails.
+    {
+      element: <Shell />,
+      errorElement: <PageError />,
+      children: [{ errorElement: <PageError />, children: pages }],
+    },
+  ],
+  { basename: PREFIX || "/" },
+);

@@ -23,6 +23,10 @@ export const theme = createTheme({
     ],
   },
   components: {
+    Notification: {
+      defaultProps: { closeButtonProps: { "aria-label": "Dismiss" } },
+      styles: { description: { color: "var(--mantine-color-text)" } },
+    },
     Button: { defaultProps: { fw: 500 } },
     Checkbox: { defaultProps: { radius: "sm" }, styles: { description: { marginTop: 0 } } },
     Radio: { styles: { description: { marginTop: 0 } } },

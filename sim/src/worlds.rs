@@ -56,6 +56,13 @@ pub const SCENARIOS: &[World] = &[
     World("equally-slow-nodes", records::gray::equally_slow_nodes),
     World("changing-constraints", records::constraints::run),
     World("replica-of-unknown-topic", records::scenarios::replica_of_unknown_topic),
+    World("kafka-split-under-group", records::kafka::scenarios::split_under_group),
+    World("kafka-missed-split", records::kafka::scenarios::missed_split),
+    World("kafka-overtaken-batch", records::kafka::scenarios::overtaken_batch),
+    World("kafka-deposed-coordinator", records::kafka::scenarios::deposed_coordinator),
+    World("kafka-late-commit", records::kafka::scenarios::late_commit),
+    World("kafka-unstored-generation", records::kafka::scenarios::unstored_generation),
+    World("kafka-cut-off-node", records::kafka::scenarios::cut_off_node),
 ];
 
 impl World {

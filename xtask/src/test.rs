@@ -36,7 +36,7 @@ pub(crate) fn all() -> Result {
     let run =
         |stages: &&[Stage]| stages.iter().filter(is_selected).map(|it| it.run(&dir)).collect::<Vec<_>>();
 
-    println!("The output of each stage goes to {dir}. On two cores, the first run takes 25 minutes.");
+    println!("The output of each stage goes to {dir}. On two cores, the first run takes 30 to 60 minutes.");
     let started = std::time::Instant::now();
     let mut outcomes = run(&&[FORMAT][..]);
     std::thread::scope(|scope| {

@@ -86,7 +86,7 @@ pub(crate) enum Cell {
     Topics,
     /// From producer to consumer, at 1,000 records of 1 KiB per second
     Latency,
-    /// One consumer reads 250 MiB in records of 1 KiB from the page cache
+    /// One consumer reads 250 MiB in records of 1 KiB, repeatedly
     CatchUp,
     /// Start-up time, memory at rest, and the pause after a killed leader
     Lifecycle,

@@ -15,7 +15,7 @@ const LISTENERS = ["client", "dashboard", "console", "peer", "kafka"] as const;
 
 export const ADMIN = { username: "admin", password: "admin123" };
 
-/** Three real broker processes, n1 to n3. The browser and `api` talk to n1. */
+/** Three real broker processes, n1 to n3. The browser and `api` talk to n1. n3 has a path prefix. */
 export class Cluster {
   private readonly dir = mkdtempSync(join(tmpdir(), "malachi-console-"));
   private readonly secret = randomUUID();
@@ -130,6 +130,7 @@ export class Cluster {
       MALACHI_CLUSTER_SECRET: this.secret,
       MALACHI_SEED_NODES: NODES.map((seed) => `n${seed}@127.0.0.1:${this.port(seed, "peer")}`).join(),
       MALACHI_NODE_ATTRIBUTES: `rack=r${node}`,
+      ...(node === 3 && { MALACHI_CONSOLE_URL: `${this.url(node)}/ops/malachi` }),
       MALACHI_INITIAL_VNODES: "2",
       MALACHI_BIND_ADDRESS: "127.0.0.1",
       MALACHI_PEER_ADDRESS: "127.0.0.1",

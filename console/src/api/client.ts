@@ -1,5 +1,6 @@
 import createClient from "openapi-fetch";
 import type { Readable } from "openapi-typescript-helpers";
+import { PREFIX } from "@/lib/deployment";
 import type { components, paths } from "./schema";
 
 /** A type of the OpenAPI document, by name, as the client returns it. */
@@ -37,6 +38,7 @@ function parseError(status: number, body: unknown): ApiError {
 
 /** The typed client. The browser adds the session cookie, which scripts cannot read. */
 export const api = createClient<paths>({
+  baseUrl: PREFIX,
   async fetch(request) {
     try {
       return await fetch(request, {

@@ -1,5 +1,6 @@
 import { useCallback, useState } from "react";
 import { useNavigate, useSearchParams } from "react-router";
+import { PREFIX } from "./deployment";
 
 /**
  * State in the query string, so that a link reproduces the view. The fallback is left out of the URL.
@@ -16,7 +17,7 @@ export function useUrlState(name: string, fallback = ""): [string, (value: strin
       if (value === null || value === fallback) next.delete(name);
       else next.set(name, value);
       void navigate(
-        { pathname: location.pathname, search: next.toString() },
+        { pathname: location.pathname.slice(PREFIX.length) || "/", search: next.toString() },
         { replace: true, preventScrollReset: true },
       );
     },

@@ -4,7 +4,9 @@ import { useDocumentTitle } from "@mantine/hooks";
 import { useMutation, useQueryClient } from "@tanstack/react-query";
 import { api, hasStatus, unwrap } from "@/api/client";
 import { ErrorNotice, Notice } from "@/components";
+import { PREFIX, SSO_URL } from "@/lib/deployment";
 import { sessionQuery } from "./session";
+import { SingleSignOn } from "./SingleSignOn";
 
 async function logIn(body: { username: string; password: string }) {
   await unwrap(api.POST("/api/v1/login", { body }));
@@ -13,7 +15,7 @@ async function logIn(body: { username: string; password: string }) {
   } catch (error) {
     if (hasStatus(error, 401)) {
       throw new Error(
-        "The password is right, but the session was not kept. Allow cookies, use HTTPS if the broker has TLS, and stay on one node.",
+        "The password is right, but the session was not kept. Allow cookies, use HTTPS if MALACHI_CONSOLE_URL does, and stay on one node.",
       );
     }
     if (!hasStatus(error, 403)) throw error;
@@ -43,7 +45,7 @@ export function LoginPage({ expiredUser }: { expiredUser?: string }) {
     >
       <Stack w={390} gap="lg">
         <Stack align="center" gap={2}>
-          <img src="/logo.svg" alt="" width={48} height={48} />
+          <img src={`${PREFIX}/logo.svg`} alt="" width={48} height={48} />
           <Title fz={24} lts="-0.02em" mt="sm">
             Log in to Malachi
           </Title>
@@ -65,6 +67,7 @@ export function LoginPage({ expiredUser }: { expiredUser?: string }) {
                 Your session has ended. Log in to continue where you were.
               </Notice>
             )}
+            <SingleSignOn />
             <TextInput
               label="Username"
               autoComplete="username"
@@ -84,7 +87,7 @@ export function LoginPage({ expiredUser }: { expiredUser?: string }) {
               {...form.getInputProps("password")}
             />
             <ErrorNotice error={login.error?.message} />
-            <Button type="submit" loading={login.isPending} mt={4}>
+            <Button type="submit" variant={SSO_URL ? "default" : undefined} loading={login.isPending} mt={4}>
               Log in
             </Button>
           </Stack>

@@ -18,6 +18,7 @@ import { useRef } from "react";
 import { NavLink, Outlet, ScrollRestoration, useLocation } from "react-router";
 import { api, unwrap } from "@/api/client";
 import { ErrorNotice, Notice } from "@/components";
+import { PREFIX } from "@/lib/deployment";
 import { formatTime } from "@/lib/format";
 import { HealthBadge } from "@/pages/overview/Health";
 import { ChangeOwnPassword } from "@/session/ChangeOwnPassword";
@@ -44,7 +45,7 @@ export function Shell() {
           Skip to content
         </a>
         <Group gap={10} px={8} py={6}>
-          <img src="/logo.svg" alt="" width={28} height={28} />
+          <img src={`${PREFIX}/logo.svg`} alt="" width={28} height={28} />
           <Text fw={650} fz={17} lts="-0.02em" flex={1}>
             Malachi
           </Text>
@@ -72,7 +73,7 @@ export function Shell() {
           <Box mt="auto" p={8}>
             <HealthBadge />
           </Box>
-          <a href="/api/v1/openapi.json" target="_blank" className={classes.item}>
+          <a href={`${PREFIX}/api/v1/openapi.json`} target="_blank" className={classes.item}>
             <Braces size={17} /> OpenAPI document
           </a>
           <UnstyledButton className={classes.item} onClick={toggleColorScheme}>
@@ -97,7 +98,7 @@ function Account() {
   const logout = useMutation({
     mutationFn: () => unwrap(api.POST("/api/v1/logout")),
     // Reloading leaves nothing of this session in memory.
-    onSuccess: () => location.assign("/"),
+    onSuccess: () => location.assign(`${PREFIX}/`),
   });
   return (
     <>

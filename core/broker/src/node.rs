@@ -417,7 +417,7 @@ impl Node {
                 Io::Maintenance(tag) => {
                     self.maintenance.on_replica(deps!(self, maintenance), node, tag, response)
                 }
-                Io::Recovery(segment) => self.recovery.on_replica(segment, &response.into_store_reply()),
+                Io::Recovery(segment) => self.recovery.on_replica(ctx, segment, &response.into_store_reply()),
                 Io::Admin(tag) => self.admin.on_replica(ctx, node, tag, response),
             },
             Completion::Append(Requester::Client(id), result) => produce::on_appended(ctx, id, result),

@@ -18,7 +18,6 @@ pub struct Handshake {
     was_greeted: bool,
     /// For the response to the login. 0 until a frame is worth answering by its id.
     correlation_id: u32,
-    offered_jwt: bool,
 }
 
 /// What the driver does next.
@@ -46,7 +45,7 @@ pub enum Credential {
 impl Handshake {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
-        Self { settings, buffer: BytesMut::new(), was_greeted: false, correlation_id: 0, offered_jwt: false }
+        Self { settings, buffer: BytesMut::new(), was_greeted: false, correlation_id: 0 }
     }
 
     pub fn incoming(&mut self) -> &mut BytesMut {
@@ -72,7 +71,7 @@ impl Handshake {
         let key = ApiKey::from_number(envelope.api_key).filter(|key| key.is_authentication());
         let login =
             key.map(|key| Request::decode(key, payload)).transpose().map_err(|_| Reason::AuthRequired)?;
-        (self.correlation_id, self.offered_jwt) = (envelope.correlation_id, key == Some(ApiKey::TokenAuth));
+        self.correlation_id = envelope.correlation_id;
         Ok(LoginStep::Verify(match login {
             Some(Request::Auth { username, password }) => Credential::Password { username, password },
             Some(Request::ResumeSession { token }) => Credential::Session(token.unwrap_or_default()),
@@ -104,8 +103,6 @@ impl Handshake {
         let has_feature = |feature| next.clone().and_then(|body| hello_with(feature, body)).is_some();
         let wants_delay = has_feature(features::LOGIN_RETRY);
         let reason = match reason {
-            // The original protocol does not reveal the limit to `token_auth`.
-            Reason::RateLimitExceeded if self.offered_jwt && !wants_delay => Reason::InvalidCredentials,
             // An older client would not retry an error that it does not know.
             Reason::StalePermissions if !has_feature(features::STALE_PERMISSIONS) => Reason::Unavailable,
             reason => reason,

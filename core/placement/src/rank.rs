@@ -10,7 +10,7 @@
 //! The encoding and hash are frozen per version. A new version would change every placement, so the whole
 //! cluster would have to agree to it.
 
-use types::{NodeId, SegmentId, VnodeId};
+use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, VnodeId};
 use xxhash_rust::xxh64::xxh64;
 
 const VERSION: u8 = 1;
@@ -53,12 +53,20 @@ pub fn rank(item: Item, candidates: &[NodeId]) -> Vec<NodeId> {
     scored.into_iter().map(|(_, node)| node).collect()
 }
 
+/// The node that gets `range` if a topic's ranges go to `nodes` in turn. A hash spreads a few ranges unevenly.
+#[must_use]
+pub fn round_robin(range: RangeId, nodes: &[NodeId]) -> Option<NodeId> {
+    let first = SegmentId { range: RangeId { seq: RangeSeq(0), ..range }, seq: SegmentSeq(0) };
+    let ranked = rank(Item::Segment(first), nodes);
+    Some(ranked[usize::try_from(range.seq.0).ok()?.checked_rem(ranked.len())?])
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use types::{RangeId, RangeSeq, SegmentSeq, TopicId};
+    use types::TopicId;
 
     /// Builds that disagree on these values would compute different placements.
     #[test]

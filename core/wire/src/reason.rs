@@ -136,9 +136,9 @@ reasons! {
     /// The consumer group or member name is missing or invalid.
     InvalidGroup = "invalid_group", Retry::Never, Effect::None, closes: false =>
         "Use at most 255 characters from `A-Z a-z 0-9 . _ @ : / + -`, other than `.` and `..`.",
-    /// The ACL entry has an invalid operation (allowed: produce, consume, manage, group).
+    /// The ACL entry has an invalid operation.
     InvalidOperation = "invalid_operation", Retry::Never, Effect::None, closes: false =>
-        "Use one of the allowed operations.",
+        "Use one that `malachi acl grant --help` lists.",
     /// The partition count is not above the current one, or exceeds the limit.
     InvalidPartitions = "invalid_partitions", Retry::Never, Effect::None, closes: false =>
         "Ask for at most 16,384 partitions as an operator, or 1,024 as another user.",
@@ -164,7 +164,7 @@ reasons! {
         "See `malachi topic alter --help` for the settings and their values.",
     /// The user name is invalid.
     InvalidUsername = "invalid_username", Retry::Never, Effect::None, closes: false =>
-        "Use 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`.",
+        "Use 1 to 128 printable ASCII characters without spaces, other than `.`, `..` and `*`.",
     /// The number of metadata shards (vnodes) is out of range.
     InvalidVnodeCount = "invalid_vnode_count", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 4096 vnodes.",

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
+use types::Instant;
 use wire::{Reason, Retry};
+
+use crate::Error;
 
 /// Fixed delay before retrying a request that failed with `migrating` or `not_owner`.
 pub const ROUTING_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -54,9 +57,53 @@ impl Backoff {
     }
 }
 
+/// Decides which failures of an outage to report: each cause when it appears, and then once a minute. The first
+/// is often just a closed connection, and only a later one tells why the client cannot come back.
+#[derive(Debug, Default)]
+pub struct Causes {
+    reported: Vec<(String, Instant)>,
+}
+
+impl Causes {
+    const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+    const REPORTED_MAX: usize = 8;
+
+    /// Records a failure, and returns whether to report it.
+    pub fn is_news(&mut self, error: &Error, now: Instant) -> bool {
+        self.reported.retain(|(_, at)| now.since(*at) < Self::REMINDER_INTERVAL);
+        let cause = error.to_string();
+        let is_news =
+            self.reported.len() < Self::REPORTED_MAX && self.reported.iter().all(|it| it.0 != cause);
+        self.reported.extend(is_news.then_some((cause, now)));
+        is_news
+    }
+
+    /// Whether a failure was reported, and the outage has not ended.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        !self.reported.is_empty()
+    }
+
+    /// Ends the outage. Returns whether there was one.
+    pub fn end(&mut self) -> bool {
+        std::mem::take(self).is_outage()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cause_is_reported_when_it_appears_and_once_a_minute() {
+        let mut causes = Causes::default();
+        let reported = (0..130).filter(|&second| {
+            let error = if second < 3 { Error::Closed } else { Error::TimedOut };
+            causes.is_news(&error, Instant(0).plus(Duration::from_secs(second)))
+        });
+        assert_eq!(Vec::from_iter(reported), [0, 3, 63, 123]);
+        assert_eq!([causes.end(), causes.end()], [true, false]);
+    }
 
     #[test]
     fn delays_grow_to_the_cap_with_jitter() {

@@ -38,7 +38,7 @@ pub enum Error {
     /// address did not resolve.
     #[error("{0}")]
     ConnectFailed(Arc<io::Error>),
-    /// Certificate verification failed, or the broker does not use TLS. The request was not sent.
+    /// Either side refused a certificate, or the broker does not use TLS. The request was not sent.
     #[error("TLS: {0}")]
     Tls(Arc<io::Error>),
     /// The broker at this address lacks `hello` or a feature of release 0.2.0. The request was not sent.
@@ -150,9 +150,11 @@ impl Error {
         Arc::new(io::Error::new(kind, AtBroker { address: address.to_owned(), cause: self }))
     }
 
-    /// Whether a reader should try again for a limited time.
+    /// Whether another broker or a later attempt may succeed. The certificates of clients and brokers are not
+    /// replaced at the same moment, and a broker that starts while the token provider is down has no keys.
     pub(crate) fn is_temporary(&self) -> bool {
         self.is_connection_lost()
+            || matches!(self, Self::Tls(_) | Self::Refused(Reason::OidcMisconfigured))
             || self.reason().is_some_and(|reason| is_outage(reason) || is_connection_limit(reason))
     }
 }
@@ -170,7 +172,7 @@ pub(crate) fn is_outage(reason: Reason) -> bool {
 }
 
 /// Whether `reason` refuses a connection because of other clients, so that reconnecting later can succeed.
-pub(crate) fn is_connection_limit(reason: Reason) -> bool {
+fn is_connection_limit(reason: Reason) -> bool {
     matches!(
         reason,
         Reason::RateLimitExceeded | Reason::ConnectionLimitExceeded | Reason::GlobalLimitExceeded

@@ -1,6 +1,7 @@
 //! What consumers and producers report to the application.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use types::codec::Reader;
@@ -39,7 +40,9 @@ pub enum Event {
     GroupReset,
     /// The topic does not exist yet. Reading starts when it is created.
     WaitingForTopic,
-    /// Reading failed with this error and is being retried. Reported once per outage.
+    /// A topic that matched a pattern was deleted. The consumer goes on with the others.
+    TopicDeleted,
+    /// Reading failed with this error and is being retried. Each cause is reported once a minute.
     Reconnecting(Error),
     /// The outage is over.
     Reconnected,
@@ -59,6 +62,7 @@ impl Event {
             Self::Lost(_) => "lost",
             Self::GroupReset => "group_reset",
             Self::WaitingForTopic => "waiting_for_topic",
+            Self::TopicDeleted => "topic_deleted",
             Self::Reconnecting(_) => "reconnecting",
             Self::Reconnected => "reconnected",
         }
@@ -88,6 +92,7 @@ impl fmt::Display for Event {
             Self::Lost(loss) => loss.fmt(f),
             Self::GroupReset => f.write_str("the group was reset; continuing from its new position"),
             Self::WaitingForTopic => f.write_str("the topic does not exist; waiting for it to be created"),
+            Self::TopicDeleted => Error::TopicDeleted.fmt(f),
             Self::Reconnecting(error) => write!(f, "reconnecting ({error})"),
             Self::Reconnected => f.write_str("reconnected"),
         }
@@ -97,6 +102,7 @@ impl fmt::Display for Event {
 /// One or more records, in order for each key. Clones share the data.
 #[derive(Clone, Debug)]
 pub struct Records {
+    pub(crate) topic: Arc<str>,
     pub(crate) page: Page,
     pub(crate) origin: Origin,
 }
@@ -113,6 +119,12 @@ pub(crate) struct Origin {
 }
 
 impl Records {
+    /// The topic of these records.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        &self.topic
+    }
+
     /// The number of records, at least 1.
     #[must_use]
     #[allow(clippy::len_without_is_empty, reason = "never empty")]
@@ -136,7 +148,7 @@ impl Records {
     }
 
     /// The position after these records. A consumer without a group resumes there with
-    /// [`Start::Cursor`](crate::Start::Cursor).
+    /// [`Start::Cursor`](crate::Start::Cursor). The records of a selection have an empty cursor.
     #[must_use]
     pub fn cursor(&self) -> &Bytes {
         &self.page.next_cursor

@@ -50,7 +50,8 @@ pub use producer::Progress;
 #[cfg(feature = "tcp")]
 pub use tcp::{
     BufferOptions, BufferedProducer, Client, Credentials, GroupReset, Options, Producer, Receipt,
-    ResetTarget, Scanner, Selection, Start, StreamConsumer, StreamConsumerBuilder, TokenSource, Transport,
+    ResetTarget, RetryFilter, Scanner, Selection, Start, StreamConsumer, StreamConsumerBuilder, TokenSource,
+    Transport,
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsConfigError, TlsFiles};

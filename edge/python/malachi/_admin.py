@@ -17,7 +17,20 @@ from .results import AclEntry, Cluster, Group, Topic, User
 Age: TypeAlias = timedelta | Literal["off"] | None
 Size: TypeAlias = int | Literal["off"] | None
 Named: TypeAlias = Mapping[str, str | None] | None
-Operation: TypeAlias = Literal["produce", "consume", "manage", "group"]
+Operation: TypeAlias = Literal[
+    "produce",
+    "consume",
+    "manage",
+    "group",
+    "create",
+    "describe",
+    "describe_configs",
+    "describe_group",
+    "describe_cluster",
+    "describe_group_configs",
+    "describe_cluster_configs",
+    "idempotent_write",
+]
 
 
 class Admin:

@@ -7,7 +7,7 @@ import inspect
 import math
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import ExitStack
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
@@ -229,7 +229,7 @@ class Client(_Wrapper[aio.Client], _Closing):
 
     def subscribe(
         self,
-        topic: str,
+        topic: str | Iterable[str],
         handler: Callable[[Record], object],
         *,
         group: str | None = None,

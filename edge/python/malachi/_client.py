@@ -15,7 +15,7 @@ from typing import Literal, TypeAlias
 
 from . import _native, _producer
 from ._admin import Admin
-from ._arguments import Position, deadline_after, duration, integer, position
+from ._arguments import Data, Position, deadline_after, duration, integer, position
 from ._closing import Closing, Opening, log
 from ._consumer import Consumer, Event, Record, Subscription
 from ._producer import Producer
@@ -27,7 +27,7 @@ File: TypeAlias = str | os.PathLike[str]
 
 @dataclass(frozen=True, kw_only=True)
 class Tls:
-    """TLS settings. All files are PEM.
+    """TLS settings. All files are PEM, and are read again for every new connection.
 
     Attributes:
         ca_file: The CA certificates to trust instead of the system's.
@@ -174,11 +174,13 @@ class Client(Closing):
 
     def consumer(
         self,
-        topic: str,
+        topic: str | Iterable[str],
         *,
         group: str | None = None,
         member: str | None = None,
         start: Position = "earliest",
+        key: Data | None = None,
+        last: int | None = None,
         auto_commit: bool = True,
         follow: bool = True,
         limit: int | None = None,
@@ -190,9 +192,12 @@ class Client(Closing):
         """Opens a consumer.
 
         Args:
+            topic: A name, a prefix followed by `*`, or a list of both. Later matches are read in full.
             group: Share the topic's ranges with the group's other members. Without it, read all of them.
             member: A name that is unique in the group. By default, one is generated.
             start: `"earliest"`, `"latest"`, a `datetime` or a cursor. An existing group keeps its position.
+            key: Read only the records with this key. Needs one existing topic, and no group.
+            last: Begin with the newest this many records that match `start` and `key`. Needs the same.
             auto_commit: Commit a batch when the record after it is requested, and on closing.
             follow: Wait for new records. If false, end once caught up.
             limit: End after exactly this many records.
@@ -207,11 +212,16 @@ class Client(Closing):
             raise ValueError("member needs a group")
         if on_event is not None:
             check_plain_function("on_event", on_event)
+        topics = topic if isinstance(topic, str) else ",".join(topic)
+        if isinstance(key, str):
+            key = key.encode()
         patience = None if reconnect_timeout is None else duration("reconnect_timeout", reconnect_timeout)
         settings = {
             "group": group,
             "member": member,
             "start": position("start", start),
+            "key": None if key is None else memoryview(key).tobytes(),
+            "last": None if last is None else integer("last", last, 0),
             "auto_commit": auto_commit,
             "follow": follow,
             "limit": None if limit is None else integer("limit", limit, 0),
@@ -221,9 +231,9 @@ class Client(Closing):
         }
 
         async def open_consumer() -> Consumer:
-            native = await complete(self._wait, self._connection().consumer(topic, settings))
+            native = await complete(self._wait, self._connection().consumer(topics, settings))
             cursor = start if isinstance(start, bytes) else None
-            consumer = Consumer(native, self._wait, topic, auto_commit, on_event, cursor)
+            consumer = Consumer(native, self._wait, topics, auto_commit, on_event, cursor)
             self._consumers.add(consumer)
             return consumer
 
@@ -231,7 +241,7 @@ class Client(Closing):
 
     def subscribe(
         self,
-        topic: str,
+        topic: str | Iterable[str],
         handler: Callable[[Record], object],
         *,
         group: str | None = None,

@@ -37,6 +37,7 @@ class Record:
     value: bytes
     timestamp_ms: int = 0
     headers: list[tuple[str, bytes]] = field(default_factory=list)
+    topic: str = field(default="", compare=False)
 
     def json(self) -> Any:
         """Parses the value as JSON."""
@@ -49,21 +50,23 @@ class Event:
 
     Attributes:
         kind: `assigned`, `assignment_lost`, `more_members_than_ranges`, `caught_up`, `lost`, `group_reset`,
-            `waiting_for_topic`, `waiting_for_hand_over`, `reconnecting` or `reconnected`.
+            `waiting_for_topic`, `topic_deleted`, `waiting_for_hand_over`, `reconnecting` or `reconnected`.
             Later releases may add more.
         message: One line for a log.
         ranges: For `assigned`, the ids of all ranges that the member now has.
         count: For `lost`, the number of records, if it is known.
+        topic: The topic that the event is about.
     """
 
     kind: str
     message: str
     ranges: list[int] | None = None
     count: int | None = None
+    topic: str = ""
 
 
 class Consumer(Closing):
-    """Reads one topic, in order for each key. One thread or task at a time may iterate or poll."""
+    """Reads topics, in order for each key. One thread or task at a time may iterate or poll."""
 
     def __init__(
         self,
@@ -85,6 +88,8 @@ class Consumer(Closing):
         self._previous: _native.Batch | None = None
         self._current: _native.Batch | None = None
         self._committed: _native.Batch | None = None
+        # For each topic, its last batch before the current one, until `commit` has dealt with it.
+        self._uncommitted: dict[str, _native.Batch] = {}
         # The rest of the current batch.
         self._records: deque[Record] = deque()
         self._ended = False
@@ -104,8 +109,11 @@ class Consumer(Closing):
     def cursor(self) -> bytes | None:
         """The position after the last fully returned batch. Without a group, pass it as `start`.
 
-        Before the first batch, it is the cursor that was passed as `start`, if any.
+        Before the first batch, it is the cursor that was passed as `start`, if any. It is `None` with
+        `key`, `last` or several topics.
         """
+        if not self._native.has_cursor:
+            return None
         return batch.cursor() if (batch := self._last_full_batch()) else self._start
 
     def __aiter__(self) -> Consumer:
@@ -153,6 +161,8 @@ class Consumer(Closing):
                 item = self._read.result()
                 if isinstance(item, _native.Batch):
                     records = deque(starmap(Record, item.records()))
+                    if self._current and self.member:
+                        self._uncommitted[self._current.topic()] = self._current
                     self._previous, self._current, self._records, self._read = (
                         self._current,
                         item,
@@ -168,7 +178,9 @@ class Consumer(Closing):
         return bool(self._records)
 
     def _report(self, event: Event) -> None:
-        log.log(_LOG_LEVELS.get(event.kind, logging.WARNING), 'topic "%s": %s', self._topic, event.message)
+        log.log(_LOG_LEVELS.get(event.kind, logging.WARNING), 'topic "%s": %s', event.topic, event.message)
+        if event.kind == "topic_deleted":
+            self._uncommitted.pop(event.topic, None)
         if self._on_event:
             self._on_event(event)
 
@@ -191,9 +203,21 @@ class Consumer(Closing):
         return self._returned_of_partial_batch()
 
     async def _commit(self, deadline: float) -> None:
-        if (batch := self._last_full_batch()) and batch is not self._committed:
-            await complete(self._wait, self._native.commit(batch), deadline, "the commit")
-            self._committed = batch
+        batches, lost = self._uncommitted.copy(), None
+        if last := self._last_full_batch():
+            batches[last.topic()] = last
+        for topic, batch in batches.items():
+            try:
+                if batch is not self._committed:
+                    await complete(self._wait, self._native.commit(batch), deadline, "the commit")
+                    self._committed = batch
+            except AssignmentLostError as error:
+                # The other topics can still be committed.
+                lost = error
+            if self._uncommitted.get(topic) is batch:
+                self._uncommitted.pop(topic, None)
+        if lost:
+            raise lost
 
     async def _commit_automatically(self, deadline: float) -> None:
         try:

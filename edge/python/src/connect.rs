@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, ClusterId, Compression, Credentials, Options, Tls, TlsFiles, TokenSource};
+use client::{
+    Client, ClusterId, Compression, Credentials, Options, ProducerEvent, RetryFilter, Tls, TlsFiles,
+    TokenSource,
+};
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, SetOnce, mpsc};
 
@@ -14,7 +17,7 @@ use crate::call::Call;
 use crate::consumer::{self, Consumer};
 use crate::failure::{Failure, Result};
 use crate::producer::Producer;
-use crate::runtime::ProcessLocal;
+use crate::runtime::{ProcessLocal, lock};
 
 /// Further warnings are dropped until Python has logged these.
 const NOTICES_MAX: usize = 64;
@@ -51,6 +54,7 @@ impl Settings {
             identity: tls.cert_file.zip(tls.key_file),
             insecure: tls.insecure,
         });
+        let (warnings, filter) = (notices.clone(), std::sync::Mutex::new(RetryFilter::default()));
         let credentials = match self.login {
             Some((user, password)) => Credentials::Password { user, password },
             None if self.has_token => Credentials::Token(TokenSource::new(move || token(notices.clone()))),
@@ -74,6 +78,12 @@ impl Settings {
             connect_timeout: self.connect_timeout,
             request_timeout: self.request_timeout,
             delivery_timeout: self.delivery_timeout,
+            on_retry: Arc::new(move |error| {
+                let event = ProducerEvent::Retrying(error.clone());
+                if lock(&filter).is_news(&event) {
+                    drop(warnings.try_send(Notice::Warning(event.to_string())));
+                }
+            }),
             ..Options::with_credentials(first, credentials)
         })
     }

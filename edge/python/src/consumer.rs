@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, CommitMode, Error, Event, Records, Start, StreamConsumer};
+use client::{Client, CommitMode, Error, Event, Records, Selection, Start, StreamConsumer};
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyString};
 use tokio::sync::{SetOnce, mpsc, oneshot};
 
 use crate::call::{Call, Value};
@@ -21,6 +21,8 @@ pub(crate) struct Settings {
     group: Option<String>,
     member: Option<String>,
     start: Position,
+    key: Option<Vec<u8>>,
+    last: Option<u64>,
     auto_commit: bool,
     follow: bool,
     limit: Option<u64>,
@@ -36,7 +38,7 @@ pub(crate) enum Position {
     Cursor(Vec<u8>),
 }
 
-type Reply<T> = oneshot::Sender<Result<T, Error>>;
+type Reply<T> = oneshot::Sender<Result<T>>;
 
 enum Command {
     Next(Reply<Option<Item>>),
@@ -53,18 +55,19 @@ enum Item {
         message: String,
         ranges: Option<Vec<u64>>,
         count: Option<u64>,
+        topic: String,
     },
 }
 
-impl From<Event> for Item {
-    fn from(event: Event) -> Self {
+impl Item {
+    fn new(event: Event, topic: &str) -> Self {
         let (ranges, count) = match &event {
             Event::Records(records) => return Self::Batch(Batch(records.clone())),
             Event::Assigned { ranges } => (Some(ranges.clone()), None),
             Event::Lost(loss) => (None, loss.count),
             _ => (None, None),
         };
-        Self::Event { kind: event.kind(), message: event.to_string(), ranges, count }
+        Self::Event { kind: event.kind(), message: event.to_string(), ranges, count, topic: topic.to_owned() }
     }
 }
 
@@ -73,16 +76,33 @@ impl From<Event> for Item {
 pub(crate) struct Consumer {
     commands: ProcessLocal<mpsc::Sender<Command>>,
     stopped: Arc<SetOnce<()>>,
-    /// Names the topic in messages.
-    context: String,
     #[pyo3(get)]
     member: Option<String>,
+    /// Whether a batch's cursor is the position of the whole consumer.
+    #[pyo3(get)]
+    has_cursor: bool,
 }
 
 impl Consumer {
     pub(crate) fn open(client: &Client, topic: &str, settings: Settings) -> Result<Call> {
-        let mut builder = client
-            .stream_consumer(topic)
+        let mut builder = client.stream_consumer(topic);
+        let selects = settings.key.is_some() || settings.last.is_some();
+        if selects {
+            let (since_ms, last) = match (&settings.start, settings.last) {
+                (Position::Cursor(_), _) => {
+                    return Err(Failure::invalid("key and last cannot start at a cursor"));
+                }
+                (Position::Time(u64::MAX), Some(_)) => {
+                    return Err(Failure::invalid("last cannot start at 'latest'"));
+                }
+                (Position::Time(u64::MAX), None) => (None, Some(0)),
+                (Position::Time(at_ms), last) => (Some(*at_ms), last),
+            };
+            let key = settings.key.map(Into::into);
+            builder =
+                builder.select(Selection { key, since_ms, until_ms: None, last, follow: settings.follow });
+        }
+        builder = builder
             .start(match settings.start {
                 Position::Time(0) => Start::Beginning,
                 Position::Time(u64::MAX) => Start::End,
@@ -107,24 +127,23 @@ impl Consumer {
         if let Some(timeout) = settings.reconnect_timeout {
             builder = builder.reconnect_timeout(timeout);
         }
-        let context = format!("topic {topic:?}");
+        let topic = topic.to_owned();
         Call::spawn(async move {
-            let consumer = builder.open().await.map_err(|error| Failure::from(error).about(&context))?;
+            let consumer = builder.open().await.map_err(about(&topic))?;
+            let has_cursor = !selects && !consumer.has_many_topics();
             let member = consumer.member().map(|name| String::from_utf8_lossy(name).into_owned());
             let ((commands, receiver), stopped) = (mpsc::channel(16), Arc::default());
-            tokio::spawn(serve(consumer, receiver, Arc::clone(&stopped)));
-            Ok(Self { commands: ProcessLocal::new(commands), stopped, context, member })
+            tokio::spawn(serve(consumer, topic, receiver, Arc::clone(&stopped)));
+            Ok(Self { commands: ProcessLocal::new(commands), stopped, member, has_cursor })
         })
     }
 
     fn request<T: Value>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<Call> {
         let (reply, replied) = oneshot::channel();
-        let (commands, command, context) =
-            (self.commands.get()?.clone(), command(reply), self.context.clone());
+        let (commands, command) = (self.commands.get()?.clone(), command(reply));
         Ok(Call::new(async move {
             drop(commands.send(command).await);
-            let result = replied.await.map_err(|_| Failure::closed("consumer"))?;
-            result.map_err(|error| Failure::from(error).about(&context))
+            replied.await.map_err(|_| Failure::closed("consumer"))?
         }))
     }
 }
@@ -151,8 +170,13 @@ impl Consumer {
     }
 }
 
+fn about(topic: &str) -> impl FnOnce(Error) -> Failure {
+    move |error| Failure::from(error).about(&format!("topic {topic:?}"))
+}
+
 async fn serve(
     mut consumer: StreamConsumer,
+    topics: String,
     mut commands: mpsc::Receiver<Command>,
     stopped: Arc<SetOnce<()>>,
 ) {
@@ -167,10 +191,14 @@ async fn serve(
                     Some(Command::Next(reply)) => reader = Some(reply),
                     Some(Command::Commit(records, mut reply)) => tokio::select! {
                         biased;
-                        result = consumer.commit_through(&records) => drop(reply.send(result)),
+                        result = consumer.commit_through(&records) => {
+                            drop(reply.send(result.map_err(about(records.topic()))));
+                        }
                         () = reply.closed() => {}
                     },
-                    Some(Command::Close(reply)) => return drop(reply.send(consumer.close().await)),
+                    Some(Command::Close(reply)) => {
+                        return drop(reply.send(consumer.close().await.map_err(about(&topics))));
+                    }
                     None => return,
                 }
                 continue;
@@ -179,7 +207,8 @@ async fn serve(
         // A batch that is dropped here stays uncommitted, because Python reads no more after the end.
         let event = event.filter(|_| !stopped.initialized());
         if let Some(reader) = reader.take() {
-            drop(reader.send(event.transpose().map(|event| event.map(Item::from))));
+            let event = event.transpose().map_err(about(consumer.topic()));
+            drop(reader.send(event.map(|event| event.map(|event| Item::new(event, consumer.topic())))));
         }
     }
 }
@@ -189,19 +218,25 @@ async fn serve(
 pub(crate) struct Batch(Records);
 
 /// The fields of `malachi.Record`.
-type Fields<'py> = (Option<Bound<'py, PyBytes>>, Bound<'py, PyBytes>, u64, Vec<(String, Vec<u8>)>);
+type Fields<'py> =
+    (Option<Bound<'py, PyBytes>>, Bound<'py, PyBytes>, u64, Vec<(String, Vec<u8>)>, Bound<'py, PyString>);
 
 #[pymethods]
 impl Batch {
     fn records<'py>(&self, py: Python<'py>) -> Vec<Fields<'py>> {
+        let topic = PyString::new(py, self.0.topic());
         let records = self.0.iter().map(|record| {
             let headers = record.headers.iter();
             let headers =
                 headers.map(|header| (String::from_utf8_lossy(&header.name).into(), header.value.to_vec()));
             let key = record.key.map(|key| PyBytes::new(py, &key));
-            (key, PyBytes::new(py, &record.value), record.timestamp, headers.collect())
+            (key, PyBytes::new(py, &record.value), record.timestamp, headers.collect(), topic.clone())
         });
         records.collect()
+    }
+
+    fn topic(&self) -> &str {
+        self.0.topic()
     }
 
     fn cursor(&self) -> &[u8] {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use client::{BufferOptions, BufferedProducer, Client, Effect, Error, Header, ProducerEvent, Record};
+use client::{BufferOptions, BufferedProducer, Client, Effect, Error, Header, Record, RetryFilter};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
@@ -75,11 +75,9 @@ impl Producer {
             room: Arc::new(Semaphore::new(buffer_bytes as usize)),
             state: Mutex::new(State { queue: Some(queue), ..State::default() }),
         });
-        let mut was_retrying = false;
+        let mut filter = RetryFilter::default();
         let producer = client.buffered_producer_observed(topic, BufferOptions::default(), move |event| {
-            // One line when an outage starts, and one when it ends.
-            let is_retrying = matches!(event, ProducerEvent::Retrying(_));
-            if std::mem::replace(&mut was_retrying, is_retrying) != is_retrying {
+            if filter.is_news(event) {
                 drop(notices.try_send(Notice::Warning(format!("{context}: {event}"))));
             }
         });

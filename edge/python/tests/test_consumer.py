@@ -119,3 +119,27 @@ def test_bad_options_are_named(client):
     for name, value in {"start": 1700000000, "batch_records": 0, "limit": -1, "member": "m"}.items():
         with pytest.raises(ValueError, match=name):
             client.consumer("t", **{name: value})
+
+
+def test_key_and_last_select_records(client, topic):
+    fill(client, topic, range(200))
+    assert stored(client, topic, last=3) == [197, 198, 199]
+    assert stored(client, topic, key="7") == [7, 57, 107, 157]
+    assert stored(client, topic, key="7", start="latest") == []
+    assert stored(client, topic, last=100, limit=20, batch_records=7) == list(range(100, 120))
+    with client.consumer(topic, key=b"7", last=1) as consumer:
+        fill(client, topic, [206, 207])
+        assert numbers([next(consumer), next(consumer)]) == [157, 207] and consumer.cursor is None
+    with pytest.raises(ValueError, match="group"):
+        client.consumer(topic, group="g", last=1)
+
+
+def test_a_commit_covers_every_topic(client, topic):
+    client.admin.create_topic(other := f"{topic}.other")
+    fill(client, topic, range(10))
+    fill(client, other, range(10, 20))
+    with client.consumer([topic, other], group="g", auto_commit=False, limit=15) as consumer:
+        records = list(consumer)
+        consumer.commit()
+    assert len(records) == 15 and all((it.topic == topic) == (int(it.value) < 10) for it in records)
+    assert sorted(numbers(records) + stored(client, f"{topic}*", group="g")) == list(range(20))

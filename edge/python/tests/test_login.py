@@ -1,3 +1,4 @@
+import shutil
 import subprocess
 import time
 from dataclasses import replace
@@ -89,3 +90,30 @@ def test_an_unreachable_broker_is_named_or_skipped(broker, tmp_path):
             malachi.connect(absent.address)
         assert raised.value.retriable and not raised.value.may_have_happened
         malachi.connect(f"{absent.address}, {broker.address}").close()
+
+
+def test_running_clients_say_why_they_wait_and_follow_a_new_ca(tmp_path, caplog):
+    def start(ca):
+        for command in (["init", "n1=127.0.0.1"], ["client", "app"]):
+            subprocess.run([BINARY, "cert", *command, "--dir", tmp_path / ca], check=True, env={})
+        files = {"TLS_CERTFILE": "n1.pem", "TLS_KEYFILE": "n1-key.pem", "TLS_CACERTFILE": "ca.pem"}
+        paths = {name: f"{ca}/{file}" for name, file in files.items()}
+        return broker.start(ENABLE_TLS="true", TLS_VERIFY="verify_peer", MTLS_AUTH="true", **paths)
+
+    def all_report(cause):
+        until(lambda: sum(cause in message for message in caplog.messages) >= 3)
+
+    old, new, received = tmp_path / "old", tmp_path / "new", []
+    tls = malachi.Tls(ca_file=old / "ca.pem", cert_file=old / "app.pem", key_file=old / "app-key.pem")
+    with Broker(tmp_path) as broker, start("old").connect(tls=tls) as client:
+        client.admin.create_topic("t")
+        for group in (None, "g"):
+            client.subscribe("t", received.append, group=group)
+        broker.kill()
+        start("new")
+        client.producer("t").send("1")
+        all_report("invalid peer certificate")
+        shutil.copy(new / "ca.pem", old)
+        all_report("the client certificate was refused")
+        shutil.copytree(new, old, dirs_exist_ok=True)
+        until(lambda: len(received) == 2)

@@ -215,7 +215,7 @@ impl Change {
     fn from_group(request: &groups::GroupRequest) -> Option<Self> {
         let change = match &request.op {
             GroupOp::Delete => Self::new(Kind::GroupDeleted, b""),
-            GroupOp::DeleteOffsets { topic, partitions } => {
+            GroupOp::DeleteOffsets { topic, partitions } if !partitions.is_empty() => {
                 Self::new(Kind::GroupReset, topic.as_str().as_bytes())
                     .with("deleted_partitions", to_bounded_string(format!("{partitions:?}").as_bytes()))
             }

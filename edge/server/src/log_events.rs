@@ -111,6 +111,13 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             let group = String::from_utf8_lossy(group);
             tracing::info!(topic, group = truncate(&group), generation, members, "consumer group rebalanced");
         }
+        LogEvent::UserProvisioned { user, role, is_new } => {
+            audit::Event::new(if *is_new { Kind::UserCreated } else { Kind::RoleChanged }, "sso_login")
+                .user(user)
+                .with("target", &**user)
+                .with("role", role.map_or("none", broker::api::session::role_name))
+                .emit();
+        }
         LogEvent::AccountLocked { user, address, failures, duration_ms, until } => {
             tracing::warn!(
                 user = &**user,
@@ -402,6 +409,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::SegmentOpened { .. } => "segment_opened",
         LogEvent::SegmentSealed { .. } => "segment_sealed",
         LogEvent::GroupRebalanced { .. } => "group_assigned",
+        LogEvent::UserProvisioned { .. } => "user_provisioned",
         LogEvent::AccountLocked { .. } => "account_locked",
         LogEvent::SettingOverridden(_) => "setting_overridden",
         LogEvent::SettingAgreed { .. } => "setting_changed",

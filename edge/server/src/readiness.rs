@@ -14,8 +14,6 @@ use crate::disk::health::VolumeHealth;
 
 /// How long a node stays ready without reaching a quorum of the cluster Raft group.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a node that reaches no quorum at all keeps its Kafka clients. Longer than an election.
-const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node stays ready without a report from the core. An idle core reports several times a second.
 const CORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the core may be stuck before the liveness probe asks for a restart.
@@ -47,9 +45,7 @@ pub(crate) struct CoreReport {
     pub(crate) has_no_usable_vnode: bool,
     /// Whether other nodes are registered, which clients could use instead.
     pub(crate) has_peers: bool,
-    /// Whether it is connected to no majority of the nodes, counting itself.
-    pub(crate) is_in_minority: bool,
-    pub(crate) serves_kafka: bool,
+    pub(crate) kafka_problem: Option<&'static str>,
 }
 
 /// Why a probe fails.
@@ -164,27 +160,9 @@ impl Readiness {
         self.storage().is_withdrawn
     }
 
-    /// Why the Kafka ports are closed. Their clients would keep asking this node for metadata, however stale.
+    /// Why the Kafka ports are closed.
     pub(crate) fn kafka_problem(&self) -> Option<&'static str> {
-        let Published { phase, core, .. } = *self.lock();
-        let Some(core) = core.filter(|core| core.registration == Registration::Member) else {
-            return Some("this node is not a member of the cluster");
-        };
-        // A minority may have some usable vnodes, and a node without connections does not probe any.
-        let is_apart = core.has_peers && (core.has_no_usable_vnode || core.is_in_minority);
-        if phase == Phase::Suspended {
-            Some("the metadata needs a newer release")
-        } else if self.is_withdrawn() {
-            Some("this node has withdrawn because of its storage")
-        } else if is_apart && core.at >= core.quorum_at + CUT_OFF_TIMEOUT {
-            Some("this node is cut off from the cluster")
-        } else if !core.serves_kafka {
-            Some(
-                "the upgrade is incomplete; run `malachi upgrade finalize` and `malachi flag enable format-3`",
-            )
-        } else {
-            None
-        }
+        self.lock().core.map_or(Some("this node is starting"), |core| core.kafka_problem)
     }
 
     pub(crate) fn publish_storage(&self, node: &Node) {
@@ -283,28 +261,13 @@ mod tests {
             raft_log_failed: false,
             has_no_usable_vnode: false,
             has_peers: true,
-            is_in_minority: false,
-            serves_kafka: true,
+            kafka_problem: None,
         };
         ready.publish(healthy);
         assert_eq!(cause(0), Some("starting"));
         ready.set_phase(Phase::Serving);
         assert_eq!([9, 10].map(cause), [None, Some("core_stuck")]);
         assert_eq!([59, 60].map(|seconds| ready.liveness_problem(after(seconds)).is_some()), [false, true]);
-        let cut_off =
-            CoreReport { at: healthy.quorum_at + CUT_OFF_TIMEOUT, has_no_usable_vnode: true, ..healthy };
-        for (report, closes_kafka) in [
-            (cut_off, true),
-            (CoreReport { has_no_usable_vnode: false, is_in_minority: true, ..cut_off }, true),
-            (CoreReport { is_in_minority: true, ..healthy }, false),
-            (CoreReport { has_no_usable_vnode: false, ..cut_off }, false),
-            (CoreReport { has_peers: false, ..cut_off }, false),
-            (CoreReport { at: healthy.quorum_at, ..cut_off }, false),
-            (CoreReport { serves_kafka: false, ..healthy }, true),
-        ] {
-            ready.publish(report);
-            assert_eq!(ready.kafka_problem().is_some(), closes_kafka, "{report:?}");
-        }
         ready.publish(CoreReport { at: after(9), ..healthy });
         assert_eq!([9, 10].map(cause), [None, Some("no_quorum")]);
         for (report, expected) in [

@@ -474,6 +474,7 @@ fn start_core(
     node.replace_after = config.cluster.replace_after;
     node.segment_bytes = config.storage.segment_bytes;
     node.prepare_segments = config.storage.prepares_segments;
+    node.primary_balance_delay = Some(config.cluster.primary_balance_delay).filter(|it| !it.is_zero());
     node.balance_replicas = config.storage.balance_replicas;
     node.store.interval = config.storage.flush_interval;
     node.records_in_flight_max = config.storage.in_flight_records_max;

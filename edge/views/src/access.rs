@@ -35,6 +35,14 @@ pub enum AclOperation {
     Consume,
     Manage,
     Group,
+    Create,
+    Describe,
+    DescribeConfigs,
+    DescribeGroup,
+    DescribeCluster,
+    DescribeGroupConfigs,
+    DescribeClusterConfigs,
+    IdempotentWrite,
 }
 
 /// A user account.
@@ -83,7 +91,7 @@ pub fn acl_warning(page: &response::UserDetailsPage, username: &str, operation: 
     let covers =
         |permission: &&String| *permission == "admin" || (*permission == operation && !page.acl_strict);
     let permission = user.permissions.iter().find(covers)?;
-    let resource = if operation == "group" { "group" } else { "topic" };
+    let resource = if operation.contains("group") { "group" } else { "topic" };
     Some(format!(
         "{username:?} has the global {permission} permission, which covers every {resource}, so ACL entries \
          do not limit this user until that permission is removed"

@@ -5,21 +5,21 @@
 //! ```
 //!
 //! Fields that are not valid UTF-8 use `key_base64`, `value_base64` and `headers_base64`. On input, `headers`
-//! may also be an object. In a line, unlike in the HTTP API, `key` and `value` may also be JSON other than
-//! a string, which stands for its own text: numbers, spacing and the order of fields stay as written.
+//! may also be an object. `key` and `value` may also be JSON other than a string, which stands for its own
+//! text: numbers, spacing and the order of fields stay as written.
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::value::RawValue;
 use types::record::{Header, Record};
 use utoipa::ToSchema;
 
 /// A record. The key, the value and the headers each appear as text or as base64, never both.
-#[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JsonRecord {
     /// Absent if the record has no key, which differs from an empty key.
@@ -27,12 +27,12 @@ pub struct JsonRecord {
     pub key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_base64: Option<String>,
-    /// Required unless `value_base64` is present.
+    /// Present unless `value_base64` is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// The producer's timestamp, by convention in Unix milliseconds. Defaults to the current time.
+    /// The producer's timestamp, by convention in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timestamp: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,10 +40,10 @@ pub struct JsonRecord {
     /// `[name, value]` pairs, with both parts in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub headers_base64: Option<Vec<[String; 2]>>,
-    /// When the broker stored the record, in Unix milliseconds. Set by HTTP reads and ignored on input.
+    /// When the broker stored the record, in Unix milliseconds. Set by HTTP reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub append_time: Option<u64>,
-    /// The range that stores the record. Set by HTTP reads and ignored on input.
+    /// The range that stores the record. Set by HTTP reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub range: Option<u64>,
 }
@@ -67,45 +67,50 @@ pub enum Error {
     /// A field appears both as text and as base64.
     #[error("{0} and {0}_base64 are mutually exclusive")]
     ConflictingFields(&'static str),
-    /// The value is absent. An empty value must be written as `""`.
-    #[error("value is missing")]
+    /// The value is absent or null. An empty value must be written as `""`.
+    #[error("value is missing or null; there are no tombstones")]
     MissingValue,
 }
 
-/// A [`JsonRecord`] whose key and value are not decoded yet.
-#[derive(Deserialize)]
+/// A record to produce. The key, the value and the headers each appear as JSON or as base64, never both.
+#[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with a `value`")]
-struct Line<'a> {
-    #[serde(borrow)]
-    key: Option<&'a RawValue>,
+pub struct NewRecord {
+    /// A string is stored without its quotes, and other JSON exactly as written. Null means no key.
+    #[serde(default, deserialize_with = "as_written")]
+    #[schema(value_type = Option<serde_json::Value>)]
+    key: Option<String>,
     key_base64: Option<String>,
-    #[serde(borrow)]
-    value: Option<&'a RawValue>,
+    /// A string is stored without its quotes, and other JSON exactly as written. May be absent or null only
+    /// with `value_base64`.
+    #[serde(default, deserialize_with = "as_written")]
+    #[schema(value_type = Option<serde_json::Value>)]
+    value: Option<String>,
     value_base64: Option<String>,
+    /// The producer's timestamp, by convention in Unix milliseconds. Defaults to the current time.
     timestamp: Option<u64>,
     headers: Option<RecordHeaders>,
+    /// `[name, value]` pairs, with both parts in base64.
     headers_base64: Option<Vec<[String; 2]>>,
-    append_time: Option<u64>,
-    range: Option<u64>,
+    /// Ignored, so that a record that was read can be produced again.
+    #[serde(rename = "append_time")]
+    _append_time: Option<u64>,
+    /// Ignored: the key decides the range.
+    #[serde(rename = "range")]
+    _range: Option<u64>,
+    /// Ignored. `consume` prints it when it reads several topics.
+    #[serde(rename = "topic")]
+    #[schema(ignore)]
+    _topic: Option<String>,
 }
 
 /// Parses one line. `now` is the default timestamp.
 pub fn parse(line: &[u8], now: u64) -> Result<Record, Error> {
-    let Line { key, key_base64, value, value_base64, timestamp, headers, headers_base64, append_time, range } =
-        serde_json::from_slice(line)?;
-    let (key, value) = (key.map(unquote).transpose()?, value.map(unquote).transpose()?);
-    JsonRecord {
-        key,
-        key_base64,
-        value,
-        value_base64,
-        timestamp,
-        headers,
-        headers_base64,
-        append_time,
-        range,
-    }
-    .into_record(now)
+    serde_json::from_slice::<NewRecord>(line)?.into_record(now)
+}
+
+fn as_written<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Option::<&RawValue>::deserialize(deserializer)?.map(unquote).transpose().map_err(de::Error::custom)
 }
 
 /// The content of a string, or the text of any other JSON.
@@ -117,14 +122,36 @@ fn unquote(json: &RawValue) -> serde_json::Result<String> {
 /// fields. `None` if the field is absent or null, or `object` is not a JSON object.
 #[must_use]
 pub fn field(object: &[u8], path: &str) -> Option<String> {
-    let fields: BTreeMap<String, Option<&RawValue>> = serde_json::from_slice(object).ok()?;
-    if let Some(&found) = fields.get(path) {
-        return unquote(found?).ok();
-    }
-    match path.split_once('.')? {
+    let (name, rest) = path.split_once('.').unzip();
+    let mut parser = serde_json::Deserializer::from_slice(object);
+    let [found, outer] = parser.deserialize_map(FieldsNamed([Some(path), name])).ok()?;
+    parser.end().ok()?;
+    match (found, name) {
+        (Some(found), _) => unquote(found).ok(),
         // `jq` starts a path with a dot.
-        ("", rest) => field(object, rest),
-        (name, rest) => field((*fields.get(name)?)?.get().as_bytes(), rest),
+        (None, Some("")) => field(object, rest?),
+        (None, _) => field(outer?.get().as_bytes(), rest?),
+    }
+}
+
+/// Picks two fields from an object. Unlike a map, it needs no memory for the others.
+struct FieldsNamed<'a>([Option<&'a str>; 2]);
+
+impl<'de> de::Visitor<'de> for FieldsNamed<'_> {
+    type Value = [Option<&'de RawValue>; 2];
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: de::MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
+        let mut found = [None; 2];
+        while let Some((name, value)) = fields.next_entry::<String, Option<&RawValue>>()? {
+            if let Some(index) = self.0.iter().position(|wanted| *wanted == Some(name.as_str())) {
+                found[index] = value;
+            }
+        }
+        Ok(found)
     }
 }
 
@@ -155,7 +182,7 @@ pub fn encode(record: &Record) -> String {
     serde_json::to_string(&JsonRecord::from(record)).expect("strings, numbers and lists always serialize")
 }
 
-impl JsonRecord {
+impl NewRecord {
     /// Decodes the fields. `now` is the default timestamp.
     pub fn into_record(self, now: u64) -> Result<Record, Error> {
         Ok(Record {

@@ -155,7 +155,7 @@ impl super::client::Client {
         let granted = match operation {
             Operation::Produce => permissions.produce,
             Operation::Consume => permissions.consume,
-            Operation::Group | Operation::Manage => false,
+            _ => false,
         };
         permissions.admin || granted
     }

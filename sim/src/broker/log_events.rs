@@ -162,6 +162,7 @@ impl World {
                 })?;
             }
             LogEvent::AccountLocked { .. }
+            | LogEvent::UserProvisioned { .. }
             | LogEvent::SegmentMissing { .. }
             | LogEvent::Store(_)
             | LogEvent::RaftLog(_)

@@ -41,6 +41,10 @@ pub(super) struct Network {
     pub(super) bad_paths: BTreeMap<(NodeId, NodeId), PathFault>,
     /// A vnode whose Raft messages are all lost.
     pub(super) muted: Option<types::VnodeId>,
+    /// A node that neither sends nor receives the Raft messages of one vnode.
+    pub(super) cut_replica: Option<(NodeId, types::VnodeId)>,
+    /// While set, collects the Kafka commits that arrive at nodes, for a scenario to deliver late.
+    pub(super) held_commits: Option<Vec<(NodeId, broker::Event)>>,
     /// Nodes that a boot scheduled by an earlier fault must not start.
     pub(super) held_down: Vec<NodeId>,
     /// A node with some slow streams, so that it learns one fact much later than another.
@@ -57,6 +61,8 @@ impl Network {
             relayed: None,
             bad_paths: BTreeMap::new(),
             muted: None,
+            cut_replica: None,
+            held_commits: None,
             held_down: Vec::new(),
             lagging: None,
             stream_delays: BTreeMap::new(),

@@ -212,6 +212,12 @@ impl World {
                     self.flush_link(link);
                 }
             }
+            if let Some(held) = &mut self.network.held_commits
+                && matches!(event, PeerEvent::Request { message: Message::OffsetCommit(_), .. })
+            {
+                held.push((id, Event::Peer(link.peer, event)));
+                continue;
+            }
             self.clock.log(|| format!("node {id} from {}: {}", link.peer, describe_event(&event)));
             self.step(id, Event::Peer(link.peer, event))?;
         }
@@ -243,7 +249,9 @@ impl World {
 
     pub(super) fn send_message(&mut self, node: NodeId, to: NodeId, mut message: Message) {
         if let Message::Raft(envelopes) = &mut message {
-            envelopes.retain(|envelope| Some(envelope.vnode) != self.network.muted);
+            let cut =
+                self.network.cut_replica.filter(|(id, _)| [node, to].contains(id)).map(|(_, vnode)| vnode);
+            envelopes.retain(|envelope| ![self.network.muted, cut].contains(&Some(envelope.vnode)));
             if envelopes.is_empty() {
                 return;
             }

@@ -24,7 +24,7 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
   });
 
   const form = useForm<Acl>({ initialValues: { operation: "consume", resource: "" } });
-  const isGroup = form.values.operation === "group";
+  const isGroup = form.values.operation.endsWith("group");
   const request = ({ operation, resource }: Acl) => ({
     params: { path },
     body: { operation, pattern: resource },
@@ -71,7 +71,16 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
           <Group align="end" gap="xs">
             <NativeSelect
               label="Operation"
-              data={["consume", "produce", "manage", "group"]}
+              data={[
+                "consume",
+                "produce",
+                "manage",
+                "group",
+                "create",
+                "describe",
+                "describe_configs",
+                "describe_group",
+              ]}
               {...form.getInputProps("operation")}
             />
             <TextInput
@@ -88,7 +97,7 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
             </Button>
           </Group>
         </form>
-        {isGroup && (
+        {form.values.operation === "group" && (
           <Notice tone="info">
             The user may use, reset and delete the matching consumer groups. Unless the pattern is just *,
             users without such a grant lose access to them at once.

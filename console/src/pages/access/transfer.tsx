@@ -4,6 +4,7 @@ import { notifications } from "@mantine/notifications";
 import { useMutation } from "@tanstack/react-query";
 import { api, unwrap, type Schema } from "@/api/client";
 import { ErrorNotice, Notice } from "@/components";
+import { saveFile } from "@/lib/download";
 import { useReturnFocus } from "@/lib/focus";
 
 async function downloadUsers() {
@@ -14,9 +15,7 @@ async function downloadUsers() {
     users.push(...page.users);
     after = page.next ?? undefined;
   } while (after);
-  const href = URL.createObjectURL(new Blob([JSON.stringify(users, null, 2)], { type: "application/json" }));
-  Object.assign(document.createElement("a"), { href, download: "users.json" }).click();
-  URL.revokeObjectURL(href);
+  saveFile("users.json", [JSON.stringify(users, null, 2)]);
 }
 
 export function ExportUsers() {

@@ -1,6 +1,7 @@
 import { Button, CopyButton, Drawer, Group, Stack, Text } from "@mantine/core";
 import { memo, type ReactNode } from "react";
 import { Facts } from "@/components";
+import { saveFile } from "@/lib/download";
 import { formatBytes, formatTime } from "@/lib/format";
 import {
   bytesOf,
@@ -132,10 +133,5 @@ function Action(props: { onClick: () => void; children: ReactNode }) {
 }
 
 function download(value: Content) {
-  const href = URL.createObjectURL(new Blob([bytesOf(value)], { type: "application/octet-stream" }));
-  Object.assign(document.createElement("a"), {
-    href,
-    download: value.isBinary ? "value.bin" : "value.txt",
-  }).click();
-  URL.revokeObjectURL(href);
+  saveFile(value.isBinary ? "value.bin" : "value.txt", [bytesOf(value)]);
 }

@@ -4,6 +4,7 @@ import { useEffect, useEffectEvent, useState } from "react";
 import { api, unwrap, type Schema } from "@/api/client";
 import { Empty, Panel } from "@/components";
 import { plural } from "@/lib/format";
+import { ExportButton } from "./ExportButton";
 import { describeScan, RecordList } from "./RecordList";
 import { addPage, isTooLarge, NO_RESULTS } from "./results";
 import { isFiltered, type Filter } from "./view";
@@ -85,6 +86,8 @@ export function Scan(props: Props) {
       return (
         <Empty title="No record matches" icon={SearchX}>
           Keys and text are case-sensitive.
+          {props.query.equals &&
+            " Write a JSON string without its quotes, and a number as the record has it."}
         </Empty>
       );
     if (props.query.from) return <Empty title={`No records ${isNewest ? "before" : "since"} that time`} />;
@@ -112,6 +115,7 @@ export function Scan(props: Props) {
               {isRunning ? "Cancel" : "Continue"}
             </Button>
           )}
+          <ExportButton {...props} />
           <Button
             size="xs"
             variant="default"

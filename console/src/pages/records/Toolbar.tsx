@@ -1,6 +1,6 @@
 import { Button, Group, SegmentedControl, TextInput } from "@mantine/core";
 import { useHotkeys } from "@mantine/hooks";
-import { KeyRound, Search } from "lucide-react";
+import { Braces, KeyRound, Search } from "lucide-react";
 import { useRef, useState, type ReactNode } from "react";
 import { formatTime } from "@/lib/format";
 import { MODES, type View } from "./view";
@@ -49,6 +49,9 @@ export function Toolbar({ view, onChange, children }: Props) {
             onChange={({ target }) => edit("from", target.value)}
           />
         )}
+        <Group ml="auto">{children}</Group>
+      </Group>
+      <Group align="end" gap="xs" mt="xs">
         <TextInput
           type="search"
           flex="1 1 9rem"
@@ -61,17 +64,35 @@ export function Toolbar({ view, onChange, children }: Props) {
         <TextInput
           ref={search}
           type="search"
-          flex="2 1 12rem"
+          flex="1 1 9rem"
           label="Contains"
           placeholder="Any text"
           leftSection={<Search size={15} />}
           value={draft.contains ?? ""}
           onChange={({ target }) => edit("contains", target.value)}
         />
+        <TextInput
+          type="search"
+          flex="1 1 9rem"
+          label="JSON field"
+          placeholder="user.id"
+          leftSection={<Braces size={15} />}
+          value={draft.field ?? ""}
+          onChange={({ target }) => edit("field", target.value)}
+        />
+
+        <TextInput
+          type="search"
+          flex="1 1 9rem"
+          label="Equals"
+          disabled={!draft.field}
+          placeholder="Any value"
+          value={draft.equals ?? ""}
+          onChange={({ target }) => edit("equals", target.value)}
+        />
         <Button type="submit" variant="default">
           Search
         </Button>
-        {children}
       </Group>
     </form>
   );

@@ -11,6 +11,9 @@ export interface Filter {
   key?: string;
   key_base64?: string;
   contains?: string;
+  /** The path of a JSON field, such as `customer.id`. */
+  field?: string;
+  equals?: string;
 }
 
 export interface View extends Filter {
@@ -24,7 +27,15 @@ export function useView(): [View, (view: View) => void] {
   const get = (name: keyof View) => params.get(name) ?? undefined;
   const mode = MODES.find(({ value }) => value === get("mode"))?.value ?? "newest";
   return [
-    { mode, from: get("from"), key: get("key"), key_base64: get("key_base64"), contains: get("contains") },
+    {
+      mode,
+      from: get("from"),
+      key: get("key"),
+      key_base64: get("key_base64"),
+      contains: get("contains"),
+      field: get("field"),
+      equals: get("field") && get("equals"),
+    },
     (view) =>
       setParams(
         Object.entries(view).filter(([, value]) => value !== undefined),
@@ -33,6 +44,6 @@ export function useView(): [View, (view: View) => void] {
   ];
 }
 
-export function isFiltered({ key, key_base64, contains }: Filter): boolean {
-  return (key ?? key_base64 ?? contains) !== undefined;
+export function isFiltered({ key, key_base64, contains, field }: Filter): boolean {
+  return (key ?? key_base64 ?? contains ?? field) !== undefined;
 }

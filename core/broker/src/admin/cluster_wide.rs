@@ -32,6 +32,7 @@ const SUMMARY_AGE_MIN: Duration = Duration::from_millis(100);
 pub(super) enum Waiter {
     Client(RequestId, Box<Call>),
     Offsets(RequestId, Box<super::group_offsets::Pending>),
+    GroupTopics(Box<super::group_offsets::TopicSearch>),
     PolicyPurge,
     Summaries,
     Directory,
@@ -163,9 +164,10 @@ impl Admin {
                     finish(deps.ctx, id, outcome);
                 }
                 Waiter::Offsets(id, pending) => {
-                    let outcome = pending.resume(deps.ctx, tally);
+                    let outcome = pending.resume(deps.ctx, tally, &mut self.logged_rewinds);
                     finish(deps.ctx, id, outcome);
                 }
+                Waiter::GroupTopics(search) => search.finish(deps.ctx, tally),
                 Waiter::PolicyPurge => self.policy_purge.on_tally(deps.ctx, tally),
                 Waiter::Summaries => {}
                 Waiter::Directory => self.directory.on_tally(deps.ctx, &mut self.census, tally),

@@ -1,10 +1,12 @@
 //! Reads a Kafka group's offsets, which are spread over the vnodes of its topics. A census asks each of them
-//! once, so no topic is loaded.
+//! once, so no topic is loaded. For selected partitions it also reads the group's stored row, which tells whether
+//! a topic has split under the group.
 //!
 //! While a topic migrates, neither vnode accepts commits for it, so whichever has it can answer.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::vnode::Vnode;
@@ -15,16 +17,26 @@ use super::census::{Barriers, Findings, Question, Tally};
 use super::cluster_wide::Waiter;
 use super::kafka::native_members::Wanted;
 use super::{Admin, Deps, Outcome, ready, text};
+use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
-use crate::api::kafka::offsets::{Fetched, Offsets, Reply, Request, Selection};
+use crate::api::kafka::groups::Change;
+use crate::api::kafka::offsets::{CommittedOffset, Fetched, Offsets, Reply, Request, Selection};
 use crate::api::session::{Operation, Session};
 use crate::auth;
 use crate::budget::Charge;
 use crate::context::Context;
-use crate::kafka_groups::group_name;
+use crate::kafka::fetch::start_of;
+use crate::kafka_groups::{InitialPartitions, group_name, initial_partitions};
+use crate::runtime::InternalEvent;
 use crate::runtime::scan::{Scan, Visit};
+use crate::runtime::tags::kafka_groups::GroupTopics;
 
-/// Offsets are answered with one row per topic, and groups with their names.
+/// Groups with their topics and partition counts. Monitoring tools repeat their queries.
+pub(super) type LoggedRewinds = BTreeSet<(GroupName, TopicName, u32)>;
+const LOGGED_REWINDS_MAX: usize = 1024;
+
+/// Offsets are answered with one [`Row`] per topic, and groups with their names. The row of a coordinator topic
+/// has the group's [`InitialPartitions`].
 #[derive(Clone, Debug, Codec)]
 #[repr(u8)]
 pub(crate) enum OffsetsQuestion {
@@ -32,6 +44,19 @@ pub(crate) enum OffsetsQuestion {
     All(GroupName) = 1,
     /// The groups of these coordinator topics.
     Groups(Session, BTreeSet<TopicName>) = 2,
+    /// The topics with positions of the group. Each row says whether a Kafka client has committed there.
+    Topics(GroupName) = 3,
+}
+
+#[derive(Default, Codec)]
+struct Row {
+    committed: Offsets,
+    /// The first retained offsets of the other partitions, if the topic has ever split.
+    starts: Offsets,
+    /// 0 for a fixed topic.
+    partition_count: u32,
+    /// In any partition.
+    has_commit: bool,
 }
 
 #[derive(Debug, Default)]
@@ -43,11 +68,41 @@ pub(super) struct Progress {
 /// A request that waits for its census.
 #[derive(Debug)]
 pub(super) enum Pending {
-    Fetch { session: Session, so_far: Fetched, selected: usize, _slot: Charge },
+    Fetch { session: Session, group: GroupName, so_far: Fetched, selected: usize, _slot: Charge },
     Groups { _slot: Charge },
 }
 
+/// A coordinator's search for the topics of a group.
+#[derive(Debug)]
+pub(super) struct TopicSearch {
+    group: GroupName,
+    user: Arc<str>,
+    _slot: Charge,
+}
+
+impl TopicSearch {
+    pub(super) fn finish(self, ctx: &mut Context, tally: Tally) {
+        let mut found = GroupTopics { is_complete: tally.failure.is_none(), ..GroupTopics::default() };
+        for (name, is_kafka) in tally.found.rows {
+            let topics = if is_kafka == true.to_bytes() { &mut found.kafka } else { &mut found.native };
+            topics.extend(TopicName::new(&name));
+        }
+        ctx.emit(InternalEvent::GroupTopicsFound(self.group, self.user, Arc::new(found)));
+    }
+}
+
 impl Admin {
+    pub(super) fn find_group_topics(&mut self, deps: &mut Deps<'_>, group: &GroupName, user: &Arc<str>) {
+        let (group, user) = (group.clone(), user.clone());
+        let Some(slot) = self.group_queries.account(&user).try_take_slot() else {
+            return deps.ctx.emit(InternalEvent::GroupTopicsFound(group, user, Arc::default()));
+        };
+        let question = Question::Offsets(OffsetsQuestion::Topics(group.clone()));
+        let waiter = Waiter::GroupTopics(Box::new(TopicSearch { group, user, _slot: slot }));
+        self.census.start(deps.ctx, waiter, question, Barriers::All, None);
+        self.drain_census(deps);
+    }
+
     pub(crate) fn on_offsets_request(
         &mut self,
         deps: &mut Deps<'_>,
@@ -79,13 +134,24 @@ impl Admin {
                             .hidden
                             .extend(topics.keys().filter(|it| !is_visible(ctx, session, it)).cloned());
                         topics.retain(|name, _| !so_far.hidden.contains(name));
+                        if !topics.is_empty() {
+                            topics.insert(group.coordinator_topic(), BTreeSet::new());
+                        }
                         let vnodes =
                             BTreeSet::from_iter(topics.keys().map(|name| ctx.meta.vnode_for_name(name)));
-                        (topics.len(), Some(Vec::from_iter(vnodes)), OffsetsQuestion::Selected(group, topics))
+                        (
+                            topics.len(),
+                            Some(Vec::from_iter(vnodes)),
+                            OffsetsQuestion::Selected(group.clone(), topics),
+                        )
                     }
-                    None => (0, None, OffsetsQuestion::All(group)),
+                    None => (0, None, OffsetsQuestion::All(group.clone())),
                 };
-                (Pending::Fetch { session: session.clone(), so_far, selected, _slot: slot }, question, vnodes)
+                (
+                    Pending::Fetch { session: session.clone(), group, so_far, selected, _slot: slot },
+                    question,
+                    vnodes,
+                )
             }
         };
         self.census.start(
@@ -100,78 +166,101 @@ impl Admin {
 }
 
 impl Pending {
-    pub(super) fn resume(self, ctx: &Context, tally: Tally) -> Outcome {
-        let Self::Fetch { session, mut so_far, selected, .. } = self else {
+    pub(super) fn resume(self, ctx: &mut Context, tally: Tally, logged: &mut LoggedRewinds) -> Outcome {
+        let Self::Fetch { session, group, mut so_far, selected, .. } = self else {
             return ready(Reply::Groups(
                 tally.found.names.iter().flat_map(|name| group_name(name)).collect(),
             ));
         };
-        let rows = tally.complete()?.rows;
+        let mut rows = tally.complete()?.rows;
         // A topic has left the vnode that was asked. Reporting no offsets would make the consumer reset them.
         if rows.len() < selected {
             return Err(Reason::Migrating);
         }
-        for (name, offsets) in rows {
+        let initial =
+            rows.remove(&text(group.coordinator_topic().as_str())).map(InitialPartitions::from_bytes);
+        let initial = initial.transpose().map_err(|_| Reason::Unavailable)?.unwrap_or_default();
+        for (name, row) in rows {
             let name = TopicName::new(&name).map_err(|_| Reason::Unavailable)?;
-            if is_visible(ctx, &session, &name) {
-                so_far.topics.insert(name, Offsets::from_bytes(offsets).map_err(|_| Reason::Unavailable)?);
-            } else {
+            if !is_visible(ctx, &session, &name) {
                 so_far.hidden.insert(name);
+                continue;
             }
+            let mut row = Row::from_bytes(row).map_err(|_| Reason::Unavailable)?;
+            if !row.starts.is_empty() && initial.has_split(&name, row.partition_count, row.has_commit) {
+                row.committed.append(&mut row.starts);
+                if logged.len() == LOGGED_REWINDS_MAX {
+                    logged.clear();
+                }
+                if logged.insert((group.clone(), name.clone(), row.partition_count)) {
+                    let change = Box::new(Change::Rewound { topic: name.clone() });
+                    ctx.log(LogEvent::KafkaGroup { group: group.clone(), change });
+                }
+            }
+            so_far.topics.insert(name, row.committed);
         }
         ready(Reply::Fetched(so_far))
     }
 }
 
-impl OffsetsQuestion {
-    /// Adds part of the answer of `vnode` to `found`. Returns whether that was the last part.
+impl Progress {
+    /// The part of `Question::step` for offsets.
     pub(super) fn step(
-        &self,
+        &mut self,
         ctx: &Context,
-        vnode: VnodeId,
-        progress: &mut Progress,
+        (vnode, state): (VnodeId, &Vnode),
+        question: &OffsetsQuestion,
         budget: &mut usize,
         found: &mut Findings,
     ) -> bool {
-        let state = ctx.meta.vnode_state(vnode);
         let groups = |first, last: Option<_>| {
             let keys = state.groups_by_name(last.map_or(first, Bound::Excluded));
             keys.filter_map(|key| Some((key.clone(), state.topic(key.1)?)))
         };
-        match self {
-            Self::Selected(group, topics) => {
+        match question {
+            OffsetsQuestion::Selected(group, topics) => {
                 let rest = |last: Option<TopicName>| {
                     let rest =
                         topics.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
                     rest.map(|(name, partitions)| (name.clone(), partitions))
                 };
-                progress.topics.step(budget, rest, |name, partitions| {
+                self.topics.step(budget, rest, |name, partitions| {
                     let row = match state.topic_by_name(&name) {
+                        None if !ctx.meta.is_authoritative_for(vnode, &name) => return Visit::Cost(1),
+                        _ if name.is_internal() => {
+                            let stored = state.coordinator(&name).and_then(|(_, rows)| rows.group(group));
+                            stored.map(initial_partitions).unwrap_or_default().to_bytes()
+                        }
                         Some((topic, _)) => row(state, topic, group, partitions.iter().copied()),
-                        None if ctx.meta.is_authoritative_for(vnode, &name) => Offsets::new().to_bytes(),
-                        None => return Visit::Cost(1),
+                        None => Row::default().to_bytes(),
                     };
                     found.rows.insert(text(name.as_str()), row);
                     Visit::Cost(1 + partitions.len())
                 })
             }
-            Self::All(group) => {
+            OffsetsQuestion::All(group) | OffsetsQuestion::Topics(group) => {
                 let rest = |last| groups(Bound::Included((group.clone(), TopicId(0))), last);
-                progress.groups.step(budget, rest, |(name, id), topic| {
+                self.groups.step(budget, rest, |(name, id), topic| {
                     if name != *group {
                         return Visit::Finish;
+                    } else if matches!(question, OffsetsQuestion::Topics(_)) {
+                        found
+                            .rows
+                            .insert(text(topic.name.as_str()), state.has_kafka_commit(id, group).to_bytes());
+                        return Visit::Cost(1);
                     }
                     let partitions = topic.partitions().map(|partition| partition.number);
                     found.rows.insert(text(topic.name.as_str()), row(state, id, group, partitions));
                     Visit::Cost(topic.partition_count())
                 })
             }
-            Self::Groups(session, coordinators) => {
+            OffsetsQuestion::Groups(session, coordinators) => {
                 let rest = |last| groups(Bound::Unbounded, last);
-                progress.groups.step(budget, rest, |(group, _), topic| {
+                self.groups.step(budget, rest, |(group, _), topic| {
                     if coordinators.contains(&group.coordinator_topic())
-                        && is_visible(ctx, session, &topic.name)
-                        && auth::can_describe_group(ctx, session, group.as_bytes())
+                        && (auth::lists_group(ctx, session, group.as_bytes())
+                            || is_visible(ctx, session, &topic.name)
+                                && auth::can_describe_group(ctx, session, group.as_bytes()))
                     {
                         found.names.insert(Bytes::copy_from_slice(group.as_bytes()));
                     }
@@ -188,8 +277,17 @@ fn led_coordinators(ctx: &Context) -> BTreeSet<TopicName> {
 }
 
 fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterator<Item = u32>) -> Bytes {
-    let offsets = partitions.filter_map(|it| Some((it, state.committed_offset(topic, group, it)?)));
-    Offsets::from_iter(offsets).to_bytes()
+    let splittable = state.topic(topic).filter(|it| !it.is_fixed());
+    let partition_count = splittable.map_or(0, |it| it.partition_count() as u32);
+    let mut row = Row { partition_count, has_commit: state.has_commit(topic, group), ..Row::default() };
+    for partition in partitions {
+        if let Some(offset) = state.committed_offset(topic, group, partition) {
+            row.committed.insert(partition, offset);
+        } else if let Some(chain) = state.chain(topic, partition).filter(|_| partition_count > 1) {
+            row.starts.insert(partition, CommittedOffset::new(start_of(state, chain).cast_signed()));
+        }
+    }
+    row.to_bytes()
 }
 
 fn is_visible(ctx: &Context, session: &Session, topic: &TopicName) -> bool {

@@ -76,6 +76,9 @@ pub(super) fn describe_topic(
 }
 
 pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) -> Outcome {
+    if !auth::can_read_settings(ctx, session, topic.as_deref().unwrap_or_default()) {
+        return Err(Reason::PermissionDenied);
+    }
     let id = accessible_topic(ctx, session, topic)?;
     let topic = ctx.meta.state_for(id).topic(id).ok_or(Reason::NoSuchTopic)?;
     let pin =

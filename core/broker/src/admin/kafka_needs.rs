@@ -18,7 +18,10 @@ pub(crate) fn is_permitted(ctx: &Context, session: &Session, needs: Needs<'_>) -
             Access::Manage => auth::can_manage_topic(ctx, session, topic),
             Access::Topic(operation) => auth::is_authorized(ctx, session, operation, topic),
             Access::ConsumeAs(group) => auth::can_consume(ctx, session, topic, Some(group)),
-            Access::Group(group) => auth::can_describe_group(ctx, session, group),
+            Access::Settings => auth::can_read_settings(ctx, session, topic),
+            Access::DescribeCluster => auth::can_describe_cluster(ctx, session),
+            Access::Group(group) => auth::can_use_group(ctx, session, group),
+            Access::DescribeGroup(group) => auth::can_describe_group(ctx, session, group),
         }
 }
 

@@ -92,6 +92,7 @@ pub(crate) struct Admin {
     native_members: kafka::native_members::Queries,
     /// Each user's share of the queries about Kafka's groups.
     group_queries: Pool,
+    logged_rewinds: group_offsets::LoggedRewinds,
     summaries_asked: cluster_wide::SummariesAsked,
     policy_purge: policy_purge::PolicyPurge,
     violations: violations::Violations,
@@ -135,6 +136,7 @@ impl Admin {
             topic_ids: kafka::topic_ids::TopicIds::default(),
             native_members: kafka::native_members::Queries::default(),
             group_queries: Pool::new(census::QUERIES_MAX / 2),
+            logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: cluster_wide::SummariesAsked::new(),
             policy_purge: policy_purge::PolicyPurge::default(),
             violations: violations::Violations::default(),
@@ -362,6 +364,7 @@ impl Admin {
                 deps.ctx.rt.after(deps.ctx.rt.config.retention.interval, AdminTimer::PolicyPurge);
                 deps.ctx.emit(InternalEvent::SummariesWanted);
             }
+            InternalEvent::GroupTopicsWanted(group, user) => self.find_group_topics(deps, group, user),
             InternalEvent::SummariesWanted => {
                 self.refresh_summaries(deps.ctx, |_| true);
                 self.drain_census(deps);

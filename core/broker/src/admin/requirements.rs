@@ -144,17 +144,17 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
         Request::AckStream { .. } | Request::CloseStream { .. } | Request::Wire(R::StreamAck(_)) => true,
         Request::Wire(operation) => match operation {
             R::NewProducer { topic } => produces(topic),
-            R::CreateTopic { topic, .. } | R::Routes { topic } => {
-                auth::can_create_topic(ctx, session, bytes(topic))
+            R::Routes { topic } => produces(topic) || auth::can_manage_topic(ctx, session, bytes(topic)),
+            R::DescribeSetup { topic } => {
+                sees_topic(topic) && auth::can_read_settings(ctx, session, bytes(topic))
             }
+            R::CreateTopic { topic, .. } => auth::can_create_topic(ctx, session, bytes(topic)),
             R::DescribeLayout { topic } => consumes(topic, &None),
             R::SeekTime { topic, .. } => consumes(topic, &None) || operates(),
             R::Commit(Commit { topic, group, .. }) | R::LeaveGroup { topic, group, .. } => {
                 consumes(topic, group)
             }
-            R::DescribeTopic { topic, .. } | R::DescribeSetup { topic } | R::ListGroups { topic, .. } => {
-                sees_topic(topic)
-            }
+            R::DescribeTopic { topic, .. } | R::ListGroups { topic, .. } => sees_topic(topic),
             R::DescribeGroup { topic, group }
             | R::DescribeKafkaGroup { topic, group }
             | R::GroupLag { topic, group, .. } => sees_topic(topic) && sees_group(group),
@@ -337,7 +337,7 @@ pub(crate) fn needs_unavailable_vnode(ctx: &Context, session: &Session, request:
     let is_unavailable = !meta.is_name_loaded(&name)
         || ctx.raft.lacks_quorum(meta.vnode_for_name(&name))
             && (needs_leader || meta.topic_by_name(&name).is_none());
-    is_unavailable && auth::can_access_topic(ctx, session, topic)
+    is_unavailable && may_load(ctx, session, request, &TopicKey::Name(name))
 }
 
 /// The topic that must be loaded before the request runs.
@@ -368,7 +368,10 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
 pub(crate) fn may_load(ctx: &Context, session: &Session, request: &Request, topic: &TopicKey) -> bool {
     match topic {
         _ if matches!(request, Request::Kafka(_)) => is_permitted(ctx, session, request),
-        TopicKey::Name(name) => auth::can_access_topic(ctx, session, name.as_str().as_bytes()),
+        TopicKey::Name(name) => {
+            let name = name.as_str().as_bytes();
+            auth::can_access_topic(ctx, session, name) || auth::can_create_topic(ctx, session, name)
+        }
         TopicKey::Id(_) => auth::has_role(&ctx.meta, session, Role::Admin),
     }
 }

@@ -8,7 +8,7 @@ use wire::response::{Hello, Route, Routes};
 use wire::{Payload, Reason, Str};
 
 use super::{Outcome, ready, resolve_topic, text};
-use crate::api::session::Session;
+use crate::api::session::{Operation, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::write::{PrimaryLocation, Writer};
@@ -25,7 +25,10 @@ pub(crate) fn other_brokers(ctx: &Context) -> Vec<Bytes> {
 
 pub(super) fn describe(ctx: &mut Context, writer: &Writer, session: &Session, topic: &Str) -> Outcome {
     // An operator needs the topic's key hash to split a range by key.
-    if !auth::can_create_topic(ctx, session, topic.as_deref().unwrap_or_default()) {
+    let asked = topic.as_deref().unwrap_or_default();
+    if !auth::is_authorized(ctx, session, Operation::Produce, asked)
+        && !auth::can_manage_topic(ctx, session, asked)
+    {
         return Err(Reason::PermissionDenied);
     }
     let topic = resolve_topic(&ctx.meta, topic)?;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::cluster::{Command, CreateUser, Grant, PasswordHash, UserName};
-use types::limits;
 use wire::request::Acl;
 use wire::{Payload, Reason, Str};
 
@@ -35,7 +34,7 @@ pub(super) fn set_password(
         NewPassword::Change { username } => return change_password(ctx, id, session, username, hash),
         NewPassword::Own { .. } => return change_password(ctx, id, session, text(&session.user), hash),
     };
-    if !types::name::is_valid(&user, limits::USER_NAME_BYTES_MAX) {
+    if !UserName::is_creatable(&user) {
         return Err(Reason::InvalidUsername);
     }
     let create =
@@ -61,7 +60,7 @@ pub(super) fn renew_session(ctx: &mut Context, id: RequestId, session: Session) 
 pub(super) fn on_scram_request(ctx: &mut Context, id: RequestId, request: scram::Request) -> Outcome {
     let names = match request {
         scram::Request::Describe(names) => names,
-        scram::Request::Alter { user, .. } if !types::name::is_valid(&user, limits::USER_NAME_BYTES_MAX) => {
+        scram::Request::Alter { user, .. } if !UserName::is_creatable(&user) => {
             return Err(Reason::InvalidUsername);
         }
         scram::Request::Alter { user, changes } => {

@@ -208,6 +208,12 @@ pub enum LogEvent {
         generation: u64,
         members: usize,
     },
+    /// A single sign-on created its subject's account, or changed that account's role.
+    UserProvisioned {
+        user: Arc<str>,
+        role: Option<crate::api::session::Role>,
+        is_new: bool,
+    },
     /// A user is locked out at one address after too many failed logins.
     AccountLocked {
         /// The attempted name, which need not belong to an existing user.

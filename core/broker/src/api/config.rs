@@ -85,6 +85,8 @@ pub struct Config {
     pub prepare_segments: bool,
     /// Whether to move sealed replicas to nodes that store much less than the others.
     pub balance_replicas: bool,
+    /// How long a range's preferred primary must be eligible before the range moves to it. `None` means never.
+    pub primary_balance_delay: Option<Duration>,
     /// Maximum number of segments or replicas that a background scan visits per step, which bounds append
     /// latency. At least 1.
     pub scan_batch_max: usize,
@@ -253,6 +255,7 @@ impl Config {
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
             prepare_segments: false,
             balance_replicas: true,
+            primary_balance_delay: None,
             scan_batch_max: limits::SCAN_STEP_ITEMS_MAX,
             segment_age: None,
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,

@@ -234,4 +234,7 @@ pub enum Login {
     Proven { username: Bytes },
     /// Like `Proven`, for the token of an earlier login at this revision of the user.
     Resumed { username: Bytes, revision: u64 },
+    /// Reports a single sign-on, and replies like `Succeeded` once the subject's account has its role. Fails
+    /// with `UserExists` if the name is somebody else's, and with `PermissionDenied` if there is no role.
+    SignedOn(Box<crate::api::session::Subject>),
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub use metadata::cluster::{Operation, Permissions, Role};
+pub use metadata::cluster::{Operation, Permissions, Role, UserName};
 use types::WallTime;
 use wire::response::UserV2;
 use wire::{Reason, Str};
@@ -16,6 +16,23 @@ pub struct Session {
     pub revision: u64,
     /// Whether the user's role counts in addition to their permissions. It does over HTTP only.
     pub uses_role: bool,
+}
+
+/// A person whom the single sign-on provider vouches for.
+#[derive(Clone, Debug)]
+pub struct Subject {
+    pub username: Arc<str>,
+    /// Identifies the person at the provider for good, which the name may not. In base64url.
+    pub id: String,
+    /// The role that the provider's claims map to.
+    pub role: Option<Role>,
+    /// Whether the operator lets the provider log in as a local user of this name.
+    pub may_be_local: bool,
+}
+
+impl Subject {
+    /// An account that single sign-on created has this and the subject's id in place of a password hash.
+    pub const HASH_PREFIX: &'static str = "$sso$";
 }
 
 /// A user name that may not log in from one address.

@@ -5,7 +5,7 @@
 //! every consumer of the topic, so applications that have no grant keep working. Resetting or deleting a
 //! group always needs a grant.
 
-use metadata::cluster::User;
+use metadata::cluster::{Resource, User};
 use types::{TopicName, limits};
 
 use crate::api::session::{Operation, Role, Session, UserInfo};
@@ -19,8 +19,8 @@ pub(crate) fn is_authorized(ctx: &Context, session: &Session, operation: Operati
     let on_all_topics = match operation {
         Operation::Produce => user.permissions.produce,
         Operation::Consume => user.permissions.consume,
-        Operation::Manage => false,
-        Operation::Group => return user.permissions.admin || is_granted(&acl_name(name)),
+        _ if operation.resource() == Resource::Topic => false,
+        _ => return user.permissions.admin || is_granted(&acl_name(name)),
     };
     user.permissions.admin
         || (on_all_topics && !ctx.rt.config.acl_strict)
@@ -35,6 +35,18 @@ pub(crate) fn has_role(meta: &Catalog, session: &Session, role: Role) -> bool {
 
 /// Whether the session may read the topic's metadata.
 pub(crate) fn can_access_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
+    uses_topic(ctx, session, name) || is_authorized(ctx, session, Operation::Describe, name)
+}
+
+pub(crate) fn can_read_settings(ctx: &Context, session: &Session, name: &[u8]) -> bool {
+    uses_topic(ctx, session, name) || is_authorized(ctx, session, Operation::DescribeConfigs, name)
+}
+
+pub(crate) fn can_describe_cluster(ctx: &Context, session: &Session) -> bool {
+    is_authorized(ctx, session, Operation::DescribeCluster, b"")
+}
+
+fn uses_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
     is_authorized(ctx, session, Operation::Consume, name)
         || is_authorized(ctx, session, Operation::Produce, name)
         || is_authorized(ctx, session, Operation::Manage, name)
@@ -47,7 +59,9 @@ pub(crate) fn can_manage_topic(ctx: &Context, session: &Session, name: &[u8]) ->
 }
 
 pub(crate) fn can_create_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
-    is_authorized(ctx, session, Operation::Produce, name) || can_manage_topic(ctx, session, name)
+    is_authorized(ctx, session, Operation::Produce, name)
+        || can_manage_topic(ctx, session, name)
+        || is_authorized(ctx, session, Operation::Create, name)
 }
 
 /// Whether the session may read `topic`, and fetch, commit, join or leave as `group` if there is one.
@@ -58,7 +72,19 @@ pub(crate) fn can_consume(ctx: &Context, session: &Session, topic: &[u8], group:
 
 /// Whether the session may see the group's name, members and position. The caller checks the topic.
 pub(crate) fn can_describe_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
-    can_use_group(ctx, session, group) || has_role(&ctx.meta, session, Role::Viewer)
+    can_use_group(ctx, session, group)
+        || monitors_group(ctx, session, group)
+        || has_role(&ctx.meta, session, Role::Viewer)
+}
+
+/// Whether a grant shows the group, whatever its topics and members.
+pub(crate) fn monitors_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
+    is_authorized(ctx, session, Operation::DescribeGroup, group)
+}
+
+/// Whether a grant shows at least the group's name, whatever its topics and members.
+pub(crate) fn lists_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
+    monitors_group(ctx, session, group) || can_describe_cluster(ctx, session)
 }
 
 /// Whether the session may reset or delete the group.
@@ -68,7 +94,7 @@ pub(crate) fn can_manage_group(ctx: &Context, session: &Session, topic: &[u8], g
             && is_authorized(ctx, session, Operation::Group, group))
 }
 
-fn can_use_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
+pub(crate) fn can_use_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
     let needs_grant =
         ctx.rt.config.group_acl_strict || ctx.meta.cluster().is_group_reserved(&acl_name(group));
     !needs_grant || is_authorized(ctx, session, Operation::Group, group)

@@ -17,6 +17,7 @@ use metadata::cluster::{self, Address, Attempt, Command, UserName};
 use types::Instant;
 use wire::Reason;
 
+use super::sign_on;
 use crate::api::action::LogEvent;
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::reply::{Credentials, Reply};
@@ -83,9 +84,11 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
             };
             ctx.reply(id, Reply::Credentials(credentials));
         }
+        Login::SignedOn(subject) => sign_on::log_in(ctx, id, subject, is_fresh),
         Login::Proven { username } => {
             let refuse = |reason| Reply::Failed(if is_fresh { reason } else { Reason::StalePermissions });
-            ctx.reply(id, session_of(&ctx.meta, &username).map_or_else(refuse, Reply::Authenticated));
+            let session = session_of(&ctx.meta, &username).and_then(|it| sign_on::only_local(&ctx.meta, it));
+            ctx.reply(id, session.map_or_else(refuse, Reply::Authenticated));
         }
         Login::Resumed { username, revision } => {
             let session =
@@ -103,7 +106,9 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
 
 fn record_failure(ctx: &mut Context, id: RequestId, username: Bytes, address: Arc<str>) {
     // No user can have an invalid name, so its failures are not tracked.
-    let Some(user) = user_name(&username) else { return ctx.reply(id, Reply::DONE) };
+    let Ok(user) = ctx.meta.cluster().storable_user_name(&username).map(|name| name.shared()) else {
+        return ctx.reply(id, Reply::DONE);
+    };
     if is_locked(ctx, &user, &address) {
         return ctx.reply(id, Reply::Failed(Reason::AccountLocked));
     }
@@ -162,7 +167,7 @@ fn record_success(
 }
 
 /// A session at the user's current revision.
-fn session_of(meta: &Catalog, username: &[u8]) -> Result<Session, Reason> {
+pub(super) fn session_of(meta: &Catalog, username: &[u8]) -> Result<Session, Reason> {
     let user = user_name(username).ok_or(Reason::InvalidCredentials)?;
     let revision = meta.cluster().user(&user).ok_or(Reason::InvalidCredentials)?.revision.0;
     Ok(Session { user, revision, uses_role: false })

@@ -6,6 +6,7 @@
 mod access;
 mod login;
 mod seed;
+mod sign_on;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +23,9 @@ use crate::runtime::tags::{ClusterProposal, Timer};
 use crate::runtime::{ClusterResult, InternalEvent};
 
 pub(crate) use access::{
-    can_access_topic, can_consume, can_create_topic, can_describe_group, can_manage_group, can_manage_topic,
-    has_role, is_authorized, user_info,
+    can_access_topic, can_consume, can_create_topic, can_describe_cluster, can_describe_group,
+    can_manage_group, can_manage_topic, can_read_settings, can_use_group, has_role, is_authorized,
+    lists_group, monitors_group, user_info,
 };
 pub(crate) use login::locked_users;
 
@@ -80,6 +82,7 @@ impl Auth {
             AuthProposal::LoginFailed { id, user, address } => {
                 login::on_failure_recorded(ctx, id, user, address, result)
             }
+            AuthProposal::Provision(id, subject) => sign_on::on_provisioned(ctx, id, &subject, result),
             AuthProposal::LoggedIn { id, session } => {
                 let result = result.map_err(cluster_error_reason);
                 ctx.reply(id, result.map_or_else(Reply::Failed, |_| Reply::Authenticated(session)));

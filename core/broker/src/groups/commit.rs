@@ -62,7 +62,7 @@ pub(super) enum Origin {
     Client,
     Reset { lag_before: u64, lag_after: u64 },
     Peer(NodeId, CallId, TopicId),
-    KafkaCoordinator(NodeId, CallId, TopicId),
+    KafkaCoordinator(NodeId, CallId, GroupKey),
     Stream(StreamCommit),
 }
 
@@ -146,10 +146,11 @@ impl Committer {
         ctx: &mut Context,
         node: NodeId,
         call: CallId,
+        key: GroupKey,
         commit: vnode::Commit,
     ) -> Result<(), CommitReply> {
         let id = self.next_forwarded().ok_or(CommitReply::Refused(Refusal::Overloaded))?;
-        self.pending.insert(id, Origin::KafkaCoordinator(node, call, commit.topic));
+        self.pending.insert(id, Origin::KafkaCoordinator(node, call, key));
         ctx.proposals.commit_positions(&mut ctx.rt, &ctx.meta, id, commit);
         Ok(())
     }
@@ -288,7 +289,19 @@ impl Committer {
         let is_kafka = matches!(origin, Origin::KafkaCoordinator(..));
         match (origin, result) {
             (Origin::Stream(commit), _) => self.stream_results.push_back((id, commit, result)),
-            (Origin::Peer(node, call, topic) | Origin::KafkaCoordinator(node, call, topic), _) => {
+            // The local state has applied the refusal, and so every commit that preceded the client's request.
+            (Origin::KafkaCoordinator(node, call, key), Err(Error::Meta(MetadataError::NativeOffsets)))
+                if ctx.meta.holds_positions(key.topic) =>
+            {
+                self.forwarded_pending -= 1;
+                let offsets = ctx.meta.state_for(key.topic).native_offsets(key.topic, &key.group);
+                ctx.rt.respond(node, call, Message::OffsetCommitReply(CommitReply::NativeOffsets(offsets)));
+            }
+            (
+                Origin::Peer(node, call, topic)
+                | Origin::KafkaCoordinator(node, call, GroupKey { topic, .. }),
+                _,
+            ) => {
                 self.forwarded_pending -= 1;
                 let stored =
                     |()| CommitReply::Stored { as_of: ctx.raft.topic_applied_index(&ctx.meta, topic) };

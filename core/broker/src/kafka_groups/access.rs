@@ -24,7 +24,7 @@ pub(super) fn has_grant(ctx: &Context, session: &Session, group: &GroupName) -> 
 
 /// A member can stall its group and, as the leader, assigns all its topics. Without a grant, a user may
 /// therefore share a group with others only if it has topics and the user may consume them all. The first
-/// member keeps others out in turn, so it must at least be a consumer of something.
+/// member keeps others out in turn, so it must be a consumer of something, and pass the check in `claims`.
 pub(super) fn may_take_part(ctx: &Context, session: &Session, group: &GroupName, roster: &Roster) -> bool {
     let mut topics = roster.topics().map(|topic| topic.as_str().as_bytes());
     roster.users().all(|user| *user == session.user) && (roster.len() > 0 || is_consumer(ctx, session))
@@ -37,7 +37,7 @@ fn is_consumer(ctx: &Context, session: &Session) -> bool {
         || ctx.meta.cluster().grants_of(&session.user).any(|(it, _)| it == Operation::Consume)
 }
 
-fn consumes_all(ctx: &Context, session: &Session) -> bool {
+pub(super) fn consumes_all(ctx: &Context, session: &Session) -> bool {
     auth::can_consume(ctx, session, b"", None)
 }
 
@@ -49,6 +49,7 @@ pub(super) fn may_list(ctx: &Context, session: &Session, name: &GroupName, group
         may_take_part(ctx, session, name, group.machine.roster())
     };
     is_visible && auth::can_describe_group(ctx, session, name.as_bytes())
+        || auth::lists_group(ctx, session, name.as_bytes())
 }
 
 /// The memory of some groups, by user.

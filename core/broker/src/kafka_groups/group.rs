@@ -10,6 +10,7 @@ use types::{GroupName, TopicName, WallTime};
 
 use super::leadership::Coordinated;
 use super::machine::Machine;
+use super::splits::InitialPartitions;
 use crate::api::event::RequestId;
 use crate::api::kafka::groups::{Description, GroupReply};
 use crate::context::Context;
@@ -18,15 +19,20 @@ use crate::runtime::tags::kafka_groups::KafkaGroupsProposal;
 
 /// Estimated memory of a group without members, with its name and its row.
 pub(super) const OVERHEAD_BYTES: usize = 1024;
+/// The topics that a group remembers, and the estimated memory of one apart from its name.
+const USED_TOPICS_MAX: usize = 128;
+const USED_TOPIC_BYTES: usize = 48;
 
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(super) machine: Machine,
+    pub(super) initial: InitialPartitions,
     /// Its coordinator topic.
     pub(super) topic: TopicName,
     /// The user whose share of memory the group uses, and how much of it.
     pub(super) payer: Arc<str>,
     pub(super) charged: usize,
+    pub(super) used: UsedTopics,
     /// Whether it has a row, or is about to.
     exists: bool,
     empty_since: Option<WallTime>,
@@ -38,6 +44,33 @@ pub(crate) struct Group {
     commits: BTreeSet<u64>,
     next_commit: u64,
     held: VecDeque<Held>,
+}
+
+/// The first topics that a group has subscribed to or sent a commit to.
+#[derive(Clone, Debug, Default, Codec)]
+pub(super) struct UsedTopics {
+    pub(super) names: BTreeSet<TopicName>,
+    bytes: u32,
+}
+
+impl UsedTopics {
+    /// Adds those that fit in `room` bytes. Returns whether any is new.
+    pub(super) fn add<'a>(&mut self, topics: impl IntoIterator<Item = &'a TopicName>, room: usize) -> bool {
+        let before = self.bytes();
+        for topic in topics {
+            let after = self.bytes() + USED_TOPIC_BYTES + topic.as_str().len();
+            if self.names.len() >= USED_TOPICS_MAX || after - before > room {
+                break;
+            } else if self.names.insert(topic.clone()) {
+                self.bytes = after as u32;
+            }
+        }
+        self.bytes() > before
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes as usize
+    }
 }
 
 /// A reply that waits for the changes and commits that preceded it.
@@ -54,17 +87,25 @@ struct Held {
 struct Header {
     payer: Arc<str>,
     empty_since: Option<WallTime>,
+    used: UsedTopics,
     kind: u8,
     machine: Bytes,
+    initial: InitialPartitions,
+}
+
+pub(crate) fn initial_partitions(row: &StoredGroup) -> InitialPartitions {
+    Header::from_bytes(row.header.clone()).map(|header| header.initial).unwrap_or_default()
 }
 
 impl Group {
     pub(super) fn new(name: &GroupName, payer: Arc<str>) -> Self {
         Self {
             machine: Machine::default(),
+            initial: InitialPartitions::default(),
             topic: name.coordinator_topic(),
             payer,
             charged: 0,
+            used: UsedTopics::default(),
             exists: false,
             empty_since: None,
             changed: 0,
@@ -79,10 +120,13 @@ impl Group {
     /// Every session starts anew. A row that does not decode gives an empty group, which its members rejoin.
     pub(super) fn load(rt: &Runtime, name: &GroupName, row: &StoredGroup) -> Self {
         let mut group = Self { exists: true, ..Self::new(name, Arc::default()) };
-        if let Ok(Header { payer, empty_since, kind, machine }) = Header::from_bytes(row.header.clone()) {
+        if let Ok(Header { payer, empty_since, used, kind, machine, initial }) =
+            Header::from_bytes(row.header.clone())
+        {
             let row = StoredGroup { header: machine, members: row.members.clone() };
             group.machine = Machine::from_row(kind, row, rt.now).unwrap_or_default();
-            (group.payer, group.empty_since) = (payer, empty_since);
+            (group.payer, group.empty_since, group.used) = (payer, empty_since, used);
+            group.initial = initial;
         }
         if group.is_empty() != group.empty_since.is_some() {
             group.mark_changed(rt.wall);
@@ -112,7 +156,7 @@ impl Group {
     }
 
     pub(crate) fn describe(&self) -> Description {
-        self.machine.describe()
+        Description { used_topics: self.used.names.clone(), ..self.machine.describe() }
     }
 
     pub(super) fn mark_changed(&mut self, now: WallTime) {
@@ -123,6 +167,8 @@ impl Group {
 
     pub(super) fn mark_deleted(&mut self) {
         (self.exists, self.empty_since, self.machine) = (false, None, Machine::default());
+        self.used = UsedTopics::default();
+        self.initial = InitialPartitions::default();
         self.changed += 1;
     }
 
@@ -133,7 +179,14 @@ impl Group {
         }
         self.proposed = self.changed;
         let (kind, StoredGroup { header: machine, members }) = self.machine.to_row();
-        let header = Header { payer: self.payer.clone(), empty_since: self.empty_since, kind, machine };
+        let header = Header {
+            payer: self.payer.clone(),
+            empty_since: self.empty_since,
+            used: self.used.clone(),
+            kind,
+            machine,
+            initial: self.initial.clone(),
+        };
         let none = StoredGroup::default();
         let before =
             &topic.rows(&ctx.meta, &self.topic).and_then(|rows| rows.group(name)).unwrap_or(&none).members;

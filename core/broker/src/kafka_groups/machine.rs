@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use metadata::vnode::StoredGroup;
-use types::{Instant, Rng};
+use types::{Instant, Rng, TopicName};
 
 use super::classic::Classic;
 use super::consumer::Consumer;
@@ -38,6 +38,7 @@ pub(super) struct Effects {
     pub(super) must_store: bool,
     pub(super) wake_at: Option<Instant>,
     pub(super) changes: Vec<Change>,
+    pub(super) assigned: Vec<(TopicName, u32)>,
 }
 
 impl Step<'_> {
@@ -53,6 +54,14 @@ impl Step<'_> {
     /// Reports that [`Machine::to_row`] has changed.
     pub(super) fn store(&mut self) {
         self.effects.must_store = true;
+    }
+
+    /// Reports that the members share a topic as if it had this many partitions.
+    pub(super) fn assign(&mut self, topic: &TopicName, partitions: u32) {
+        if self.topics.get(topic).is_none_or(|shape| shape.is_elastic) {
+            self.effects.assigned.push((topic.clone(), partitions));
+            self.store();
+        }
     }
 
     /// Asks for [`Machine::on_timer`] by `at`. That call must ask again for all later deadlines.

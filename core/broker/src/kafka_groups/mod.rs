@@ -12,6 +12,7 @@
 //! - A commit is acknowledged only if it was stored before any other node began to coordinate the group.
 
 mod access;
+mod claims;
 mod classic;
 mod consumer;
 mod find;
@@ -21,6 +22,7 @@ mod machine;
 mod offsets;
 mod requests;
 mod roster;
+mod splits;
 mod watches;
 
 use std::collections::BTreeMap;
@@ -41,8 +43,10 @@ use crate::runtime::{CallResult, InternalEvent, ProposalError, VnodeResult};
 use access::Usage;
 pub(crate) use access::group_name;
 use group::Group;
+pub(crate) use group::initial_partitions;
 use leadership::Coordinated;
 use machine::{Effects, Machine, Step};
+pub(crate) use splits::InitialPartitions;
 
 /// Clients retry a refusal for lack of room, so it is logged only this often.
 const FULL_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -56,6 +60,7 @@ pub(crate) struct KafkaGroups {
     watches: watches::Watches,
     finder: find::Finder,
     denials: requests::Denials,
+    claims: claims::Claims,
     commits: offsets::Commits,
     usage: Usage,
     stats: Stats,
@@ -73,7 +78,14 @@ impl KafkaGroups {
             self.expire_groups(ctx);
         }
         match event {
-            InternalEvent::ClientDisconnected(connection) => self.denials.0.forget(*connection),
+            InternalEvent::ClientDisconnected(connection) => {
+                self.denials.0.forget(*connection);
+                self.claims.forget(*connection);
+                self.commits.on_disconnect(*connection);
+            }
+            InternalEvent::GroupTopicsFound(group, user, found) => {
+                self.on_topics_found(ctx, group, user, found)
+            }
             InternalEvent::Serving
             | InternalEvent::Suspended
             | InternalEvent::BecameLeader
@@ -197,18 +209,20 @@ impl KafkaGroups {
         let result = work(&mut group.machine, &mut step);
         let mut effects = step.effects;
         if self.watches.follow(ctx, name, group.machine.roster_mut()) {
+            group.used.add(group.machine.roster().topics(), room);
             let (rng, config) = (Rng::new(ctx.rt.random() as u64), &ctx.rt.config.kafka);
             let mut step = Step { now, room, rng, config, topics: &self.watches, effects };
             group.machine.on_topics_changed(&mut step);
             effects = step.effects;
         }
 
-        let Effects { replies, announcements, must_store, wake_at, changes } = effects;
+        let Effects { replies, announcements, must_store, wake_at, changes, assigned } = effects;
         replies.into_iter().for_each(|(id, reply)| ctx.reply(id, reply));
         if let Some(at) = wake_at {
             ctx.rt.timers.set_earliest(KafkaGroupsTimer::Group(name.clone()), at);
         }
         if must_store {
+            group.initial.update(group.machine.roster(), assigned);
             group.mark_changed(ctx.rt.wall);
         }
         announcements.into_iter().for_each(|(id, reply)| group.hold(id, reply));
@@ -226,7 +240,10 @@ impl KafkaGroups {
         } else if group.is_unused() {
             self.unload(ctx, name);
         } else {
-            let bytes = group::OVERHEAD_BYTES + group.machine.roster().bytes();
+            let bytes = group::OVERHEAD_BYTES
+                + group.used.bytes()
+                + group.machine.roster().bytes()
+                + group.initial.bytes();
             self.charge(name, bytes);
         }
     }

@@ -9,20 +9,23 @@
 //! ```
 //!
 //! The first stops a member that a successor has already removed. The second shows that the successor's members
-//! will see the change. One that fails only the second may still apply, but never over a later commit or reset.
+//! will see the change. One that fails only the second may still apply, but never over a later write.
+//!
+//! The vnode refuses the first change after a native commit. It starts again, and then names what it replaces.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use metadata::vnode::{CommitOrder, CommittedOffset, OffsetChanges, TopicState};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
-use types::{Codec, GroupName, TopicId, TopicName};
+use types::{Codec, GroupName, ResetEpoch, TopicId, TopicName};
 use wire::response::{KafkaGroup, KafkaMember};
 
 use super::group::Group;
 use super::requests::CommitTicket;
 use super::{KafkaGroups, access, coordinator_vnode, leadership};
-use crate::api::event::RequestId;
+use crate::api::event::{ConnectionId, RequestId};
 use crate::api::kafka::groups::{Committer, GroupError, GroupReply};
 use crate::api::kafka::offsets::Offsets;
 use crate::api::session::Session;
@@ -58,6 +61,14 @@ impl Default for Commits {
     }
 }
 
+impl Commits {
+    /// The client's successor may commit natively, which a second attempt would overwrite.
+    pub(super) fn on_disconnect(&mut self, connection: ConnectionId) {
+        let orphans = self.in_flight.values_mut().filter(|it| it.call.id.connection == connection);
+        orphans.for_each(|change| change.may_repeat = false);
+    }
+}
+
 /// A commit or deletion that the group has accepted.
 #[derive(Debug)]
 struct Accepted {
@@ -75,8 +86,22 @@ struct InFlight {
     /// The group's coordinator topic, and the epoch in which it accepted the change.
     coordinator: TopicName,
     epoch: u64,
-    /// Present until the first barrier has passed.
-    unsent: Option<Message>,
+    group: GroupName,
+    user: Arc<str>,
+    changes: (OffsetChanges, ResetEpoch),
+    is_stored: bool,
+    may_repeat: bool,
+}
+
+impl InFlight {
+    fn message(&self) -> Message {
+        Message::OffsetCommit(Box::new(OffsetCommit {
+            key: GroupKey { topic: self.call.topic, group: self.group.clone() },
+            user: self.user.clone(),
+            is_from_member: self.call.is_from_member,
+            changes: self.changes.to_bytes(),
+        }))
+    }
 }
 
 impl KafkaGroups {
@@ -86,13 +111,13 @@ impl KafkaGroups {
         id: RequestId,
         session: &Session,
         (group, by): (&GroupName, &Committer),
-        (topic, offsets): (&TopicName, Offsets),
+        (name, offsets): (&TopicName, Offsets),
     ) -> Result<(), GroupError> {
-        let (topic, partitions) = resolve(&ctx.meta, topic, offsets.keys().next())?;
+        let (topic, partitions) = resolve(&ctx.meta, name, offsets.keys().next())?;
         if offsets.values().map(|offset| offset.metadata.len()).sum::<usize>() > METADATA_BYTES_MAX {
             return Err(GroupError::CommitTooLarge);
         }
-        let ticket = Some(self.begin_commit(ctx, session, group, by)?);
+        let ticket = Some(self.begin_commit(ctx, session, group, by, name)?);
         let call = Accepted { id, topic, partitions, ticket, is_from_member: by.generation >= 0 };
         self.send_changes(
             ctx,
@@ -115,9 +140,14 @@ impl KafkaGroups {
         if !access::has_grant(ctx, session, group) {
             return Err(GroupError::Denied);
         }
-        let (topic, partitions) = resolve(&ctx.meta, name, deleted.first())?;
+        let (topic, partitions) = resolve(&ctx.meta, name, deleted.first().or(Some(&0)))?;
         if self.group(group).is_some_and(|group| group.is_subscribed(name)) {
             return Err(GroupError::Subscribed);
+        }
+        // `auto.offset.reset` applies again only if all are deleted. Another partition may still lack a commit.
+        let is_whole_topic = (0..partitions).all(|partition| deleted.contains(&partition));
+        if is_whole_topic && self.groups.get_mut(group).is_some_and(|group| group.initial.forget(name)) {
+            self.update(ctx, group, |_, step| step.store());
         }
         let call = Accepted { id, topic, partitions, ticket: None, is_from_member: false };
         self.send_changes(ctx, session, group, call, deleted.into_iter().map(|at| (at, None)));
@@ -137,15 +167,19 @@ impl KafkaGroups {
         let coordinator_epoch =
             self.epoch(group).expect("requests wait until their coordinator topic is open");
         let offsets = offsets.filter(|(partition, _)| *partition < call.partitions).collect();
-        let changes = OffsetChanges { order: CommitOrder { coordinator_epoch, sequence }, offsets };
-        let commit = Message::OffsetCommit(Box::new(OffsetCommit {
-            key: GroupKey { topic: call.topic, group: group.clone() },
+        let changes =
+            OffsetChanges { order: CommitOrder { coordinator_epoch, sequence }, offsets, replaces: None };
+        let change = InFlight {
+            coordinator: group.coordinator_topic(),
+            epoch: coordinator_epoch,
+            group: group.clone(),
             user: session.user.clone(),
-            is_from_member: call.is_from_member,
-            changes: (changes, ctx.meta.state_for(call.topic).reset_epoch(call.topic)).to_bytes(),
-        }));
-        let (coordinator, epoch) = (group.coordinator_topic(), coordinator_epoch);
-        self.commits.in_flight.insert(sequence, InFlight { call, coordinator, epoch, unsent: Some(commit) });
+            changes: (changes, ctx.meta.state_for(call.topic).reset_epoch(call.topic)),
+            call,
+            is_stored: false,
+            may_repeat: true,
+        };
+        self.commits.in_flight.insert(sequence, change);
         self.confirm_leadership(ctx, sequence);
     }
 
@@ -159,12 +193,12 @@ impl KafkaGroups {
 
     pub(crate) fn on_commit_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
         for (_, sequence, is_fresh) in self.commits.confirming.on_barrier(ctx, scope, confirmed) {
-            let change = self.commits.in_flight.get_mut(&sequence).expect("a change ends once");
+            let change = self.commits.in_flight.get(&sequence).expect("a change ends once");
             let topic = self.topics.get(&change.coordinator).filter(|it| it.epoch == Some(change.epoch));
             if !(is_fresh && topic.is_some_and(|it| it.is_current(ctx, &change.coordinator))) {
                 self.finish_change(ctx, sequence, Some(GroupError::NotCoordinator));
-            } else if let Some(commit) = change.unsent.take() {
-                let tag = KafkaGroupsCall::Commit(sequence);
+            } else if !change.is_stored {
+                let (commit, tag) = (change.message(), KafkaGroupsCall::Commit(sequence));
                 ctx.call_leader(Target::Topic(change.call.topic), commit, Retry::IfNotExecuted, tag);
             } else {
                 self.finish_change(ctx, sequence, None);
@@ -176,9 +210,18 @@ impl KafkaGroups {
         let Ok((_, Message::OffsetCommitReply(reply))) = result else {
             return self.finish_change(ctx, sequence, Some(GroupError::Unavailable));
         };
-        let is_commit = self.commits.in_flight[&sequence].call.ticket.is_some();
+        let change = self.commits.in_flight.get_mut(&sequence).expect("a change ends once");
+        let is_commit = change.call.ticket.is_some();
         let error = match reply {
-            CommitReply::Stored { .. } => return self.confirm_leadership(ctx, sequence),
+            CommitReply::Stored { .. } => {
+                change.is_stored = true;
+                return self.confirm_leadership(ctx, sequence);
+            }
+            CommitReply::NativeOffsets(mut native) if change.may_repeat => {
+                native.retain(|partition, _| change.changes.0.offsets.contains_key(partition));
+                (change.changes.0.replaces, change.may_repeat) = (Some(native), false);
+                return self.confirm_leadership(ctx, sequence);
+            }
             CommitReply::Refused(Refusal::NoSuchTopic) => GroupError::UnknownPartition,
             CommitReply::Refused(Refusal::TooManyGroups) => GroupError::CommitTooLarge,
             CommitReply::Refused(Refusal::GroupActive) if is_commit => GroupError::UnknownMember,

@@ -1,6 +1,8 @@
 //! Takes a request to its group.
 
-use types::GroupName;
+use std::sync::Arc;
+
+use types::{GroupName, TopicName};
 
 use super::classic::Classic;
 use super::machine::{Machine, Step};
@@ -13,16 +15,24 @@ use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::{Deferred, Freshness};
+use crate::runtime::tags::kafka_groups::GroupTopics;
 use crate::runtime::tags::{Barrier, Scope};
 
 /// Requests that may be denied for lack of a grant that this node has not seen yet. A denial stops a client.
 #[derive(Debug)]
-pub(super) struct Denials(pub(super) Deferred<(Session, GroupRequest)>);
+pub(super) struct Denials(pub(super) Deferred<(Session, GroupRequest, Checked)>);
 
 impl Default for Denials {
     fn default() -> Self {
         Self(Deferred::new(Barrier::KafkaGroupAccess))
     }
+}
+
+/// What a request has already waited for.
+#[derive(Debug, Default)]
+pub(super) struct Checked {
+    pub(super) has_fresh_grants: bool,
+    pub(super) found: Option<Arc<GroupTopics>>,
 }
 
 /// An accepted offset commit. The group announces no assignment until it is returned.
@@ -48,15 +58,15 @@ impl KafkaGroups {
                 self.finder.find(ctx, id, vnode, listener);
             }),
             Request::List { after } => return self.list(ctx, id, session, after),
-            Request::Group(request) => self.dispatch(ctx, id, session, request, false),
+            Request::Group(request) => self.dispatch(ctx, id, session, request, Checked::default()),
         };
         result.unwrap_or_else(|error| fail(ctx, id, error));
     }
 
     pub(crate) fn on_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
-        for (id, (session, request), is_fresh) in self.denials.0.on_barrier(ctx, scope, confirmed) {
+        for (id, (session, request, checked), is_fresh) in self.denials.0.on_barrier(ctx, scope, confirmed) {
             let result = if is_fresh {
-                self.dispatch(ctx, id, &session, request, true)
+                self.dispatch(ctx, id, &session, request, checked)
             } else {
                 Err(GroupError::Unavailable)
             };
@@ -65,13 +75,13 @@ impl KafkaGroups {
     }
 
     /// `Ok` means that the request has been answered, or will be.
-    fn dispatch(
+    pub(super) fn dispatch(
         &mut self,
         ctx: &mut Context,
         id: RequestId,
         session: &Session,
         request: GroupRequest,
-        has_fresh_grants: bool,
+        Checked { has_fresh_grants, found }: Checked,
     ) -> Result<(), GroupError> {
         let name = &access::group_name(&request.group)?;
         let topic = self.open(ctx, &name.coordinator_topic()).ok_or(GroupError::NotCoordinator)?;
@@ -79,15 +89,28 @@ impl KafkaGroups {
             topic.wait(ctx, id, session, Request::Group(request));
             return Ok(());
         }
-        let is_permitted = match request.op {
+        let enters =
+            matches!(request.op, GroupOp::Join(_) | GroupOp::ConsumerHeartbeat(_) | GroupOp::Commit { .. });
+        let mut is_permitted = match request.op {
             GroupOp::Delete | GroupOp::DeleteOffsets { .. } => access::has_grant(ctx, session, name),
+            GroupOp::Describe if auth::monitors_group(ctx, session, name.as_bytes()) => true,
             _ => self.may_take_part(ctx, session, name),
         };
+        let is_claim = is_permitted && enters;
+        if is_claim {
+            is_permitted = match self.may_claim(ctx, session, name, found.as_deref()) {
+                Some(is_free) => is_free,
+                None if has_fresh_grants || found.is_some() => return Err(GroupError::Unavailable),
+                None => return self.claims.wait(ctx, id, session, name, request),
+            };
+        }
         if !is_permitted && !has_fresh_grants {
-            let is_held = self.denials.0.defer(ctx, id, Freshness::Cluster, (session.clone(), request));
+            let held = (session.clone(), request, Checked { has_fresh_grants: true, found });
+            let is_held = self.denials.0.defer(ctx, id, Freshness::Cluster, held);
             return if is_held { Ok(()) } else { Err(GroupError::Unavailable) };
         }
         match request.op {
+            _ if is_claim && !is_permitted => Err(GroupError::Denied),
             GroupOp::Join(join) => self.join(ctx, id, session, name, join),
             GroupOp::Sync(sync) => {
                 self.as_member(ctx, session, name, |group, step| group.sync(step, id, sync))
@@ -169,10 +192,12 @@ impl KafkaGroups {
         })
     }
 
-    /// A description shows topic names and member ids, so it needs the same permission as joining.
+    /// A description shows topic names and member ids, so it needs a grant or the permission to join.
     fn describe(&self, ctx: &Context, session: &Session, name: &GroupName) -> Result<GroupReply, GroupError> {
         let group = self.group(name).ok_or(GroupError::NotFound)?;
-        if !access::may_take_part(ctx, session, name, group.machine.roster()) {
+        if !auth::monitors_group(ctx, session, name.as_bytes())
+            && !access::may_take_part(ctx, session, name, group.machine.roster())
+        {
             return Err(GroupError::Denied);
         }
         Ok(GroupReply::Described {
@@ -206,6 +231,7 @@ impl KafkaGroups {
         session: &Session,
         name: &GroupName,
         by: &Committer,
+        topic: &TopicName,
     ) -> Result<CommitTicket, GroupError> {
         let epoch = self.epoch(name).ok_or(GroupError::NotCoordinator)?;
         let is_new = self.group(name).is_none();
@@ -217,7 +243,10 @@ impl KafkaGroups {
             });
         }
         self.ensure_group(ctx, session, name)?;
+        let room = self.room(ctx, &self.groups[name].topic, &self.groups[name].payer);
+        let is_new_topic = self.groups.get_mut(name).expect("ensured above").used.add([topic], room);
         self.update(ctx, name, |machine, step| {
+            step.effects.must_store |= is_new_topic && !is_new;
             machine.check_commit(step, by).map(|()| step.effects.must_store |= is_new)
         })?;
         let number = self.groups.get_mut(name).expect("it exists now").begin_commit();

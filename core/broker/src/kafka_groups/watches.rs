@@ -25,11 +25,20 @@ pub(super) struct Watches {
     scan: Scan<TopicName>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Watch {
     groups: BTreeSet<GroupName>,
     /// `None` until the name is loaded, and `Some(None)` if no topic has it.
     seen: Option<Option<Shape>>,
+    /// Whether some of the groups have yet to hear of `seen`.
+    has_changed: bool,
+}
+
+impl Watch {
+    fn refresh(&mut self, ctx: &mut Context, name: &TopicName) {
+        let is_new = look_up(ctx, name).is_some_and(|shape| self.seen.replace(shape) != Some(shape));
+        self.has_changed |= is_new && !self.groups.is_empty();
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,8 +65,10 @@ impl Watches {
         let mut has_new = false;
         for name in roster.take_touched() {
             if roster.has_topic(&name) {
-                let new = |name: &TopicName| Watch { groups: BTreeSet::new(), seen: look_up(ctx, name) };
-                has_new |= self.topics.entry(name).or_insert_with_key(new).groups.insert(group.clone());
+                let watch = self.topics.entry(name.clone()).or_default();
+                // A group that joins after a split must not pass for one that ran across it.
+                watch.refresh(ctx, &name);
+                has_new |= watch.groups.insert(group.clone());
             } else {
                 self.unwatch(group, &name);
             }
@@ -96,7 +107,8 @@ impl Watches {
         let mut affected = BTreeSet::new();
         for name in names {
             let watch = self.topics.get_mut(&name).expect("listed above");
-            if look_up(ctx, &name).is_some_and(|shape| watch.seen.replace(shape) != Some(shape)) {
+            watch.refresh(ctx, &name);
+            if std::mem::take(&mut watch.has_changed) {
                 affected.extend(watch.groups.iter().cloned());
             }
         }
@@ -106,7 +118,7 @@ impl Watches {
 
     #[cfg(test)]
     pub(super) fn set(&mut self, name: TopicName, shape: Option<Shape>) {
-        self.topics.insert(name, Watch { groups: BTreeSet::new(), seen: Some(shape) });
+        self.topics.insert(name, Watch { seen: Some(shape), ..Watch::default() });
     }
 }
 

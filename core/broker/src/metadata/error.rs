@@ -35,6 +35,8 @@ pub enum MetadataError {
     TooManyGroups,
     #[error("the consumer group was reset")]
     GroupReset,
+    #[error("the commit would replace native offsets")]
+    NativeOffsets,
     #[error("the vnode has not reached the machine version of the command")]
     UpgradePending,
     /// Refused for a reason that our own checks should have caught.
@@ -66,6 +68,7 @@ impl From<Refusal> for MetadataError {
             Refusal::NotBuddies => Self::NotBuddies,
             Refusal::TooManyRanges => Self::TooManyRanges,
             Refusal::Sealed => Self::Sealed,
+            Refusal::NativeOffsets => Self::NativeOffsets,
             Refusal::GroupReset => Self::GroupReset,
             Refusal::TooManyGroups => Self::TooManyGroups,
             Refusal::NotOwner | Refusal::Migrating => Self::Migrating,

@@ -1,6 +1,7 @@
 //! Queries for the driver: readiness, metrics, logs and traces.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::machine::Version;
@@ -19,6 +20,9 @@ use crate::auth;
 use crate::control::{self, JoinCheck, Registration, recovery};
 use crate::groups::lag::GroupLags;
 use crate::metadata::CLUSTER;
+
+/// How long a node that reaches no quorum at all keeps its Kafka clients. Longer than an election.
+const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Node {
     /// The RPC that asks the cluster Raft group's leader to confirm its quorum.
@@ -68,6 +72,32 @@ impl Node {
     /// Whether the cluster has the machine version and the format that Kafka's state needs.
     pub fn serves_kafka(&self) -> bool {
         self.ctx.require_version(Version::V3).is_ok() && control::upgrade::enabled_format(&self.ctx) >= 3
+    }
+
+    /// Why the driver must close its Kafka connections and refuse new ones. Their clients would keep asking this
+    /// node for metadata, however stale. `without_quorum` is the time since [`Self::has_cluster_leader`] last held
+    /// or a [`Self::QUORUM_PROBE`] succeeded.
+    pub fn kafka_problem(&self, without_quorum: Duration) -> Option<&'static str> {
+        // A minority may have some usable vnodes, and a node without connections does not probe any.
+        let is_apart = || {
+            let (peers, connected) = (self.registered_peers().count(), self.ctx.raft.connected_peers().len());
+            peers > 0 && (self.has_no_usable_vnode() || 2 * connected < peers)
+        };
+        if self.registration() != Registration::Member {
+            Some("this node is not a member of the cluster")
+        } else if self.ctx.rt.is_suspended() {
+            Some("the metadata needs a newer release")
+        } else if self.is_withdrawn() {
+            Some("this node has withdrawn because of its storage")
+        } else if without_quorum >= CUT_OFF_TIMEOUT && is_apart() {
+            Some("this node is cut off from the cluster")
+        } else if !self.serves_kafka() {
+            Some(
+                "the upgrade is incomplete; run `malachi upgrade finalize` and `malachi flag enable format-3`",
+            )
+        } else {
+            None
+        }
     }
 
     /// Whether a disk job on `volume` is stuck.

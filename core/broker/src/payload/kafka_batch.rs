@@ -66,6 +66,11 @@ pub(crate) fn kafka_sequence(Batch { header, payload }: &Batch) -> Option<Produc
     sequence_of(header.flags.has(Flags::KAFKA).then(|| Header::of(payload))?.ok()?.producer?)
 }
 
+/// Tells stored batches apart by their headers, which include the checksum of their records.
+pub(crate) fn kafka_checksum(stored: &[u8]) -> u32 {
+    crc32fast::hash(stored.get(..STORED_HEADER_BYTES).unwrap_or(stored))
+}
+
 fn sequence_of(Producer { id, epoch, base_sequence }: Producer) -> Option<ProducerSequence> {
     let (id, epoch) = (ProducerId(id.try_into().ok()?), ProducerEpoch(epoch.try_into().ok()?));
     Some(ProducerSequence::kafka(id, epoch, base_sequence.try_into().ok()?))

@@ -25,7 +25,7 @@ use types::record::RecordScanner;
 use types::{Compression, Encoding, KeySpan, Keyspace, Offset, Position, ProducerSequence, limits};
 
 pub use kafka_batch::KafkaBatch;
-pub(crate) use kafka_batch::kafka_sequence;
+pub(crate) use kafka_batch::{kafka_checksum, kafka_sequence};
 pub use kafka_read::{Frames, Served};
 pub(crate) use kafka_read::{Projection, declared_timestamp_max};
 pub(crate) use partition::{SubBatch, partition};

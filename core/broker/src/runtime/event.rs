@@ -125,7 +125,13 @@ pub(crate) enum InternalEvent {
     /// The node is shutting down, and has no Raft leadership left that it could transfer.
     LeadershipsTransferred,
 
+    // From `kafka_groups`.
+    /// This user's access to the group depends on where it has positions.
+    GroupTopicsWanted(GroupName, Arc<str>),
+
     // From `admin`.
+    /// Follows each `GroupTopicsWanted`.
+    GroupTopicsFound(GroupName, Arc<str>, Arc<tags::kafka_groups::GroupTopics>),
     /// A request has closed the topic in the metadata. Its reply must wait until no primary can write to it.
     TopicClosed(RequestId, TopicId, tags::admin::Closure),
     /// The connection's user changed their own password, and keeps this session.

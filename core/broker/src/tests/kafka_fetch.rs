@@ -76,19 +76,64 @@ fn search_summarizes_only_a_segment_that_it_has_read_completely() {
 fn scans_share_a_pace_and_are_not_repeated() {
     let mut broker = TestBroker::with_topic();
     (0..10).for_each(|_| _ = broker.call(produce("t", &[&"x".repeat(500_000)])));
-    let (search, nothing) =
-        (|| list(Target::Time(1 << 60)), Reply::from(api::Reply::Offsets(vec![Ok(None)])));
+    let (search, nothing) = (|at| list(Target::Time(at)), Reply::from(api::Reply::Offsets(vec![Ok(None)])));
     // Each search decodes 5 MB, which pauses scans for 20 ms.
-    let ids = [(); 2].map(|()| broker.send(search()));
+    let ids = [1, 2].map(|at| broker.send(search(at)));
     for expected in [None, Some(nothing.clone())] {
         broker.advance(Duration::from_millis(30));
         assert_eq!(ids.map(|id| broker.reply(id)), [expected.clone(), expected]);
     }
-    assert_eq!(broker.call(search()), nothing);
+    assert_eq!(broker.call(search(3)), nothing);
     let Some(api::Reply::Offsets(found)) = api::Request::reply(broker.call(list(Target::Time(0)))) else {
         panic!()
     };
     assert_eq!(found[0].unwrap().map(|it| it.offset), Some(0));
+}
+
+fn delete_below(broker: &mut TestBroker, offset: u64) {
+    let topic = types::TopicName::new(b"t").unwrap();
+    broker.call(api::Request::DeleteRecords { topic, partitions: vec![(0, Some(offset))] });
+}
+
+fn found_at(offset: Option<u64>) -> Reply {
+    api::Reply::Offsets(vec![Ok(offset.map(|offset| api::Listed { offset, timestamp: Some(0) }))]).into()
+}
+
+#[test]
+fn search_that_is_always_interrupted_finishes() {
+    let mut broker = TestBroker::with_topic();
+    (0..6).for_each(|_| _ = broker.call(produce("t", &[&"x".repeat(500_000)])));
+    // A segment that has lost its first record gets no summary.
+    delete_below(&mut broker, 1);
+    for (target, offset) in [(Target::Time(1), None), (Target::MaxTimestamp, Some(1))] {
+        let answered = (0..20).find_map(|attempt| {
+            broker.advance(Duration::from_millis(100));
+            broker.call(produce("t", &["more"]));
+            let id = broker.send(list(target));
+            broker.run_to_idle();
+            let reply = broker.reply(id);
+            broker.step(Event::Disconnected(id.connection));
+            reply.map(|reply| (attempt > 0, reply))
+        });
+        assert_eq!(answered, Some((true, found_at(offset))));
+    }
+}
+
+#[test]
+fn repeated_search_sees_appends_and_deletions() {
+    let mut broker = TestBroker::with_topic();
+    let expect = |broker: &mut TestBroker, offset| {
+        for target in [Target::Time(0), Target::MaxTimestamp] {
+            assert_eq!(broker.call(list(target)), found_at(offset));
+        }
+    };
+    expect(&mut broker, None);
+    for _ in 0..2 {
+        broker.call(produce("t", &["a", "b"]));
+        expect(&mut broker, Some(0));
+    }
+    delete_below(&mut broker, 1);
+    expect(&mut broker, Some(1));
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn list_grants(user: &'static str) -> Request {
 }
 
 impl TestBroker {
-    fn login(&mut self, login: Login) -> Reply {
+    pub(super) fn login(&mut self, login: Login) -> Reply {
         self.last_request += 1;
         let id = RequestId { connection: ConnectionId(1), number: self.last_request };
         self.step(Event::Login { id, login });

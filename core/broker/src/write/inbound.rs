@@ -74,6 +74,10 @@ impl Writer {
         if primary.is_none() && placement::declines_primary(ctx, range.topic) {
             return Err(Refusal::NotPrimary { hint: Some(placement::preferred_primary(ctx, range)) });
         }
+        if primary.is_none() && self.ranges.get(range).is_some_and(|it| it.is_yielding(ctx)) {
+            // After `NotPrimary`, the sender would avoid this node for all its ranges.
+            return Err(Refusal::Unavailable);
+        }
         // Replicas will store this checksum. A mismatch means that the records were corrupted after leaving
         // the client, or that `Closer` only asks whether the range is sealed.
         let (records, actual_crc) = records.into_parts();

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use metadata::cluster::NodeState;
-use placement::rank::{Item, rank};
+use placement::rank::{Item, rank, round_robin};
 use placement::rules::Rules;
 use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, quorum};
 
@@ -38,7 +38,16 @@ pub(super) fn avoid_not_serving(ctx: &mut Context, node: NodeId) {
 
 /// The node that should open a range's next segment. Nodes with the same view of the cluster agree on it.
 pub(crate) fn preferred_primary(ctx: &Context, id: RangeId) -> NodeId {
-    rank(range_item(id), &primary_candidates(ctx, id.topic)).first().copied().unwrap_or(ctx.rt.config.node)
+    let candidates = primary_candidates(ctx, id.topic);
+    if ctx.meta.state_for(id.topic).topic(id.topic).is_some_and(metadata::vnode::Topic::is_fixed) {
+        // Nodes that are down keep their turns, so that an outage moves no other range.
+        let active = ctx.meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active);
+        let active: Vec<_> = active.map(|(node, _)| node).collect();
+        if let Some(node) = round_robin(id, &active).filter(|node| candidates.contains(node)) {
+            return node;
+        }
+    }
+    rank(range_item(id), &candidates).first().copied().unwrap_or(ctx.rt.config.node)
 }
 
 fn range_item(range: RangeId) -> Item {

@@ -6,6 +6,7 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use broker::api::kafka::{Exchange, Listener};
@@ -115,6 +116,12 @@ impl Call {
         self.mailbox.push(Effect::AllowOverlap);
     }
 
+    /// Waits until all earlier requests have their responses. Await it directly, because it wakes no combinator.
+    pub(super) async fn await_turn(&self) {
+        let has_turn = || self.mailbox.lock().is_polling_first();
+        std::future::poll_fn(|_| if has_turn() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
     /// Waits for the memory to build a response of about `bytes`. Fails with `Overloaded` if that takes long.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<(), Reason> {
         let (account, deadline) = (self.response_memory.as_ref(), self.now().plus(MEMORY_TIMEOUT));
@@ -147,6 +154,15 @@ impl Call {
     /// Counts acknowledged records in the metrics.
     pub(super) fn count_produced(&self, topic: &TopicName, records: u32, bytes: u64) {
         self.mailbox.push(Effect::Produced { topic: topic.clone(), records, bytes });
+    }
+
+    /// Reports that a partition which the client reads has split.
+    pub(super) fn report_split(&self, topic: &TopicName, partition: u32) {
+        self.mailbox.push(Effect::Split {
+            topic: topic.clone(),
+            partition,
+            client_id: self.client_id.clone(),
+        });
     }
 
     /// Counts delivered records in the metrics.

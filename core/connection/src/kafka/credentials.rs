@@ -39,20 +39,23 @@ pub(super) async fn describe_user_scram_credentials(
     for user in request.users.unwrap_or_default() {
         *mentions.entry(user.name.to_string()).or_default() += 1;
     }
-    let found = match cx.send(Request::Describe(mentions.keys().cloned().collect())).await.map_err(refusal) {
-        Ok(Reply(found)) => found,
-        Err((error, message)) => {
-            return response.with_error_code(error.code()).with_error_message(Some(string(message)));
-        }
-    };
+    // Kafka fails the whole request, on which librdkafka 2.16 frees an invalid pointer. Each user fails instead.
+    let found = cx.send(Request::Describe(mentions.keys().cloned().collect())).await.map_err(refusal);
     if mentions.is_empty() {
-        mentions.extend(found.keys().map(|user| (user.clone(), 1)));
+        match &found {
+            Ok(Reply(found)) => mentions.extend(found.keys().map(|user| (user.clone(), 1))),
+            Err(_) => mentions.extend([("*".to_owned(), 1)]),
+        }
     }
     let info = |&(mechanism, iterations): &(Mechanism, i32)| {
         CredentialInfo::default().with_mechanism(mechanism as i8).with_iterations(iterations)
     };
     let results = mentions.into_iter().map(|(user, count)| {
-        let credentials = if count > 1 { Err(DUPLICATE) } else { found.get(&user).ok_or(NOT_FOUND) };
+        let credentials = match &found {
+            Err(refusal) => Err(*refusal),
+            Ok(_) if count > 1 => Err(DUPLICATE),
+            Ok(Reply(found)) => found.get(&user).ok_or(NOT_FOUND),
+        };
         DescribeUserScramCredentialsResult::default()
             .with_user(string(user))
             .with_error_code(credentials.err().map_or(0, |it| it.0.code()))
@@ -168,10 +171,11 @@ mod tests {
         ] {
             assert_eq!(change(broker, from, user, &[(1, 4096), second]), Some(error));
         }
-        assert_eq!([describe(broker, admin, &[]), describe(broker, producer, &[])], ["0", "31"]);
+        assert_eq!([describe(broker, admin, &[]), describe(broker, producer, &[])], ["0", "0, * 31 []"]);
         assert_eq!(change(broker, admin, "ann", &[(1, 4096), (2, 16_384)]), None);
         assert_eq!(describe(broker, admin, &[]), "0, ann 0 [(1, 4096), (2, 16384)]");
         assert_eq!(describe(broker, admin, &["ann", "bob", "ann"]), "0, ann 92 [], bob 91 []");
+        assert_eq!(describe(broker, producer, &["ann", "bob"]), "0, ann 31 [], bob 31 []");
         assert_eq!(broker.node.stored_user("ann").unwrap().1, broker::Permissions::default());
 
         for (iterations, revokes) in [(4096, false), (0, true)] {

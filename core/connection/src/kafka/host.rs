@@ -55,6 +55,10 @@ pub trait Host {
 
     fn on_produced(&mut self, _: &TopicName, _records: u32, _bytes: u64) {}
 
+    /// A partition that the client reads has lost keys to a new one. A Fetch does not tell whether its client
+    /// belongs to a group, or looks for new partitions.
+    fn on_split(&mut self, _: &TopicName, _partition: u32, _client_id: &[u8]) {}
+
     fn on_consumed(&mut self, _: &TopicName, _records: u32, _bytes: u64) {}
 }
 

@@ -32,6 +32,7 @@ pub(super) enum Effect {
     Validated { bytes: usize },
     Produced { topic: TopicName, records: u32, bytes: u64 },
     Consumed { topic: TopicName, records: u32, bytes: u64 },
+    Split { topic: TopicName, partition: u32, client_id: bytes::Bytes },
 }
 
 pub(super) enum Answer {
@@ -76,6 +77,8 @@ pub(super) struct Contents {
     pub(super) ready: BTreeSet<u64>,
     /// The task that is being polled.
     task: u64,
+    /// The task whose response is due next.
+    first_task: u64,
     next_number: u64,
     effects: Vec<Effect>,
     questions: BTreeMap<u64, Question>,
@@ -106,6 +109,7 @@ impl Mailbox {
             state: State::default(),
             ready: BTreeSet::new(),
             task: 0,
+            first_task: 0,
             next_number: FIRST_NUMBER,
             effects: Vec::new(),
             questions: BTreeMap::new(),
@@ -166,6 +170,16 @@ impl Contents {
         question.answer = Some(answer);
         question.waker.take().into_iter().for_each(Waker::wake);
         self.ready.insert(question.task);
+    }
+
+    /// Makes `task` the oldest one, and wakes it if it has started.
+    pub(super) fn set_first(&mut self, task: u64, has_started: bool) {
+        self.first_task = task;
+        self.ready.extend(has_started.then_some(task));
+    }
+
+    pub(super) fn is_polling_first(&self) -> bool {
+        self.task == self.first_task
     }
 
     pub(super) fn next_alarm(&self) -> Option<Instant> {

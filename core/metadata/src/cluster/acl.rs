@@ -13,7 +13,7 @@ use types::{TopicName, limits};
 
 use super::{Cluster, Grant, Refusal, Reply, UserName};
 
-/// The operation that a grant allows.
+/// The operation that a grant allows. Those from `Manage` on need machine version 3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum Operation {
     /// Create the topic and append records.
@@ -22,8 +22,33 @@ pub enum Operation {
     Consume = 2,
     /// Use, reset and delete a consumer group. The pattern matches group names, on every topic.
     Group = 3,
-    /// Create, grow, configure and delete the topic, and delete its records. Needs machine version 3.
+    /// Create, grow, configure and delete the topic, and delete its records.
     Manage = 4,
+    /// Create the topic.
+    Create = 5,
+    /// See the topic's partitions and offsets.
+    Describe = 6,
+    /// See the topic's settings.
+    DescribeConfigs = 7,
+    /// See a consumer group's members and positions. Reserves nothing.
+    DescribeGroup = 8,
+    /// List ACLs, SCRAM users and consumer groups on the Kafka port.
+    DescribeCluster = 9,
+    /// Open to every user. Stored because Kafka tools read their ACLs back.
+    DescribeGroupConfigs = 10,
+    /// Open to every user. Stored because Kafka tools read their ACLs back.
+    DescribeClusterConfigs = 11,
+    /// Open to every user. Stored because Kafka tools read their ACLs back.
+    IdempotentWrite = 12,
+}
+
+/// What the pattern of a grant names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resource {
+    Topic,
+    Group,
+    /// Its only pattern is `*`.
+    Cluster,
 }
 
 impl Operation {
@@ -35,6 +60,28 @@ impl Operation {
             Self::Consume => "consume",
             Self::Group => "group",
             Self::Manage => "manage",
+            Self::Create => "create",
+            Self::Describe => "describe",
+            Self::DescribeConfigs => "describe_configs",
+            Self::DescribeGroup => "describe_group",
+            Self::DescribeCluster => "describe_cluster",
+            Self::DescribeGroupConfigs => "describe_group_configs",
+            Self::DescribeClusterConfigs => "describe_cluster_configs",
+            Self::IdempotentWrite => "idempotent_write",
+        }
+    }
+
+    #[must_use]
+    pub fn resource(self) -> Resource {
+        match self {
+            Self::Produce
+            | Self::Consume
+            | Self::Manage
+            | Self::Create
+            | Self::Describe
+            | Self::DescribeConfigs => Resource::Topic,
+            Self::Group | Self::DescribeGroup | Self::DescribeGroupConfigs => Resource::Group,
+            Self::DescribeCluster | Self::DescribeClusterConfigs | Self::IdempotentWrite => Resource::Cluster,
         }
     }
 }
@@ -57,11 +104,13 @@ pub struct InvalidPattern;
 impl Pattern {
     /// Parses a pattern for the kind of name that `operation` applies to. A trailing `*` makes it a prefix.
     pub fn new(operation: Operation, pattern: &[u8]) -> Result<Self, InvalidPattern> {
-        let is_name = |name: &str| match operation {
-            Operation::Produce | Operation::Consume | Operation::Manage => {
-                TopicName::new(name.as_bytes()).is_ok()
-            }
-            Operation::Group => {
+        if operation.resource() == Resource::Cluster && pattern != b"*" {
+            return Err(InvalidPattern);
+        }
+        let is_name = |name: &str| match operation.resource() {
+            Resource::Cluster => false,
+            Resource::Topic => TopicName::new(name.as_bytes()).is_ok(),
+            Resource::Group => {
                 // An inner star is far more likely a mistaken wildcard than part of a name.
                 !matches!(name, "" | "." | "..")
                     && !name.contains('*')
@@ -154,30 +203,18 @@ impl Patterns {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct UserGrants {
-    produce: Patterns,
-    consume: Patterns,
-    group: Patterns,
-    manage: Patterns,
+    /// Indexed by the operation's number, less one.
+    by_operation: [Patterns; Operation::ALL.len()],
     count: usize,
 }
 
 impl UserGrants {
     fn patterns(&self, operation: Operation) -> &Patterns {
-        match operation {
-            Operation::Produce => &self.produce,
-            Operation::Consume => &self.consume,
-            Operation::Group => &self.group,
-            Operation::Manage => &self.manage,
-        }
+        &self.by_operation[operation as usize - 1]
     }
 
     fn patterns_mut(&mut self, operation: Operation) -> &mut Patterns {
-        match operation {
-            Operation::Produce => &mut self.produce,
-            Operation::Consume => &mut self.consume,
-            Operation::Group => &mut self.group,
-            Operation::Manage => &mut self.manage,
-        }
+        &mut self.by_operation[operation as usize - 1]
     }
 }
 
@@ -283,14 +320,14 @@ impl Grants {
     pub(super) fn remove_user(&mut self, user: &str) {
         if let Some(grants) = self.by_user.remove(user) {
             self.count -= grants.count;
-            grants.group.iter().for_each(|pattern| self.reserved.remove(&pattern));
+            grants.patterns(Operation::Group).iter().for_each(|pattern| self.reserved.remove(&pattern));
         }
     }
 }
 
 impl Cluster {
     pub(super) fn grant(&mut self, grant: &Grant) -> Result<Reply, Refusal> {
-        let user = UserName::new(&grant.user).map_err(|_| Refusal::InvalidUserName)?;
+        let user = self.storable_user_name(&grant.user)?;
         let pattern = Pattern::new(grant.operation, &grant.pattern).map_err(|_| Refusal::InvalidPattern)?;
         let inserted = self.grants.insert(user, grant.operation, pattern);
         if inserted { Ok(Reply::Granted) } else { Err(Refusal::TooManyGrants) }

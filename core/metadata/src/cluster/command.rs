@@ -181,7 +181,7 @@ impl Command {
                 let pattern = super::Pattern::new(grant.operation, &grant.pattern);
                 if pattern.is_ok_and(|it| it.is_extended()) { Version::V3 } else { Version(2) }
             }
-            Self::Grant(grant) | Self::Revoke(grant) if grant.operation == Operation::Manage => Version::V3,
+            Self::Grant(grant) | Self::Revoke(grant) if grant.operation >= Operation::Manage => Version::V3,
             Self::DeclareSettings { .. } | Self::SetVerifiers { .. } | Self::SetKafkaAddresses { .. } => {
                 Version::V3
             }

@@ -39,7 +39,7 @@ mod users;
 use bytes::Bytes;
 use types::RaftIndex;
 
-pub use acl::{InvalidPattern, Operation, Pattern};
+pub use acl::{InvalidPattern, Operation, Pattern, Resource};
 pub use brokers::KafkaAddresses;
 pub use command::{Attempt, Command, CreateUser, Grant};
 pub use flags::{EnableFlag, FlagName, InvalidFlagName, NodeCapabilities};

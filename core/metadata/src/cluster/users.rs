@@ -20,16 +20,24 @@ use crate::machine::Version;
 const DELETED_USERS_MAX: usize = 4096;
 
 text! {
-    /// A user's name: 1 to 128 bytes of `A-Z a-z 0-9 . _ @ : / + -`, compared byte for byte.
+    /// A user's name: 1 to 128 printable ASCII characters without spaces, compared byte for byte. `*` is not a
+    /// name, because a grant to it would look like Kafka's wildcard.
     UserName,
     InvalidUserName(
-        "a user name must have 1 to {} characters from A-Z a-z 0-9 . _ @ : / + -", limits::USER_NAME_BYTES_MAX
+        "a user name must have 1 to {} printable ASCII characters without spaces", limits::USER_NAME_BYTES_MAX
     ),
     |name| (1..=limits::USER_NAME_BYTES_MAX).contains(&name.len())
-        && name.as_bytes().iter().all(types::name::is_allowed_byte)
+        && name.as_bytes().iter().all(u8::is_ascii_graphic)
+        && name != "*"
 }
 
 impl UserName {
+    /// Whether a new user may have this name. URL paths drop `.` and `..`.
+    #[must_use]
+    pub fn is_creatable(name: &[u8]) -> bool {
+        Self::new(name).is_ok() && name != b"." && name != b".."
+    }
+
     /// The name as a shared string, without copying.
     #[must_use]
     pub fn shared(&self) -> Arc<str> {
@@ -218,8 +226,16 @@ impl Cluster {
         self.deleted_users.created_at.contains_key(name)
     }
 
+    /// Validates a name that is about to enter the state. Below machine version 3, a member that runs 0.2.0
+    /// refuses characters outside `types::name`, and could not read them in a snapshot.
+    pub fn storable_user_name(&self, name: &[u8]) -> Result<UserName, Refusal> {
+        let user = UserName::new(name).map_err(|_| Refusal::InvalidUserName)?;
+        let is_supported = self.version >= Version::V3 || name.iter().all(types::name::is_allowed_byte);
+        if is_supported { Ok(user) } else { Err(Refusal::UnknownCommand) }
+    }
+
     pub(super) fn create_user(&mut self, create: CreateUser) -> Result<Reply, Refusal> {
-        let name = UserName::new(&create.user).map_err(|_| Refusal::InvalidUserName)?;
+        let name = self.storable_user_name(&create.user)?;
         if self.users.get(name.as_str()).is_some() {
             return Err(Refusal::UserExists);
         }

@@ -19,6 +19,8 @@ pub struct TopicExtension {
     pub settings: super::Settings,
     /// Keeps earlier reads from undoing a consumer group's reset or deletion.
     pub resets: super::Resets,
+    /// Like the positions, these are in no partial state.
+    pub(super) offset_deletions: super::kafka_offsets::OffsetDeletions,
     /// Present while the topic is pinned.
     pub pin: Option<Box<super::Pin>>,
     /// Outlasts the pin, as the records of Kafka producers do.
@@ -44,6 +46,13 @@ impl Tables {
             || self.topics.iter().any(|(_, topic)| !is_plain(topic))
             || self.ranges.iter().any(|(_, range)| range.start > types::Offset::ZERO)
             || self.segments.iter().any(|(_, segment)| segment.summary().is_some())
+    }
+
+    pub(super) fn forget_offset_deletions(&mut self) {
+        let used = self.topics.iter().filter(|(_, topic)| topic.ext.offset_deletions != Default::default());
+        for id in Vec::from_iter(used.map(|(id, _)| id)) {
+            self.topics.get_mut(id).expect("listed above").ext.offset_deletions = Default::default();
+        }
     }
 
     /// The lowest machine version that can hold the rows.

@@ -137,6 +137,25 @@ impl Vnode {
         contradictions
     }
 
+    /// Whether a segment can have Kafka batches that follow a first pin which this state lacks.
+    #[must_use]
+    pub fn may_hide_pin(&self, id: SegmentId) -> bool {
+        self.topic(id.range.topic).is_none_or(|topic| !topic.is_fixed() && !topic.ext.was_pinned)
+            && self.segment(id).is_none_or(|segment| segment.end().is_none())
+    }
+
+    /// Makes reads by key search all ranges of a topic that may have Kafka batches. A pin could stop a native
+    /// topic from scaling, and is left to the next Kafka write. Returns the name unless the topic was ever pinned.
+    pub fn allow_for_lost_pin(&mut self, id: TopicId) -> Option<TopicName> {
+        let topic = self.tables.topics.get_mut(id).filter(|topic| !topic.ext.was_pinned)?;
+        // With one partition, every key is in its own range.
+        if topic.partition_count() > 1 {
+            topic.ext.was_pinned = true;
+            self.version = self.version.max(super::extension::VERSION);
+        }
+        Some(topic.name.clone())
+    }
+
     /// If a whole replica set is gone, so may be every trace of a range's last segment. Its offsets would then be
     /// used again, and readers that had passed them would skip the new records. An empty segment on the lost
     /// nodes makes failover reserve them. `sealed` are the segments with a sealed replica.

@@ -7,7 +7,9 @@
 //! - A partition number becomes a key span only here. A proposer that has missed a split would otherwise
 //!   commit for keys that the consumer never received.
 //! - An offset is stored by span, so both halves of a split inherit it. A native commit removes it.
-//! - A group's commits on a topic apply in their [`CommitOrder`], or not at all.
+//! - A change replaces only what is known to be older, so one that arrives late undoes nothing. Kafka's commits
+//!   and deletions have their [`CommitOrder`], and resets their epoch. A native commit has neither: the change
+//!   must name its offset, which the coordinator learns from a refusal, and so only while its client waits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +19,11 @@ use types::{GroupName, KeySpan, TopicId, WallTime, limits};
 
 use super::overlay::{overlay, without};
 use super::position::GroupPositions;
-use super::{Commit, Refusal, SpanPosition, Vnode};
+use super::reset::DELETED_GROUPS_MAX;
+use super::{Chain, Commit, Refusal, SpanPosition, Vnode};
 
 /// Estimated memory of one stored offset without its metadata, and of an empty table of them.
-const OFFSET_BYTES: usize = 96;
+const OFFSET_BYTES: usize = 112;
 const TABLE_BYTES: usize = 640;
 
 /// What a Kafka client has committed for one partition.
@@ -74,9 +77,17 @@ pub struct OffsetChanges {
     pub order: CommitOrder,
     /// By partition. `None` deletes the offset.
     pub offsets: BTreeMap<u32, Option<CommittedOffset>>,
+    /// [`Vnode::native_offsets`] after the first attempt was refused with [`Refusal::NativeOffsets`].
+    pub replaces: Option<BTreeMap<u32, u64>>,
 }
 
 impl OffsetChanges {
+    /// A deletion fences all earlier changes, even if it names no partition.
+    #[must_use]
+    pub fn is_deletion(&self) -> bool {
+        self.offsets.values().all(Option::is_none)
+    }
+
     /// Estimated memory in bytes, which exceeds the encoded size.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -84,17 +95,43 @@ impl OffsetChanges {
     }
 }
 
+/// Each group's last deletion of offsets on a topic, oldest first. It must outlast the group's row.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct OffsetDeletions(Option<Arc<Vec<(GroupName, CommitOrder)>>>);
+
+types::encode_as!(
+    OffsetDeletions => Option<Vec<(GroupName, CommitOrder)>>,
+    |it| it.0.as_deref().cloned(),
+    |it| Some(Self(it.map(Arc::new)))
+);
+
+impl OffsetDeletions {
+    fn last(&self, group: &GroupName) -> Option<CommitOrder> {
+        self.0.as_ref()?.iter().find(|(name, _)| name == group).map(|(_, order)| *order)
+    }
+
+    fn record(&mut self, group: &GroupName, order: CommitOrder) {
+        let all = Arc::make_mut(self.0.get_or_insert_default());
+        all.retain(|(name, _)| name != group);
+        if all.len() >= DELETED_GROUPS_MAX {
+            all.remove(0);
+        }
+        all.push((group.clone(), order));
+    }
+}
+
 /// What a group's row has once a Kafka client has committed to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 #[codec(valid = Self::is_valid)]
 pub(super) struct KafkaOffsets {
-    last: CommitOrder,
+    /// That of the last change.
+    coordinator_epoch: u64,
     /// Whether only Kafka clients have ever written the row.
     expires: bool,
     /// The sum over `offsets`.
     bytes: u64,
     /// Disjoint, and keyed by the start of the span.
-    offsets: BTreeMap<u64, (KeySpan, CommittedOffset)>,
+    offsets: BTreeMap<u64, (KeySpan, CommittedOffset, CommitOrder)>,
 }
 
 impl KafkaOffsets {
@@ -109,34 +146,55 @@ impl KafkaOffsets {
 
     /// Another cluster's epochs mean nothing, and an old backup must not expire as soon as it is restored.
     pub(super) fn on_restored(&mut self) {
-        (self.last, self.expires) = (CommitOrder::default(), false);
+        (self.coordinator_epoch, self.expires) = (0, false);
+        self.offsets.values_mut().for_each(|(.., order)| *order = CommitOrder::default());
     }
 
-    fn last_overlapping(&self, span: KeySpan) -> Option<&(KeySpan, CommittedOffset)> {
+    fn last_overlapping(&self, span: KeySpan) -> Option<&(KeySpan, CommittedOffset, CommitOrder)> {
         let (_, last) = self.offsets.range(..span.end()).next_back()?;
         (last.0.end() > span.start()).then_some(last)
     }
 
-    fn insert(&mut self, span: KeySpan, offset: CommittedOffset) {
+    fn insert(&mut self, span: KeySpan, offset: CommittedOffset, order: CommitOrder) {
         self.bytes += offset.bytes() as u64;
-        self.offsets.insert(span.start(), (span, offset));
+        self.offsets.insert(span.start(), (span, offset, order));
     }
 
     fn remove(&mut self, span: KeySpan) {
-        while let Some((stored, offset)) = self.last_overlapping(span).cloned() {
+        while let Some((stored, offset, order)) = self.last_overlapping(span).cloned() {
             self.offsets.remove(&stored.start());
             self.bytes -= offset.bytes() as u64;
             if let Some((low, high)) = stored.split().filter(|_| !span.covers(stored)) {
-                self.insert(low, offset.clone());
-                self.insert(high, offset);
+                self.insert(low, offset.clone(), order);
+                self.insert(high, offset, order);
             }
         }
     }
 
     fn is_valid(&self) -> bool {
-        self.offsets.iter().all(|(start, (span, _))| *start == span.start())
-            && self.offsets.values().is_sorted_by(|(a, _), (b, _)| a.end() <= b.start())
-            && self.bytes == self.offsets.values().map(|(_, offset)| offset.bytes() as u64).sum::<u64>()
+        self.offsets.iter().all(|(start, (span, ..))| *start == span.start())
+            && self.offsets.values().is_sorted_by(|(a, ..), (b, ..)| a.end() <= b.start())
+            && self.bytes == self.offsets.values().map(|(_, offset, _)| offset.bytes() as u64).sum::<u64>()
+    }
+}
+
+impl GroupPositions {
+    /// The order of the partition's last commit, if that came from a Kafka client.
+    fn kafka_order(&self, chain: Chain<'_>) -> Option<CommitOrder> {
+        self.kafka.as_ref()?.last_overlapping(chain.span()).map(|(.., order)| *order)
+    }
+
+    fn native_offset(&self, chain: Chain<'_>) -> Option<u64> {
+        self.kafka_order(chain).is_none().then(|| chain.offset_of(&self.positions))?
+    }
+
+    /// Whether the partition was written after `changes` were accepted. They then count as overwritten there.
+    fn supersedes(&self, changes: &OffsetChanges, partition: u32, chain: Chain<'_>) -> Result<bool, Refusal> {
+        let Some(native) = self.native_offset(chain) else {
+            return Ok(self.kafka_order(chain) >= Some(changes.order));
+        };
+        let replaces = changes.replaces.as_ref().ok_or(Refusal::NativeOffsets)?;
+        Ok(replaces.get(&partition) != Some(&native))
     }
 }
 
@@ -151,11 +209,31 @@ impl Vnode {
     ) -> Option<CommittedOffset> {
         let (row, chain) = (self.tables.positions.get(topic, group)?, self.chain(topic, partition)?);
         match row.kafka.as_ref().and_then(|kafka| kafka.last_overlapping(chain.span())) {
-            Some((_, sent)) => (*sent != CommittedOffset::none()).then(|| sent.clone()),
+            Some((_, sent, _)) => (*sent != CommittedOffset::none()).then(|| sent.clone()),
             None => {
                 Some(CommittedOffset::new(chain.offset_of(&row.positions)?.try_into().unwrap_or(i64::MAX)))
             }
         }
+    }
+
+    /// A group's offsets in the partitions whose last commit or reset was native.
+    #[must_use]
+    pub fn native_offsets(&self, topic: TopicId, group: &GroupName) -> BTreeMap<u32, u64> {
+        let row = self.tables.positions.get(topic, group);
+        let partitions = 0..self.topic(topic).map_or(0, |it| it.partition_count() as u32);
+        partitions.filter_map(|it| Some((it, row?.native_offset(self.chain(topic, it)?)?))).collect()
+    }
+
+    /// Whether a Kafka client has ever written the group's positions on a topic.
+    #[must_use]
+    pub fn has_kafka_commit(&self, topic: TopicId, group: &GroupName) -> bool {
+        self.tables.positions.get(topic, group).is_some_and(|row| row.kafka.is_some())
+    }
+
+    /// Whether a group has a position for any keys of a topic.
+    #[must_use]
+    pub fn has_commit(&self, topic: TopicId, group: &GroupName) -> bool {
+        self.tables.positions.get(topic, group).is_some_and(|row| !row.positions.is_empty())
     }
 
     /// The time of a group's last commit on a topic, if all of them came from Kafka clients.
@@ -179,15 +257,20 @@ impl Vnode {
         // The topic's row lists such a group until `ResetGroup` deletes it.
         let must_stay = self.has_been_reset(topic, &group);
         let tables = self.writable_tables(topic)?;
-        tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
-        let old = tables.positions.get(topic, &group);
-        if old.and_then(|row| row.kafka.as_ref()).is_some_and(|kafka| changes.order <= kafka.last) {
+        let deleted_at =
+            tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?.ext.offset_deletions.last(&group);
+        let (old, order) = (tables.positions.get(topic, &group), changes.order);
+        let epoch = old.and_then(|row| row.kafka.as_ref()).map_or(0, |kafka| kafka.coordinator_epoch);
+        if order.coordinator_epoch < epoch || Some(order) <= deleted_at {
             return Err(Refusal::StaleCommit);
         }
         let (mut set, mut deleted, mut sent) = (Vec::new(), Vec::new(), Vec::new());
-        for (partition, offset) in changes.offsets {
+        for (&partition, offset) in &changes.offsets {
             let chain = tables.chain(topic, partition).ok_or(Refusal::InvalidPosition)?;
-            let offset = offset.or_else(|| must_stay.then(CommittedOffset::none));
+            if old.map_or(Ok(false), |row| row.supersedes(&changes, partition, chain))? {
+                continue;
+            }
+            let offset = offset.clone().or_else(|| must_stay.then(CommittedOffset::none));
             let position =
                 chain.position_at(offset.as_ref().map_or(0, |it| it.offset.max(0).cast_unsigned()));
             (if offset.is_some() { &mut set } else { &mut deleted }).push(position);
@@ -200,7 +283,12 @@ impl Vnode {
             return Err(Refusal::TooManyPositions);
         }
         let is_new = old.is_none();
-        if positions.is_empty() {
+        if changes.is_deletion() {
+            tables.topics.get_mut(topic).expect("looked up above").ext.offset_deletions.record(&group, order);
+        }
+        if sent.is_empty() {
+            return Ok(());
+        } else if positions.is_empty() {
             tables.positions.remove(topic, &group);
             return Ok(());
         } else if is_new && tables.positions.group_count(topic) >= limits::GROUPS_PER_TOPIC_MAX {
@@ -211,10 +299,10 @@ impl Vnode {
         tables.positions.update(topic, &group, |row| {
             (row.positions, row.committed_at) = (positions, row.committed_at.max(commit.at));
             let kafka = row.kafka.get_or_insert_default();
-            (kafka.last, kafka.expires) = (changes.order, kafka.expires || is_new);
+            (kafka.coordinator_epoch, kafka.expires) = (order.coordinator_epoch, kafka.expires || is_new);
             for (span, offset) in sent {
                 kafka.remove(span);
-                offset.into_iter().for_each(|offset| kafka.insert(span, offset));
+                offset.into_iter().for_each(|offset| kafka.insert(span, offset, order));
             }
         });
         Ok(())

@@ -123,8 +123,10 @@ impl Tables {
     /// Redoes the lost first pin of a topic that has Kafka batches. Without it, the topic could split under its
     /// producers, and reads by key would search only one range.
     pub(super) fn recover_pin(&mut self, id: TopicId, at: WallTime) {
-        if self.topics.get(id).is_some_and(|topic| !topic.ext.was_pinned) {
+        if self.topics.get(id).is_some_and(|topic| !topic.is_fixed() && !topic.ext.was_pinned) {
             _ = self.pin_topic(id, Pin { user: "(recovery)".to_owned(), at, is_implicit: false });
+            // The keys are misplaced even if the topic is sealed, or has no room for the pin's splits.
+            self.topics.get_mut(id).expect("looked up above").ext.was_pinned = true;
         }
     }
 

@@ -64,6 +64,7 @@ impl Vnode {
     pub(super) fn add_tables(&mut self, mut tables: Tables) {
         if self.is_partial {
             tables.positions = Default::default();
+            tables.forget_offset_deletions();
         }
         self.tables.extend(tables);
     }

@@ -158,9 +158,12 @@ pub enum Refusal {
     /// The consumer group was reset or deleted after the commit's read had started.
     #[error("group_reset")]
     GroupReset = 60,
-    /// The group has stored offsets that its coordinator, or a newer one, accepted later.
+    /// A newer coordinator has stored offsets of the group, or a later request has deleted some.
     #[error("stale_commit")]
     StaleCommit = 90,
+    /// A Kafka commit would replace native ones that its coordinator has not seen.
+    #[error("native_offsets")]
+    NativeOffsets = 91,
     /// The coordinator topic was opened again since the proposer opened it.
     #[error("coordinator_replaced")]
     CoordinatorReplaced = 110,

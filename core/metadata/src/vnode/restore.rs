@@ -81,6 +81,7 @@ impl Export {
             row.kafka.iter_mut().for_each(|kafka| kafka.on_restored());
             tables.positions.set(topic, group.clone(), row);
         }
+        tables.forget_offset_deletions();
         Self { tables }.encode()
     }
 }

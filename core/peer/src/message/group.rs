@@ -135,7 +135,7 @@ pub enum KafkaGroupReply {
 }
 
 /// The outcome of a [`MemberCommit`] or an [`OffsetCommit`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
 pub enum CommitReply {
     /// The positions that the member was entitled to advance are committed.
@@ -153,6 +153,8 @@ pub enum CommitReply {
     Refused(Refusal) = 2,
     /// The outcome is unknown: the commit may have been applied, or may still be.
     Unknown = 3,
+    /// Not committed: an [`OffsetCommit`] must name the native offsets that it replaces. By partition.
+    NativeOffsets(std::collections::BTreeMap<u32, u64>) = 9,
 }
 
 /// Why a commit was refused.

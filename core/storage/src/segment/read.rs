@@ -3,7 +3,7 @@
 use types::Offset;
 use types::limits::READ_WINDOW_BYTES;
 
-use super::index::Entry;
+use super::index::{Entry, SparseIndex};
 use crate::format::batch::{Batch, HEADER_BYTES, Header, Identity, Undecodable};
 use crate::format::window::Window;
 use crate::store::{Damage, DamageClass};
@@ -54,11 +54,21 @@ impl BatchReader {
         }
     }
 
-    /// Extends the first read by `bytes`, the estimated distance from the start to the requested offset.
+    /// Fits the first read to the log's frames. A wrong index only causes further reads.
     #[must_use]
-    pub fn with_skip_hint(mut self, bytes: u64) -> Self {
-        let skipped = usize::try_from(bytes).unwrap_or(usize::MAX).min(READ_WINDOW_BYTES);
-        self.read_len = self.read_len.saturating_add(skipped).min(READ_WINDOW_BYTES * 8);
+    pub fn sized_by(mut self, index: &SparseIndex) -> Self {
+        // The requested offset is within about one interval of the start.
+        let interval = usize::try_from(index.interval()).unwrap_or(usize::MAX).min(READ_WINDOW_BYTES);
+        self.read_len = self.read_len.saturating_add(interval).min(READ_WINDOW_BYTES * 8);
+        // The frame that the read cuts off starts within one interval of the last entry. Only its header is
+        // needed, and with large batches its payload would be up to half of the read.
+        let end = self.at.saturating_add(self.read_len as u64);
+        let covered = index.entries().partition_point(|entry| entry.position <= end);
+        let last = index.entries()[..covered].last();
+        if let Some(last) = last.filter(|last| last.position > self.at && end < self.limit) {
+            let whole_frames = usize::try_from(last.position - self.at).unwrap_or(usize::MAX);
+            self.read_len = self.read_len.min(whole_frames.saturating_add(interval + HEADER_BYTES));
+        }
         self
     }
 
@@ -132,5 +142,33 @@ impl BatchReader {
         } else {
             Progress::Done(std::mem::take(&mut self.batches))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::WallTime;
+
+    use super::*;
+    use crate::format::batch::{Nonce, Seed};
+
+    /// The length of the first read for a fetch of 1 MB, from a log of equal frames.
+    fn first_read(frame_len: u64, frames: u64) -> u64 {
+        let mut index = SparseIndex::default();
+        let entry = |i| Entry { offset: Offset(i), time: WallTime(0), position: i * frame_len };
+        (0..frames).for_each(|i| index.add_frame(entry(i)));
+        let identity = Identity { seed: Seed(1), nonce: Nonce(1) };
+        let reader = BatchReader::new(identity, entry(0), Offset(0), 1_000_000, frames * frame_len);
+        reader.sized_by(&index).next_read().1 as u64
+    }
+
+    #[test]
+    fn first_read_covers_the_frames_that_fit_and_little_more() {
+        for frame_len in [1000, 5000, 100_000, 400_000, 600_000] {
+            let needed = 1_000_000 / frame_len * frame_len + HEADER_BYTES as u64;
+            let read = first_read(frame_len, 4_000_000 / frame_len);
+            assert!((needed..needed + 30_000).contains(&read), "{read} bytes for frames of {frame_len}");
+        }
+        assert_eq!(first_read(400_000, 2), 800_000, "no entry follows the last frame");
     }
 }

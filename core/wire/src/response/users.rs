@@ -55,7 +55,7 @@ pub struct UserDetailsPage {
 /// An entry of a `list_acls` response.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Grant {
-    /// `produce`, `consume`, `manage` or `group`.
+    /// Such as `produce`, `consume`, `manage` or `group`.
     pub operation: Str,
     /// The pattern of topic or group names.
     pub pattern: Str,

@@ -2,6 +2,7 @@
 
 mod choose;
 mod plan;
+mod rename;
 mod retention;
 mod stage;
 
@@ -12,7 +13,7 @@ use client::topic_setup::Limit;
 use metadata::cluster::PolicyName;
 use metadata::vnode::Settings;
 use serde::Serialize;
-use types::{TopicId, WallTime};
+use types::{TopicId, TopicName, WallTime};
 use wire::Reason;
 use wire::backup::Request;
 
@@ -32,6 +33,8 @@ pub struct RestoreOptions {
     pub backup: Option<String>,
     /// Restores only these topics and their policies. Empty means everything, into a cluster without topics.
     pub topics: Vec<String>,
+    /// Restores the only one of `topics` under this name. The original may still exist, and is not changed.
+    pub new_name: Option<TopicName>,
     /// Leaves out the records that were appended later. From 1970 to 9999.
     pub until: Option<SystemTime>,
     /// Accepts a backup that is damaged or partial, or lists gaps. Consumers are told of the gaps.
@@ -76,11 +79,13 @@ pub async fn restore(
 ) -> Result<Restored> {
     let (mut manifest, mut warnings) = choose::backup(location, &cluster.id(), options).await?;
     warnings.extend(select(&mut manifest, options)?);
+    let new_name = options.new_name.as_ref().filter(|name| options.topics != [name.as_str()]);
+    warnings.extend(new_name.map(|name| rename::apply(&mut manifest, name)).transpose()?);
     let millis =
         options.until.and_then(|time| time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok());
     let (until, target) = (WallTime(millis.unwrap_or(u64::MAX)), cluster.id());
     let backup = manifest.id.clone();
-    let ids = |topic: &Topic| TopicIds::new(&target, &backup, topic, until);
+    let ids = |topic: &Topic| TopicIds::new(&target, &backup, topic, until, new_name);
     warnings.extend(skip_restored(cluster, &mut manifest, options, ids).await?);
 
     let verify::Scan { prefixes, damaged } = verify::scan(location, &manifest, until, meter).await?;
@@ -178,7 +183,10 @@ async fn skip_restored(
     if conflicts.is_empty() {
         return Ok(warnings);
     }
-    Err(Error::Target(format!("the cluster is not empty; it has these topics: {}", join(&conflicts))))
+    Err(Error::Target(format!(
+        "the cluster already has these topics: {} (`--topic TOPIC --as NAME` restores one under a free name)",
+        join(&conflicts)
+    )))
 }
 
 /// How many bytes of frames fit in one request. Fails if that is less than `needed`.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::vnode::{Sealed, Segment, SegmentState};
 use ring::digest::{SHA256, digest};
-use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
+use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
 
@@ -22,9 +22,19 @@ impl TopicIds {
     /// The low bits, and 32 that depend on the gaps.
     const VARIABLE_BITS: u128 = 0xffff_ffff_ffff;
 
-    pub(super) fn new(cluster: &str, backup: &str, topic: &Topic, until: WallTime) -> Self {
-        let hash =
-            digest(&SHA256, format!("{cluster} {backup} {} {}", topic.export.topic().0, until.0).as_bytes());
+    pub(super) fn new(
+        cluster: &str,
+        backup: &str,
+        topic: &Topic,
+        until: WallTime,
+        new_name: Option<&TopicName>,
+    ) -> Self {
+        // Restores under different names must not share an id: each vnode could accept one of them.
+        let name = new_name.map(|name| format!(" {name}")).unwrap_or_default();
+        let hash = digest(
+            &SHA256,
+            format!("{cluster} {backup} {} {}{name}", topic.export.topic().0, until.0).as_bytes(),
+        );
         Self(
             u128::from_be_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
                 & !Self::LOW_BITS,

@@ -41,7 +41,8 @@ pub(crate) struct AclEntry {
     name: String,
     /// Operation: produce, consume, manage or group. A manage grant allows creating, altering and deleting
     /// topics. A group grant also allows reset and delete and, unless its
-    /// pattern is '*', closes the matching groups to users without one
+    /// pattern is '*', closes the matching groups to users without one. Narrower ones are create, describe,
+    /// describe_configs, describe_group and, with the pattern '*', describe_cluster
     operation: String,
     /// Topic or group name, or a prefix pattern such as 'orders.*' (quote it to prevent shell expansion)
     pattern: String,

@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use backup::{Cluster, CreateOptions, Created, Error, Location, Meter, RestoreOptions, Restored, Summary};
 use client::topic_setup::Limit;
 use serde_json::json;
+use types::TopicName;
 
 use super::topic::{parse_age, parse_size};
 use crate::connect::{self, ConnectArgs};
@@ -96,6 +97,9 @@ pub(crate) struct Restore {
     /// Restore only these topics, with their groups and policies; the cluster may have other topics
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
     topics: Vec<String>,
+    /// Restore the one --topic under this name; the original may still exist, and is not changed
+    #[arg(long = "as", value_name = "NAME", value_parser = parse_name)]
+    new_name: Option<TopicName>,
     /// Leave out records appended after this time: RFC 3339 (2026-01-31T12:00:00Z) or a duration ago (10m)
     #[arg(long, value_name = "TIME", value_parser = units::parse_time, allow_hyphen_values = true)]
     to_time: Option<u64>,
@@ -116,6 +120,10 @@ pub(crate) struct Restore {
     dry_run: bool,
     #[command(flatten)]
     connect: ConnectArgs,
+}
+
+fn parse_name(text: &str) -> Result<TopicName, &'static str> {
+    TopicName::new(text.as_bytes()).map_err(|_| "expected 1 to 200 characters from A-Z a-z 0-9 . _ -")
 }
 
 fn parse_rate(text: &str) -> Result<NonZeroU64, &'static str> {
@@ -212,10 +220,15 @@ pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
         ![retention_ms, retention_bytes].contains(&Some(Limit::Max(0))),
         failure::usage("a retention limit of 0 would delete every record; use `off` to keep them")
     );
+    anyhow::ensure!(
+        args.new_name.is_none() || topics.len() == 1,
+        failure::usage("--as needs exactly one --topic")
+    );
     let until = to_time.map(|millis| UNIX_EPOCH + Duration::from_millis(millis));
     let options = RestoreOptions {
         backup,
         topics,
+        new_name: args.new_name,
         until,
         allow_gaps,
         retention_ms,

@@ -64,8 +64,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if needs_scan {
         let (key, last) = (key.map(|key| key.into_vec().into()), last.or(read.from_end.then_some(0)));
         let selection = Selection { key, since_ms: since, until_ms: until, last, follow };
-        let scanner = reading.client.scan(&read.topic, selection).await?;
-        return reading.scan(scanner).await;
+        let consumer = reading.consumer().select(selection);
+        return reading.consume(consumer).await;
     }
     let mut consumer = reading.consumer().follow(follow);
     if !follow {

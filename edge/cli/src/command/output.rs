@@ -109,22 +109,28 @@ impl<W: Write> Output<W> {
         print::ignore_broken_pipe(writeln!(self.out, "{line}").and_then(|()| self.out.flush()))
     }
 
-    /// Writes and flushes the records of `page`, until the total reaches `limit`.
-    pub(super) fn write_page(&mut self, page: &Page, limit: u64) -> anyhow::Result<()> {
-        let room = usize::try_from(limit.saturating_sub(self.written)).unwrap_or(usize::MAX);
+    /// Writes and flushes the records of `page`. The formats that are not raw include `topic`.
+    pub(super) fn write_page(&mut self, page: &Page, topic: Option<&str>) -> anyhow::Result<()> {
+        // A topic name needs no escaping, and a record is never an empty object.
+        let with_topic = |object: String| match topic {
+            Some(topic) => format!(r#"{{"topic":"{topic}",{}"#, &object[1..]),
+            None => object,
+        };
         match self.format {
-            Format::Value | Format::Kv => self.write_raw(page, room)?,
-            Format::Full => self.write_lines(page, room, format_full)?,
-            Format::Json => self.write_lines(page, room, |_, record| json::encode(record))?,
-            Format::JsonNested => self.write_lines(page, room, |_, record| json::encode_nested(record))?,
+            Format::Value | Format::Kv => self.write_raw(page)?,
+            Format::Full => self.write_lines(page, |n, record| format_full(n, topic, record))?,
+            Format::Json => self.write_lines(page, |_, record| with_topic(json::encode(record)))?,
+            Format::JsonNested => {
+                self.write_lines(page, |_, record| with_topic(json::encode_nested(record)))?
+            }
         }
         Ok(self.out.flush()?)
     }
 
-    fn write_raw(&mut self, page: &Page, room: usize) -> anyhow::Result<()> {
+    fn write_raw(&mut self, page: &Page) -> anyhow::Result<()> {
         let spans =
             page.records.iter().flat_map(|slice| RecordScanner::new(slice).map(move |span| (slice, span)));
-        for (slice, span) in spans.take(room) {
+        for (slice, span) in spans {
             let span = span?;
             let value =
                 &slice[span.start + span.key.map_or(1, |key| 5 + key.len()) + 4..][..span.value_bytes];
@@ -155,13 +161,8 @@ impl<W: Write> Output<W> {
         }
     }
 
-    fn write_lines(
-        &mut self,
-        page: &Page,
-        room: usize,
-        line: fn(u64, &Record) -> String,
-    ) -> anyhow::Result<()> {
-        for record in page.decode_records()?.iter().take(room) {
+    fn write_lines(&mut self, page: &Page, line: impl Fn(u64, &Record) -> String) -> anyhow::Result<()> {
+        for record in &page.decode_records()? {
             self.written += 1;
             writeln!(self.out, "{}", line(self.written, record))?;
         }
@@ -169,9 +170,10 @@ impl<W: Write> Output<W> {
     }
 }
 
-fn format_full(n: u64, record: &Record) -> String {
+fn format_full(n: u64, topic: Option<&str>, record: &Record) -> String {
     let key = record.key.as_deref().map_or_else(|| "(no key)".to_owned(), printable);
-    let mut line = format!("[{n}] key={key}");
+    let topic = topic.map(|topic| format!("topic={topic} ")).unwrap_or_default();
+    let mut line = format!("[{n}] {topic}key={key}");
     for header in &record.headers {
         line += &format!(" [{}={}]", printable(&header.name), printable(&header.value));
     }
@@ -203,13 +205,13 @@ mod tests {
         Record { key: key.map(Bytes::from), value: value.into(), timestamp: 7, headers }
     }
 
-    fn printed(format: Format, records: &[Record]) -> String {
+    fn printed(format: Format, topic: Option<&str>, records: &[Record]) -> String {
         let batch: Batch = records.iter().collect();
         let produce = batch.into_produce(None);
         let page = Page { count: produce.count, records: vec![produce.records], ..Page::default() };
         let mut out = Vec::new();
         let mut output = Output::new(format, TAB, &mut out);
-        output.write_page(&page, u64::MAX).unwrap();
+        output.write_page(&page, topic).unwrap();
         assert_eq!(output.written(), records.len() as u64);
         drop(output);
         String::from_utf8(out).unwrap()
@@ -218,14 +220,14 @@ mod tests {
     #[test]
     fn values_are_written_verbatim() {
         let records = [record(None, "a\r"), record(Some("key"), ""), record(Some(""), "\u{1b}[2Jc")];
-        assert_eq!(printed(Format::Value, &records), "a\r\n\n\u{1b}[2Jc\n");
+        assert_eq!(printed(Format::Value, Some("t"), &records), "a\r\n\n\u{1b}[2Jc\n");
     }
 
     #[test]
     fn full_format_shows_keys_and_escapes_control_bytes() {
         let records = [record(None, "a"), record(Some("k"), "\u{1b}[2J")];
         assert_eq!(
-            printed(Format::Full, &records),
+            printed(Format::Full, None, &records),
             "[1] key=(no key) [h=v]  a\n[2] key=k [h=v]  \\u{1b}[2J\n"
         );
     }
@@ -233,7 +235,8 @@ mod tests {
     #[test]
     fn json_output_is_valid_produce_input() {
         let records = [record(Some("k"), "v"), record(None, "w")];
-        let lines = printed(Format::Json, &records);
+        let lines = printed(Format::Json, Some("t"), &records);
+        assert!(lines.starts_with(r#"{"topic":"t","key":"k","#), "{lines}");
         let parsed: Vec<Record> =
             lines.lines().map(|line| json::parse(line.as_bytes(), 0).unwrap()).collect();
         assert_eq!(parsed, records);

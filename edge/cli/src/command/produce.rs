@@ -43,7 +43,7 @@ pub(crate) struct Args {
     /// Read this file instead of standard input
     #[arg(long, short, value_name = "PATH")]
     file: Option<PathBuf>,
-    /// Format of each input line (default: lines)
+    /// Format of the input (default: lines)
     #[arg(long, value_enum)]
     format: Option<Format>,
     /// Use --format kv, with this text instead of the tab
@@ -167,13 +167,15 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let is_typed = input.as_ref().is_some_and(IsTerminal::is_terminal);
     if is_typed {
         args.connect.warn_if_topic_missing(&client, &args.topic).await;
-        print::note(&format_args!("Type one record per line for {:?}. Press Ctrl-D to finish.", args.topic));
+        let what = if args.format() == Format::Whole { "one record" } else { "one record per line" };
+        print::note(&format_args!("Type {what} for {:?}. Press Ctrl-D to finish.", args.topic));
     }
     let mut sender = Sender {
         producer: client.producer(&args.topic, args.in_flight.into()),
         batcher: args.batcher(client.server_info().frame_bytes_max as usize),
         progress: print::Progress::start(!is_typed && !args.json),
         interrupt: interrupt.clone(),
+        expects_text: args.format.is_none() && args.key_delimiter.is_none(),
     };
     sender.producer.on_event(RetryLog::hook());
     let end = tokio::select! {
@@ -198,6 +200,8 @@ struct Sender {
     batcher: Batcher,
     progress: print::Progress,
     interrupt: Interrupt,
+    /// Whether binary input still needs a warning: the user chose no format, and has not had one.
+    expects_text: bool,
 }
 
 impl Sender {
@@ -205,7 +209,8 @@ impl Sender {
         let (is_finite, sent) = match input {
             Some(file) => {
                 let size = Some(file.metadata()?).filter(|it| it.is_file()).map(|it| it.len());
-                (size.is_some(), self.send_input(input::read(file, self.interrupt.clone()), size).await)
+                let is_finite = size.is_some() || args.format() == Format::Whole;
+                (is_finite, self.send_input(input::read(file, self.interrupt.clone()), size).await)
             }
             None => (args.sample.is_some(), self.send_samples(args).await),
         };
@@ -223,6 +228,7 @@ impl Sender {
         while self.producer.drive_until(chunks.recv_many(&mut arrived, usize::MAX)).await? > 0 {
             for chunk in arrived.drain(..) {
                 let mut chunk = chunk.context("cannot read the input")?;
+                self.warn_if_binary(&chunk, bytes == 0);
                 bytes += chunk.len() as u64;
                 self.progress.set(bytes, file_size.unwrap_or(0));
                 while let Some(batch) = self.batcher.fill(&mut chunk)? {
@@ -235,11 +241,24 @@ impl Sender {
             }
         }
         if self.batcher.has_partial_line() && timeout(SIGNAL_DELAY, self.interrupt.wait()).await.is_ok() {
-            print::note(&"note: the signal cut the last line short, so it was not sent");
+            print::note(&"note: the signal cut the last record short, so it was not sent");
         } else if let Some(batch) = self.batcher.finish()? {
             self.send(batch).await?;
         }
         Ok(())
+    }
+
+    /// After the first chunk, looks only for a zero byte, which costs almost nothing.
+    fn warn_if_binary(&mut self, chunk: &[u8], is_first: bool) {
+        if self.expects_text
+            && (is_first && batcher::looks_binary(chunk) || memchr::memchr(0, chunk).is_some())
+        {
+            self.expects_text = false;
+            print::note(
+                &"warning: the input looks binary, and will be cut into records at every newline; use --format \
+                  whole to send it as one record, or --format lines if you mean lines",
+            );
+        }
     }
 
     async fn send_samples(&mut self, args: &Args) -> anyhow::Result<()> {

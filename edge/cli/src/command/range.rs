@@ -3,11 +3,16 @@
 use std::process::ExitCode;
 
 use client::RangeState;
+use views::cluster::Node;
 use views::topic::{Range, RangeSplit, RangesMerged};
 
 use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
 use crate::source::Remote;
+
+const KAFKA_NOTE: &str = "Note: a split can add a Kafka partition. Consumer groups follow it. Restart Kafka \
+    readers that assign their own partitions (kcat -C), or they miss the moved keys. Kafka producers that \
+    already know the topic remap their keys when they notice, which can reorder a key's records.";
 
 /// Subcommands of `range`.
 #[derive(Debug, clap::Subcommand)]
@@ -122,6 +127,10 @@ async fn split(args: Split) -> anyhow::Result<()> {
     } else {
         client.split_range(topic, range).await?
     };
+    let status = client.cluster_status(None, 0).await;
+    if status.is_ok_and(|status| status.nodes.iter().any(|node| Node::from(node).kafka.is_some())) {
+        print::note(&KAFKA_NOTE);
+    }
     if args.json {
         return Ok(print::json(&RangeSplit { topic: args.topic, range, left, right })?);
     }

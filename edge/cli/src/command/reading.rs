@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::builder::NonEmptyStringValueParser;
-use client::{Client, Error, Event, Scanner, Start, StreamConsumer, StreamConsumerBuilder};
+use client::{Client, Error, Event, Start, StreamConsumer, StreamConsumerBuilder};
 use serde_json::json;
 
 use super::output::{self, Output};
@@ -19,9 +19,9 @@ use crate::{failure, print};
 /// Arguments of both commands.
 #[derive(Debug, clap::Args)]
 pub(super) struct ReadArgs {
-    /// Topic to read
+    /// Topic to read, or comma-separated topics and prefix patterns: `orders,logs.*`
     #[arg(env = "MALACHI_TOPIC", default_value = "events")]
-    pub(super) topic: String,
+    topic: String,
     /// Join this consumer group: share the topic's ranges with its other members, resume from its committed
     /// position, and commit printed records (default: no group, and nothing is committed)
     #[arg(long, short, short_alias = 'G', value_parser = NonEmptyStringValueParser::new())]
@@ -52,7 +52,7 @@ pub(super) struct ReadArgs {
 /// A running `consume` or `subscribe`.
 pub(super) struct Reading<'a> {
     args: &'a ReadArgs,
-    pub(super) client: Client,
+    client: Client,
     output: Output<StdoutLock<'static>>,
 }
 
@@ -119,35 +119,21 @@ impl<'a> Reading<'a> {
         self.finish(outcome)
     }
 
-    /// Prints the records of a scan.
-    pub(super) async fn scan(mut self, mut scanner: Scanner) -> anyhow::Result<ExitCode> {
-        let topic = self.args.topic.clone();
-        scanner.fail_on_loss(self.args.fail_on_loss);
-        scanner.on_event(move |event| report(&topic, event));
-        let outcome = until_stopped(self.print_pages(&mut scanner)).await;
-        self.finish(outcome)
-    }
-
     async fn print_events(&mut self, consumer: &mut StreamConsumer) -> anyhow::Result<()> {
         // Asking for an event lets the consumer commit the previous ones.
         while let Some(event) = consumer.next().await {
-            match event? {
-                Event::Records(records) => self.output.write_page(records.page(), u64::MAX)?,
+            let topic = consumer.has_many_topics().then(|| consumer.topic());
+            let event = match topic {
+                Some(topic) => event.with_context(|| format!("topic {topic}"))?,
+                None => event?,
+            };
+            match event {
+                Event::Records(records) => self.output.write_page(records.page(), topic)?,
                 Event::CaughtUp => {}
-                event => report(&self.args.topic, &event),
+                event => report(consumer.topic(), &event),
             }
             // Notice a signal even if the next event is ready.
             tokio::task::yield_now().await;
-        }
-        Ok(())
-    }
-
-    async fn print_pages(&mut self, scanner: &mut Scanner) -> anyhow::Result<()> {
-        let limit = self.args.limit.unwrap_or(u64::MAX);
-        while self.output.written() < limit
-            && let Some(page) = scanner.next().await?
-        {
-            self.output.write_page(&page, limit)?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::io::{BufRead, IsTerminal};
 use std::process::ExitCode;
 
 use client::topic_setup::{self, Change, Limit, SetupError, TopicSettings};
-use client::{Client, Depth, Error, Reason, TopicSummary};
+use client::{Client, Depth, Error, RangeState, Reason, TopicSummary};
 use futures_util::{StreamExt, stream};
 use views::policy::TopicPolicy;
 use views::quantity;
@@ -304,6 +304,26 @@ pub(super) async fn policy(client: &Client, topic: &str) -> Option<TopicPolicy> 
     Some(policy)
 }
 
+/// Prints a note if the active ranges get different shares of the keys.
+async fn note_uneven_ranges(client: &Client, topic: &str) {
+    // The change has succeeded, even if the ranges cannot be read back.
+    let Ok((_, ranges)) = client.topic(topic).await else { return };
+    let active = ranges.iter().filter(|range| range.state == RangeState::Active);
+    let widths: Vec<_> = active.map(|range| range.key_end.saturating_sub(range.key_start).max(1)).collect();
+    if let (Some(min), Some(max)) = (widths.iter().min(), widths.iter().max())
+        && min < max
+    {
+        print::note(&format_args!(
+            "note: the ranges differ in width: {} of {} will get {} times as many keys as the narrowest, so load \
+             may be uneven; {} ranges would be equal, as are any number in a --fixed topic",
+            widths.iter().filter(|width| *width == max).count(),
+            widths.len(),
+            max / min,
+            widths.iter().sum::<u64>() / min,
+        ));
+    }
+}
+
 /// A callback that draws the progress toward `target` ranges.
 pub(super) fn split_progress(target: Option<u32>) -> impl FnMut(u32) {
     let mut progress = Progress::start(true);
@@ -352,6 +372,9 @@ async fn create(args: Create) -> anyhow::Result<()> {
     } else if settings.replicas.is_some() {
         policy(&client, &args.topic).await;
     }
+    if created && settings.ranges.is_some() {
+        note_uneven_ranges(&client, &args.topic).await;
+    }
     if args.json {
         print::json(&TopicCreated { topic: args.topic, created })?;
     } else if created {
@@ -372,8 +395,11 @@ async fn alter(Alter { settings, pin, unpin, consent, target }: Alter) -> anyhow
     let mut client = target.connect.open(connect::ADMIN).await?;
     consent.obtain(&client, Change::Alter(topic, &settings)).await?;
     let progress = split_progress(settings.ranges);
-    let setup = topic_setup::alter(&mut client, topic, settings, progress);
+    let setup = topic_setup::alter(&mut client, topic, settings.clone(), progress);
     set_up(topic, Box::pin(setup)).await?;
+    if settings.ranges.is_some() {
+        note_uneven_ranges(&client, topic).await;
+    }
     policy(&client, topic).await;
     let summary = client.describe_topic(topic, 0, 1).await?.summary;
     print_result(&target, "altered", &Topic::gather(&mut Remote(&client), &summary).await)

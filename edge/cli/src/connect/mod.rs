@@ -178,7 +178,7 @@ impl Profile {
             fallback_addresses: self.brokers[1..].to_vec(),
             direct_routing: !self.no_direct_routing,
             cluster_id: cluster_id.map_err(|problem| failure::usage(format!("cluster_id: {problem}")))?,
-            on_login_retry: failure::RetryLog::record_login,
+            on_retry: std::sync::Arc::new(failure::RetryLog::record_opening),
             ..Options::with_credentials(self.brokers[0].clone(), self.credentials(default)?)
         })
     }

@@ -37,8 +37,8 @@ impl RetryLog {
         }
     }
 
-    /// Records the retry of a login, on any connection of this process.
-    pub(crate) fn record_login(error: &Error) {
+    /// Records the retry of a login or of a reader's start, on any connection of this process.
+    pub(crate) fn record_opening(error: &Error) {
         static LOG: LazyLock<Mutex<RetryLog>> = LazyLock::new(Mutex::default);
         LOG.lock().unwrap_or_else(PoisonError::into_inner).record(error);
     }

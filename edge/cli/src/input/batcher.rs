@@ -5,6 +5,7 @@
 //!   everything but the newline, so carriage returns and empty lines are preserved. Only JSON input skips
 //!   blank lines.
 //! - A final line without a newline still counts.
+//! - With [`Format::Whole`], the input is one line, even if it is empty or has newlines.
 //! - At most one partial line is buffered. A line that exceeds the frame limit is rejected without reading
 //!   the rest of it.
 
@@ -26,7 +27,13 @@ pub(crate) fn parse_delimiter(text: &str) -> Result<String, &'static str> {
     Ok(text.replace("\\t", TAB))
 }
 
-/// The format of an input line.
+/// Whether the start of the input is not UTF-8, or has control characters that neither text nor a terminal uses.
+pub(crate) fn looks_binary(start: &[u8]) -> bool {
+    std::str::from_utf8(start).is_err_and(|error| error.error_len().is_some())
+        || start.iter().any(|byte| matches!(byte, 0..=6 | 0x0e..=0x1a))
+}
+
+/// The format of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
     /// Each line is a record value
@@ -37,6 +44,8 @@ pub(crate) enum Format {
     /// A JSON object with key, value, timestamp and headers. The value is a string or any other JSON
     #[value(alias = "json-nested")]
     Json,
+    /// The whole input is the value of one record, byte for byte
+    Whole,
 }
 
 /// An invalid input line. Line numbers start at 1.
@@ -44,6 +53,10 @@ pub(crate) enum Format {
 pub(crate) enum Error {
     #[error("line {line}: the record exceeds the frame limit of {frame_bytes} bytes (see --frame-bytes)")]
     TooLong { line: u64, frame_bytes: usize },
+    #[error(
+        "the input does not fit in one record: the frame limit is {frame_bytes} bytes (see --frame-bytes)"
+    )]
+    WholeTooLong { frame_bytes: usize },
     #[error("line {line}: no {} between key and value", .delimiter.replace(TAB, "TAB"))]
     NoDelimiter { line: u64, delimiter: String },
     #[error("line {line}: the value is not a JSON object with the field {field:?} (see --key-field)")]
@@ -90,6 +103,9 @@ impl Batcher {
     /// Consumes lines from `chunk` until a batch is full or the chunk is empty. Call again after each
     /// returned batch.
     pub(crate) fn fill(&mut self, chunk: &mut Bytes) -> Result<Option<Batch>, Error> {
+        if self.config.format == Format::Whole {
+            return self.buffer_partial(&std::mem::take(chunk)).map(|()| None);
+        }
         let now = now();
         if !self.partial.is_empty() {
             let Some(end) = memchr(b'\n', chunk) else {
@@ -131,12 +147,16 @@ impl Batcher {
 
     /// Whether the input so far ends in the middle of a line.
     pub(crate) fn has_partial_line(&self) -> bool {
-        !self.partial.is_empty()
+        !self.partial.is_empty() || self.config.format == Format::Whole
     }
 
     /// Ends the last line at the end of the input. Returns a batch like [`fill`](Self::fill).
     pub(crate) fn finish(&mut self) -> Result<Option<Batch>, Error> {
-        if self.has_partial_line() { self.fill(&mut Bytes::from_static(b"\n")) } else { Ok(None) }
+        if self.has_partial_line() {
+            let line = self.partial.split();
+            self.add(&line, now())?;
+        }
+        Ok(self.full.take())
     }
 
     /// Adds a generated record in place of a line. Returns a batch like [`fill`](Self::fill).
@@ -149,7 +169,7 @@ impl Batcher {
     fn buffer_partial(&mut self, part: &[u8]) -> Result<(), Error> {
         // JSON escaping can make a line up to six times longer than its record.
         let limit = match self.config.format {
-            Format::Lines | Format::Kv => self.config.frame_bytes,
+            Format::Lines | Format::Kv | Format::Whole => self.config.frame_bytes,
             Format::Json => self.config.frame_bytes.saturating_mul(6),
         };
         if self.partial.len() + part.len() > limit {
@@ -160,13 +180,18 @@ impl Batcher {
     }
 
     fn too_long(&self, line: u64) -> Error {
-        Error::TooLong { line, frame_bytes: self.config.frame_bytes }
+        let Config { format, frame_bytes, .. } = self.config;
+        if format == Format::Whole {
+            Error::WholeTooLong { frame_bytes }
+        } else {
+            Error::TooLong { line, frame_bytes }
+        }
     }
 
     fn add(&mut self, line: &[u8], now: u64) -> Result<(), Error> {
         self.line += 1;
         let (key, value) = match self.config.format {
-            Format::Lines => (None, line),
+            Format::Lines | Format::Whole => (None, line),
             Format::Kv => {
                 let delimiter = &self.config.delimiter;
                 let at = memmem::find(line, delimiter.as_bytes())
@@ -280,6 +305,21 @@ mod tests {
         assert_eq!(values(Format::Lines, b"a\r\n\n b \nc"), ["a\r", "", " b ", "c"]);
         assert!(values(Format::Lines, b"").is_empty());
         assert_eq!(values(Format::Lines, b"\n"), [""]);
+    }
+
+    #[test]
+    fn whole_input_is_one_record_of_bounded_size() {
+        let whole = |chunks: &[&[u8]]| batches(&config(Format::Whole), chunks).map(records);
+        let values: Vec<_> = whole(&[b"a\n\0", b"\xff\n"]).unwrap().into_iter().map(|it| it.value).collect();
+        assert_eq!(values, [&b"a\n\0\xff\n"[..]]);
+        assert_eq!(whole(&[]).unwrap().len(), 1);
+        assert!(matches!(whole(&[&b"\n"[..]; 300]), Err(Error::WholeTooLong { .. })));
+    }
+
+    #[test]
+    fn colours_and_a_cut_character_are_not_binary() {
+        assert!(!looks_binary(b"\x1b[1ma\tb\r\n\xc3"));
+        assert!(looks_binary(b"\x89PNG\r\n") && looks_binary(b"\n\x03abc"));
     }
 
     #[test]

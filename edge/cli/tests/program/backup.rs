@@ -57,11 +57,19 @@ fn produce(fixture: &Fixture, batches: std::ops::Range<u64>) {
 
 /// Each key's batch numbers and append times in `t`, from the group's position. Commits nothing.
 fn history(fixture: &Fixture, group: Option<&'static str>) -> BTreeMap<u8, Vec<(u64, u64)>> {
+    history_of(fixture, "t", group)
+}
+
+fn history_of(
+    fixture: &Fixture,
+    topic: &'static str,
+    group: Option<&'static str>,
+) -> BTreeMap<u8, Vec<(u64, u64)>> {
     runtime().block_on(async {
         let client = Client::connect(&fixture.address(), "admin", "admin123").await.unwrap();
         let (mut keys, mut cursor) = (BTreeMap::<_, Vec<_>>::new(), None);
         loop {
-            let (topic, group) = (Some("t".into()), group.map(Into::into));
+            let (topic, group) = (Some(topic.into()), group.map(Into::into));
             let fetch = Fetch { topic, cursor, group, member: None, max: 1000, wait_ms: 0 };
             let Payload::CompressedBatches(page) =
                 client.call(Request::FetchCompressed(fetch)).await.unwrap()
@@ -175,6 +183,47 @@ fn a_restore_keeps_the_kind_partitions_and_settings_that_the_command_line_set() 
     assert_eq!(setup("p"), r#""pinned" 3 "admin" {}"#);
     ok(&target, "topic alter p --unpin");
     assert_eq!(setup("p"), r#""elastic" 3 null {}"#);
+}
+
+#[test]
+fn a_topic_restored_under_another_name_is_independent_of_the_original() {
+    let fixture = &Fixture::new();
+    let _broker = fixture.start();
+    let dir = fixture.dir.path().join("backup").display().to_string();
+    for line in ["topic create t --retention 9d", "policy define p --max-bytes 1000000000", "policy bind t p"]
+    {
+        ok(fixture, line);
+    }
+    produce(fixture, 0..2);
+    ok(fixture, "range split t 0");
+    produce(fixture, 2..4);
+    ok(fixture, "consume t --group g --limit 23");
+    ok(fixture, &format!("backup create {dir}"));
+    let state = |topic: &'static str| {
+        let settings = json(fixture, &format!("policy get {topic}"))["settings"].take();
+        ([None, Some("g")].map(|group| history_of(fixture, topic, group)), settings)
+    };
+    let backed_up = state("t");
+    produce(fixture, 4..5);
+    ok(fixture, "consume t --group g --limit 5");
+    let current = state("t");
+
+    let restore = |name: &str| format!("restore {dir} --topic t --as {name}");
+    ok(fixture, "topic create taken");
+    refused(fixture, &format!("restore {dir} --as copy"), &["exactly one --topic"]);
+    for (name, error) in [("t", "restore_refused"), ("taken", "restore_refused"), ("@kafka-1", "1 to 200")] {
+        refused(fixture, &restore(name), &[error]);
+    }
+    for (name, topics) in [("copy", 1), ("second", 1), ("copy", 0)] {
+        assert_eq!(json(fixture, &restore(name))["restored"]["topics"], topics);
+        assert_eq!(state(name), backed_up);
+    }
+    ok(fixture, "produce copy --sample 1");
+    assert_eq!(ok(fixture, "consume copy --group g").lines().count(), 18);
+    ok(fixture, "topic delete copy --yes");
+    assert_eq!(state("t"), current);
+    ok(fixture, "topic delete t --yes");
+    assert_eq!(state("second"), backed_up);
 }
 
 #[test]
@@ -420,6 +469,11 @@ fn interrupted_commands_leave_nothing_visible_and_can_be_repeated() {
     ok(&source, &format!("backup create {dir}"));
     interrupt(&target, &format!("restore {dir}"), "restoring", || {}, "-KILL");
     assert!(target_is_untouched(&target));
+    // Another name shares no replicas with the interrupted restore, and leaves them for its resumption.
+    let copied = json(&target, &format!("restore {dir} --topic t --as copy"))["copied_bytes"].take();
+    assert_eq!(copied, json(&target, &format!("backup list {dir}"))[0]["bytes"]);
+    assert_eq!(history_of(&target, "copy", None), history(&source, None));
+    ok(&target, "topic delete copy --yes");
     ok(&target, &format!("restore {dir}"));
     assert_eq!(history(&target, None), history(&source, None));
 }

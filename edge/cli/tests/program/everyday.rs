@@ -69,6 +69,18 @@ fn dev_flag_is_offered_and_never_overrides_production() {
 }
 
 #[test]
+fn ranges_of_different_widths_get_a_note() {
+    let fixture = &with_profile();
+    let _broker = fixture.start();
+    prints(fixture, "topic create t --ranges 3", "1 of 3 will get 2 times as many keys");
+    prints(fixture, "topic alter t --ranges 6", "8 ranges would be equal");
+    for line in ["topic alter t --ranges 8", "topic create u --ranges 4", "topic create v --ranges 3 --fixed"]
+    {
+        assert!(!run(fixture, line).unwrap().contains("width"), "{line}");
+    }
+}
+
+#[test]
 fn topics_are_created_and_altered_with_settings() {
     let (fixture, api) = &with_console(with_profile());
     let _broker = fixture.start();

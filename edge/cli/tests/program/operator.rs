@@ -160,7 +160,7 @@ fn metrics_require_admin_and_count_activity() {
 }
 
 #[test]
-fn failed_logins_over_http_are_limited_and_good_tokens_are_not() {
+fn only_wrong_passwords_over_http_are_limited() {
     let fixture = Fixture::new().with("MALACHI_DASHBOARD_AUTH_RATE_LIMIT", "2");
     let _broker = fixture.start();
     let good = "Authorization: Basic YWRtaW46YWRtaW4xMjM=\r\n";
@@ -170,6 +170,8 @@ fn failed_logins_over_http_are_limited_and_good_tokens_are_not() {
     for _ in 0..2 {
         let response = fixture.http_with("/metrics", "Authorization: Bearer x\r\n").unwrap();
         assert!(response.starts_with("HTTP/1.1 403"), "{response}");
+        assert!(fixture.http_with("/metrics", good).unwrap().starts_with("HTTP/1.1 200"));
+        fixture.http_with("/metrics", "Authorization: Basic YWRtaW46eA==\r\n").unwrap();
     }
     let response = fixture.http_with("/metrics", good).unwrap();
     assert!(response.starts_with("HTTP/1.1 429") && response.contains("retry_after_ms"), "{response}");

@@ -139,6 +139,28 @@ fn a_signal_flushes_every_complete_line() {
 }
 
 #[test]
+fn a_binary_file_is_sent_whole_or_cut_with_a_warning() {
+    let shell = Shell::start(Fixture::new());
+    // More than a pipe holds, so the write returns only once the command is reading.
+    let content = "\0binary\n".repeat(40_000);
+    let mut producer = shell.spawn("produce t --format whole");
+    let mut input = producer.0.stdin.take().unwrap();
+    input.write_all(content.as_bytes()).unwrap();
+    assert!(Command::new("kill").arg(producer.0.id().to_string()).status().unwrap().success());
+    assert_eq!((producer.exit_code(), shell.values("").len()), (Some(1), 0), "a part is never stored");
+
+    let path = shell.fixture.dir.path().join("file");
+    std::fs::write(&path, &content).unwrap();
+    shell.ok(&format!("produce t --format whole -k name --file {}", path.display()));
+    let record = views::record::parse(shell.ok("consume t --json").as_bytes(), 0).unwrap();
+    assert!(record.value == content && record.key.unwrap() == "name");
+
+    let warns = |line, input| text(&shell.run(line, input).stderr).contains("--format whole");
+    assert!(warns("produce t", "\n\x03abc"));
+    assert!(!warns("produce t --format lines", "\0\n") && !warns("produce t", "é\n"));
+}
+
+#[test]
 fn a_refusal_is_reported_while_the_input_is_idle() {
     let shell = Shell::start(Fixture::new());
     let mut producer = shell.spawn("produce nowhere");

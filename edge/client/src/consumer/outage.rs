@@ -1,4 +1,4 @@
-//! Paces a stream consumer's retries, and reports the start and the end of each outage once.
+//! Paces a stream consumer's retries, and reports the causes and the end of each outage.
 
 use std::time::Duration;
 
@@ -6,19 +6,19 @@ use types::Instant;
 use wire::Reason;
 
 use super::Inbox;
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, Causes};
 use crate::{Error, Event};
 
 pub struct Outage {
     timeout: Duration,
     backoff: Backoff,
     since: Option<Instant>,
-    is_reported: bool,
+    causes: Causes,
 }
 
 impl Outage {
     pub fn new(timeout: Duration, seed: u64) -> Self {
-        Self { timeout, backoff: Backoff::new(seed), since: None, is_reported: false }
+        Self { timeout, backoff: Backoff::new(seed), since: None, causes: Causes::default() }
     }
 
     /// The delay before the next attempt, or `None` if the error is permanent or the timeout has passed.
@@ -29,7 +29,7 @@ impl Outage {
     }
 
     /// Reports the outage and returns the delay before the next attempt, or the error if there is none.
-    pub(super) fn on_failure(
+    pub(crate) fn on_failure(
         &mut self,
         error: Error,
         inbox: &mut Inbox,
@@ -37,17 +37,17 @@ impl Outage {
     ) -> Result<Duration, Error> {
         let Some(delay) = self.retry_delay(&error, now) else { return Err(error) };
         // Logging in with the next token is routine.
-        if error.reason() != Some(Reason::SessionExpired) && !std::mem::replace(&mut self.is_reported, true) {
+        if error.reason() != Some(Reason::SessionExpired) && self.causes.is_news(&error, now) {
             inbox.report(Event::Reconnecting(error));
         }
         Ok(delay)
     }
 
     /// Call whenever the broker has served the consumer.
-    pub(super) fn end(&mut self, inbox: &mut Inbox) {
+    pub(crate) fn end(&mut self, inbox: &mut Inbox) {
         self.since = None;
         self.backoff.reset();
-        if std::mem::take(&mut self.is_reported) {
+        if self.causes.end() {
             inbox.report(Event::Reconnected);
         }
     }

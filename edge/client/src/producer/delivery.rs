@@ -9,7 +9,6 @@ use wire::{Effect, Reason};
 
 use crate::Error;
 use crate::backoff::Backoff;
-use crate::error::is_connection_limit;
 
 pub(super) struct Delivery<R> {
     pub(super) produce: Produce,
@@ -66,8 +65,7 @@ impl<R> Failed<R> {
         }
         let retriable = match reason {
             Some(Reason::ProducerForgotten) => !self.delivery.maybe_stored,
-            Some(reason) => reason.is_retriable() || is_connection_limit(reason),
-            None => self.error.is_connection_lost(),
+            _ => reason.is_some_and(Reason::is_retriable) || self.error.is_temporary(),
         };
         (retriable && now < self.delivery.deadline).then(|| backoff.next_delay())
     }

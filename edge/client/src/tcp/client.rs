@@ -40,10 +40,10 @@ impl Client {
         Self::open(Arc::new(options)).await
     }
 
-    pub(super) async fn open(mut options: Arc<Options>) -> Result<Self, Error> {
+    pub(super) async fn open(options: Arc<Options>) -> Result<Self, Error> {
         let connection = Connection::open(Options::clone(&options)).await?;
-        // Direct routes and consumers connect with these options, and so check the same id.
-        Arc::make_mut(&mut options).learn_cluster(&connection.hello());
+        // Direct routes connect with these options, and so check the same cluster id.
+        let options = connection.options();
         Ok(Self { connection, options, routes: Arc::default() })
     }
 
@@ -184,7 +184,7 @@ impl Client {
         let exchange = async { await_payload(self.connection.submit(request, session).await?).await };
         timeout(limit, exchange).await.unwrap_or_else(|_| {
             // Responses arrive in order, so later requests are blocked too. Fail over to another broker.
-            if !self.options.fallback_addresses.is_empty() && self.session() == session {
+            if !self.connection.options().fallback_addresses.is_empty() && self.session() == session {
                 self.reset_connection();
             }
             Err(Error::TimedOut)

@@ -32,6 +32,8 @@ pub(super) enum Ticket {
     /// No channel: the sender reads the response from the link itself.
     #[default]
     None,
+    /// The list of brokers is for the connection itself.
+    Hello,
     Response(oneshot::Sender<Result<Response, Error>>),
 }
 
@@ -63,6 +65,7 @@ pub(super) struct Connection {
     /// The current [`Session`] number.
     session: Arc<AtomicU64>,
     hello: Arc<Mutex<Hello>>,
+    options: Arc<Mutex<Arc<Options>>>,
     /// Signals the task to drop the socket.
     reset: Arc<Notify>,
 }
@@ -89,7 +92,9 @@ impl Connection {
         let session = Arc::new(AtomicU64::new(0));
         let hello = Arc::new(Mutex::new(hello));
         let reset = Arc::new(Notify::new());
+        let options = Arc::new(Mutex::new(brokers.options()));
         let task = Task {
+            options: Arc::clone(&options),
             brokers,
             outage: OutageDetector::new(Instant::now()),
             in_flight_max,
@@ -101,12 +106,17 @@ impl Connection {
             last_error: Error::Closed,
         };
         tokio::spawn(task.run(Some(socket)));
-        Ok(Self { commands, session, hello, reset })
+        Ok(Self { commands, session, hello, options, reset })
     }
 
     /// The broker's `hello` response on the latest connection.
     pub(super) fn hello(&self) -> Hello {
         self.hello.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The options for a further connection, with the brokers that this one knows by now.
+    pub(super) fn options(&self) -> Arc<Options> {
+        Arc::clone(&self.options.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The frame limit of the broker on the latest connection.
@@ -148,6 +158,7 @@ struct Task {
     commands: mpsc::Receiver<Command>,
     session: Arc<AtomicU64>,
     hello: Arc<Mutex<Hello>>,
+    options: Arc<Mutex<Arc<Options>>>,
     /// The error that ended the previous session.
     last_error: Error,
 }
@@ -241,6 +252,8 @@ impl Task {
         if socket.link.in_flight() == 0 {
             self.outage.on_busy(Instant::now());
         }
+        // Only ahead of a request, so that the loss of an idle connection still ends no session.
+        self.brokers.refresh_if_due(socket);
         socket.link.send(&command.request, command.ticket);
     }
 
@@ -251,6 +264,11 @@ impl Task {
             let Received::Response(ticket, response) = received else {
                 unreachable!("a member streams on a socket of its own")
             };
+            if let Ticket::Hello = ticket {
+                self.brokers.on_hello(socket, response);
+                self.publish_brokers();
+                continue;
+            }
             self.outage.on_response(&response, Instant::now());
             ticket.complete(Ok(response));
             received_any = true;
@@ -266,6 +284,7 @@ impl Task {
         match self.brokers.connect().await {
             Ok((mut socket, hello)) => {
                 *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = hello;
+                self.publish_brokers();
                 self.send(&mut socket, command);
                 Some(socket)
             }
@@ -295,6 +314,10 @@ impl Task {
         for ticket in socket.link.abandon() {
             ticket.complete(Err(error.clone()));
         }
+    }
+
+    fn publish_brokers(&self) {
+        *self.options.lock().unwrap_or_else(PoisonError::into_inner) = self.brokers.options();
     }
 
     fn fail_session(&mut self, error: Error) {

@@ -93,7 +93,9 @@ impl TokenSource {
 
     /// Reads a file that another program keeps current, such as a Kubernetes service account token.
     pub fn file(path: impl Into<PathBuf>) -> Self {
-        let path = path.into();
+        let path: PathBuf = path.into();
+        // The process may change its working directory.
+        let path = std::path::absolute(&path).unwrap_or(path);
         let read = move || {
             let limit = limits::FRAME_BYTES_UNAUTHENTICATED_MAX as u64;
             let text = std::fs::File::open(&path).and_then(|file| io::read_to_string(file.take(limit)));

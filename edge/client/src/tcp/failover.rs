@@ -3,6 +3,7 @@
 //! A broker that is cut off from its cluster keeps its connections open. The client cannot tell that from an
 //! outage of the whole cluster, so it tries another broker, and does so less often while none of them helps.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -19,34 +20,80 @@ use crate::error::is_outage;
 const MOVE_DELAY_MIN: Duration = Duration::from_secs(3);
 const MOVE_DELAY_MAX: Duration = Duration::from_secs(30);
 
+/// Addresses that a refresh keeps although the broker omits them: it may be the one that is cut off.
+const UNLISTED_MAX: usize = 4;
+
 /// The brokers that one connection can use.
 pub(super) struct Brokers {
     /// The fallback addresses are the initial ones, followed by those that the current broker listed.
     options: Options,
     initial_fallbacks: usize,
-    /// The address to try first: 0 for the bootstrap address, then the fallback addresses.
+    /// The address last connected to: 0 for the bootstrap address, then the fallback addresses.
     index: usize,
+    /// Whether the next connection attempt starts after `index`.
+    advances: bool,
+    /// When the broker was last asked for its list.
+    asked_at: Instant,
     /// The session of the previous connection.
     session: Option<SessionToken>,
 }
 
 impl Brokers {
     pub(super) fn new(options: Options) -> Self {
-        Self { initial_fallbacks: options.fallback_addresses.len(), options, index: 0, session: None }
+        Self {
+            initial_fallbacks: options.fallback_addresses.len(),
+            options,
+            index: 0,
+            advances: false,
+            asked_at: Instant::now(),
+            session: None,
+        }
     }
 
     /// Connects to the first broker that responds, and replaces the discovered addresses with its list.
     pub(super) async fn connect(&mut self) -> Result<(Socket, Hello), Error> {
-        let (index, socket, hello) =
-            Socket::open_any(&self.options, self.index, self.session.as_ref()).await?;
+        let from = self.index + usize::from(self.advances);
+        let (index, mut socket, hello) = Socket::open_any(&self.options, from, self.session.as_ref()).await?;
         self.session.clone_from(&socket.session);
-        let discovered = self.options.fallback_addresses.split_off(self.initial_fallbacks);
-        // A broker does not list itself.
-        let current = index.checked_sub(self.initial_fallbacks + 1).map(|index| discovered[index].clone());
-        self.options.fallback_addresses.extend(current);
-        self.index = index.min(self.initial_fallbacks + 1);
-        self.options.learn_cluster(&hello);
+        (self.index, self.advances, self.asked_at) = (index, false, Instant::now());
+        self.learn(&mut socket, &hello, 0);
         Ok((socket, hello))
+    }
+
+    /// Asks for the broker's list again if that is due, because a connection can outlast all the other brokers
+    /// that it knows. Pass the response to [`on_hello`](Self::on_hello).
+    pub(super) fn refresh_if_due(&mut self, socket: &mut Socket) {
+        if self.options.direct_routing && self.asked_at.elapsed() >= self.options.discovery_interval {
+            self.asked_at = Instant::now();
+            socket.send_hello(&self.options);
+        }
+    }
+
+    pub(super) fn on_hello(&mut self, socket: &mut Socket, response: Response) {
+        if let Ok(hello) = self.options.check_hello(response) {
+            self.learn(socket, &hello, UNLISTED_MAX);
+        }
+    }
+
+    fn learn(&mut self, socket: &mut Socket, hello: &Hello, unlisted_max: usize) {
+        let mut discovered = self.options.fallback_addresses.split_off(self.initial_fallbacks);
+        // A broker does not list itself.
+        let current =
+            self.index.checked_sub(self.initial_fallbacks + 1).map(|index| discovered[index].clone());
+        self.options.fallback_addresses.extend(current);
+        self.index = self.index.min(self.initial_fallbacks + 1);
+        self.options.learn_cluster(hello);
+        discovered.retain(|address| !self.options.fallback_addresses.contains(address));
+        self.options.fallback_addresses.extend(discovered.into_iter().take(unlisted_max));
+        // Without another broker to move to, giving up early would only fail requests that may succeed.
+        if self.has_alternative() || !hello.brokers.is_empty() {
+            socket.start_watchdog();
+        }
+    }
+
+    /// The options with the cluster id and all known addresses.
+    pub(super) fn options(&self) -> Arc<Options> {
+        Arc::new(self.options.clone())
     }
 
     /// The address of the open connection, unless that is the bootstrap address.
@@ -56,7 +103,7 @@ impl Brokers {
 
     /// Makes the next connection attempt start with another broker.
     pub(super) fn advance(&mut self) {
-        self.index += 1;
+        self.advances = true;
     }
 
     pub(super) fn has_alternative(&self) -> bool {

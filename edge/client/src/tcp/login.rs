@@ -62,7 +62,7 @@ pub(super) async fn connect(
         if started.elapsed() + delay > options.reconnect_timeout {
             return Err(error);
         }
-        (options.on_login_retry)(&error);
+        (options.on_retry)(&error);
         sleep(delay).await;
     }
 }

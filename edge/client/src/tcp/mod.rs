@@ -13,6 +13,7 @@ mod inspect;
 mod login;
 mod policies;
 mod producer;
+mod retry_log;
 mod routes;
 mod scan;
 mod socket;
@@ -26,6 +27,7 @@ pub use buffered_producer::{BufferOptions, BufferedProducer, Receipt};
 pub use client::Client;
 pub use credentials::{Credentials, TokenSource};
 pub use producer::Producer;
+pub use retry_log::RetryFilter;
 pub use scan::{Scanner, Selection};
 pub use stream_consumer::{Start, StreamConsumer, StreamConsumerBuilder};
 #[cfg(feature = "tls")]
@@ -71,8 +73,12 @@ pub struct Options {
     /// an error. Zero disables reconnecting. Direct [`Client`] calls always return the error. It also bounds
     /// how long any login is retried after `rate_limit_exceeded` or `overloaded`. Default: 30 s.
     pub reconnect_timeout: Duration,
-    /// Called with the refusal before the client waits to retry a login. Default: does nothing.
-    pub on_login_retry: fn(&Error),
+    /// Called with the error before each retry that no event reports: of a login, and while a consumer or a
+    /// scan opens. It must not block. Default: does nothing.
+    pub on_retry: Arc<dyn Fn(&Error) + Send + Sync>,
+    /// How often a connection in use asks for the cluster's brokers again, and a consumer for the topics that
+    /// match its patterns. Default: 10 s.
+    pub discovery_interval: Duration,
     /// Seed for the retry jitter. Default: random.
     pub seed: u64,
     /// Codec for produced batches. Batches are stored compressed, transparently to consumers. Default: none.
@@ -116,7 +122,8 @@ impl Options {
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
             reconnect_timeout: Duration::from_secs(30),
-            on_login_retry: |_| {},
+            on_retry: Arc::new(|_| {}),
+            discovery_interval: Duration::from_secs(10),
             // The standard library seeds `RandomState` from the operating system.
             seed: RandomState::new().build_hasher().finish(),
             compression: Compression::None,

@@ -9,14 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
-use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout, timeout_at};
 use wire::response::{Hello, LoginRefusal, Reply};
-use wire::{Payload, Request, features, frame};
+use wire::{Payload, Reason, Request, features, frame};
 
-use super::Options;
 use super::connection::Ticket;
 use super::login::{self, LoginFailure, SessionToken};
 use super::transport::Transport;
+use super::{Credentials, Options};
 use crate::Error;
 use crate::link::{Link, Received, protocol_error};
 
@@ -56,7 +56,7 @@ impl Socket {
             std::iter::once(&options.address).chain(&options.fallback_addresses).collect();
         let mut untried = from..from + addresses.len();
         let mut attempts = JoinSet::new();
-        let (mut last_error, mut foreign_bootstrap) = (Error::Closed, None);
+        let mut failures = Vec::new();
         loop {
             if let Some(step) = untried.next() {
                 let index = step % addresses.len();
@@ -68,20 +68,11 @@ impl Socket {
                 finished = attempts.join_next() => finished,
                 () = sleep(NEXT_ADDRESS_DELAY), if !untried.is_empty() => continue,
             };
-            let Some(finished) = finished else { return Err(foreign_bootstrap.unwrap_or(last_error)) };
+            let Some(finished) = finished else { return Err(likeliest_cause(failures, &addresses)) };
             match finished.map_err(|_| Error::Closed)? {
                 (index, Ok((socket, hello))) => return Ok((index, socket, hello)),
-                (0, Err(error @ Error::WrongCluster(_))) => foreign_bootstrap = Some(error),
-                // A broker that started while the token provider was down has no keys, but the others may.
-                (_, Err(error @ Error::Refused(wire::Reason::OidcMisconfigured))) => last_error = error,
-                // A fallback that is foreign, or that rejects the login before it can be identified, must not
-                // turn an outage of the right brokers into a permanent error.
-                (1.., Err(error)) if options.cluster_id.is_some() && !error.is_connection_lost() => {}
-                // The broker rejected the client, and the other brokers would too.
-                (_, Err(error)) if !error.is_connection_lost() => return Err(error),
-                // That says more than the failures to reach the other brokers.
-                _ if last_error.reason() == Some(wire::Reason::StalePermissions) => {}
-                (_, Err(error)) => last_error = error,
+                (index, Err(error)) if is_final(options, index, &error) => return Err(error),
+                (index, Err(error)) => failures.push((index, error)),
             }
         }
     }
@@ -89,17 +80,25 @@ impl Socket {
     /// Connects, authenticates and checks the cluster id within `connect_timeout`. A session `token` takes
     /// the place of the credentials.
     pub(super) async fn open(options: &Options, token: Option<Bytes>) -> Result<(Self, Hello), LoginFailure> {
-        match timeout(options.connect_timeout, Self::handshake(options, token)).await {
-            Ok(result) => result,
-            Err(_) => Err(Error::ConnectFailed(Arc::new(io::ErrorKind::TimedOut.into())).into()),
-        }
-    }
-
-    async fn handshake(options: &Options, token: Option<Bytes>) -> Result<(Self, Hello), LoginFailure> {
+        let deadline = Instant::now() + options.connect_timeout.min(Duration::from_secs(u32::MAX.into()));
+        let late = |text: &str| Error::ConnectFailed(Arc::new(io::Error::new(io::ErrorKind::TimedOut, text)));
         let login = match token {
             Some(_) => Request::ResumeSession { token },
-            None => options.credentials.login_request().await?,
+            None => timeout_at(deadline, options.credentials.login_request())
+                .await
+                .map_err(|_| late("cannot get a token: timed out"))??,
         };
+        let opened =
+            timeout_at(deadline, Self::handshake(options, login)).await.map_err(|_| late("timed out"))?;
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &options.tls {
+            return opened
+                .map_err(|it| LoginFailure { error: tls.explain(&options.address, it.error), ..it });
+        }
+        opened
+    }
+
+    async fn handshake(options: &Options, login: Request) -> Result<(Self, Hello), LoginFailure> {
         let transport = Transport::open(options).await?;
         let mut socket =
             Self { transport, link: Link::new(options.frame_bytes_max), session: None, watchdog: None };
@@ -112,19 +111,25 @@ impl Socket {
             socket.session = Some(SessionToken { address: options.address.clone(), token });
         }
         socket.link.accept_keepalives();
-        // Without another broker to move to, giving up early would only fail requests that may succeed.
-        let has_alternative = !options.fallback_addresses.is_empty() || !hello.brokers.is_empty();
-        socket.watchdog = has_alternative.then(Watchdog::new);
         Ok((socket, hello))
+    }
+
+    /// Makes the socket fail once the broker has been silent for too long.
+    pub(super) fn start_watchdog(&mut self) {
+        self.watchdog.get_or_insert_with(Watchdog::new);
+    }
+
+    pub(super) fn send_hello(&mut self, options: &Options) {
+        let hello =
+            Request::Hello { client: string(&options.client_name), features: requested_features(options) };
+        self.link.send(&hello, Ticket::Hello);
     }
 
     /// Returns the session token. `hello` goes in the same write, which asks for the delay in a refusal.
     async fn authenticate(&mut self, login: &Request, options: &Options) -> Result<Bytes, LoginFailure> {
         // The link does not track the login, because it cannot decode that delay.
         login.encode(u32::MAX, self.link.outgoing());
-        let hello =
-            Request::Hello { client: string(&options.client_name), features: requested_features(options) };
-        self.link.send(&hello, Ticket::None);
+        self.send_hello(options);
         let take = |link: &mut Link<Ticket>| {
             frame::take(link.incoming(), options.frame_bytes_max).map_err(|error| protocol_error(&error))
         };
@@ -189,6 +194,36 @@ impl Socket {
             async { while let Ok(1..) = self.transport.read_buf(self.link.incoming()).await {} };
         // A timeout is harmless: the caller decodes whatever has arrived.
         let _ = timeout(FINAL_READ_TIMEOUT, read_to_end).await;
+    }
+}
+
+/// Whether the other brokers would reject the client too, after this error at address `index`.
+fn is_final(options: &Options, index: usize, error: &Error) -> bool {
+    let has_password =
+        matches!(options.credentials, Credentials::Password { .. } | Credentials::DevelopmentPassword { .. });
+    match error {
+        Error::WrongCluster(_) => false,
+        _ if error.is_temporary() => false,
+        // The broker has shown its cluster id by now, and repeating a wrong password would lock the account.
+        Error::Refused(Reason::InvalidCredentials) if has_password => true,
+        // Whatever has taken over a fallback address must not turn an outage into a permanent error.
+        _ => index == 0 || options.cluster_id.is_none(),
+    }
+}
+
+/// Picks the error to report from those of all addresses. A refusal says more than an unreachable address,
+/// and a configured address more than an advertised one.
+fn likeliest_cause(failures: Vec<(usize, Error)>, addresses: &[&String]) -> Error {
+    let rank = |(index, error): &(usize, Error)| match error {
+        Error::WrongCluster(_) if *index == 0 => (0, 0),
+        Error::Tls(_) | Error::Refused(_) => (1, *index),
+        _ => (2, *index),
+    };
+    match failures.into_iter().min_by_key(rank).expect("there is a bootstrap address") {
+        (index @ 1.., error) if !error.is_temporary() => {
+            Error::ConnectFailed(error.at_broker(addresses[index]))
+        }
+        (_, error) => error,
     }
 }
 

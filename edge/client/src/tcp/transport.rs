@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -11,6 +12,7 @@ use bytes::BytesMut;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, lookup_host};
+use tokio::task::JoinSet;
 
 use super::Options;
 use crate::Error;
@@ -18,6 +20,9 @@ use crate::Error;
 /// TCP keepalive idle time, probe interval and probe count. A subscription has no other way to detect that
 /// the broker's host has died.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration::from_secs(10), 3);
+
+/// The head start of each IP address of a host name, as in RFC 8305.
+const NEXT_IP_DELAY: Duration = Duration::from_millis(250);
 
 /// A connected TCP or TLS stream, before authentication.
 #[derive(Debug)]
@@ -42,7 +47,7 @@ impl Transport {
         let unconnected = |error| Error::ConnectFailed(Arc::new(error));
         let unresolved = |error| unconnected(io::Error::new(io::ErrorKind::NotFound, error));
         let addresses: Vec<_> = lookup_host(&options.address).await.map_err(unresolved)?.collect();
-        let stream = TcpStream::connect(&addresses[..]).await.map_err(unconnected)?;
+        let stream = connect_any(addresses).await.map_err(unconnected)?;
         set_socket_options(&stream);
         #[cfg(feature = "tls")]
         if let Some(tls) = &options.tls {
@@ -84,6 +89,23 @@ impl Transport {
             return pin!(self.write_buf(outgoing)).poll(context).map(|written| written.map(drop));
         }
         if self.unflushed { Pin::new(self).poll_flush(context) } else { Poll::Pending }
+    }
+}
+
+/// Connects to the first address that answers. In sequence, a dead host would use up every attempt's timeout.
+async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
+    let mut last_error = io::Error::from(io::ErrorKind::NotFound);
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.spawn(TcpStream::connect(address));
+        }
+        let Ok(finished) = tokio::time::timeout(NEXT_IP_DELAY, attempts.join_next()).await else { continue };
+        match finished.transpose()? {
+            Some(Ok(stream)) => return Ok(stream),
+            Some(Err(error)) => last_error = error,
+            None => return Err(last_error),
+        }
     }
 }
 
@@ -143,5 +165,23 @@ impl AsyncWrite for Transport {
             #[cfg(feature = "tls")]
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_ip_address_does_not_hide_the_next() -> io::Result<()> {
+        // A listener with a full backlog drops connection attempts.
+        let socket = tokio::net::TcpSocket::new_v4()?;
+        socket.bind(([127, 0, 0, 1], 0).into())?;
+        let (silent, live) = (socket.listen(0)?, std::net::TcpListener::bind("127.0.0.1:0")?);
+        let _queued = TcpStream::connect(silent.local_addr()?).await?;
+        let connect = connect_any(vec![silent.local_addr()?, live.local_addr()?]);
+        let stream = tokio::time::timeout(Duration::from_secs(20), connect).await??;
+        assert_eq!(stream.peer_addr()?, live.local_addr()?);
+        Ok(())
     }
 }

@@ -8,6 +8,7 @@ extern crate malachi_client as client;
 mod admin;
 mod buffered_producer;
 mod cluster;
+mod failover;
 mod fake;
 mod idempotence;
 mod routes;

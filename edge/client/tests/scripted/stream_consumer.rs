@@ -199,3 +199,28 @@ async fn only_a_following_consumer_outlasts_the_reconnect_timeout() {
         assert_eq!(consumer.next().await.unwrap().unwrap().kind(), kind);
     }
 }
+
+#[tokio::test]
+async fn topics_share_the_limit_and_commit_only_what_was_returned() {
+    let fake = FakeBroker::start().topic("t");
+    drop(reader(&fake, 10).await);
+    fake.with(|state| state.topics.insert("u".into(), state.topics[&b"t"[..]].clone()));
+    let client = Client::connect(&fake.address, "user", "password").await.unwrap();
+    let mut consumer = client.stream_consumer("t,u*,t*").group("g").limit(13).open().await.unwrap();
+    let mut counts = std::collections::BTreeMap::new();
+    while let Some(event) = consumer.next().await {
+        if let Event::Records(records) = event.unwrap() {
+            *counts.entry((records.topic().to_owned().into(), "g".into())).or_insert(0) += records.len();
+        }
+    }
+    consumer.close().await.unwrap();
+    assert_eq!(fake.with(|state| state.positions.clone()), counts);
+    assert_eq!(counts.values().sum::<usize>(), 13);
+
+    for (topics, cause) in [("t,", "invalid_topic_name"), ("*t", "prefix"), ("v*", "no_such_topic")] {
+        let error = client.stream_consumer(topics).follow(false).open().await.unwrap_err();
+        assert!(error.to_string().contains(cause), "{topics}: {error}");
+    }
+    let mut waiting = client.stream_consumer("v*").open().await.unwrap();
+    assert!(matches!(waiting.next().await, Some(Ok(Event::WaitingForTopic))));
+}

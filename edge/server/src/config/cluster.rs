@@ -42,6 +42,8 @@ pub(crate) struct Cluster {
     /// How long a follower may be unreachable or lagging.
     pub(crate) follower_lag_max: Duration,
     pub(crate) follower_lag_bytes_max: u64,
+    /// Zero turns the balancing of primaries off.
+    pub(crate) primary_balance_delay: Duration,
     pub(crate) repair_bytes_per_second: u64,
     /// Replication factor of a vnode's Raft group.
     pub(crate) vnode_replicas: usize,
@@ -148,6 +150,7 @@ pub(super) fn cluster(
         replicate_timeout: values.millis("REPLICATE_TIMEOUT_MS"),
         follower_lag_max: values.millis("FOLLOWER_LAG_MS"),
         follower_lag_bytes_max: values.number("FOLLOWER_LAG_BYTES"),
+        primary_balance_delay: values.millis("PRIMARY_BALANCE_DELAY_MS"),
         repair_bytes_per_second: values.number("REPAIR_BYTES_PER_SECOND"),
         vnode_replicas: values.count("VNODE_REPLICATION_FACTOR"),
         replace_after: values.millis("REPLACE_AFTER_MS"),

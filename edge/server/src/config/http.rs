@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use super::cluster::Cluster;
+use super::public_url::PublicUrl;
 use super::{Environment, Values, assemble, tls};
 use crate::http::HeadLimits;
 use crate::identity::Rate;
@@ -28,7 +29,7 @@ pub(crate) struct Http {
     pub(crate) console_dir: Option<PathBuf>,
     /// `None` serves plain HTTP.
     pub(crate) tls: Option<crate::tls::Settings>,
-    pub(crate) secure_cookie: bool,
+    pub(crate) public_url: Option<PublicUrl>,
     /// The `Strict-Transport-Security` header, if it is sent.
     pub(crate) hsts: Option<HeaderValue>,
     pub(crate) dashboard_csp: HeaderValue,
@@ -42,6 +43,11 @@ pub(crate) struct Http {
 }
 
 impl Http {
+    /// The console's path prefix, which is empty or starts with a slash.
+    pub(crate) fn prefix(&self) -> &str {
+        self.public_url.as_ref().map_or("", |url| url.prefix.as_str())
+    }
+
     /// The console's URL on `host`, unless the console is disabled.
     pub(crate) fn console_url(&self, host: &str) -> Option<String> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
@@ -75,8 +81,9 @@ pub(super) fn http(
         values.warn("CONSOLE_DIR", "has no index.html");
     }
     let tls = tls::http_tls(values, environment);
-    // With TLS on the client port only, a proxy is assumed to terminate TLS for HTTP.
+    // With TLS on the client port only, a proxy may terminate TLS. Browsers ignore HSTS on plain HTTP.
     let is_https = has_client_tls || tls.is_some();
+    let public_url = PublicUrl::configure(values);
     let rate = |action| assemble::configured_rate(values, action);
     Http {
         rates: [
@@ -95,15 +102,20 @@ pub(super) fn http(
         console_port: console_port(values),
         console_dir: tls::path(values, "CONSOLE_DIR"),
         tls,
-        secure_cookie: is_https,
         hsts: (is_https && values.flag("HSTS_ENABLED")).then(|| hsts(values)),
         dashboard_csp: dashboard_csp(values),
-        allowed_hosts: allowed_hosts(values, environment, cluster),
+        allowed_hosts: allowed_hosts(values, environment, cluster, public_url.as_ref()),
+        public_url,
         cors_origins: Some(cors_origins(values)).filter(|_| values.flag("DASHBOARD_CORS_ENABLED")),
     }
 }
 
-fn allowed_hosts(values: &mut Values, environment: Environment, cluster: &Cluster) -> Option<Arc<[String]>> {
+fn allowed_hosts(
+    values: &mut Values,
+    environment: Environment,
+    cluster: &Cluster,
+    public_url: Option<&PublicUrl>,
+) -> Option<Arc<[String]>> {
     let mut names = values.list("HTTP_ALLOWED_HOSTS").to_vec();
     if names == ["*"] || (names.is_empty() && environment == Environment::Production) {
         return None;
@@ -114,6 +126,7 @@ fn allowed_hosts(values: &mut Values, environment: Environment, cluster: &Cluste
     let advertised =
         [&cluster.client, &cluster.peer].into_iter().filter_map(|address| address.rsplit_once(':'));
     names.extend(advertised.map(|(host, _)| host.to_owned()));
+    names.extend(public_url.and_then(|url| url.domain.clone()));
     Some(names.into())
 }
 

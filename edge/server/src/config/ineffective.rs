@@ -29,6 +29,16 @@ pub(super) fn report(values: &mut Values, config: &Config) {
     }
     report_tls(values, config);
     report_loopback(values, config);
+    if !values.flag("OIDC_AUTH") && values.text("OIDC_CLIENT_ID").is_none() {
+        let names = [
+            "OIDC_ISSUER",
+            "OIDC_ALGORITHM",
+            "OIDC_IDENTITY_CLAIM",
+            "OIDC_CACERTFILE",
+            "OIDC_REFRESH_INTERVAL_MS",
+        ];
+        warn(values, &names, "MALACHI_OIDC_AUTH is false and MALACHI_OIDC_CLIENT_ID is not set");
+    }
     if !config.cluster.peering_enabled {
         warn(values, &["PEER_BIND_ADDRESS"], "a standalone node opens no peer port");
     }

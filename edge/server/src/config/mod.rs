@@ -23,6 +23,7 @@ mod monitoring;
 pub(crate) mod peer;
 mod peer_tls;
 mod probe;
+pub(crate) mod public_url;
 pub(crate) mod report;
 mod setting;
 mod sources;

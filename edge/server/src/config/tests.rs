@@ -258,3 +258,19 @@ fn kafka_port_is_open_by_default_only_for_local_development() {
     assert!(outcome(&[("KAFKA_ANONYMOUS_USER", "app")], PRODUCTION).unwrap_err().contains("in production"));
     assert!(outcome(&[("KAFKA_PORT", "4041")], "").unwrap_err().contains("another port"));
 }
+
+#[test]
+fn single_sign_on_needs_complete_settings() {
+    let complete = [
+        ("CONSOLE_URL", "https://localhost"),
+        ("OIDC_ISSUER", "http://localhost"),
+        ("OIDC_ROLES", "sre=admin"),
+    ];
+    let load = |settings: &[(&str, &str)]| outcome(settings, "oidc_client_id = 'console'");
+    assert!(!load(&complete).unwrap().contains("OIDC"));
+    for (missing, _) in complete {
+        let rest: Vec<_> = complete.into_iter().filter(|(name, _)| *name != missing).collect();
+        assert!(load(&rest).unwrap_err().contains(missing), "{missing}");
+    }
+    assert!(load(&[complete[0], complete[1], ("OIDC_ROLES", "admin=sre")]).unwrap_err().contains("must map"));
+}

@@ -86,7 +86,6 @@ impl Reporter {
         self.readiness.publish_storage(node);
         self.leadership.tick(node, now);
         self.check_join(node, router, now);
-        let connected = BTreeSet::from_iter(node.cluster_leader_candidates());
         self.readiness.publish(CoreReport {
             at: now,
             quorum_at: self.quorum_at,
@@ -94,8 +93,7 @@ impl Reporter {
             raft_log_failed,
             has_no_usable_vnode: node.has_no_usable_vnode(),
             has_peers: node.registered_peers().next().is_some(),
-            is_in_minority: 2 * connected.len() < node.registered_peers().count(),
-            serves_kafka: node.serves_kafka(),
+            kafka_problem: node.kafka_problem(now.saturating_duration_since(self.quorum_at)),
         });
     }
 

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use wire::Reason;
 
 use super::Shared;
+use super::cookie::{self, Scope};
 use super::error::ApiError;
 use crate::audit::{self, Kind};
 use crate::core_client::CoreClient;
@@ -48,6 +49,7 @@ pub(super) struct Visitor {
     uri: Uri,
     is_api: bool,
     has_cookie: bool,
+    pub(super) cookies: Scope,
 }
 
 /// The credential carried by a request.
@@ -61,6 +63,7 @@ impl FromRequestParts<Shared> for Visitor {
 
     async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Infallible> {
         let peer: &ConnectInfo<SocketAddr> = parts.extensions.get().expect("the listener adds the address");
+        let is_api = parts.uri.path().starts_with("/api/");
         Ok(Self {
             shared: shared.clone(),
             address: peer.ip().to_canonical(),
@@ -72,8 +75,9 @@ impl FromRequestParts<Shared> for Visitor {
             action: format!("http_{}_{}", parts.method, truncate(parts.uri.path())),
             method: parts.method.clone(),
             uri: parts.uri.clone(),
-            is_api: parts.uri.path().starts_with("/api/"),
-            has_cookie: cookie(&parts.headers).is_some(),
+            is_api,
+            has_cookie: cookie::read(&parts.headers, COOKIE).is_some(),
+            cookies: Scope::new(&shared.config.http, &parts.headers, is_api),
         })
     }
 }
@@ -115,8 +119,13 @@ impl Visitor {
         let result = self.verify_password(attempt).await;
         let kind = if result.is_ok() { Kind::DashboardLoginSuccess } else { Kind::DashboardAuthFailure };
         self.audit(kind, &actor, "login", result.as_ref().err().map(|error| error.name));
-        let token = self.shared.auth.sessions.create(result?, self.address, &self.agent, Instant::now());
-        Ok(token.map_err(|_| Reason::InternalError)?)
+        Ok(self.open_session(result?)?)
+    }
+
+    /// Returns a new token for `session`, bound to this visitor.
+    pub(super) fn open_session(&self, session: Session) -> Result<String, Reason> {
+        let token = self.shared.auth.sessions.create(session, self.address, &self.agent, Instant::now());
+        token.map_err(|_| Reason::InternalError)
     }
 
     /// Revokes the request's token, if it has one.
@@ -162,20 +171,9 @@ impl Visitor {
 
     fn verify_token(&self, token: &[u8]) -> Result<Session, ApiError> {
         let (Shared { auth, metrics, .. }, now) = (&self.shared, Instant::now());
-        let limiter = auth.http_login_limiter.as_ref().filter(|_| !(self.is_api && self.has_cookie));
-        if let Some(Err(wait)) = limiter.map(|limiter| limiter.check(&self.address, now)) {
-            metrics.record_http_login(Err(Reason::RateLimitExceeded));
-            return Err(ApiError::from(Reason::RateLimitExceeded).retry_after(wait));
-        }
         let result = auth.sessions.validate(token, self.address, &self.agent, now);
         metrics.record_http_login(result.as_ref().map(drop).map_err(|_| Reason::PermissionDenied));
-        result.map_err(|error| {
-            if let Some(limiter) = limiter {
-                // The request is denied either way, so an empty bucket needs no handling.
-                let _ = limiter.acquire(&self.address, now);
-            }
-            error.into()
-        })
+        Ok(result?)
     }
 
     async fn verify_password(&self, attempt: LoginAttempt) -> Result<Session, ApiError> {
@@ -190,12 +188,8 @@ impl Visitor {
 
     async fn verify_proof(&self, proof: &Proof) -> Result<Session, ApiError> {
         let auth = &self.shared.auth;
-        // Like a cookie, a browser's certificate comes with every request and must not block a password login.
-        let limit = LoginLimit {
-            limiter: auth.http_login_limiter.as_ref().filter(|_| matches!(proof, Proof::Jwt(_))),
-        };
-        let result =
-            auth.external.log_in(&mut self.shared.connect().await?, self.address, limit, proof).await;
+        let limit = LoginLimit { limiter: None };
+        let result = auth.external.log_in(&mut self.shared.connect().await?, proof).await;
         if let Err(error) = &result
             && !auth.is_recently_audited(&format!("{} {}", self.address, error.cause))
         {
@@ -251,13 +245,6 @@ impl Shared {
         let core = self.core.upgrade().ok_or(Reason::ServerShutdown)?;
         CoreClient::open(&core, 1).await.ok_or(Reason::ServerShutdown)
     }
-
-    /// The header that stores `token` in the browser, or that deletes the cookie for `None`.
-    pub(super) fn set_cookie(&self, token: Option<&str>) -> [(HeaderName, String); 1] {
-        let (token, expiry) = token.map_or(("", "; Max-Age=0"), |token| (token, ""));
-        let secure = if self.config.http.secure_cookie { "; Secure" } else { "" };
-        [(header::SET_COOKIE, format!("{COOKIE}={token}; HttpOnly; Path=/; SameSite=Strict{expiry}{secure}"))]
-    }
 }
 
 impl From<TokenError> for ApiError {
@@ -273,8 +260,8 @@ impl From<TokenError> for ApiError {
 
 /// Reads the credential from the cookie, or else from the `Authorization` header.
 fn extract_credential(headers: &HeaderMap) -> Option<Credential> {
-    if let Some(token) = cookie(headers) {
-        return Some(Credential::Token(token));
+    if let Some(token) = cookie::read(headers, COOKIE) {
+        return Some(Credential::Token(Bytes::copy_from_slice(token.as_bytes())));
     }
     let authorization = header_bytes(headers, &header::AUTHORIZATION);
     let (scheme, value) = authorization.split_at_checked(authorization.iter().position(|b| *b == b' ')?)?;
@@ -293,12 +280,6 @@ fn parse_basic(pair: Vec<u8>) -> Option<LoginAttempt> {
     let pair = Bytes::from(pair);
     let colon = pair.iter().position(|b| *b == b':')?;
     Some(LoginAttempt { username: Some(pair.slice(..colon)), password: Some(pair.slice(colon + 1..)) })
-}
-
-fn cookie(headers: &HeaderMap) -> Option<Bytes> {
-    let pairs = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = pairs.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(name, _)| *name == COOKIE).map(|(_, token)| Bytes::copy_from_slice(token.as_bytes()))
 }
 
 pub(super) fn header_bytes<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a [u8] {

@@ -249,7 +249,10 @@ fn require(user: &UserInfo, role: Role) -> Result<(), ApiError> {
     if user.permissions.admin || user.role >= Some(role) {
         return Ok(());
     }
-    let (user, role) = (&user.name, broker::api::session::role_name(role));
+    // The administrator may paste the command into a shell.
+    let user =
+        if user.name.as_bytes().iter().all(types::name::is_allowed_byte) { &*user.name } else { "NAME" };
+    let role = broker::api::session::role_name(role);
     let message =
         format!("This needs the {role} role. Ask an administrator to run `malachi user role {user} {role}`.");
     Err(ApiError::from(Reason::PermissionDenied).with_message(message))

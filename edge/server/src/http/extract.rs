@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::body::HttpBody;
 use axum::extract::{FromRequest, FromRequestParts, OptionalFromRequest, Request};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
@@ -52,16 +52,19 @@ impl<T: DeserializeOwned, S: Send + Sync> OptionalFromRequest<S> for Json<T> {
 }
 
 pub(super) async fn read_body(request: Request) -> Result<Bytes, ApiError> {
-    let length = request.body().size_hint().upper().map_or(BODY_BYTES_MAX, |length| length as usize);
+    let (size, headers) = (request.body().size_hint(), request.headers());
+    // This client waits for `100 Continue`, so it gets the refusal instead of a reset.
+    if headers.contains_key(header::EXPECT) && size.lower() > BODY_BYTES_MAX as u64 {
+        return Err(too_large());
+    }
+    let length = size.upper().filter(|_| !headers.contains_key(header::CONTENT_ENCODING));
+    let length = length.map_or(BODY_BYTES_MAX, |length| length as usize);
     if let Some(budget) = request.extensions().get::<ConnectionBudget>().cloned() {
         budget.reserve_body(length.min(BODY_BYTES_MAX)).await;
     }
     match tokio::time::timeout(BODY_TIMEOUT, Bytes::from_request(request, &())).await {
         Ok(Ok(body)) => Ok(body),
-        Ok(Err(error)) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-            let message = "The request body is too large. Send at most 1 MiB.";
-            Err(ApiError::new(error.status(), "request", "body_too_large", message))
-        }
+        Ok(Err(error)) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => Err(too_large()),
         Ok(Err(error)) => Err(rejected(error)),
         Err(_) => {
             let message = format!("The request body did not arrive within {BODY_TIMEOUT:?}.");
@@ -70,10 +73,17 @@ pub(super) async fn read_body(request: Request) -> Result<Bytes, ApiError> {
     }
 }
 
+pub(super) fn too_large() -> ApiError {
+    let message = "The request body is too large. Send at most 1 MiB.";
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "request", "body_too_large", message)
+}
+
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Json<T>, ApiError> {
+    // Windows tools start a file with a byte order mark.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     // Serde would also fill a struct from an array.
     if !body.trim_ascii_start().starts_with(b"{") {
-        return Err(ApiError::invalid("The request body must be a JSON object."));
+        return Err(ApiError::invalid("The request body must be a JSON object in UTF-8."));
     }
     axum::Json::from_bytes(body).map(|json| Json(json.0)).map_err(rejected)
 }

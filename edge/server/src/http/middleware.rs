@@ -17,16 +17,18 @@ use crate::config::http::Http;
 pub(super) const BODY_BYTES_MAX: usize = 1024 * 1024;
 
 /// Rejects malformed targets, oversized bodies and cross-site writes, and turns a panic into a 500.
-pub(super) fn guard(router: Router) -> Router {
+pub(super) fn guard(router: Router, own_origin: Option<&str>) -> Router {
     // `SameSite` is not enough: other ports and sibling domains count as the same site.
     let cross_site = |_| {
         let message = "A web page from another origin may not send this request.";
         ApiError::new(StatusCode::FORBIDDEN, "auth", "cross_site_request", message).into_response()
     };
+    // A proxy may replace `Host`, with which the layer compares `Origin`.
+    let csrf = own_origin.and_then(|origin| CsrfLayer::new().add_trusted_origin(origin).ok());
     router.layer((
         CatchPanicLayer::custom(|_| ApiError::from(Reason::InternalError).into_response()),
         map_request(check_target),
-        CsrfLayer::new().with_rejection_response(cross_site),
+        csrf.unwrap_or_default().with_rejection_response(cross_site),
         map_request(super::api::undeclared::refuse_undeclared_input),
         DefaultBodyLimit::max(BODY_BYTES_MAX),
     ))

@@ -9,6 +9,7 @@ mod auth;
 mod budget;
 mod caller;
 mod console;
+mod cookie;
 mod dashboard;
 mod error;
 mod events;

@@ -50,7 +50,11 @@ pub(crate) struct LoginError {
 }
 
 impl LoginError {
-    pub(super) fn invalid(cause: &'static str) -> Self {
+    /// Which names are valid is public, so a quick refusal reveals nothing.
+    pub(super) const INVALID_NAME: Self =
+        Self { reason: Reason::InvalidCredentials, cause: "user_not_found" };
+
+    pub(crate) fn invalid(cause: &'static str) -> Self {
         Self { reason: Reason::InvalidCredentials, cause }
     }
 }
@@ -61,7 +65,7 @@ impl From<Reason> for LoginError {
     }
 }
 
-/// The optional per-address limit on failed logins. Successful ones are free, because all the clients behind
+/// The optional per-address limit on wrong passwords. Right ones are free, because all the clients behind
 /// one address reconnect together when a broker fails.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoginLimit<'a> {
@@ -101,8 +105,8 @@ pub(crate) async fn log_in(
     limit: LoginLimit<'_>,
     attempt: LoginAttempt,
 ) -> Result<Session, LoginError> {
-    // An invalid username is not sent to the core, but still costs a hash to keep the timing uniform.
-    let username = attempt.username.filter(|name| is_valid_username(name));
+    // No lockout would stop a client that retries an invalid name, so it must use nothing that its address shares.
+    let username = attempt.username.filter(|name| is_valid_username(name)).ok_or(LoginError::INVALID_NAME)?;
     let password = attempt.password.unwrap_or_default();
     let mut credentials = unlocked_credentials(core_client, username.clone(), client).await?;
     let deadline = Instant::now() + QUEUE_TIMEOUT;
@@ -128,7 +132,7 @@ pub(crate) async fn log_in(
             result => result?,
         }
     }
-    let (username, address) = (username.unwrap_or_default(), client.to_string().into());
+    let address = client.to_string().into();
     open_session(core_client, Login::Succeeded { username, address, revision }).await
 }
 
@@ -154,7 +158,7 @@ struct PasswordCheck {
     core: CoreHandle,
     limiter: Option<Arc<RateLimiter<IpAddr>>>,
     client: IpAddr,
-    username: Option<Bytes>,
+    username: Bytes,
     hash: Option<Arc<str>>,
     password: Bytes,
     fingerprint: Fingerprint,
@@ -180,7 +184,7 @@ impl PasswordCheck {
             };
             // The caller audits the result, unless it has gone.
             if let Err(Err(error)) = sender.send(result) {
-                let user = crate::telemetry::to_bounded_string(check.username.as_deref().unwrap_or_default());
+                let user = crate::telemetry::to_bounded_string(&check.username);
                 let event = audit::Event::new(Kind::AuthFailure, "authenticate");
                 event.user(&user).client(check.client).failure(Some(error.cause)).emit();
             }
@@ -218,12 +222,10 @@ pub(super) async fn record_failure(
     core: &CoreHandle,
     limit: LoginLimit<'_>,
     client: IpAddr,
-    username: Option<Bytes>,
+    username: Bytes,
 ) -> Result<(), Reason> {
     limit.record_failure(client);
-    if let Some(username) = username
-        && let Some(mut core_client) = CoreClient::open(core, 1).await
-    {
+    if let Some(mut core_client) = CoreClient::open(core, 1).await {
         match request(&mut core_client, Login::Failed { username, address: client.to_string().into() }).await
         {
             Ok(_) => {}
@@ -237,12 +239,9 @@ pub(super) async fn record_failure(
 /// Fails with `AccountLocked` if the user is locked out at `client`.
 pub(super) async fn unlocked_credentials(
     core_client: &mut CoreClient,
-    username: Option<Bytes>,
+    username: Bytes,
     client: IpAddr,
 ) -> Result<Credentials, Reason> {
-    let Some(username) = username else {
-        return Ok(Credentials { hash: None, revision: 0, locked: false, is_fresh: true });
-    };
     let reply =
         request(core_client, Login::Credentials { username, address: client.to_string().into() }).await?;
     let Reply::Credentials(credentials) = reply else { return Err(Reason::InternalError) };

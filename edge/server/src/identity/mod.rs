@@ -25,7 +25,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 pub(crate) use defaults::{DefaultUsers, STANDARD_USERS, SeedUsers, defaults};
-pub(crate) use external::{ExternalLogin, Proof, Verified};
+pub(crate) use external::{ExternalLogin, Proof, SignOn, SignOnAttempt, Verified};
 pub(crate) use generated::GeneratedPassword;
 pub(crate) use login::{LoginAttempt, LoginError, LoginLimit, log_in, open_session, password_hashes, resume};
 pub(crate) use new_password::{PasswordChange, hash_new_password};
@@ -34,8 +34,6 @@ pub(crate) use pool::{HashPool, Overloaded};
 pub(crate) use rate::{Rate, RateLimiter};
 pub(crate) use scram::ScramLogin;
 pub(crate) use session::{SessionPolicy, Sessions, TokenError, session_policy};
-
-use types::limits;
 
 use crate::config::Identity;
 
@@ -55,6 +53,8 @@ pub(crate) struct Auth {
     pub(crate) login_limiter: Option<Arc<RateLimiter<IpAddr>>>,
     /// Limits failed HTTP logins, per address.
     pub(crate) http_login_limiter: Option<Arc<RateLimiter<IpAddr>>>,
+    /// Limits bad single sign-on codes, per address. A broken provider must not block passwords.
+    pub(crate) sign_on_limiter: Option<Arc<RateLimiter<IpAddr>>>,
     /// Limits produce requests, per user.
     pub(crate) produce_limiter: Option<RateLimiter<Arc<str>>>,
     audit_limiter: RateLimiter<String>,
@@ -79,6 +79,7 @@ impl Auth {
             sessions: Sessions::new(config.sessions.clone()),
             login_limiter: config.login_rate.map(RateLimiter::new).map(Arc::new),
             http_login_limiter: config.http_login_rate.map(RateLimiter::new).map(Arc::new),
+            sign_on_limiter: config.http_login_rate.map(RateLimiter::new).map(Arc::new),
             produce_limiter: produce_rate.map(RateLimiter::new),
             audit_limiter: RateLimiter::new(REPEATED_AUDIT_RATE),
         })
@@ -98,7 +99,9 @@ impl Auth {
     /// Evicts idle rate-limit buckets and expired sessions. Called periodically.
     pub(crate) fn sweep(&self) {
         let now = tokio::time::Instant::now();
-        for limiter in [&self.login_limiter, &self.http_login_limiter].into_iter().flatten() {
+        for limiter in
+            [&self.login_limiter, &self.http_login_limiter, &self.sign_on_limiter].into_iter().flatten()
+        {
             limiter.sweep(now);
         }
         if let Some(limiter) = &self.produce_limiter {
@@ -112,7 +115,5 @@ impl Auth {
 }
 
 pub(crate) fn is_valid_username(name: &[u8]) -> bool {
-    !name.is_empty()
-        && name.len() <= limits::USER_NAME_BYTES_MAX
-        && name.iter().all(types::name::is_allowed_byte)
+    broker::api::session::UserName::new(name).is_ok()
 }

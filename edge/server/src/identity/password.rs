@@ -108,7 +108,7 @@ impl PasswordPolicy {
             Some(_) | None => (password, !password.is_empty()),
         };
         let parsed = hash.and_then(|hash| PasswordHash::new(without_verifiers(hash)).ok());
-        match parsed.filter(is_within_cost_limits) {
+        match parsed.filter(|parsed| parsed.hash.is_some() && is_within_cost_limits(parsed)) {
             Some(parsed) => self.hasher().verify_password(password, &parsed).is_ok() && has_valid_length,
             None => {
                 let mut tag = [0; TAG_BYTES];
@@ -140,10 +140,14 @@ pub(crate) fn importable_hash(hash: &[u8]) -> Option<&str> {
     let is_usable =
         hash.splitn(1 + Mechanism::ALL.len(), SEPARATOR).enumerate().all(|(index, part)| match index {
             _ if part.len() > limits::PASSWORD_HASH_BYTES_MAX => false,
-            0 => part == NO_PASSWORD || is_complete_argon2(part),
+            0 => part == NO_PASSWORD || is_subject(part) || is_complete_argon2(part),
             _ => Verifier::parse(part).is_some(),
         });
     is_usable.then_some(hash)
+}
+
+fn is_subject(phc: &str) -> bool {
+    phc.starts_with(broker::api::session::Subject::HASH_PREFIX) && phc.bytes().all(|it| it.is_ascii_graphic())
 }
 
 fn is_complete_argon2(phc: &str) -> bool {
@@ -182,6 +186,12 @@ pub(super) mod tests {
             importable_hash(hash.as_bytes()).is_some() && importable_hash(scram_only.as_bytes()).is_some()
         );
         assert_eq!(importable_hash(hash.replace("$4096:", "$1:").as_bytes()), None);
+    }
+
+    #[test]
+    fn single_sign_on_account_is_imported_but_has_no_password() {
+        assert!(importable_hash(b"$sso$abcdefghijkl").is_some());
+        assert!(!LIGHT.verify(Some("$sso$abcdefghijkl"), b"abcdefghijkl"));
     }
 
     #[test]

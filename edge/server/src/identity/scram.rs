@@ -50,8 +50,7 @@ fn random<const N: usize>() -> Result<[u8; N], getrandom::Error> {
 /// A login that waits for the client's proof.
 pub(crate) struct ScramLogin {
     exchange: Challenged,
-    /// `None` if the name is invalid.
-    username: Option<Bytes>,
+    username: Bytes,
     credentials: Credentials,
     /// For the audit log, if the proof is wrong.
     cause: &'static str,
@@ -66,6 +65,7 @@ impl ScramLogin {
         first: ClientFirst,
     ) -> Result<Self, LoginError> {
         let username = Some(Bytes::from(first.username.clone())).filter(|name| is_valid_username(name));
+        let username = username.ok_or(LoginError::INVALID_NAME)?;
         let credentials = unlocked_credentials(core_client, username.clone(), client).await?;
         let stored = credentials.hash.as_deref().and_then(|hash| Verifier::parse(mechanism.verifier(hash)?));
         let cause = match (&credentials.hash, &stored) {
@@ -107,7 +107,7 @@ impl ScramLogin {
             return Err(LoginError { reason, cause });
         };
         drop(turn);
-        let (username, address) = (username.unwrap_or_default(), client.to_string().into());
+        let address = client.to_string().into();
         Ok((
             open_session(core_client, Login::Succeeded { username, address, revision }).await?,
             signature.into(),

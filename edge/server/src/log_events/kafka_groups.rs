@@ -46,6 +46,13 @@ pub(super) fn log(group: &GroupName, change: &Change) {
                 "static member of a kafka group restarted"
             );
         }
+        Change::Rewound { topic } => {
+            tracing::warn!(
+                group,
+                topic = topic.as_str(),
+                "topic split under a kafka group, which reads its partitions without a commit from the start"
+            );
+        }
         Change::Full => {
             tracing::warn!(
                 group,
@@ -61,6 +68,7 @@ pub(super) fn kind(change: &Change) -> &'static str {
         Change::Rebalancing { .. } => "kafka_group_rebalancing",
         Change::Stable { .. } => "kafka_group_stable",
         Change::Replaced { .. } => "kafka_member_replaced",
+        Change::Rewound { .. } => "kafka_group_rewound",
         Change::Full => "kafka_group_full",
     }
 }

@@ -43,7 +43,7 @@ impl Recovery {
         let node = check_recoverable(&data, raft_dir)?;
         let catalog = &data.catalog;
         // Damaged metadata is checked against the keys in every replica.
-        let depth = if catalog.problems.is_empty() { Depth::Unsealed } else { Depth::All };
+        let depth = if catalog.problems.is_empty() { Depth::UnsealedInMetadata } else { Depth::All };
         let topics = data.read_all(depth)?;
         let segments = topics.iter().flat_map(|(_, segments)| segments);
         let replicas = segments.filter_map(|segment| Some((segment.id, segment.local.clone()?)));

@@ -26,6 +26,8 @@ type Sink<'a> = dyn FnMut(&Record) -> io::Result<()> + 'a;
 pub enum Depth {
     /// Takes the length of sealed replicas from `copy.meta`.
     Unsealed,
+    /// Also reads the sealed replicas whose seal the metadata lacks. They can show that it lacks a pin too.
+    UnsealedInMetadata,
     All,
 }
 
@@ -119,6 +121,9 @@ impl NodeData {
     /// Passes the topic's readable records to `sink`, each key's in order. Fails only if `sink` does.
     pub fn read(&self, topic: &Topic, depth: Depth, sink: &mut Sink<'_>) -> io::Result<Vec<SegmentReport>> {
         let mut reports = Vec::new();
+        // A topic without metadata is not recovered.
+        let depth =
+            if depth == Depth::UnsealedInMetadata && !topic.in_metadata { Depth::Unsealed } else { depth };
         for range in topic.segments.chunk_by(|a, b| a.range == b.range) {
             let mut plans: Vec<Plan<'_>> = range.iter().filter_map(|id| self.plan(*id)).collect();
             let mut successor_start = None;
@@ -226,9 +231,14 @@ impl NodeData {
         let report = &mut plan.report;
         let (base, mut position) = (replica.base, 0);
         let mut log = self.open_log(replica.segment, base);
+        let may_skip = match depth {
+            Depth::Unsealed => true,
+            Depth::UnsealedInMetadata => plan.listed.and_then(Segment::end).is_some(),
+            Depth::All => false,
+        };
         // `copy.meta` cannot speak for a log that is missing or truncated.
         if let Some(Meta { sealed_at: Some(_), durable_end: end, durable_position: bytes, .. }) = replica.meta
-            && depth == Depth::Unsealed
+            && may_skip
             && log.len >= bytes
             && end <= limit
         {

@@ -103,7 +103,7 @@ async fn open_session(
                 Credential::Jwt(jwt) => Proof::Jwt(jwt),
                 _ => Proof::Certificate(socket.peer_certificate()),
             };
-            let login = auth.external.log_in(&mut core_client, client, limit, &proof).await;
+            let login = auth.external.log_in(&mut core_client, &proof).await;
             let user = login.as_ref().map_or("", |verified| &verified.session.user);
             audit(client, user, proof.audit_action(), login.as_ref().err().copied());
             shared.metrics.record_login(login.as_ref().map(drop).map_err(|error| error.reason));

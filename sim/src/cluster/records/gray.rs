@@ -1,12 +1,13 @@
 //! Scenarios with a lasting gray failure of one node, on three or five nodes.
 //!
 //! From 15 s after the fault, every write, read and commit must succeed promptly, and no primary or leader
-//! may change any more. Once the fault ends, the node must get its work back.
+//! may change any more, except that a range may return to a primary that a relay has reconnected.
+//! Once the fault ends, the node must get its work back.
 
 use broker::Volume;
 use broker::test_hooks::TestHooks;
 use rand::Rng;
-use types::{NodeId, SegmentId};
+use types::{NodeId, RangeId, SegmentId};
 
 use super::consume::Reader;
 use super::scenarios::three_node_world;
@@ -32,7 +33,13 @@ pub fn bad_path(seed: u64, options: Options) -> Outcome {
         let (mut others, is_one_link) = (world.ids(), seed % 5 == 4);
         others.retain(|id| *id != victim);
         let fault = if seed % 3 == 2 { PathFault::Loses(50) } else { PathFault::DropsAbove(PACKET_BYTES) };
-        world.spoil_paths(victim, if is_one_link { &others[..1] } else { &others }, fault);
+        let peers = if is_one_link { &others[..1] } else { &others[..] };
+        world.spoil_paths(victim, peers, fault);
+        // A node without a replica receives no large packet, so an inbound fault alone would never strike.
+        if !world.open_segments().iter().any(|(_, set)| set.contains(&victim)) {
+            world.network.bad_paths.extend(peers.iter().map(|peer| ((victim, *peer), fault)));
+        }
+        let may_return = if is_one_link { world.primaries() } else { Vec::new() };
         let deadline = world.clock.now + DEADLINE;
         if is_one_link {
             // The server opens a relay only to a peer that stays disconnected.
@@ -55,7 +62,7 @@ pub fn bad_path(seed: u64, options: Options) -> Outcome {
         world.finish_within(PROMPT, victim, "reply", |world| {
             Ok(world.records.pending.keys().all(|(id, _)| *id != victim))
         })?;
-        world.check_steady_service(&others, PROMPT)
+        world.check_steady_service(&others, PROMPT, &may_return)
     })
 }
 
@@ -66,7 +73,7 @@ pub fn slow_node(seed: u64, options: Options) -> Outcome {
         world.slow_down(victim, volumes, [1000, 3000, 1000, 250, 3000][(seed % 5) as usize]);
         world.load_until(world.clock.now + DEADLINE)?;
         ensure(!world.leads_anything(victim), "GRAY", || format!("{victim} still leads"))?;
-        world.check_steady_service(&world.ids(), PROMPT)?;
+        world.check_steady_service(&world.ids(), PROMPT, &[])?;
         let segments = world.open_segments();
         ensure(segments.iter().all(|(_, set)| set.len() == 3), "GRAY", || {
             format!("too few replicas: {segments:?}")
@@ -83,7 +90,7 @@ pub fn equally_slow_nodes(seed: u64, options: Options) -> Outcome {
             world.slow_down(id, &[Volume::Log], millis.min(1000));
             world.slow_down(id, &[Volume::Raft], millis);
         }
-        world.check_steady_service(&world.ids(), 20 * millis * 1000)?;
+        world.check_steady_service(&world.ids(), 20 * millis * 1000, &[])?;
         let leader = world.vnode_leader().expect("a commit has just succeeded");
         world.stop_process(leader, true);
         world.wait(|world| world.vnode_leader().is_none().then(|| "no leader is elected".to_owned()))
@@ -139,6 +146,10 @@ impl World {
         segments.filter(|(_, it)| it.is_active()).map(|(id, it)| (id, it.replicas.clone())).collect()
     }
 
+    fn primaries(&self) -> Vec<(RangeId, NodeId)> {
+        self.open_segments().into_iter().map(|(id, set)| (id.range, set[0])).collect()
+    }
+
     fn leads_anything(&mut self, id: NodeId) -> bool {
         self.open_segments().iter().any(|(_, set)| set[0] == id)
             || self.process(id).node.led_raft_groups().next().is_some()
@@ -156,11 +167,13 @@ impl World {
     }
 
     /// Writes, reads and commits through each of `nodes` in turn. Each request has `limit` microseconds.
-    fn check_steady_service(&mut self, nodes: &[NodeId], limit: u64) -> Result<(), Violation> {
-        let roles = |world: &Self| {
-            let primaries = world.open_segments().into_iter().map(|(id, set)| (id.range, set[0]));
-            (world.summary.elections, Vec::from_iter(primaries))
-        };
+    fn check_steady_service(
+        &mut self,
+        nodes: &[NodeId],
+        limit: u64,
+        may_return: &[(RangeId, NodeId)],
+    ) -> Result<(), Violation> {
+        let roles = |world: &Self| (world.summary.elections, world.primaries());
         let (end, before) = (self.clock.now + WATCH, roles(self));
         for &via in nodes.iter().cycle() {
             let record = (self.write_padded(via, 0, PACKET_BYTES)?.expect("the topic exists"), 0);
@@ -184,7 +197,11 @@ impl World {
             self.run_until(self.clock.now + SECOND)?;
         }
         let after = roles(self);
-        ensure(after == before, "GRAY", || {
+        // A range that is returning has no primary until its next write.
+        let may_move = |it: &(RangeId, NodeId)| !may_return.is_empty() && !may_return.contains(it);
+        let is_steady = before.1.iter().all(|it| after.1.contains(it) || may_move(it))
+            && after.1.iter().all(|it| before.1.contains(it) || may_return.contains(it));
+        ensure(after.0 == before.0 && is_steady, "GRAY", || {
             format!("elections and primaries went from {before:?} to {after:?}")
         })
     }

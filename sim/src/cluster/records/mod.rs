@@ -76,6 +76,7 @@ struct Settings {
     segment_age: Option<Duration>,
     /// How long a follower may lag before writes move to a new segment.
     follower_lag_max: Duration,
+    primary_balance_delay: Duration,
     tail_cache_bytes: usize,
     journal_bytes: u64,
     flush_bytes: u64,
@@ -219,6 +220,7 @@ impl Records {
             scan_max: crate::disk::scan_batch_max(seed, 16),
             preallocate_bytes: if seed % 19 > 12 { (600, 3000) } else { (0, 0) },
             follower_lag_max: Duration::from_secs(if seed % 13 > 9 { 1 } else { 10 }),
+            primary_balance_delay: Duration::from_secs(if seed % 7 > 4 { 1 } else { 60 }),
             audit_one_in: if seed.is_multiple_of(5) { 12 } else { 30 },
             split_rate: [Some(2), None, Some(6), None][(seed % 4) as usize],
         };
@@ -262,6 +264,7 @@ impl Records {
         config.orphan_sweep.min_age = Duration::from_secs(10);
         config.orphan_sweep.passes_min = 2;
         config.segment_age = settings.segment_age;
+        config.primary_balance_delay = Some(settings.primary_balance_delay);
         config.follower_lag_max = settings.follower_lag_max;
         config.store.tail_cache_bytes = settings.tail_cache_bytes;
         config.store.journal_bytes = settings.journal_bytes;

@@ -126,11 +126,22 @@ impl World {
         if self.records.idempotent.is_idempotent(client) {
             return self.produce_idempotent(id, client);
         }
+        let keys = self.records.producers[client].keys(&mut self.records.rng);
+        self.produce_keys(id, client, keys)
+    }
+
+    /// Sends one record for each of `keys` from a plain producer.
+    pub(super) fn produce_keys(
+        &mut self,
+        id: NodeId,
+        client: usize,
+        keys: Vec<Option<Bytes>>,
+    ) -> Result<(), Violation> {
         let request = self.next_number();
         let rng = &mut self.records.rng;
         let producer = &mut self.records.producers[client];
         let records: Vec<_> =
-            (0..).zip(producer.keys(rng)).map(|(index, key)| sample(rng, (request, index), key)).collect();
+            (0..).zip(keys).map(|(index, key)| sample(rng, (request, index), key)).collect();
         let (topic, count) = (producer.topic, records.len() as u32);
         let mut encoded = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut encoded));

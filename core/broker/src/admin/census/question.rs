@@ -155,7 +155,7 @@ impl Question {
                 });
             }
             Self::Offsets(question) => {
-                return question.step(ctx, vnode, &mut progress.offsets, budget, found);
+                return progress.offsets.step(ctx, (vnode, state), question, budget, found);
             }
             Self::Policies => {
                 let rows = |last| topics("", last);

@@ -11,7 +11,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metadata::cluster::Pattern;
+use metadata::cluster::{Pattern, Resource};
 use types::{Codec, Instant, TopicName, VnodeId, limits};
 use wire::Reason;
 
@@ -21,7 +21,8 @@ use crate::admin::cluster_wide::Waiter;
 use crate::admin::{Outcome, PENDING};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::kafka::admin::{Reply, Topic, VisibleTopic};
-use crate::api::session::{Operation, Session};
+use crate::api::session::Session;
+use crate::auth;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::runtime::scan::{Scan, Visit};
@@ -163,21 +164,23 @@ impl Directory {
     fn visible_to(&self, ctx: &Context, session: &Session) -> Vec<VisibleTopic> {
         let mut granted = BTreeMap::new();
         for (_, pattern) in
-            ctx.meta.cluster().grants_of(&session.user).filter(|(it, _)| *it != Operation::Group)
+            ctx.meta.cluster().grants_of(&session.user).filter(|(it, _)| it.resource() == Resource::Topic)
         {
             let (Pattern::Exact(first) | Pattern::Prefix(first)) = &pattern;
             let count = if let Pattern::Exact(_) = pattern { 1 } else { usize::MAX };
             let rest = self.topics.range::<str, _>((Bound::Included(&**first), Bound::Unbounded)).take(count);
             granted.extend(rest.take_while(|(name, _)| name.as_str().starts_with(&**first)));
         }
-        let global = allowed(ctx, session, "");
+        let access = |name: &str| {
+            auth::can_access_topic(ctx, session, name.as_bytes()).then(|| allowed(ctx, session, name))
+        };
+        let global = access("");
         let visible = |topic: &Arc<Topic>| {
             let name = &topic.name;
-            let allowed =
-                if granted.contains_key(name) { allowed(ctx, session, name.as_str()) } else { global };
-            (allowed != [None; 3]).then(|| VisibleTopic { topic: Arc::clone(topic), allowed })
+            let allowed = if granted.contains_key(name) { access(name.as_str()) } else { global };
+            allowed.map(|allowed| VisibleTopic { topic: Arc::clone(topic), allowed })
         };
-        if global == [None; 3] {
+        if global.is_none() {
             return granted.values().copied().filter_map(visible).collect();
         }
         self.topics.values().filter_map(visible).collect()

@@ -103,14 +103,14 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
         partitions: config.kafka.partitions,
         replication_factor: placement_rules::factor_of(&ctx.meta, Policy::inherit()).min(nodes.len()),
         is_admin: auth::has_role(&ctx.meta, session, Role::Admin),
+        may_describe: auth::can_describe_cluster(ctx, session),
         nodes,
     })
 }
 
 fn topic(ctx: &Context, session: &Session, name: &TopicName) -> Reply {
     let Some((id, row)) = ctx.meta.topic_by_name(name) else {
-        let is_allowed = auth::can_create_topic(ctx, session, name.as_str().as_bytes());
-        return Reply::Missing { may_create: is_allowed && ctx.rt.config.kafka.auto_create };
+        return Reply::Missing { may_create: ctx.rt.config.kafka.auto_create };
     };
     match describe(&ctx.meta, ctx.meta.state_for(id), id, row) {
         Some(topic) => {
@@ -120,8 +120,9 @@ fn topic(ctx: &Context, session: &Session, name: &TopicName) -> Reply {
     }
 }
 
-fn allowed(ctx: &Context, session: &Session, topic: &str) -> [Option<Operation>; 3] {
-    [Operation::Produce, Operation::Consume, Operation::Manage]
+fn allowed(ctx: &Context, session: &Session, topic: &str) -> [Option<Operation>; 6] {
+    use Operation as O;
+    [O::Produce, O::Consume, O::Manage, O::Create, O::Describe, O::DescribeConfigs]
         .map(|operation| auth::is_authorized(ctx, session, operation, topic.as_bytes()).then_some(operation))
 }
 
@@ -140,6 +141,7 @@ fn describe(meta: &Catalog, state: &Vnode, id: TopicId, row: &vnode::Topic) -> O
         name: row.name.clone(),
         id,
         replication_factor: placement_rules::replication_factor(meta, id).try_into().unwrap_or(u8::MAX),
+        is_fixed: row.is_fixed(),
         partitions: (0..).map_while(partition).collect(),
     })
 }

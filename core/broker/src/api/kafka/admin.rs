@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 pub use metadata::cluster::Pattern;
-use placement::rank::{Item, rank};
+use placement::rank::{Item, rank, round_robin};
 use types::{Codec, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName};
 use wire::Reason;
 
 use super::{Access, Listener, Needs};
 use crate::api::event::VolumeSpace;
-use crate::api::session::{Operation, Role};
+use crate::api::session::Operation;
 
 /// Unless noted, each has the [`Reply`] of the same name.
 #[derive(Clone, Debug)]
@@ -46,13 +46,12 @@ impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Topic(topic) | Self::Settings { topic, to_change: false } => {
-                Needs::topic(topic, Access::Describe)
-            }
+            Self::Settings { topic, to_change: false } => Needs::topic(topic, Access::Settings),
+            Self::Topic(topic) => Needs::topic(topic, Access::Describe),
             Self::DeleteTopic(topic, _) | Self::Settings { topic, to_change: true } => {
                 Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Manage)) }
             }
-            Self::Grants(_) => Needs { access: Access::Role(Role::Admin), ..Needs::default() },
+            Self::Grants(_) => Needs { access: Access::DescribeCluster, ..Needs::default() },
             Self::Cluster(_) | Self::DefaultSettings | Self::BrokerSettings => Needs::default(),
             // The replies leave out the topics that the session may not see.
             Self::AllTopics | Self::TopicNames(_) | Self::LogDir { .. } => Needs::default(),
@@ -66,7 +65,7 @@ pub enum Reply {
     Topic(VisibleTopic),
     /// The topic does not exist, or is being deleted.
     Missing {
-        /// Whether the node's settings and the session's grants allow creating it automatically.
+        /// Whether the node's settings allow creating it automatically. The creation checks the session's grants.
         may_create: bool,
     },
     /// Sorted by name.
@@ -101,6 +100,8 @@ pub struct Cluster {
     pub replication_factor: usize,
     /// Whether the session is an administrator's.
     pub is_admin: bool,
+    /// Whether the session may list ACLs.
+    pub may_describe: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +115,7 @@ pub(crate) struct Member {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VisibleTopic {
     pub topic: Arc<Topic>,
-    pub allowed: [Option<Operation>; 3],
+    pub allowed: [Option<Operation>; 6],
 }
 
 /// What a vnode knows of a topic's partitions. It stays valid while nodes go down and come back.
@@ -123,6 +124,7 @@ pub struct Topic {
     pub name: TopicName,
     pub id: TopicId,
     pub(crate) replication_factor: u8,
+    pub(crate) is_fixed: bool,
     /// Indexed by number.
     pub partitions: Vec<Partition>,
 }
@@ -165,7 +167,11 @@ impl Cluster {
         let range = RangeId { topic: topic.id, seq: partition.range };
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         let mut ranked = rank(Item::Segment(SegmentId { range, seq: SegmentSeq(0) }), &nodes);
-        ranked.sort_by_key(|node| (self.nodes[node].is_draining, !self.nodes[node].is_up));
+        let active: Vec<_> = nodes.into_iter().filter(|node| !self.nodes[node].is_draining).collect();
+        let preferred = round_robin(range, &active).filter(|_| topic.is_fixed);
+        ranked.sort_by_key(|node| {
+            (self.nodes[node].is_draining, !self.nodes[node].is_up, Some(*node) != preferred)
+        });
         let ranked = ranked.iter().map(|node| self.nodes[node].id);
         let leader =
             stored.iter().copied().take(1).chain(ranked.clone()).find(is_listed).unwrap_or(self.local);

@@ -46,7 +46,12 @@ impl Request {
             Self::Group(GroupRequest { group, op: GroupOp::DeleteOffsets { topic, partitions } }) => {
                 of_offsets(group, topic, partitions.last())
             }
-            Self::FindCoordinator { group, .. } | Self::Group(GroupRequest { group, .. }) => {
+            Self::FindCoordinator { group, .. }
+            | Self::Group(GroupRequest {
+                group,
+                op: GroupOp::Describe | GroupOp::DescribeConsumers | GroupOp::CheckFetch { .. },
+            }) => Needs { access: Access::DescribeGroup(group), ..Needs::default() },
+            Self::Group(GroupRequest { group, .. }) => {
                 Needs { access: Access::Group(group), ..Needs::default() }
             }
         }
@@ -83,6 +88,7 @@ pub enum GroupOp {
         topic: TopicName,
         offsets: Offsets,
     },
+    /// Also fences the group's earlier commits on the topic, even without partitions.
     DeleteOffsets {
         topic: TopicName,
         partitions: BTreeSet<u32>,
@@ -284,6 +290,8 @@ pub struct Description {
     /// For consumers, the assignor.
     pub protocol: Arc<str>,
     pub members: Vec<DescribedMember>,
+    /// The topics that a commit may still reach. Not for the client, which may have no access to them.
+    pub used_topics: BTreeSet<TopicName>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -317,6 +325,10 @@ pub enum Change {
     /// A static member has a new process, and the former one is fenced.
     Replaced {
         subject: String,
+    },
+    /// The topic has split under the group, which gets the first retained offset where it has no commit.
+    Rewound {
+        topic: TopicName,
     },
     /// A request got [`GroupError::Full`].
     Full,

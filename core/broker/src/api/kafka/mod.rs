@@ -127,6 +127,11 @@ pub enum Access<'a> {
     Role(Role),
     /// To see the metadata of [`Needs::topic`].
     Describe,
+    /// To see the settings of [`Needs::topic`].
+    Settings,
+    DescribeCluster,
+    /// To see this group, whatever its topics.
+    DescribeGroup(&'a [u8]),
     /// This operation on [`Needs::topic`].
     Topic(Operation),
     /// To delete or alter [`Needs::topic`].

@@ -16,7 +16,8 @@ pub type Offsets = BTreeMap<u32, CommittedOffset>;
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Reads the selected offsets of a group, or all of them. Fails unless the answer includes every commit
-    /// that has been acknowledged.
+    /// that has been acknowledged. If a topic has split under the group, a selected partition without a commit
+    /// gets its first retained offset.
     Fetch { group: GroupName, topics: Option<Selection> },
     /// Lists the visible groups that have offsets and that this node would coordinate. Leaves out those whose
     /// topics' vnodes do not answer.
@@ -33,7 +34,7 @@ impl Request {
     pub fn needs(&self) -> Needs<'_> {
         match self {
             Self::Fetch { group, .. } => {
-                Needs { access: Access::Group(group.as_bytes()), ..Needs::default() }
+                Needs { access: Access::DescribeGroup(group.as_bytes()), ..Needs::default() }
             }
             Self::Groups | Self::NativeMembers(_) => Needs::default(),
             Self::CheckAccess(topic) => {

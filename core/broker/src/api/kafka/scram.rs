@@ -23,6 +23,10 @@ pub struct Reply(pub BTreeMap<String, Vec<(Mechanism, i32)>>);
 impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
-        Needs { access: Access::Role(Role::Admin), ..Needs::default() }
+        let access = match self {
+            Self::Describe(_) => Access::DescribeCluster,
+            Self::Alter { .. } => Access::Role(Role::Admin),
+        };
+        Needs { access, ..Needs::default() }
     }
 }

@@ -78,6 +78,11 @@ impl Plan {
                 let mut vnode = vnodes[&group].clone();
                 let partner = partner_of(topology, group).map(|partner| &vnodes[&partner]);
                 check_adopted(&cluster, &inventory, &vnode.adopt_replicas(&inventory, partner))?;
+                if cluster.nodes().any(|(node, _)| cluster.kafka_address(node, 0).is_some()) {
+                    let unread =
+                        unsearched(&inventory, reports).filter(|id| vnodes[&group].may_hide_pin(*id));
+                    plan.allow_for_lost_pins(&mut vnode, partner, unread.map(|id| id.range.topic).collect());
+                }
                 plan.assess_topics(&vnode);
                 plan.reserve_tails(&mut vnode, partner, &inventory, &sealed);
                 let state = vnode.at(mark.index).encode_snapshot();
@@ -121,6 +126,17 @@ impl Plan {
         self.summary.groups.push(format!("{name}, from {source}"));
         self.summary.risks.push(risk);
         Ok(())
+    }
+
+    /// Keeps reads by key complete in the `topics` that may have Kafka batches.
+    fn allow_for_lost_pins(&mut self, vnode: &mut Vnode, partner: Option<&Vnode>, topics: BTreeSet<TopicId>) {
+        for topic in topics.into_iter().filter(|topic| partner.is_none_or(|it| it.topic(*topic).is_none())) {
+            if let Some(name) = vnode.allow_for_lost_pin(topic) {
+                let detail =
+                    format!("{name}: its pin, if Kafka producers have only just begun to write to it");
+                self.summary.risks.push(("recent_changes", detail));
+            }
+        }
     }
 
     fn reserve_tails(
@@ -253,12 +269,18 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
             end: it.end,
             bytes: it.bytes,
             sample_key: None,
-            has_kafka_batch: reports.values().any(|report| report.kafka_segments.contains(&it.segment)),
+            has_kafka_batch: reports.values().any(|report| report.batches.with_kafka.contains(&it.segment)),
         });
         holders.entry(it.segment).or_default().push(node);
     }
     let (replication_factor, now) = (ctx.rt.config.segment_replicas, ctx.rt.wall);
     Inventory { best, holders, gone: gone.to_vec(), replication_factor, now }
+}
+
+/// The segments with records that are not all known to be native.
+fn unsearched(inventory: &Inventory, reports: &Reports) -> impl Iterator<Item = SegmentId> {
+    let written = inventory.best.iter().filter(|(_, it)| it.end > it.base).map(|(id, _)| *id);
+    written.filter(move |id| !reports[&inventory.holders[id][0]].batches.only_native.contains(id))
 }
 
 /// The recovered vnode would give the ids of these segments to new ones.

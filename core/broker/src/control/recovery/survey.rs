@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use peer::Message;
 use peer::message::survey::{Survey, SurveyReply};
-use storage::format::batch::Flags;
 use storage::store::{self, Extent, State, Status};
 use types::codec::Codec;
 use types::{NodeId, Offset, SegmentId, VnodeId, limits};
 
 use super::Recovery;
+use super::pin_search::{Found, PinSearch};
 use super::plan::name_of;
 use crate::api::event::{CallId, RpcId};
 use crate::context::Context;
@@ -40,8 +40,7 @@ pub(super) struct Report {
     pub(super) replicas: Vec<SegmentReplica>,
     /// Snapshots of migrating topics, which may have reached only lost members.
     pub(super) in_transit: Vec<Bytes>,
-    /// The sampled replicas that end with a Kafka batch, which shows that their topic was pinned.
-    pub(super) kafka_segments: BTreeSet<SegmentId>,
+    pub(super) batches: Found,
 }
 
 #[derive(Clone, Copy, Debug, Codec)]
@@ -60,10 +59,8 @@ pub(super) struct Reporter {
     encoded: Option<(NodeId, Bytes)>,
     /// After a restart, the store knows the end of an unsealed replica only once it has opened it.
     opened: BTreeSet<SegmentId>,
-    /// The replicas whose last batch was requested.
-    sampled: BTreeSet<SegmentId>,
-    kafka_segments: BTreeSet<SegmentId>,
-    /// The store requests in flight.
+    search: PinSearch,
+    /// The requests to open a replica that are in flight.
     opening: usize,
 }
 
@@ -77,18 +74,17 @@ impl Recovery {
         ctx.rt.respond(node, call, Message::SurveyReply(reply));
     }
 
-    pub(crate) fn on_replica(&mut self, segment: SegmentId, reply: &store::Reply) {
-        if matches!(reply, store::Reply::Read(batches) if batches.iter().any(|it| it.header.flags.has(Flags::KAFKA)))
-        {
-            self.reporter.kafka_segments.insert(segment);
+    pub(crate) fn on_replica(&mut self, ctx: &mut Context, segment: SegmentId, reply: &store::Reply) {
+        if !self.reporter.search.on_read(ctx, segment, reply) {
+            self.reporter.opening -= 1;
         }
-        self.reporter.opening -= 1;
     }
 }
 
 impl Reporter {
     pub(super) fn clear(&mut self) {
-        *self = Self { opening: self.opening, ..Self::default() };
+        let search = Some(std::mem::take(&mut self.search)).filter(|it| !it.is_idle()).unwrap_or_default();
+        *self = Self { opening: self.opening, search, ..Self::default() };
     }
 
     fn chunk(
@@ -125,30 +121,13 @@ impl Reporter {
                 ctx.submit_to_store(Io::Recovery(segment), store::Request::Inspect { segment });
             }
         }
-        if self.opening == 0 {
-            self.sample(ctx, &replicas);
-        }
-        if self.opening > 0 {
+        if self.opening > 0 || !self.search.poll(ctx, &replicas) {
             return Err(LOADING);
         }
         let groups = forced::group_reports(&ctx.meta, &ctx.raft, wanted).ok_or(LOADING)?;
         let in_transit = if has_vnodes { forced::in_transit_snapshots(&ctx.meta) } else { Vec::new() };
-        let (connected, kafka_segments) = (ctx.raft.connected_peers().clone(), self.kafka_segments.clone());
-        Ok(Report { connected, groups, replicas, in_transit, kafka_segments })
-    }
-
-    /// Reads the last local batch of each range.
-    fn sample(&mut self, ctx: &mut Context, replicas: &[SegmentReplica]) {
-        let written = replicas.iter().filter(|it| it.end > it.base);
-        let ends = BTreeMap::from_iter(written.map(|it| (it.segment, it.end)));
-        let mut ranges = BTreeSet::new();
-        for (segment, end) in ends.into_iter().rev().filter(|(segment, _)| ranges.insert(segment.range)) {
-            if self.opening < OPENING_MAX && self.sampled.insert(segment) {
-                self.opening += 1;
-                let request = store::Request::Read { segment, from: Offset(end.0 - 1), bytes_max: 1 };
-                ctx.submit_to_store(Io::Recovery(segment), request);
-            }
-        }
+        let (connected, batches) = (ctx.raft.connected_peers().clone(), self.search.found.clone());
+        Ok(Report { connected, groups, replicas, in_transit, batches })
     }
 }
 

@@ -41,7 +41,8 @@ impl Groups {
             Ok(()) => self.admit_offsets(ctx, commit).map_err(CommitReply::Refused),
             Err(hint) => Err(CommitReply::NotCoordinator { hint }),
         };
-        if let Err(reply) = accepted.and_then(|commit| self.commits.propose_offsets(ctx, node, call, commit))
+        if let Err(reply) =
+            accepted.and_then(|it| self.commits.propose_offsets(ctx, node, call, commit.key.clone(), it))
         {
             ctx.rt.respond(node, call, Message::OffsetCommitReply(reply));
         }
@@ -58,8 +59,7 @@ impl Groups {
         if !is_from_member && self.members.coordinator.has_members(key) {
             return Err(Refusal::GroupActive);
         }
-        let only_deletes = changes.offsets.values().all(Option::is_none);
-        if !only_deletes && self.commits.admit_group(ctx, user, key).is_err()
+        if !changes.is_deletion() && self.commits.admit_group(ctx, user, key).is_err()
             || lacks_room(ctx, key, &changes)
         {
             return Err(Refusal::TooManyGroups);

@@ -11,7 +11,7 @@ use types::{Instant, Offset, RangeSeq, TopicId};
 use wire::Reason;
 
 use super::start_of;
-use super::time_search::{Prefixes, TimeSearch};
+use super::time_search::{Cache, TimeSearch};
 use crate::api::event::RequestId;
 use crate::api::kafka::fetch::{Error, Listed, Reply, Target};
 use crate::api::session::Session;
@@ -22,8 +22,7 @@ use crate::runtime::tags::read::{KafkaRead, ReadOutcome, ReadTag, TimeOffset, Tr
 
 /// Partitions that are searched concurrently.
 const SEARCHES_MAX: usize = 16;
-/// Less than the clients' request timeout, so that they keep the results so far. A retry gains from the segment
-/// summaries that were made meanwhile.
+/// Less than the clients' request timeout, so that they keep the results so far. A retry continues the rest.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) type Outcome = Result<Option<Listed>, Error>;
@@ -92,12 +91,12 @@ impl Lookup {
     pub(super) fn on_read(
         &mut self,
         deps: &mut Deps<'_>,
-        prefixes: &mut Prefixes,
+        cache: &mut Cache,
         tag: KafkaRead,
         outcome: ReadOutcome,
     ) -> Poll<()> {
         if let KafkaRead::Partition(index) = tag {
-            let progress = self.resume(deps, prefixes, index, outcome);
+            let progress = self.resume(deps, cache, index, outcome);
             self.record(index, progress);
         } else if !matches!(outcome, ReadOutcome::Confirmed(Ok(()))) {
             deps.ctx.reply(self.id, Err(Reason::Unavailable));
@@ -106,7 +105,7 @@ impl Lookup {
         while self.searches.len() < SEARCHES_MAX && self.results.len() < self.targets.len() {
             let index = self.results.len();
             self.results.push(Err(Error::Unavailable));
-            let progress = self.begin(deps, prefixes, index);
+            let progress = self.begin(deps, cache, index);
             self.record(index, progress);
         }
         if !self.searches.is_empty() || self.propose_trim(deps.ctx) {
@@ -123,7 +122,7 @@ impl Lookup {
         }
     }
 
-    fn begin(&mut self, deps: &mut Deps<'_>, prefixes: &mut Prefixes, index: usize) -> Poll<Outcome> {
+    fn begin(&mut self, deps: &mut Deps<'_>, cache: &mut Cache, index: usize) -> Poll<Outcome> {
         let (vnode, (partition, target)) = (deps.ctx.meta.state_for(self.topic), self.targets[index]);
         vnode.topic(self.topic).filter(|_| deps.ctx.rt.now < self.deadline).ok_or(Error::Unavailable)?;
         let chain = vnode.chain(self.topic, partition).ok_or(Error::NoSuchPartition)?;
@@ -133,13 +132,13 @@ impl Lookup {
         self.searches.insert(index, Step::End(chain.tail()));
         let search = Search::new(chain.tail().range, Search::END, self.ticket);
         let found = ready!(deps.reader.search(deps.ctx, deps.writer, search, self.tag(index)));
-        self.resume(deps, prefixes, index, ReadOutcome::Searched(found))
+        self.resume(deps, cache, index, ReadOutcome::Searched(found))
     }
 
     fn resume(
         &mut self,
         deps: &mut Deps<'_>,
-        prefixes: &mut Prefixes,
+        cache: &mut Cache,
         index: usize,
         outcome: ReadOutcome,
     ) -> Poll<Outcome> {
@@ -151,7 +150,7 @@ impl Lookup {
         let found = if let ReadOutcome::Searched(found) = outcome { Some(found?) } else { None };
         let step = self.searches.get_mut(&index).expect("a search waits for its tag");
         let end = match (&mut *step, found) {
-            (Step::Time(search), _) => return search.advance(deps, prefixes, found),
+            (Step::Time(search), _) => return search.advance(deps, cache, found),
             (Step::End(tail), Some(TimeOffset::At(end))) => tail.partition_offset(end),
             (Step::End(_), _) => return Poll::Ready(Err(Error::Unavailable)),
         };
@@ -162,8 +161,8 @@ impl Lookup {
         };
         let mut caller = Caller::new(tag, self.user.clone(), usize::MAX);
         caller.ticket = self.ticket;
-        let mut search = Box::new(TimeSearch::new((self.topic, partition), at, end, caller));
-        let progress = search.advance(deps, prefixes, None);
+        let mut search = Box::new(TimeSearch::new(deps, cache, ((self.topic, partition), at), end, caller)?);
+        let progress = search.advance(deps, cache, None);
         *step = Step::Time(search);
         progress
     }

@@ -29,7 +29,7 @@ use crate::skips::SkipTracker;
 pub(crate) struct Fetches {
     fetches: BTreeMap<RequestId, Box<ActiveFetch>>,
     lookups: BTreeMap<RequestId, Box<Lookup>>,
-    prefixes: time_search::Prefixes,
+    searches: time_search::Cache,
     skips: SkipTracker,
 }
 
@@ -73,7 +73,7 @@ impl Fetches {
         let Some(lookup) = self.lookups.get_mut(&id) else {
             return self.advance_fetch(deps, id, |fetch, deps| fetch.on_read(deps, tag, outcome));
         };
-        if lookup.on_read(deps, &mut self.prefixes, tag, outcome).is_ready() {
+        if lookup.on_read(deps, &mut self.searches, tag, outcome).is_ready() {
             self.lookups.remove(&id);
         }
     }
@@ -129,7 +129,7 @@ fn resolve(meta: &Catalog, name: &TopicName) -> Option<(TopicId, usize)> {
 }
 
 /// The partition's first retained offset.
-pub(super) fn start_of(vnode: &Vnode, chain: Chain<'_>) -> u64 {
+pub(crate) fn start_of(vnode: &Vnode, chain: Chain<'_>) -> u64 {
     let retained = |link: Link| {
         let start = link.partition_offset(vnode.start_of(link.range));
         link.end.is_none_or(|end| start < end).then_some(start)

@@ -2,17 +2,19 @@
 //!
 //! Record timestamps have no order, so only a segment's summary lets the search skip it, or start in its middle.
 //! A sealed segment that has none is scanned, and gets one. Scans decode on the node's thread, so they are paced.
+//! A scan can outlast any timeout, so each search continues from the progress of the last one for the same target.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::task::{Poll, ready};
+use std::time::Duration;
 
 use metadata::vnode::{Command, Segment, Summary};
 use storage::format::batch::Batch;
-use types::{Offset, SegmentId, TopicId, WallTime, limits};
+use types::{Instant, KeySpan, Offset, SegmentId, TopicId, WallTime, limits};
 
 use super::lookup::Outcome;
-use super::projection;
+use super::{projection, start_of};
 use crate::api::kafka::fetch::{Error, Listed};
 use crate::kafka::Deps;
 use crate::payload::{self, MalformedBatch, Projection};
@@ -21,25 +23,58 @@ use crate::runtime::tags::Proposal;
 use crate::runtime::tags::read::TimeOffset;
 
 const PREFIXES_MAX: usize = 4096;
+const SAVED_MAX: usize = 16_384;
+/// How long progress stays usable without a retry.
+const SAVED_AGE_MAX: Duration = Duration::from_secs(600);
 
-/// How far the last scan of each segment without a summary came, with a summary of that part. The retry of a search
-/// that has timed out continues there, and so does the next search of an active segment.
-pub(super) type Prefixes = BTreeMap<SegmentId, (Offset, Summary)>;
+/// How far the last scan of each segment without a summary came, with a summary of that part. It serves searches
+/// for any later time.
+type Prefixes = BTreeMap<SegmentId, (Offset, Summary)>;
+/// A partition, and the timestamp that is sought in it.
+type Key = ((TopicId, u32), Option<u64>);
+
+/// What earlier searches have found out.
+#[derive(Debug, Default)]
+pub(super) struct Cache {
+    prefixes: Prefixes,
+    /// Includes finished searches, because a client that has timed out asks for all its partitions again.
+    saved: BTreeMap<Key, (Instant, Progress)>,
+}
+
+impl Cache {
+    fn save(&mut self, now: Instant, progress: &Progress) {
+        if self.saved.len() >= SAVED_MAX {
+            let mut times = Vec::from_iter(self.saved.values().map(|(at, _)| *at));
+            let median = *times.select_nth_unstable(SAVED_MAX / 2).1;
+            self.saved.retain(|_, (at, _)| *at > median);
+        }
+        self.saved.insert((progress.partition, progress.at), (now, progress.clone()));
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct TimeSearch {
-    partition: (TopicId, u32),
-    /// `None` seeks the largest timestamp, and visits the newest segment first.
-    at: Option<u64>,
-    /// The partition offsets whose segments are still to be considered.
-    unvisited: Range<u64>,
-    scan: Option<Scan>,
-    best: Option<Listed>,
+    progress: Progress,
+    end: u64,
     caller: Caller,
 }
 
+#[derive(Clone, Debug)]
+struct Progress {
+    partition: (TopicId, u32),
+    /// `None` seeks the largest timestamp, and visits the newest segment first.
+    at: Option<u64>,
+    span: KeySpan,
+    /// The partition offsets below `end` whose segments are still to be considered.
+    unvisited: Range<u64>,
+    end: u64,
+    scan: Option<Scan>,
+    best: Option<Listed>,
+    has_passed_loss: bool,
+}
+
 /// The search in one segment.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Scan {
     segment: SegmentId,
     /// Its `from` is the first retained offset of the segment.
@@ -51,40 +86,103 @@ struct Scan {
     /// Covers all of the segment before `unread`, if it has no summary yet.
     summary: Option<Summary>,
     reaches_sealed_end: bool,
+    has_started: bool,
 }
 
 impl TimeSearch {
     /// Searches the offsets below `end`.
-    pub(super) fn new(partition: (TopicId, u32), at: Option<u64>, end: u64, mut caller: Caller) -> Self {
+    pub(super) fn new(
+        deps: &Deps<'_>,
+        cache: &Cache,
+        key: Key,
+        end: u64,
+        mut caller: Caller,
+    ) -> Result<Self, Error> {
         (caller.needs_whole_batches, caller.waits) = (true, false);
-        Self { partition, at, unvisited: 0..end, scan: None, best: None, caller }
+        let (partition, at) = key;
+        let vnode = deps.ctx.meta.state_for(partition.0);
+        let chain = vnode.chain(partition.0, partition.1).ok_or(Error::Unavailable)?;
+        let saved = cache.saved.get(&key).filter(|(at, _)| deps.ctx.rt.now.since(*at) < SAVED_AGE_MAX);
+        let (span, start) = (chain.span(), start_of(vnode, chain));
+        let fresh = Progress {
+            partition,
+            at,
+            span,
+            unvisited: 0..end,
+            end,
+            scan: None,
+            best: None,
+            has_passed_loss: false,
+        };
+        let progress = saved.and_then(|(_, it)| it.clone().resume(span, start)).unwrap_or(fresh);
+        Ok(Self { progress, end, caller })
     }
 
     /// After `Pending`, the caller's tag comes back. `hint` is its result if it comes from `Reader::search`.
     pub(super) fn advance(
         &mut self,
         deps: &mut Deps<'_>,
+        cache: &mut Cache,
+        hint: Option<TimeOffset>,
+    ) -> Poll<Outcome> {
+        let Self { progress, end, caller } = self;
+        let result = progress.advance(deps, &mut cache.prefixes, caller, *end, hint);
+        // An operator may yet restore lost records, which would change the result.
+        if progress.has_passed_loss && matches!(result, Poll::Ready(Ok(_))) {
+            cache.saved.remove(&(progress.partition, progress.at));
+        } else {
+            cache.save(deps.ctx.rt.now, progress);
+        }
+        result
+    }
+}
+
+impl Progress {
+    /// `None` if a split or a deletion may have taken the best record out of the partition.
+    fn resume(mut self, span: KeySpan, start: u64) -> Option<Self> {
+        if let Some(scan) = &mut self.scan {
+            let from = scan.projection.from.max(Offset(start.saturating_sub(scan.projection.base)));
+            scan.projection.from = from;
+            if scan.unread.start < from {
+                (scan.unread.start, scan.summary) = (from, None);
+            }
+        }
+        let is_retained = self.best.is_none_or(|best| best.offset >= start);
+        (self.span == span && is_retained).then_some(self)
+    }
+
+    fn advance(
+        &mut self,
+        deps: &mut Deps<'_>,
         prefixes: &mut Prefixes,
+        caller: &mut Caller,
+        end: u64,
         mut hint: Option<TimeOffset>,
     ) -> Poll<Outcome> {
-        loop {
+        while self.at.is_none() || self.best.is_none() {
             let Some(scan) = &mut self.scan else {
                 self.scan = self.next_scan(deps, prefixes)?;
-                let Some(scan) = &self.scan else { return Poll::Ready(Ok(self.best)) };
-                if let Some((goal, known)) = scan.goal.zip(scan.known) {
-                    let appended = WallTime(goal.saturating_sub(known.lead_ms_max));
-                    let search = Search::new(scan.segment.range, appended, self.caller.ticket);
-                    hint = Some(ready!(deps.reader.search(deps.ctx, deps.writer, search, self.caller.tag))?);
+                match self.scan {
+                    Some(_) => {}
+                    None if self.end < end => (self.unvisited, self.end) = (self.end..end, end),
+                    None => break,
                 }
                 continue;
             };
+            let needs_hint = !scan.has_started && hint.is_none() && !scan.unread.is_empty();
+            if let Some((goal, known)) = scan.goal.zip(scan.known).filter(|_| needs_hint) {
+                let appended = WallTime(goal.saturating_sub(known.lead_ms_max));
+                let search = Search::new(scan.segment.range, appended, caller.ticket);
+                hint = Some(ready!(deps.reader.search(deps.ctx, deps.writer, search, caller.tag))?);
+            }
+            scan.has_started = true;
             // An offset beyond a segment whose summary promises a record comes from a wrong clock.
             if let Some(TimeOffset::At(from)) = hint.take()
                 && (from < scan.unread.end || scan.projection.uses_append_time)
             {
                 scan.unread.start = scan.unread.start.max(from);
             }
-            let progress = scan.read(deps, &mut self.caller, &mut self.best);
+            let progress = scan.read(deps, caller, &mut self.best, &mut self.has_passed_loss);
             if let Some(summary) = scan.summary {
                 if prefixes.len() >= PREFIXES_MAX {
                     prefixes.clear();
@@ -105,6 +203,7 @@ impl TimeSearch {
             }
             self.scan = None;
         }
+        Poll::Ready(Ok(self.best))
     }
 
     /// The next segment that may hold a better record.
@@ -137,6 +236,7 @@ impl TimeSearch {
                 known,
                 summary: (unread.start <= scanned && known.is_none()).then_some(summary),
                 reaches_sealed_end: Some(unread.end) == row.end(),
+                has_started: false,
             })
         });
         Ok(match at {
@@ -168,6 +268,7 @@ impl Scan {
         deps: &mut Deps<'_>,
         caller: &mut Caller,
         best: &mut Option<Listed>,
+        has_passed_loss: &mut bool,
     ) -> Poll<Result<bool, Error>> {
         while !self.unread.is_empty() {
             match ready!(deps.reader.read(
@@ -197,7 +298,10 @@ impl Scan {
                     return Poll::Ready(Err(Error::Storage));
                 }
                 // An operator may yet restore lost records, so they must not be left out of a summary.
-                Found::Gap(gap) => (self.unread.start, self.summary) = (gap.next, None),
+                Found::Gap(gap) => {
+                    *has_passed_loss |= gap.is_loss();
+                    (self.unread.start, self.summary) = (gap.next, None);
+                }
                 Found::End | Found::Replaced | Found::Removed | Found::OverBudget => {
                     return Poll::Ready(Err(Error::Unavailable));
                 }

@@ -16,6 +16,7 @@ mod member;
 #[allow(clippy::unwrap_used)]
 mod tests;
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -109,6 +110,7 @@ impl Classic {
             }
         }
         self.header.partitions.retain(|topic, known| *known > 0 && self.roster.has_topic(topic));
+        self.header.partitions.iter().for_each(|(topic, known)| step.assign(topic, *known));
         step.store();
         let took = step.now.since(self.started_at);
         step.log(Change::Stable { generation: self.generation(), members: self.members.len(), took });
@@ -220,11 +222,14 @@ impl Classic {
         }
         let mut grown = None;
         for (topic, known) in &mut self.header.partitions {
-            if let Some(shape) = step.topics.get(topic).filter(|shape| shape.is_elastic)
-                && std::mem::replace(known, shape.partitions) < shape.partitions
-            {
-                grown = Some(format!("topic {topic}"));
+            let Some(shape) = step.topics.get(topic).filter(|shape| shape.is_elastic) else { continue };
+            match shape.partitions.cmp(known) {
+                Ordering::Greater => grown = Some(format!("topic {topic}")),
+                // The topic may have been recreated.
+                Ordering::Less => step.assign(topic, shape.partitions),
+                Ordering::Equal => {}
             }
+            *known = shape.partitions;
         }
         if let Some(subject) = grown {
             self.rebalance(step, Cause::PartitionsChanged, subject, None);
@@ -314,6 +319,7 @@ impl Classic {
             protocol_type: self.protocol_type(),
             protocol: protocol.cloned().unwrap_or_default(),
             members: members.collect(),
+            ..Description::default()
         }
     }
 }

@@ -49,7 +49,7 @@ impl World {
         if !step.effects.announcements.is_empty() {
             self.group.on_announced(&mut step);
         }
-        let Effects { replies, announcements, must_store, wake_at, changes } = step.effects;
+        let Effects { replies, announcements, must_store, wake_at, changes, .. } = step.effects;
         for (request, reply) in replies.into_iter().chain(announcements) {
             assert_eq!(self.replies.insert(request, reply), None, "a request has one reply");
         }

@@ -54,6 +54,7 @@ impl Consumer {
         let assignor = self.assignor();
         assignor::assign(assignor, &self.header.topics, self.members.values_mut().collect());
         self.header.assignment_epoch = self.header.epoch;
+        self.header.topics.iter().for_each(|(topic, (_, count))| step.assign(topic, *count));
         if partition_count(&self.header.topics) + self.members.len() * self.roster.topics().len()
             > LARGE_GROUP
         {

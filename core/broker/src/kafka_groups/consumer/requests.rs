@@ -66,7 +66,9 @@ impl KafkaGroups {
         name: &GroupName,
         members: &[(Identity, Option<String>)],
     ) -> Result<(), GroupError> {
-        self.ensure_group(ctx, session, name)?;
+        if !self.may_take_part(ctx, session, name) {
+            return Err(GroupError::Denied);
+        }
         self.update_consumers(ctx, name, |group, step| group.leave(step, id, members));
         Ok(())
     }
@@ -96,8 +98,13 @@ impl KafkaGroups {
         name: &GroupName,
     ) -> Result<GroupReply, GroupError> {
         let group = self.consumers(name).ok_or(GroupError::NotFound)?;
-        if !access::may_take_part(ctx, session, name, &group.roster) {
+        if !auth::monitors_group(ctx, session, name.as_bytes())
+            && !access::may_take_part(ctx, session, name, &group.roster)
+        {
             return Err(GroupError::Denied);
+        }
+        if !group.roster.topics().all(|it| auth::can_access_topic(ctx, session, it.as_str().as_bytes())) {
+            return Err(GroupError::TopicDenied);
         }
         Ok(GroupReply::Consumers {
             details: group.details(),

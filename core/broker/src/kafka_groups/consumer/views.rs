@@ -72,6 +72,7 @@ impl Consumer {
             protocol_type: kafka::consumer::PROTOCOL_TYPE.into(),
             protocol: assignor.name().into(),
             members: members.collect(),
+            ..Description::default()
         }
     }
 }

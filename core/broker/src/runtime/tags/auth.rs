@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::api::event::RequestId;
-use crate::api::session::Session;
+use crate::api::session::{Session, Subject};
 
 #[derive(Debug)]
 pub(crate) enum AuthProposal {
@@ -14,6 +14,8 @@ pub(crate) enum AuthProposal {
         user: Arc<str>,
         address: Arc<str>,
     },
+    /// Creates the subject's account or changes its role.
+    Provision(RequestId, Box<Subject>),
     /// Resets the failure count after a successful login.
     LoggedIn {
         id: RequestId,

@@ -27,3 +27,12 @@ pub(crate) enum KafkaGroupsCall {
     /// The change of offsets with this sequence number.
     Commit(u64),
 }
+
+/// The topics on which a census has found positions of a group.
+#[derive(Debug, Default)]
+pub(crate) struct GroupTopics {
+    pub(crate) kafka: Vec<TopicName>,
+    /// Those to which no Kafka client has committed.
+    pub(crate) native: Vec<TopicName>,
+    pub(crate) is_complete: bool,
+}

@@ -104,6 +104,7 @@ fn every_node_reports_that_corrupt_snapshots_left_no_usable_vnode() {
     cluster.wait_until("every node knows", |cluster| {
         cluster.nodes.iter().all(|node| node.node.has_no_usable_vnode())
     });
+    assert!(cluster.nodes.iter().all(|node| node.node.kafka_problem(Duration::MAX).is_some()));
     for node in 0..4 {
         let reply =
             cluster.call(node, wire::Request::Explain(wire::request::Subject::Node { node: id(node) }));

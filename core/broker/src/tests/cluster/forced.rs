@@ -201,6 +201,8 @@ fn kafka_batch_restores_a_pin_that_no_survivor_remembers() {
     disaster.lose(&[disaster.members[2]]);
     disaster.cluster.advance(Duration::from_secs(10));
     assert_eq!(kafka_produce::offset(disaster.call(kafka_produce::numbered(0, &["1"]))), Ok(1));
+    // Native batches lie on both sides of it.
+    disaster.write();
     let survivor = disaster.lose_majority();
     disaster.restart(&disaster.running());
     let kinds = |it: &Disaster| {

@@ -25,6 +25,18 @@ fn cut_off_node_reports_neither_an_end_nor_an_offset_out_of_range() {
 }
 
 #[test]
+fn kafka_port_closes_only_on_a_node_that_stays_apart_from_its_peers() {
+    let closes =
+        |broker: &TestBroker| [4, 5].map(|it| broker.node.kafka_problem(Duration::from_secs(it)).is_some());
+    assert_eq!(closes(&Cluster::with_nodes(1).nodes[0]), [false, false]);
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.isolate(0);
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!(closes(&cluster.nodes[0]), [false, true]);
+    assert_eq!(closes(&cluster.nodes[1]), [false, false]);
+}
+
+#[test]
 fn node_that_has_missed_a_split_serves_no_new_reader_until_it_knows() {
     let mut cluster = Cluster::with_nodes(3);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);

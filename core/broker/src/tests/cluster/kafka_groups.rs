@@ -25,7 +25,7 @@ pub(super) fn coordinator(cluster: &Cluster, group: &str) -> usize {
     cluster.leader(coordinator_vnode(&cluster.nodes[0].node.ctx.meta, &group_name(group))).unwrap()
 }
 
-fn join(member: Identity) -> GroupOp {
+pub(super) fn join(member: Identity) -> GroupOp {
     GroupOp::Join(Join {
         member,
         client: Client::default(),
@@ -140,8 +140,11 @@ fn next_generation_waits_for_an_accepted_commit_without_expiring() {
     let session = broker.session(&user_with(Permissions { admin: true, ..Permissions::default() }));
     let by =
         Committer { member: member.id.clone(), instance: None, generation: 1, knows_member_epochs: false };
-    let ticket =
-        broker.node.kafka_groups.begin_commit(&mut broker.node.ctx, &session, &group_name("g"), &by).unwrap();
+    let ticket = broker
+        .node
+        .kafka_groups
+        .begin_commit(&mut broker.node.ctx, &session, &group_name("g"), &by, &TopicName::new(b"t").unwrap())
+        .unwrap();
     let id = broker.send(request("g", join(member)));
     broker.run_to_idle();
     broker.advance(Duration::from_secs(100));

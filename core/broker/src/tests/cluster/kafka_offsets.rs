@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use peer::Message;
 use wire::request::Subject;
 
-use super::kafka_groups::{ask, coordinator, group_name, request, start_group};
+use super::kafka_groups::{ask, coordinator, group_name, join, request, start_group};
 use super::members::{as_member, fetch_page};
 use super::remote_positions::{OUTSIDER, cluster_with_outsider};
 use super::*;
@@ -34,9 +34,13 @@ fn cluster_with_kafka_port() -> Cluster {
 
 /// Commits `offset` in all four partitions of `t`.
 fn commit_of(group: &str, offset: i64) -> Request {
+    commit_on(topic(), group, offset)
+}
+
+fn commit_on(topic: TopicName, group: &str, offset: i64) -> Request {
     let by = Committer { member: "".into(), instance: None, generation: -1, knows_member_epochs: true };
     let offsets = (0..4).map(|partition| (partition, CommittedOffset::new(offset))).collect();
-    request(group, GroupOp::Commit { by, topic: topic(), offsets })
+    request(group, GroupOp::Commit { by, topic, offsets })
 }
 
 fn commit_offset(cluster: &mut Cluster, group: &str, offset: i64) -> GroupReply {
@@ -180,6 +184,120 @@ fn delayed_commit_does_not_undo_a_deletion() {
     cluster.advance(Duration::from_secs(1));
     assert_eq!(cluster.nodes[node].reply(id), Some(GroupReply::Failed(GroupError::Unavailable).into()));
     assert_eq!(commit_offset(&mut cluster, &group, 3), STORED);
+}
+
+/// Sends a commit of offset 2, and holds back its first or second attempt.
+fn delay_commit(cluster: &mut Cluster, group: &str, attempts: usize) {
+    let node = coordinator(cluster, group);
+    for attempt in 0..attempts {
+        if attempt == 0 {
+            cluster.nodes[node].send(commit_of(group, 2));
+        } else {
+            cluster.release();
+        }
+        cluster.hold(|_, _, message| matches!(message, Message::OffsetCommit(_)));
+        cluster.wait_until("the commit is in flight", |cluster| !cluster.held.is_empty());
+    }
+    cluster.hold = None;
+}
+
+/// Delivers the delayed commit, and returns the offset of partition 0 before and after.
+fn deliver_commit(cluster: &mut Cluster, leader: usize, group: &str) -> [Option<i64>; 2] {
+    let stored = |cluster: &Cluster| {
+        let meta = &cluster.nodes[leader].node.ctx.meta;
+        let (id, _) = meta.topic_by_name(&topic()).unwrap();
+        meta.state_for(id).committed_offset(id, &group_name(group), 0).map(|it| it.offset)
+    };
+    let before = stored(cluster);
+    cluster.release();
+    cluster.advance(Duration::from_millis(500));
+    [before, stored(cluster)]
+}
+
+fn commit_natively(cluster: &mut Cluster, topic: &'static str, group: &str, max: u32) {
+    let cursor = fetch_page(cluster, 0, &Fetch { max, ..fetch(topic) }).cursor;
+    assert_eq!(cluster.call(0, commit(topic, group.to_owned().leak(), &cursor)), Reply::DONE);
+}
+
+#[test]
+fn delayed_commit_undoes_no_later_write() {
+    let (mut cluster, leader, group) = cluster_with_remote_coordinator();
+    let node = coordinator(&cluster, &group);
+    delay_commit(&mut cluster, &group, 1);
+    assert_eq!(commit_offset(&mut cluster, &group, 0), STORED);
+    assert_eq!(deliver_commit(&mut cluster, leader, &group), [Some(0); 2]);
+
+    // As OffsetDelete does, and then as DeleteGroups does where the group has no row.
+    for partitions in [(0..4).collect(), BTreeSet::new()] {
+        delay_commit(&mut cluster, &group, 1);
+        let delete = GroupOp::DeleteOffsets { topic: topic(), partitions };
+        assert_eq!(ask(&mut cluster, node, request(&group, delete)), STORED);
+        assert_eq!(deliver_commit(&mut cluster, leader, &group), [None; 2]);
+    }
+
+    for attempts in [1, 2] {
+        commit_natively(&mut cluster, "t", &group, 1);
+        delay_commit(&mut cluster, &group, attempts);
+        cluster.nodes[node].node.ctx.emit(crate::runtime::InternalEvent::ClientDisconnected(ConnectionId(1)));
+        cluster.advance(Duration::from_millis(200));
+        commit_natively(&mut cluster, "t", &group, 1000);
+        let [native, after] = deliver_commit(&mut cluster, leader, &group);
+        assert!(native > Some(2) && after == native, "{native:?} became {after:?}");
+    }
+
+    let pipelined = [3, 4, 5].map(|offset| cluster.nodes[node].send(commit_of(&group, offset)));
+    pipelined.into_iter().for_each(|id| assert_eq!(cluster.await_reply(node, id), STORED.into()));
+    assert_eq!(offset_in(cluster.call(leader, query(&group, true))), Some(5));
+}
+
+#[test]
+fn empty_group_is_only_for_the_consumers_of_its_topics() {
+    let mut cluster = cluster_with_outsider();
+    let (owner, stranger) = (Permissions::default(), Permissions { produce: true, ..Permissions::default() });
+    assert_eq!(cluster.call(0, create("u")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("u", &["a"])), produced(1));
+    for (user, topic) in [(owner, "t"), (stranger, "u")] {
+        let (username, operation) = (Some(user_with(user).into()), name("consume"));
+        let grant = wire::request::Acl { username, operation, pattern: name(topic) };
+        assert_eq!(cluster.call(0, wire::Request::GrantAcl(grant)), Reply::DONE);
+    }
+    let (node, member) = (coordinator(&cluster, "left"), start_group(&mut cluster, "left"));
+    ask(&mut cluster, node, request("left", GroupOp::Leave(vec![(member, None)])));
+    assert_eq!(commit_offset(&mut cluster, "restored", 1), STORED);
+    assert_eq!(ask(&mut cluster, node, request("restored", GroupOp::Delete)), GroupReply::Done);
+    for (topic, group) in [("t", "native"), ("u", "left"), ("u", "restored")] {
+        commit_natively(&mut cluster, topic, group, 1);
+    }
+    // The next coordinator knows only what was stored.
+    cluster.isolate(node);
+    let next = |it: &Cluster| {
+        (0..3).find(|at| *at != node && it.nodes[*at].node.kafka_groups.epoch(&group_name("left")).is_some())
+    };
+    cluster.wait_until("another node coordinates", |it| next(it).is_some());
+    cluster.advance(Duration::from_secs(5));
+    let node = next(&cluster).unwrap();
+    for group in ["left", "restored", "native"] {
+        let own = commit_on(TopicName::new(b"u").unwrap(), group, 1);
+        for attempt in [request(group, join(Default::default())), own] {
+            let reply = cluster.call_as(node, stranger, attempt);
+            assert_eq!(reply, GroupReply::Failed(GroupError::Denied).into(), "{group}");
+        }
+    }
+    for group in ["left", "restored", "native", "new"] {
+        let pipelined = [2, 3].map(|offset| cluster.nodes[node].send_as(owner, commit_of(group, offset)));
+        pipelined.into_iter().for_each(|id| assert_eq!(cluster.await_reply(node, id), STORED.into()));
+        assert_eq!(offset_in(cluster.call(node, query(group, true))), Some(3));
+    }
+    // A census without answers does not show that a name is free.
+    cluster.hold(|_, _, message| matches!(message, Message::Raft(_) | Message::RaftBulk(_)));
+    let (broker, found) = (&mut cluster.nodes[node], std::sync::Arc::default());
+    let topic = group_name("new").coordinator_topic();
+    let group =
+        (0..9999).map(|it| format!("g{it}")).find(|it| group_name(it).coordinator_topic() == topic).unwrap();
+    let id = broker.send_as(stranger, request(&group, join(Default::default())));
+    let user = user_with(stranger).into();
+    broker.node.ctx.emit(crate::runtime::InternalEvent::GroupTopicsFound(group_name(&group), user, found));
+    assert_eq!(cluster.await_reply(node, id), GroupReply::Failed(GroupError::Unavailable).into());
 }
 
 #[test]

@@ -105,6 +105,23 @@ fn retry_gets_its_original_offset_after_a_failover_and_a_split() {
 }
 
 #[test]
+fn retry_is_recognized_after_many_batches_through_another_node() {
+    for fails_over in [false, true] {
+        let (mut cluster, primary) = with_primary();
+        let node = (primary + 1) % 3;
+        (0..5).for_each(|at| assert!(offset(cluster.call(primary, numbered(at, &["a"]))).is_ok()));
+        if fails_over {
+            cluster.isolate(primary);
+            cluster.advance(Duration::from_secs(10));
+        }
+        (5..35).for_each(|at| assert!(offset(cluster.call(node, numbered(at, &["b"]))).is_ok()));
+        let retries = [0, 4].map(|at| offset(cluster.call(node, numbered(at, &["a"]))));
+        assert_eq!(retries, [Ok(1), Ok(5)]);
+        assert_eq!(offset(cluster.call(node, numbered(0, &["other"]))), Err(Error::WrongSequence));
+    }
+}
+
+#[test]
 fn deposed_primary_does_not_call_the_next_batch_out_of_sequence() {
     let (mut cluster, primary) = with_primary();
     assert_eq!(offset(cluster.call(primary, numbered(0, &["a"]))), Ok(1));

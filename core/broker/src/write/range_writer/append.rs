@@ -134,7 +134,7 @@ impl RangeWriter {
         let append = InFlightAppend { requester, count, bytes, batch, at, records, duplicates: Vec::new() };
         open.in_flight.push_back(append);
         if let Some(sequence) = &sequence {
-            self.producers.on_append((sequence, written.encoding), segment, batch, open.committed_end);
+            self.producers.on_append((sequence, &written, requester), segment, batch, open.committed_end);
         }
         let batch = Batch { header, payload: written.records };
         if header.flags.encoding() == types::Encoding::Kafka {

@@ -9,6 +9,7 @@
 
 mod append;
 mod append_times;
+mod balance;
 mod data_loss;
 mod idempotence;
 mod meter;

@@ -161,7 +161,7 @@ impl RangeWriter {
         self.state = WriterState::Idle;
         if self.waiting.is_empty() {
             self.rolled_at = None;
-        } else if placement::declines_primary(env.ctx, self.id.topic) {
+        } else if placement::declines_primary(env.ctx, self.id.topic) || self.is_yielding(env.ctx) {
             self.hand_back(env);
         } else {
             env.follow_up(self.id, FollowUp::OpenNext);

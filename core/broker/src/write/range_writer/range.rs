@@ -40,6 +40,7 @@ pub(crate) struct RangeWriter {
     pub(crate) producers: Box<ProducerState>,
     /// Write load, for auto split.
     pub(crate) meter: Meter,
+    pub(super) balance: super::balance::Balance,
     pub(super) summary: Option<Box<super::summary::RunningSummary>>,
 }
 
@@ -153,6 +154,7 @@ impl RangeWriter {
             state: WriterState::Idle,
             replica_set: None,
             waiting: VecDeque::new(),
+            balance: Default::default(),
             summary: None,
             appended_at: append_times::recorded_floor(ctx, id),
             paused_at: None,

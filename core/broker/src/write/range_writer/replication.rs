@@ -409,6 +409,7 @@ impl Ranges {
                 self.roll(ctx, *id, SealCause::Moved);
             }
         }
+        self.balance_primaries(ctx, &ids, eligible.len());
         let has_choice = ctx.rt.config.segment_replicas > 1 || ctx.meta.cluster().any_policy_constrains();
         let ids = ids
             .into_iter()

@@ -431,6 +431,7 @@ impl RangeWriter {
             in_flight,
             stored.and_then(|end| if is_quorum { Ok(end) } else { Err(end) }),
         );
+        self.balance.on_sealed(env.ctx.rt.now);
         if let Some(next) = next {
             self.activate_prepared(env, *next);
         } else {

@@ -1,11 +1,11 @@
 //! Kafka's ACL requests, over our grants.
 //!
-//! A grant is coarser than an ACL: one Kafka operation stands for it, and it includes some lesser ones. Those
-//! never create or remove a grant, and succeed only if the grants end up as the request says.
+//! One Kafka operation stands for each grant, which may include others. A lesser operation is one without a grant
+//! of its own. It never creates or removes one, and succeeds only if the grants end up as the request says.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::api::kafka::admin::{Grant, Pattern, Request};
+use broker::api::kafka::admin::{Cluster, Grant, Pattern, Request};
 use broker::api::session::Operation;
 use kafka::messages::create_acls_request::AclCreation;
 use kafka::messages::create_acls_response::AclCreationResult;
@@ -25,12 +25,13 @@ use super::{Call, Failure, RETRY_MS_MAX, ask, bytes, change, deadline, each, ens
 pub(super) const ANY: i8 = 1;
 pub(super) const ALLOW: i8 = 3;
 const WILDCARD: &str = "*";
+const CLUSTER_NAME: &str = "kafka-cluster";
 const USER: &str = "User:";
 
 // Resource types.
 pub(super) const TOPIC: i8 = 2;
-const GROUP: i8 = 3;
-const CLUSTER: i8 = 4;
+pub(super) const GROUP: i8 = 3;
+pub(super) const CLUSTER: i8 = 4;
 
 // Pattern types.
 pub(super) const MATCH: i8 = 2;
@@ -46,12 +47,14 @@ pub(super) const DELETE: i8 = 6;
 pub(super) const ALTER: i8 = 7;
 pub(super) const DESCRIBE: i8 = 8;
 const CLUSTER_ACTION: i8 = 9;
-const DESCRIBE_CONFIGS: i8 = 10;
+pub(super) const DESCRIBE_CONFIGS: i8 = 10;
 const ALTER_CONFIGS: i8 = 11;
-const IDEMPOTENT_WRITE: i8 = 12;
+pub(super) const IDEMPOTENT_WRITE: i8 = 12;
 
 /// What every user may do on the cluster.
 const OPEN_TO_ALL: [i8; 2] = [DESCRIBE_CONFIGS, IDEMPOTENT_WRITE];
+/// What `All` stands for. These include the other operations on topics and groups.
+const WIDEST: [Operation; 4] = [Operation::Produce, Operation::Consume, Operation::Manage, Operation::Group];
 /// Bounds the work of a deletion, which compares each filter with each grant.
 const COMPARISONS_MAX: usize = 1_000_000;
 
@@ -68,6 +71,14 @@ fn meaning(grant: Operation) -> Meaning {
         Operation::Consume => (TOPIC, READ, &[DESCRIBE, DESCRIBE_CONFIGS]),
         Operation::Manage => (TOPIC, DELETE, &[CREATE, ALTER, ALTER_CONFIGS, DESCRIBE, DESCRIBE_CONFIGS]),
         Operation::Group => (GROUP, READ, &[DELETE, DESCRIBE, DESCRIBE_CONFIGS]),
+        Operation::Create => (TOPIC, CREATE, &[]),
+        Operation::Describe => (TOPIC, DESCRIBE, &[]),
+        Operation::DescribeConfigs => (TOPIC, DESCRIBE_CONFIGS, &[]),
+        Operation::DescribeGroup => (GROUP, DESCRIBE, &[]),
+        Operation::DescribeCluster => (CLUSTER, DESCRIBE, &[]),
+        Operation::DescribeGroupConfigs => (GROUP, DESCRIBE_CONFIGS, &[]),
+        Operation::DescribeClusterConfigs => (CLUSTER, DESCRIBE_CONFIGS, &[]),
+        Operation::IdempotentWrite => (CLUSTER, IDEMPOTENT_WRITE, &[]),
     };
     Meaning { resource, operation, includes }
 }
@@ -77,9 +88,10 @@ pub(super) fn topic_operations(grants: impl Iterator<Item = Operation>) -> i32 {
     grants.map(meaning).fold(0, |field, it| field | bits(&[it.operation]) | bits(it.includes))
 }
 
-pub(super) fn cluster_operations(is_admin: bool) -> i32 {
+pub(super) fn cluster_operations(cluster: &Cluster) -> i32 {
     bits(&OPEN_TO_ALL)
-        | if is_admin { bits(&[CREATE, ALTER, DESCRIBE, CLUSTER_ACTION, ALTER_CONFIGS]) } else { 0 }
+        | if cluster.may_describe { bits(&[DESCRIBE]) } else { 0 }
+        | if cluster.is_admin { bits(&[CREATE, ALTER, DESCRIBE, CLUSTER_ACTION, ALTER_CONFIGS]) } else { 0 }
 }
 
 fn bits(operations: &[i8]) -> i32 {
@@ -104,15 +116,15 @@ impl Acl {
         require(acl.host.as_str() == WILDCARD, "An ACL cannot be limited to a host.")?;
         require(!user.is_empty() && user != WILDCARD, "The principal must name one user, as User:NAME.")?;
         require(
-            matches!(resource, TOPIC | GROUP) || resource == CLUSTER && OPEN_TO_ALL.contains(&operation),
-            "Only topics and groups have ACLs. For the cluster, see `malachi user perms`.",
+            matches!(resource, TOPIC | GROUP) || resource == CLUSTER && name == CLUSTER_NAME,
+            "Only topics, groups and the cluster have ACLs.",
         )?;
         // A literal name that ends in a star would otherwise become a prefix.
         let is_name = !name.is_empty() && !name.contains(WILDCARD);
         let pattern = match acl.resource_pattern_type {
-            LITERAL if name == WILDCARD => Pattern::Prefix("".into()),
+            LITERAL if name == WILDCARD || resource == CLUSTER => Pattern::Prefix("".into()),
             LITERAL if is_name => Pattern::Exact(name.into()),
-            PREFIXED if is_name => Pattern::Prefix(name.into()),
+            PREFIXED if is_name && resource != CLUSTER => Pattern::Prefix(name.into()),
             _ => {
                 return Err(Failure::new(
                     ErrorCode::InvalidRequest,
@@ -125,18 +137,18 @@ impl Acl {
 
     /// The grants that this ACL stands for. None for a lesser operation.
     fn grants(&self) -> Vec<Grant> {
-        self.grants_where(|it| it.operation == self.operation || self.operation == ALL)
+        self.grants_where(|it| {
+            meaning(it).operation == self.operation || self.operation == ALL && WIDEST.contains(&it)
+        })
     }
 
     /// The grants that include this lesser operation.
     fn including_grants(&self) -> Vec<Grant> {
-        self.grants_where(|it| it.includes.contains(&self.operation))
+        self.grants_where(|it| meaning(it).includes.contains(&self.operation))
     }
 
-    fn grants_where(&self, fits: impl Fn(Meaning) -> bool) -> Vec<Grant> {
-        let all = Operation::ALL
-            .into_iter()
-            .filter(|it| meaning(*it).resource == self.resource && fits(meaning(*it)));
+    fn grants_where(&self, fits: impl Fn(Operation) -> bool) -> Vec<Grant> {
+        let all = Operation::ALL.into_iter().filter(|it| meaning(*it).resource == self.resource && fits(*it));
         all.map(|operation| Grant { user: self.user.clone(), pattern: self.pattern.clone(), operation })
             .collect()
     }
@@ -147,8 +159,9 @@ impl Acl {
 }
 
 /// The pattern type and the resource name.
-fn kafka_pattern(pattern: &Pattern) -> (i8, &str) {
+fn kafka_pattern(resource: i8, pattern: &Pattern) -> (i8, &str) {
     match pattern {
+        _ if resource == CLUSTER => (LITERAL, CLUSTER_NAME),
         Pattern::Exact(name) => (LITERAL, name),
         Pattern::Prefix(prefix) if prefix.is_empty() => (LITERAL, WILDCARD),
         Pattern::Prefix(prefix) => (PREFIXED, prefix),
@@ -168,17 +181,24 @@ fn matching(filter: &Filter, grants: &BTreeSet<Grant>) -> Result<BTreeSet<Acl>, 
         let Meaning { resource, operation: own, includes } = meaning(grant.operation);
         let operation = if filter.operation == ANY { own } else { filter.operation };
         let acl = Acl { resource, pattern: grant.pattern.clone(), user: grant.user.clone(), operation };
-        let has_all = || operation == ALL && acl.grants().iter().all(|grant| grants.contains(grant));
-        (operation == own || includes.contains(&operation) || has_all()).then_some(acl)
+        let has_all = || {
+            operation == ALL && resource != CLUSTER && acl.grants().iter().all(|grant| grants.contains(grant))
+        };
+        (operation == own || includes.contains(&operation) && acl.grants().is_empty() || has_all())
+            .then_some(acl)
     };
     Ok(grants.iter().filter(|grant| selects(filter, grant)).filter_map(acl).collect())
 }
 
 /// Ignores the operation.
 fn selects(filter: &Filter, grant: &Grant) -> bool {
-    let (pattern_type, name) = kafka_pattern(&grant.pattern);
+    let (pattern_type, name) = kafka_pattern(meaning(grant.operation).resource, &grant.pattern);
     let is_named = |wanted: &str| match &grant.pattern {
-        Pattern::Prefix(prefix) if filter.pattern_type_filter == MATCH => wanted.starts_with(&**prefix),
+        Pattern::Prefix(prefix)
+            if filter.pattern_type_filter == MATCH && meaning(grant.operation).resource != CLUSTER =>
+        {
+            wanted.starts_with(&**prefix)
+        }
         _ => wanted == name,
     };
     [ANY, meaning(grant.operation).resource].contains(&filter.resource_type_filter)
@@ -206,6 +226,15 @@ fn failure(reason: Reason) -> Failure {
         ),
         _ => reason.into(),
     }
+}
+
+/// Fails for a user who may only list them.
+async fn grants_to_change(cx: &Call, users: Option<BTreeSet<String>>) -> Result<BTreeSet<Grant>, Reason> {
+    let grants = ask!(cx, Request::Grants(users), Grants)?;
+    ask!(cx, Request::Cluster(cx.listener), Cluster)?
+        .is_admin
+        .then_some(grants)
+        .ok_or(Reason::PermissionDenied)
 }
 
 /// Grants or revokes what the ACLs stand for, and returns each grant's result.
@@ -246,7 +275,7 @@ pub(in crate::kafka) async fn describe_acls(cx: &Call, request: DescribeAclsRequ
     };
     let acls = Vec::from_iter(acls.unwrap_or_default());
     let resources = acls.chunk_by(|a, b| a.resource == b.resource && a.pattern == b.pattern).map(|acls| {
-        let (pattern_type, name) = kafka_pattern(&acls[0].pattern);
+        let (pattern_type, name) = kafka_pattern(acls[0].resource, &acls[0].pattern);
         DescribeAclsResource::default()
             .with_resource_type(acls[0].resource)
             .with_resource_name(kafka::string(name))
@@ -268,7 +297,7 @@ pub(in crate::kafka) async fn create_acls(cx: &Call, request: CreateAclsRequest)
     let grants = acls.iter().flatten().flat_map(Acl::grants).collect();
     let applied = apply(cx, grants, wire::Request::GrantAcl).await;
     let users = acls.iter().flatten().map(|acl| acl.user.to_string()).collect();
-    let existing = ask!(cx, Request::Grants(Some(users)), Grants);
+    let existing = grants_to_change(cx, Some(users)).await;
     let outcome = |acl: Acl| {
         let grants = acl.grants();
         if !grants.is_empty() {
@@ -276,11 +305,10 @@ pub(in crate::kafka) async fn create_acls(cx: &Call, request: CreateAclsRequest)
         }
         let existing = existing.as_ref().map_err(|reason| failure(*reason))?;
         ensure(
-            acl.resource == CLUSTER || acl.including_grants().iter().any(|grant| existing.contains(grant)),
+            acl.including_grants().iter().any(|grant| existing.contains(grant)),
             ErrorCode::InvalidRequest,
-            "This operation cannot be allowed by itself. On a topic, Read includes Describe and \
-             DescribeConfigs, Write also Create, and Delete also Alter and AlterConfigs. On a group, Read \
-             includes the rest.",
+            "This operation cannot be allowed by itself. On a topic, Delete includes Alter and \
+             AlterConfigs. On a group, Read includes Delete. For the cluster, see `malachi user perms`.",
         )
     };
     let results = acls.into_iter().map(|acl| {
@@ -292,7 +320,7 @@ pub(in crate::kafka) async fn create_acls(cx: &Call, request: CreateAclsRequest)
 
 pub(in crate::kafka) async fn delete_acls(cx: &Call, request: DeleteAclsRequest) -> DeleteAclsResponse {
     let filters = request.filters;
-    let existing = ask!(cx, Request::Grants(users_of(&filters)), Grants);
+    let existing = grants_to_change(cx, users_of(&filters)).await;
     let matched = Vec::from_iter(filters.iter().map(|filter| match &existing {
         Ok(grants) if grants.len() * filters.len() > COMPARISONS_MAX => Err(failure(Reason::Unsupported)),
         Ok(grants) => matching(filter, grants),
@@ -303,12 +331,13 @@ pub(in crate::kafka) async fn delete_acls(cx: &Call, request: DeleteAclsRequest)
     let outcome = |acl: &Acl| {
         let grants = [acl.grants(), acl.including_grants()].concat();
         let results: Vec<_> = grants.iter().filter_map(|grant| applied.get(grant).cloned()).collect();
-        let message = "This operation is part of the user's Read, Write or Delete. Remove that instead.";
+        let message = "This operation is part of the user's Read or Delete. Remove that instead.";
         ensure(!results.is_empty(), ErrorCode::InvalidRequest, message)?;
         results.into_iter().collect::<Result<(), Failure>>()
     };
     let entry = |acl: &Acl| {
-        let ((code, message), (pattern_type, name)) = (status(&outcome(acl)), kafka_pattern(&acl.pattern));
+        let ((code, message), (pattern_type, name)) =
+            (status(&outcome(acl)), kafka_pattern(acl.resource, &acl.pattern));
         DeleteAclsMatchingAcl::default()
             .with_error_code(code)
             .with_error_message(message)

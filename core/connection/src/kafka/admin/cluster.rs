@@ -41,7 +41,7 @@ pub(in crate::kafka) async fn describe_cluster(
     (response.error_code, response.error_message) = status(&cluster);
     let Ok(cluster) = cluster else { return response };
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = acls::cluster_operations(cluster.is_admin);
+        response.cluster_authorized_operations = acls::cluster_operations(&cluster);
     }
     let brokers = cluster.brokers.into_values().map(|broker| {
         DescribeClusterBroker::default()

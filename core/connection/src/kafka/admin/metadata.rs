@@ -45,7 +45,7 @@ pub(in crate::kafka) async fn metadata(
         .with_cluster_id(Some(super::cluster::cluster_id(cx)))
         .with_controller_id(BrokerId(cluster.local));
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = acls::cluster_operations(cluster.is_admin);
+        response.cluster_authorized_operations = acls::cluster_operations(&cluster);
     }
     let with_operations = request.include_topic_authorized_operations;
     let topics = move || found.into_iter().map(|it| describe(&cluster, it, with_operations)).collect();

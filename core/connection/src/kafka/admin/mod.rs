@@ -65,7 +65,7 @@ impl From<Reason> for Failure {
         let code = match reason {
             Reason::PermissionDenied => {
                 let message =
-                    "Seeing a topic needs any grant on it, and changing it `manage` (Kafka's Delete).";
+                    "A grant on this topic is missing. Changing it needs `manage` (Kafka's Delete).";
                 return Self::new(ErrorCode::TopicAuthorizationFailed, message);
             }
             Reason::NoSuchTopic => ErrorCode::UnknownTopicOrPartition,

@@ -18,7 +18,8 @@ use kafka::messages::*;
 use kafka::{Uuid, string};
 
 use super::acls::{
-    ALL, ALLOW, ALTER, ANY, CREATE, DELETE, DESCRIBE, LITERAL, MATCH, PREFIXED, READ, TOPIC, WRITE,
+    ALL, ALLOW, ALTER, ANY, CLUSTER, CREATE, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP, IDEMPOTENT_WRITE,
+    LITERAL, MATCH, PREFIXED, READ, TOPIC, WRITE,
 };
 use super::configs::{APPEND, BROKER, SET, SUBTRACT};
 use crate::kafka::testing::Broker;
@@ -187,7 +188,8 @@ fn automatic_creation_needs_the_setting_the_flag_and_the_permission() {
     assert_eq!(client.find("__consumer_offsets", NO_ID, true).error_code, unknown);
     assert_eq!(client.find("a b", NO_ID, true).error_code, InvalidTopicException.code());
     assert_eq!(client.login("nobody").find("t", NO_ID, true).error_code, TopicAuthorizationFailed.code());
-    assert_eq!(client.login("consumer").find("t", NO_ID, true).error_code, unknown);
+    assert_eq!(client.login("consumer").find("t", NO_ID, true).error_code, TopicAuthorizationFailed.code());
+    assert_eq!(client.find("t", NO_ID, false).error_code, unknown);
     assert_eq!(client.login("producer").find("t", NO_ID, true).partitions.len(), 3);
 }
 
@@ -266,7 +268,8 @@ fn acl_that_no_grant_can_express_is_refused() {
             acl(PREFIXED, "*", READ),
             acl(MATCH, "t", READ),
         ],
-        [DESCRIBE, CREATE, ALTER, ANY].map(|operation| acl(LITERAL, "t", operation)).to_vec(),
+        [ALTER, ANY].map(|operation| acl(LITERAL, "t", operation)).to_vec(),
+        [ALL, ALTER].map(|it| acl(LITERAL, "kafka-cluster", it).with_resource_type(CLUSTER)).to_vec(),
     ] {
         assert_eq!(client.allow(&refused), vec![InvalidRequest.code(); refused.len()], "{refused:?}");
     }
@@ -280,14 +283,56 @@ fn producer_and_consumer_acls_come_and_go_independently() {
     let (mut client, producer) = (Client::start(false), [DESCRIBE, CREATE, WRITE]);
     assert_eq!(client.allow(&producer.map(|it| acl(PREFIXED, "t", it))), [0; 3]);
     assert_eq!(client.allow(&[DESCRIBE, READ].map(|it| acl(PREFIXED, "t", it))), [0; 2]);
-    assert_eq!(client.revoke("tt", &[CREATE, ALL]), [InvalidRequest.code()]);
+    assert!(client.revoke("tt", &[DESCRIBE_CONFIGS, ALL]).is_empty());
     assert!(client.revoke("u", &[ANY]).is_empty());
-    assert_eq!(client.acls(), Ok(vec![READ, WRITE]));
+    assert_eq!(client.acls(), Ok(vec![READ, WRITE, CREATE, DESCRIBE]));
     assert_eq!(client.revoke("tt", &producer), [0; 3]);
     assert_eq!(client.allow(&[acl(LITERAL, "*", ALL)]), [0]);
     assert_eq!(client.acls(), Ok(vec![READ, WRITE, DELETE, READ]));
+    assert_eq!(client.revoke("tt", &[ALTER]), [InvalidRequest.code()]);
     assert_eq!(client.revoke("tt", &[ALL]), [0]);
     assert_eq!(client.acls(), Ok(vec![READ]));
+}
+
+#[test]
+fn narrow_acl_is_listed_and_removed_as_it_was_added_and_allows_nothing_else() {
+    let mut client = Client::start(false);
+    client.create(topic("t"));
+    for (resource, name, operation, allows) in [
+        (TOPIC, "t", DESCRIBE, "topics"),
+        (TOPIC, "t", DESCRIBE_CONFIGS, "settings"),
+        (TOPIC, "u", CREATE, "create"),
+        (GROUP, "t", DESCRIBE, ""),
+        (GROUP, "t", DESCRIBE_CONFIGS, ""),
+        (CLUSTER, "kafka-cluster", DESCRIBE, "acls"),
+        (CLUSTER, "kafka-cluster", DESCRIBE_CONFIGS, ""),
+        (CLUSTER, "kafka-cluster", IDEMPOTENT_WRITE, ""),
+    ] {
+        assert_eq!(client.allow(&[acl(LITERAL, name, operation).with_resource_type(resource)]), [0]);
+        assert_eq!(client.acls(), Ok(vec![operation]));
+        let mut filter = DeleteAclsFilter::default().with_principal_filter(None).with_host_filter(None);
+        (filter.resource_type_filter, filter.resource_name_filter) = (resource, Some(string(name)));
+        (filter.pattern_type_filter, filter.operation, filter.permission_type) = (LITERAL, operation, ALLOW);
+        let remove = DeleteAclsRequest::default().with_filters(vec![filter]);
+        let of_topic =
+            DescribeConfigsResource::default().with_resource_type(TOPIC).with_resource_name(string("t"));
+        let settings = DescribeConfigsRequest::default().with_resources(vec![of_topic]);
+        client.login("nobody");
+        for (what, is_allowed) in [
+            ("topics", !client.list().is_empty()),
+            ("topics", client.find("t", NO_ID, false).error_code == 0),
+            ("settings", client.call(4, settings).results[0].error_code == 0),
+            ("create", client.create(topic("u")).error_code == 0),
+            ("acls", client.acls().is_ok()),
+            ("grow", client.grow("t", 9) == 0),
+            ("grant", client.allow(&[acl(LITERAL, "t", READ)]) == [0]),
+            ("revoke", client.call(3, remove.clone()).filter_results[0].error_code == 0),
+        ] {
+            assert_eq!(is_allowed, what == allows, "{what} with {operation} on {resource}");
+        }
+        client.login("admin").call(3, remove);
+        assert_eq!(client.acls(), Ok(vec![]));
+    }
 }
 
 #[test]

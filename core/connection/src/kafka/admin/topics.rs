@@ -70,7 +70,7 @@ async fn create_topic(
         Reason::TopicDeleting => taken("is marked for deletion"),
         Reason::PermissionDenied => Failure::new(
             ErrorCode::TopicAuthorizationFailed,
-            "Creating a topic needs the grant `produce` (Kafka's Write) or `manage` (Kafka's Delete). Only \
+            "Creating a topic needs `create`, `produce` (Kafka's Write) or `manage` (Kafka's Delete). Only \
              `manage` allows cleanup.policy=compact, retention that is unlimited or above the default, and \
              settings that Kafka lacks. See `malachi acl grant`.",
         ),

@@ -140,3 +140,18 @@ fn group_changes_its_protocol_only_while_empty() {
     broker.advance(Duration::from_secs(11));
     assert_eq!(call(broker, "admin", 1, join()).error_code, 0);
 }
+
+#[test]
+fn description_needs_the_group_and_its_topics() {
+    let broker = &mut Broker::start();
+    create(broker, "t");
+    call(broker, "consumer", 1, join());
+    for (operation, error) in
+        [("describe_group", ErrorCode::TopicAuthorizationFailed.code()), ("describe", 0)]
+    {
+        let [username, operation, pattern] =
+            ["nobody", operation, "*"].map(|it| Some(bytes::Bytes::from(it)));
+        broker.native(wire::Request::GrantAcl(wire::request::Acl { username, operation, pattern }));
+        assert_eq!(description(broker, "nobody").error_code, error);
+    }
+}

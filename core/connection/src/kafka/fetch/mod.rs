@@ -116,6 +116,9 @@ fn deliver(cx: &Call, topic: &mut Topic, asked: &FetchPartition, result: Convert
     let partition = asked.partition.cast_unsigned();
     let (data, Served { mut parts, count, end }) = result.map_err(|error| {
         topic.on_error(partition, error);
+        if error == Error::Split {
+            cx.report_split(&topic.name, partition);
+        }
         match error {
             Error::Storage if cx.version < STORAGE_ERROR_VERSION => ErrorCode::NotLeaderOrFollower,
             error => code_of(error),

@@ -4,6 +4,7 @@
 //! - Responses leave in the order of their requests.
 //! - Only consecutive Produce or OffsetCommit requests overlap, and one starts only after its predecessor has
 //!   sent all its changes to the node. Every other request sees the effects of all earlier ones.
+//! - A Metadata request that waits for earlier produces does not hold up later ones.
 //! - Before a login, only ApiVersions and SASL requests are decoded, and nothing reaches the node.
 //! - No request starts once the connection has a cause to close.
 

@@ -121,10 +121,14 @@ impl<H: Host> Connection<H> {
     fn may_decode(&mut self, frame: &mut Frame, is_produce: bool) -> bool {
         let has_room =
             self.tasks.len().max(self.sent.len()) < IN_FLIGHT_MAX && self.task_bytes < IN_FLIGHT_BYTES_MAX;
+        let may_follow = |key| match key {
+            ApiKey::Produce | ApiKey::Metadata => is_produce || has_key(&frame.body, ApiKey::Metadata),
+            _ => has_key(&frame.body, key),
+        };
         let has_turn = self
             .tasks
             .back()
-            .is_none_or(|last| has_key(&frame.body, last.header.key) && last.allows_overlap && has_room);
+            .is_none_or(|last| may_follow(last.header.key) && last.allows_overlap && has_room);
         if !has_turn || !self.backlog.is_empty() {
             return false;
         }

@@ -67,6 +67,8 @@ impl<H: Host> Connection<H> {
             mailbox: self.mailbox.clone(),
             response_memory: self.host.response_memory(),
         };
+        // It runs once it is the first, so that its answer is fresh. Later produces need not wait for that.
+        let is_deferred = header.key == ApiKey::Metadata && !self.tasks.is_empty();
         self.task_bytes += frame.body.len();
         self.tasks.push_back(Task {
             header,
@@ -74,13 +76,15 @@ impl<H: Host> Connection<H> {
             frame_bytes: frame.body.len(),
             is_silent: matches!(&request, Request::Produce(produce) if produce.acks == 0),
             progress: Progress::Running(dispatch::start(call, request)),
-            allows_overlap: false,
+            allows_overlap: is_deferred,
             was_denied: false,
             prepaid_bytes: frame.body.len(),
             _request_memory: frame.memory,
             reply_memory: Charge::default(),
         });
-        self.poll_task(self.first_task + self.tasks.len() as u64 - 1);
+        if !is_deferred {
+            self.poll_task(self.first_task + self.tasks.len() as u64 - 1);
+        }
     }
 
     fn index_of(&self, task: u64) -> Option<usize> {
@@ -132,6 +136,9 @@ impl<H: Host> Connection<H> {
             }
             Effect::Produced { topic, records, bytes } => self.host.on_produced(&topic, records, bytes),
             Effect::Consumed { topic, records, bytes } => self.host.on_consumed(&topic, records, bytes),
+            Effect::Split { topic, partition, client_id } => {
+                self.host.on_split(&topic, partition, &client_id)
+            }
         }
     }
 
@@ -139,13 +146,14 @@ impl<H: Host> Connection<H> {
         let Some(task) = self.tasks.pop_front() else { return };
         let Progress::Done(body) = task.progress else { panic!("the first task is still running") };
         self.first_task += 1;
+        self.mailbox.lock().set_first(self.first_task, !self.tasks.is_empty());
         self.task_bytes -= task.frame_bytes;
         if task.was_denied {
             self.host.on_denied(task.frame_bytes);
         }
         merge(&mut self.unsent, task.reply_memory);
         if let Body::Hangup(reason) = body {
-            return self.close(Close::Stopped(reason));
+            return self.abort(Close::Stopped(reason));
         }
         if !task.is_silent {
             return self.respond(&task.header, body, task.received_at);

@@ -183,14 +183,47 @@ fn produce() -> ProduceRequest {
     produce_of(1, Codec::None)
 }
 
+fn numbered(base_sequence: i32) -> ProduceRequest {
+    let (mut request, producer) = (produce(), Some(Producer { id: 7, epoch: 0, base_sequence }));
+    let batch = client::batch(&[Record::new(1, None, None)], Codec::None, producer);
+    request.topic_data[0].partition_data[0].records = Some(batch);
+    request
+}
+
+#[test]
+fn acknowledgements_leave_no_gap_whatever_the_order_of_the_replies() {
+    let mut client = Client::logged_in(None);
+    // Batch 3 follows the retry of 0, as when Java has not yet read the responses to 1 and 2.
+    [0, 1, 2, 0, 3, 1, 2, 3].into_iter().for_each(|at| client.send(9, numbered(at)));
+    (1..8).rev().for_each(|index| client.store(index));
+    client.reply(0, Produced::Appended(vec![Err(Error::Unknown(Reason::NoQuorum))]).into());
+    let acknowledged = take_frames(&mut client.connection).into_iter().map(|frame| {
+        client::response::<ProduceRequest>(9, frame).unwrap().1.responses[0].partition_responses[0].error_code
+            == 0
+    });
+    assert_eq!(Vec::from_iter(acknowledged), [false, false, false, true, false, true, true, true]);
+}
+
+#[test]
+fn metadata_request_behind_a_produce_does_not_hold_up_the_next() {
+    let mut client = Client::logged_in(None);
+    client.send(9, produce());
+    client.send(1, kafka::messages::MetadataRequest::default());
+    client.send(9, produce());
+    client.store(1);
+    assert_eq!((client.asked.len(), client.answered()), (2, vec![]));
+    client.store(0);
+    assert_eq!((client.asked.len(), client.answered()), (3, vec![1]));
+    client.reply(2, Reply::Failed(Reason::Unavailable));
+    assert!(client.answered().is_empty(), "the client would take the last response for the missing one");
+    assert_eq!(client.connection.exit(), Some(Close::Stopped(Reason::Unavailable)));
+}
+
 #[test]
 fn stored_batch_is_not_acknowledged_before_its_predecessor() {
     let mut client = Client::logged_in(None);
     let mut is_acknowledged = |base_sequence, is_stored| {
-        let (mut request, producer) = (produce(), Some(Producer { id: 7, epoch: 0, base_sequence }));
-        let batch = client::batch(&[Record::new(1, None, None)], Codec::None, producer);
-        request.topic_data[0].partition_data[0].records = Some(batch);
-        client.send(9, request);
+        client.send(9, numbered(base_sequence));
         let index = client.asked.len() - 1;
         if is_stored {
             client.store(index);

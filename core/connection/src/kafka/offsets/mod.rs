@@ -8,6 +8,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use broker::api::kafka::fetch::Request::Resolve;
 use broker::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply, GroupRequest, Request};
 use broker::api::kafka::offsets::{CommittedOffset, Selection};
 use futures_util::future::join_all;
@@ -93,13 +94,16 @@ async fn change(
     op: impl FnOnce(TopicName) -> GroupOp,
 ) -> Result<u32, i16> {
     let topic = TopicName::new(topic.as_bytes()).map_err(|_| code(GroupError::UnknownPartition))?;
-    let request = GroupRequest { group: group.0.clone().into_bytes(), op: op(topic) };
+    let request = GroupRequest { group: group.0.clone().into_bytes(), op: op(topic.clone()) };
     match cx.send(Request::Group(request)).await {
         Ok(GroupReply::OffsetsChanged { partitions }) => Ok(partitions),
         Ok(other) => Err(code_of(&other)),
         // Kafka tells which of the two permissions is missing.
         Err(Reason::PermissionDenied) => Err(match fetch::read(cx, group, Some(Selection::new())).await {
-            Ok(_) => ErrorCode::TopicAuthorizationFailed.code(),
+            Ok(_) => match cx.send(Resolve { topic, partition: 0 }).await {
+                Err(Reason::PermissionDenied) => ErrorCode::TopicAuthorizationFailed.code(),
+                _ => code(GroupError::Denied),
+            },
             Err(error) => code(error),
         }),
         Err(_) => Err(code(GroupError::Unavailable)),
@@ -164,7 +168,14 @@ pub(super) async fn delete_groups(cx: &Call, request: DeleteGroupsRequest) -> De
 /// Deletes the group on each of its topics as a native client would, and then at the coordinator. A retry
 /// finishes a deletion that has failed halfway.
 async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
-    check_deletion(cx, group, None).await?;
+    let used = check_deletion(cx, group, None).await?;
+    // A first commit that is still in flight has no row yet, so the search below would miss its topic.
+    let fence = |topic| GroupOp::DeleteOffsets { topic, partitions: BTreeSet::new() };
+    let fenced = join_all(used.iter().map(|topic| change(cx, group, topic.as_str(), fence))).await;
+    let retriable = [GroupError::NotCoordinator, GroupError::Unavailable];
+    if let Some(error) = retriable.into_iter().find(|it| fenced.contains(&Err(code(*it)))) {
+        return Err(error);
+    }
     let fetched = fetch::read(cx, group, None).await?;
     if !fetched.hidden.is_empty() {
         return Err(GroupError::Denied);
@@ -188,13 +199,18 @@ async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
 }
 
 /// Fails unless the group exists, and is empty or has members of the `tolerated` protocol type.
-async fn check_deletion(cx: &Call, group: &GroupId, tolerated: Option<&str>) -> Result<(), GroupError> {
+/// Returns the topics that it has used.
+async fn check_deletion(
+    cx: &Call,
+    group: &GroupId,
+    tolerated: Option<&str>,
+) -> Result<BTreeSet<TopicName>, GroupError> {
     match native_groups::describe_group(cx, group).await {
         GroupReply::Failed(error) => Err(error),
         GroupReply::Described { description: it, .. }
             if it.members.is_empty() || tolerated == Some(&it.protocol_type) =>
         {
-            Ok(())
+            Ok(it.used_topics)
         }
         _ => Err(GroupError::NonEmpty),
     }

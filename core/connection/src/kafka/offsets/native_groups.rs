@@ -77,6 +77,7 @@ fn description(members: &BTreeMap<MemberName, Selection>) -> Description {
         protocol_type: consumer::PROTOCOL_TYPE.into(),
         protocol: NATIVE.into(),
         members: members.collect(),
+        ..Description::default()
     }
 }
 

@@ -220,6 +220,19 @@ fn deletion_covers_all_topics_and_groups_with_only_offsets_and_frees_the_name() 
 }
 
 #[test]
+fn deletion_stores_a_fence_on_a_topic_whose_first_commit_may_be_in_flight() {
+    let mut client = Client::start();
+    // The row is gone, as if the commit had not arrived yet.
+    client.commit("g", "t", 1);
+    client.broker.native(Native::DeleteGroup { topic: name("t"), group: name("g"), force: false });
+    let export = || Native::Backup(wire::backup::Request::Export { topic: "t".into() });
+    let before = client.broker.native(export());
+    assert_eq!(client.broker.native(export()), before);
+    assert_eq!(client.delete("g"), 0);
+    assert_ne!(client.broker.native(export()), before);
+}
+
+#[test]
 fn offsets_need_access_to_the_topic_and_deletions_need_a_grant() {
     let [topic, group] =
         [ErrorCode::TopicAuthorizationFailed, ErrorCode::GroupAuthorizationFailed].map(|it| it.code());

@@ -67,6 +67,8 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         responses.push(response);
     }
     cx.allow_overlap();
+    // The node replies in any order, but a batch's result depends on that of its predecessor.
+    cx.await_turn().await;
     for (index, reply, append) in appends {
         produce.finish(append, reply.await, &mut responses[index]).await;
     }
@@ -176,9 +178,18 @@ impl Produce<'_> {
                 Err(reason) => Err(Refusal::Node(Error::Transient(*reason))),
             };
             if let Some(sequence) = batch.sequence {
-                let is_retried = result.is_err_and(|refusal| refusal.code().is_retriable());
-                if self.cx.state(|it| it.unacknowledged.on_result(&topic, partition, sequence, is_retried)) {
-                    result = result.and(Err(Refusal::Node(Error::Unknown(Reason::Unavailable))));
+                let next = match result {
+                    Ok(_) => Some(sequence.kafka_next(batch.count)),
+                    Err(refusal) => refusal.code().is_retriable().then_some(sequence.first),
+                };
+                if self.cx.state(|it| it.unacknowledged.on_result(&topic, partition, sequence, next)) {
+                    result = Err(match result {
+                        Ok(_) => Refusal::Node(Error::Unknown(Reason::Unavailable)),
+                        Err(Refusal::Node(Error::WrongSequence)) => {
+                            Refusal::Node(Error::Transient(Reason::OutOfOrder))
+                        }
+                        Err(refusal) => refusal,
+                    });
                 }
             }
             match result {

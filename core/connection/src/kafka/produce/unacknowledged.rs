@@ -26,17 +26,18 @@ pub(in crate::kafka) struct Unacknowledged(BTreeMap<(ProducerId, u32, TopicName)
 
 struct Sent {
     last: ProducerSequence,
-    /// Whether the latest result was one that the producer retries.
-    has_failed: bool,
+    /// The lowest sequence number that the results so far have left unacknowledged.
+    next: Option<u32>,
 }
 
 impl Unacknowledged {
     /// Sets `sequence.after`.
     pub(super) fn on_send(&mut self, topic: &TopicName, partition: u32, sequence: &mut ProducerSequence) {
         let key = (sequence.producer, partition, topic.clone());
-        let has_failed = self.0.get(&key).is_some_and(|it| it.has_failed);
-        let last = self.0.insert(key, Sent { last: *sequence, has_failed }).map(|it| it.last);
-        sequence.after = match last.filter(|last| last.epoch == sequence.epoch) {
+        let sent = self.0.get(&key).filter(|it| it.last.epoch == sequence.epoch);
+        let (last, next) = (sent.map(|it| it.last), sent.and_then(|it| it.next));
+        self.0.insert(key, Sent { last: *sequence, next });
+        sequence.after = match last {
             // They need not be adjacent: Java sends new batches between its retries.
             Some(last) => last.kafka_precedes(sequence.first).then_some(last.first),
             None => (sequence.first > 0).then_some(ProducerSequence::KAFKA_UNSEEN),
@@ -46,21 +47,27 @@ impl Unacknowledged {
         }
     }
 
-    /// Returns whether the batch must fail even if it is stored.
+    /// Takes the results in the order of the sends. Returns whether the batch must fail even if it is stored.
+    ///
+    /// `next` is where the producer continues after this result, or `None` if it gives the batch up.
     pub(super) fn on_result(
         &mut self,
         topic: &TopicName,
         partition: u32,
         sequence: ProducerSequence,
-        is_retried: bool,
+        next: Option<u32>,
     ) -> bool {
         let key = (sequence.producer, partition, topic.clone());
-        let Some(sent) = self.0.get_mut(&key) else { return false };
-        let follows_failure = sent.has_failed && sequence.after.is_some();
-        sent.has_failed = is_retried || follows_failure;
-        if !sent.has_failed && (sent.last.epoch, sent.last.first) == (sequence.epoch, sequence.first) {
+        let Some(sent) = self.0.get_mut(&key).filter(|it| it.last.epoch == sequence.epoch) else {
+            return false;
+        };
+        if sequence.after.is_some() && sent.next.is_some_and(|next| next != sequence.first) {
+            return true;
+        }
+        sent.next = next;
+        if sent.last.first == sequence.first && next != Some(sequence.first) {
             self.0.remove(&key);
         }
-        follows_failure
+        false
     }
 }

@@ -52,11 +52,16 @@ fn former_process_cannot_change_the_kafka_address() {
 fn addresses_and_manage_grants_need_version_3() {
     let (mut cluster, manage) = (three_nodes(Version(2)), grant("ann", Operation::Manage, "a*"));
     assert_refused(&mut cluster, &advertise(2), Refusal::UnknownCommand);
-    assert_refused(&mut cluster, &manage, Refusal::UnknownCommand);
+    for operation in &Operation::ALL[3..] {
+        assert_refused(&mut cluster, &grant("ann", *operation, "*"), Refusal::UnknownCommand);
+    }
     run(&mut cluster, &Command::Upgrade { to: Version::V3 });
     run(&mut cluster, &manage);
     let cluster = Cluster::decode_snapshot(cluster.encode_snapshot()).unwrap();
-    assert_eq!(Operation::ALL.map(|it| cluster.is_granted("ann", it, "ab")), [false, false, false, true]);
+    assert_eq!(
+        Operation::ALL.map(|it| cluster.is_granted("ann", it, "ab")),
+        Operation::ALL.map(|it| it == Operation::Manage)
+    );
 }
 
 #[test]

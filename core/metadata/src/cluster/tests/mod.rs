@@ -102,11 +102,20 @@ fn names_follow_the_allow_list() {
     for good in ["a", "ann@example.com", "spiffe://example/app+1-2_3", &"x".repeat(128)] {
         assert!(matches!(run(&mut cluster, &create(good, 1)), Reply::UserCreated { .. }), "{good}");
     }
-    for bad in ["", "a b", "a\n", "\u{e9}", "a;b", &"x".repeat(129)] {
+    for bad in ["", "a b", "a\n", "\u{e9}", "*", &"x".repeat(129)] {
         assert_refused(&mut cluster, &create(bad, 1), Refusal::InvalidUserName);
         assert_refused(&mut cluster, &grant(bad, Operation::Produce, "t"), Refusal::InvalidUserName);
         assert_refused(&mut cluster, &failure(bad, "::1", 1), Refusal::InvalidUserName);
         assert_refused(&mut cluster, &change_password(bad, "x", 1), Refusal::NoSuchUser);
+    }
+}
+
+#[test]
+fn names_with_other_punctuation_need_version_3() {
+    let name = "auth0|123";
+    for command in [create(name, 1), grant(name, Operation::Produce, "t"), failure(name, "::1", 1)] {
+        assert_refused(&mut Cluster::new(Version(2)), &command, Refusal::UnknownCommand);
+        assert!(!matches!(run(&mut Cluster::new(Version::V3), &command), Reply::Refused(_)));
     }
 }
 

@@ -217,6 +217,21 @@ fn recovery_redoes_a_lost_pin_but_keeps_an_unpin() {
 }
 
 #[test]
+fn topic_that_may_have_lost_its_pin_stays_elastic_and_is_searched_whole() {
+    for is_split in [false, true] {
+        let mut vnode = Vnode::new(Version::V3);
+        run(&mut vnode, &create("orders", TOPIC, 16));
+        if is_split {
+            run(&mut vnode, &Command::SplitByLoad { range: id(0) });
+        }
+        assert!(vnode.allow_for_lost_pin(TOPIC).is_some());
+        let decoded = Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap();
+        let topic = decoded.topic(TOPIC).unwrap();
+        assert_eq!((topic.kind(), topic.has_unrouted_keys()), (TopicKind::Elastic, is_split));
+    }
+}
+
+#[test]
 fn mutated_snapshot_of_a_fixed_topic_is_refused_or_usable() {
     let good = fixed(3).encode_snapshot();
     for (at, flip) in (0..good.len()).flat_map(|at| [1, 2, 0x80].map(|flip| (at, flip))) {

@@ -23,7 +23,12 @@ fn change_at(
     to: Option<CommittedOffset>,
 ) -> Result<(), Refusal> {
     let order = CommitOrder { coordinator_epoch: order.0, sequence: order.1 };
-    let kafka = Some(Box::new(OffsetChanges { order, offsets: [(partition, to)].into() }));
+    let replaces = Some(vnode.native_offsets(TOPIC, &g()));
+    apply_changes(vnode, OffsetChanges { order, offsets: [(partition, to)].into(), replaces })
+}
+
+fn apply_changes(vnode: &mut Vnode, changes: OffsetChanges) -> Result<(), Refusal> {
+    let kafka = Some(Box::new(changes));
     let reset_epoch = vnode.reset_epoch(TOPIC);
     let commits =
         vec![Commit { kafka, reset_epoch, ..Commit::new(TOPIC, "g".into(), Vec::new(), WallTime(3)) }];
@@ -65,7 +70,8 @@ fn any_offset_comes_back_as_sent_and_counts_against_the_budget() {
     );
     assert_eq!(vnode.position_usage().bytes(), before + 4095);
     change(&mut vnode, 0, None);
-    assert_eq!(vnode.tables, upgraded().tables);
+    assert_eq!(vnode.tables.positions, upgraded().tables.positions);
+    assert_eq!(vnode.restricted_to([TOPIC]).tables, upgraded().restricted_to([TOPIC]).tables);
 }
 
 #[test]
@@ -95,11 +101,11 @@ fn native_commit_replaces_the_offsets_that_it_covers_and_ends_expiry() {
 }
 
 #[test]
-fn commit_of_a_former_coordinator_or_an_overtaken_one_is_refused() {
+fn commit_of_a_former_coordinator_or_an_overtaken_one_changes_nothing() {
     let mut vnode = upgraded();
     change_at(&mut vnode, (2, 5), 0, sent(9)).unwrap();
-    for order in [(1, 9), (2, 4), (2, 5)] {
-        assert_eq!(change_at(&mut vnode, order, 0, sent(1)), Err(Refusal::StaleCommit));
+    for (order, result) in [((1, 9), Err(Refusal::StaleCommit)), ((2, 4), Ok(())), ((2, 5), Ok(()))] {
+        assert_eq!(change_at(&mut vnode, order, 0, sent(1)), result);
     }
     assert_eq!(change_at(&mut vnode, (3, 0), 1, sent(1)), Err(Refusal::InvalidPosition));
     assert_eq!(offsets(&vnode), [sent(9), None]);
@@ -124,6 +130,7 @@ fn group_commits_again_after_a_reset_or_a_deletion() {
 fn restore_keeps_offsets_within_the_records_and_forgets_the_epoch() {
     let mut vnode = upgraded();
     split_at_ten(&mut vnode);
+    change(&mut vnode, 0, None);
     change(&mut vnode, 0, sent(4));
     change(&mut vnode, 1, sent(15));
     let export = Export::decode(vnode.export(TOPIC).unwrap().encode()).unwrap();
@@ -134,4 +141,23 @@ fn restore_keeps_offsets_within_the_records_and_forgets_the_epoch() {
     assert_eq!(offsets(&vnode), [sent(4), Some(CommittedOffset::new(10))]);
     assert_eq!(vnode.expirable_since(TOPIC, &g()), None);
     assert_eq!(change_at(&mut vnode, (1, 0), 0, sent(5)), Ok(()));
+    assert_eq!(offsets(&vnode)[0], sent(5));
+}
+
+#[test]
+fn commit_applies_in_the_partitions_that_nothing_has_written_since() {
+    let mut vnode = upgraded();
+    split_at_ten(&mut vnode);
+    run(&mut vnode, &commit("g", vec![span_position(0, 16, 2)]));
+    let order = CommitOrder { coordinator_epoch: 1, sequence: 1 };
+    let mut changes = OffsetChanges { order, offsets: [(0, sent(3)), (1, sent(3))].into(), replaces: None };
+    assert_eq!(apply_changes(&mut vnode, changes.clone()), Err(Refusal::NativeOffsets));
+    changes.replaces = Some(vnode.native_offsets(TOPIC, &g()));
+    let mut overtaken = vnode.clone();
+    run(&mut vnode, &commit("g", vec![span_position(8, 16, 7)]));
+    change(&mut overtaken, 1, Some(CommittedOffset::new(7)));
+    for mut vnode in [vnode, overtaken] {
+        assert_eq!(apply_changes(&mut vnode, changes.clone()), Ok(()));
+        assert_eq!(offsets(&vnode), [sent(3), Some(CommittedOffset::new(7))]);
+    }
 }

@@ -87,9 +87,10 @@ impl Replica {
         (from, bytes_max): (Offset, usize),
         skipped_damage: Option<Damage>,
     ) {
-        let interval = self.log.as_ref().map_or(0, |log| log.index.interval());
-        let reader = BatchReader::new(self.meta.identity(), start, from, bytes_max, self.file_end());
-        let reader = reader.with_skip_hint(interval);
+        let mut reader = BatchReader::new(self.meta.identity(), start, from, bytes_max, self.file_end());
+        if let Some(log) = &self.log {
+            reader = reader.sized_by(&log.index);
+        }
         let kind = ReadKind::Batches { reader, from, bytes_max, skipped_damage };
         self.continue_read(shared, Box::new(ReadOp { request, start: start.position, kind }));
     }

@@ -190,3 +190,44 @@ fn sequence_numbers_do_not_carry_over_to_a_recreated_topic() {
         topic.recreate();
     }
 }
+
+#[test]
+fn a_pattern_skips_nothing_of_the_topics_that_are_created_later() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let mut options = client::Options::new(fixture.address(), "consumer", "consumer123");
+    options.discovery_interval = std::time::Duration::from_millis(20);
+    let builder = topic.run(Client::connect_with(options)).unwrap().stream_consumer("t*").start(Start::End);
+    let create = |name: &str, value: &str| {
+        let mut batch = Batch::default();
+        batch.push_parts(None, value.as_bytes(), 0);
+        topic.run(topic.client.create_topic(name, 0)).unwrap();
+        topic.run(topic.client.produce_batch(name, batch)).unwrap();
+    };
+    let expect = |consumers: &mut [StreamConsumer], name: &str, number: u32| {
+        for consumer in consumers {
+            let event = topic.until(consumer, "records").unwrap();
+            assert_eq!((consumer.topic(), numbers(&event)), (name, vec![number]));
+        }
+    };
+    topic.produce(0..1);
+    let member = builder.clone().group("g").commit_mode(CommitMode::Manual);
+    assert!(matches!(topic.run(member.clone().open()), Err(Error::InvalidUsage(_))));
+    assert!(topic.read_to_end(topic.member().start(Start::End)).is_empty());
+    let member = member.start(Start::Beginning);
+    let mut consumers = [builder, member.clone()].map(|builder| topic.run(builder.open()).unwrap());
+    create("other", "1");
+    create("t2", "2");
+    expect(&mut consumers, "t2", 2);
+    topic.run(topic.client.delete_topic("t2")).unwrap();
+    create("t2", "3");
+    consumers.iter_mut().for_each(|consumer| drop(topic.until(consumer, "topic_deleted").unwrap()));
+    expect(&mut consumers, "t2", 3);
+    topic.produce(4..5);
+    expect(&mut consumers, "t", 4);
+    topic.run(consumers[1].commit()).unwrap();
+    consumers.into_iter().for_each(|consumer| topic.run(consumer.close()).unwrap());
+
+    create("t3", "5");
+    assert_eq!(topic.read_to_end(member.start(Start::Time(1 << 60))), [5]);
+}

@@ -252,6 +252,13 @@ impl Shared {
         options
     }
 
+    /// The nodes advertise their peer network, which the drill cannot reach. With only one address, a producer
+    /// would retry a stopped node for `REQUEST_TIMEOUT`, and the drill would report that as a write pause.
+    fn writer_options(&self, node: usize) -> Options {
+        let fallback_addresses = [1, 2].map(|step| self.addresses[(node + step) % 3].clone()).into();
+        Options { fallback_addresses, direct_routing: false, ..self.options(node) }
+    }
+
     /// Returns the topic's writers with their acknowledged counts.
     fn acked_in(&self, topic: &str) -> Vec<(Arc<Writer>, u64)> {
         let writers = self.writers.iter().filter(|writer| writer.topic == topic);
@@ -278,7 +285,7 @@ fn write(shared: &Shared, writer: &Writer, first_node: usize, mut log: File) {
             }
         }
         let result = runtime.block_on(async {
-            let client = Client::connect_with(shared.options(node)).await?;
+            let client = Client::connect_with(shared.writer_options(node)).await?;
             write_to(shared, writer, &client, &mut sent_up_to, &mut log).await
         });
         if let Err(error) = result {

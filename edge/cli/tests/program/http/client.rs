@@ -114,6 +114,21 @@ impl Http {
         response
     }
 
+    /// Posts with HTTP/1.1, and sends `body` only after `100 Continue`. The caller sets the header for its
+    /// framing. Returns the last status line.
+    pub(crate) fn post_after_continue(&self, path: &str, body: &str) -> String {
+        let stream = self.connect();
+        let headers = format!("Host: localhost:{}\r\n{}Expect: 100-continue", self.port, self.headers);
+        write!(&stream, "POST {path} HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
+        let mut lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let status = lines.next().unwrap();
+        if status != "HTTP/1.1 100 Continue" {
+            return status;
+        }
+        (&stream).write_all(body.as_bytes()).unwrap();
+        lines.nth(1).unwrap()
+    }
+
     /// Opens an event stream. The iterator ends when the server closes it, and skips events without data.
     #[track_caller]
     pub(crate) fn events(&self, path: &str) -> impl Iterator<Item = Event> + use<> {

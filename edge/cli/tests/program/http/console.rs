@@ -109,8 +109,11 @@ fn another_origin_cannot_use_the_cookie() {
 
 #[test]
 fn polling_trips_no_limit_and_is_audited_once() {
-    let (fixture, api) =
-        with_console(Fixture::new().with("MALACHI_DASHBOARD_AUTH_RATE_WINDOW_MS", "36000000"));
+    let (fixture, api) = with_console(
+        Fixture::new()
+            .with("MALACHI_DASHBOARD_AUTH_RATE_WINDOW_MS", "36000000")
+            .with("MALACHI_DASHBOARD_AUTH_RATE_LIMIT", "1"),
+    );
     let broker = fixture.start();
     let expired = api.with("Cookie", "malachi_token=expired");
     for _ in 0..20 {
@@ -126,6 +129,7 @@ fn polling_trips_no_limit_and_is_audited_once() {
     for _ in 0..10 {
         assert_eq!(api.with("Authorization", "Bearer guess").get("/api/v1/me").status, 401);
     }
+    assert_eq!(api.try_login("admin", "guess").status, 403);
     let refused = api.try_login("admin", "admin123");
     assert_eq!(refused.error(), "429 errors.auth.rate_limit_exceeded");
     assert!(refused.json()["retry_after_ms"].as_u64().unwrap() > 1000);
@@ -154,5 +158,48 @@ fn both_ports_serve_tls() {
         let response = http.send_over(rustls::StreamOwned::new(tls, http.connect()), "POST", path, "");
         assert!(response.header("set-cookie").ends_with("; Secure"), "{response:?}");
         assert_eq!(response.header("strict-transport-security"), "max-age=31536000; includeSubDomains");
+    }
+}
+
+#[test]
+fn console_and_api_are_served_under_a_path_prefix() {
+    let (fixture, http) = with_console(Fixture::new().with("MALACHI_CONSOLE_URL", "https://localhost/a/b/"));
+    write(&fixture.dir.path().join("console/index.html"), r#"<script src="/app.js">"#);
+    let _broker = fixture.start();
+    let forged = http
+        .with("X-Forwarded-Prefix", "/x")
+        .with("X-Forwarded-Proto", "http")
+        .with("X-Forwarded-Host", "127.0.0.1");
+    for path in ["/", "/a/b", "/a/b/", "/a/b/topics/t?x=1"] {
+        assert_eq!(forged.get(path).body, r#"<script src="/a/b/app.js">"#, "{path}");
+    }
+    assert_eq!(http.get("/a/b/api/v1/openapi.json").ok()["servers"], json!([{ "url": "/a/b" }]));
+    let login = |origin| forged.with("Origin", origin).try_login("admin", "admin123");
+    assert_eq!((login("https://localhost").status, login("https://127.0.0.1").status), (200, 403));
+    let response = forged.try_login("admin", "admin123");
+    let (cookie, attributes) = response.header("set-cookie").split_once("; ").unwrap();
+    assert_eq!(attributes, "HttpOnly; Path=/a/b/; SameSite=Strict; Secure");
+    let admin = http.with("Cookie", &format!("other=\u{e9}; {cookie}"));
+    admin.new_user("auth0|1/2", &[], None);
+    assert_eq!(admin.delete("/a/b/api/v1/users/auth0%7C1%2F2?dry_run=true").status, 400);
+    admin.put("/a/b/api/v1/users/auth0%7C1%2F2/role", json!({ "role": "viewer" })).ok();
+}
+
+#[test]
+fn tls_on_the_client_port_does_not_make_the_cookie_secure() {
+    let (mut fixture, api) = with_console(Fixture::new().with("MALACHI_ENABLE_TLS", "true"));
+    let mut init = fixture.command(&["cert", "init", "--dir", ".", "n1=127.0.0.1"]);
+    crate::shell::assert_ok(&init.current_dir(&fixture.dir).output().unwrap());
+    for (name, file) in [("MALACHI_TLS_CERTFILE", "n1.pem"), ("MALACHI_TLS_KEYFILE", "n1-key.pem")] {
+        fixture.env.push((name.to_owned(), fixture.dir.path().join(file).display().to_string()));
+    }
+    let _broker = fixture.spawn();
+    crate::process::wait_for("a login", || api.try_login("admin", "admin123").status == 200);
+    let is_secure =
+        |http: &Http| http.try_login("admin", "admin123").header("set-cookie").ends_with("; Secure");
+    for http in [Http::dashboard(&fixture), api] {
+        assert!(!is_secure(&http));
+        assert!(is_secure(&http.with("Origin", &format!("https://localhost:{}", http.port))));
+        assert!(is_secure(&http.with("X-Forwarded-Proto", "https")));
     }
 }

@@ -156,6 +156,47 @@ fn records_round_trip_and_bad_requests_change_nothing() {
 }
 
 #[test]
+fn json_from_ordinary_clients_is_stored_as_written_and_found_by_field() {
+    let rig = Rig::start(Fixture::new());
+    let values = [
+        r#"{"id":9007199254740993,"price":1.10}"#,
+        "{ \"z\": {\"a\": \"\\u0078\"},\n \"id\": 9007199254740992 }",
+        "[1e400, null]",
+        "-0",
+        "true",
+    ];
+    let list = values.map(|json| format!(r#"{{"key":{json},"value": {json} }}"#)).join(",");
+    let chunks = ["\u{feff}{\"records\":[", &list, "]}", ""].map(|it| format!("{:x}\r\n{it}\r\n", it.len()));
+    let chunked = rig
+        .admin
+        .with("Transfer-Encoding", "chunked")
+        .with("Content-Type", "application/json; charset=UTF-8");
+    assert_eq!(chunked.post_after_continue(RECORDS, &chunks.concat()), "HTTP/1.1 200 OK");
+    assert!(rig.admin.with("Content-Length", "2000000").post_after_continue(RECORDS, "").contains("413"));
+    assert_eq!(rig.admin.with("Content-Encoding", "br").send("POST", RECORDS, "{}").status, 415);
+    assert_eq!(rig.admin.send("POST", RECORDS, r#"{"records":[{"value":null}]}"#).status, 400);
+
+    let found = |query: &str, part: &str| -> Value {
+        records(&read(&rig.admin, query)).map(|it| it[part].clone()).collect()
+    };
+    assert_eq!([found("limit=9", "key"), found("limit=9", "value")], [json!(values), json!(values)]);
+    assert_eq!(found("field=id&limit=1", "value"), json!(values[..2]));
+    for order in ORDERS {
+        assert_eq!(
+            found(&format!("order={order}&field=id&equals=9007199254740993"), "value"),
+            json!([values[0]])
+        );
+    }
+    let event = rig.admin.events(&format!("{RECORDS}/tail?from=earliest&field=z.a&equals=x")).next().unwrap();
+    assert_eq!(event.data["records"][0]["value"], values[1]);
+    for bad in ["equals=1", "field=", "field=........"] {
+        assert_eq!(get(&rig.admin, bad).status, 400, "{bad}");
+    }
+    // Some clients also send the absence of a body in chunks.
+    assert!(chunked.post_after_continue("/api/v1/topics/t/seal", "0\r\n\r\n").contains("200"));
+}
+
+#[test]
 fn every_order_pages_through_splits_and_merges() {
     let rig = Rig::start(Fixture::new());
     let changes = ["split t 0", "split t 1", "merge t 3 4", "merge t 5 2", "split t 6", "split t 8"];

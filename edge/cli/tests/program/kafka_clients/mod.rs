@@ -18,7 +18,8 @@ fn run(fixture: Fixture, client: &mut Command) {
     let fixture = fixture
         .with("MALACHI_KAFKA_PORT", &port.to_string())
         .with("MALACHI_KAFKA_GROUP_INITIAL_DELAY_MS", "0");
-    let _broker = fixture.start();
+    let mut broker = fixture.start();
+    broker.allow_log(" split under a ");
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MALACHI_")) {
         client.env_remove(name);
     }
@@ -26,6 +27,7 @@ fn run(fixture: Fixture, client: &mut Command) {
         .current_dir(&fixture.dir)
         .env("BOOTSTRAP", format!("{}:{port}", fixture.host))
         .env("MALACHI", env!("CARGO_BIN_EXE_malachi"))
+        .env("BROKER_LOG", fixture.output_path())
         .env("MALACHI_PROFILE", "none")
         .env("MALACHI_HOST", &fixture.host)
         .env("MALACHI_PORT", fixture.port.to_string())
@@ -75,6 +77,12 @@ fn every_kind_of_group_hands_over_partitions_with_their_offsets() {
 #[ignore = "needs python"]
 fn groups_follow_splits_and_merges_in_key_order() {
     python(Fixture::new(), "splits_and_merges");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn groups_without_a_commit_skip_nothing_at_a_split() {
+    python(Fixture::new(), "split_before_a_commit");
 }
 
 #[test]

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
+from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import (
@@ -167,6 +168,29 @@ def splits_and_merges():
     equal(len(replay.read), writer.counts.total())
 
 
+def split_before_a_commit():
+    def start(prefix, partitions):
+        """Returns `latest` groups that have found the end, and read nothing."""
+        latest = {"auto.offset.reset": "latest", "enable.auto.commit": False, "enable.partition.eof": True}
+        started = [Group(prefix + name, settings | latest) for name, settings in GROUPS.items()]
+        for group in started:
+            group.join({"client.id": group.name})
+        poll_until(started, lambda it: len(it.ended) == partitions)
+        equal([group.read for group in started], [[], [], []])
+        return started
+
+    malachi("topic create t")
+    writer, running = NativeWriter(), start("", 1)
+    writer.write()
+    assert "kcat -C" in run([os.environ["MALACHI"], "range", "split", "t", "0"], "").stderr
+    writer.write()
+    poll_until(running, writer.was_read)
+    start("later-", 2)
+    log = Path(os.environ["BROKER_LOG"])
+    poll_until(running, lambda it: f'from the start group="{it.name}" topic="t"' in log.read_text())
+    poll_until(running, lambda _: 'client_id="cooperative" topic="t" partition=0' in log.read_text())
+
+
 def administration():
     def login(user, mechanism, password=None):
         tls = {"security.protocol": "SASL_SSL", "ssl.ca.location": "ca.pem", "sasl.mechanism": mechanism}
@@ -222,6 +246,7 @@ class Group:
         quick = {"fetch.wait.max.ms": 50, "fetch.error.backoff.ms": 50}
         self.settings = BROKER | quick | {"group.id": name, "auto.offset.reset": "earliest"} | settings
         self.name, self.members, self.read, self.revoked = name, [], [], 0
+        self.ended = set()
 
     def join(self, settings=None):
         def count(_, partitions):
@@ -234,6 +259,9 @@ class Group:
     def poll(self):
         for member in self.members:
             while (record := member.poll(0.005)) is not None:
+                if record.error() and record.error().code() == KafkaError._PARTITION_EOF:
+                    self.ended.add(record.partition())
+                    continue
                 assert not record.error(), f"{self.name}: {record.error()}"
                 self.read.append(record)
 

@@ -168,9 +168,10 @@ fn parallel_guesses_stop_at_the_limit_and_only_new_clients_get_the_delay() {
 fn the_cli_waits_out_the_limit() {
     let fixture = limited("1").with("MALACHI_AUTH_RATE_WINDOW_MS", "2000");
     let _broker = fixture.start();
+    let mut names = (0..).map(|number| format!("stranger{number}"));
     // On a slow machine, the limit can end before the command has started.
     wait_for("a command that had to wait", || {
-        log_in(1, fixture.port, &auth("", "wrong")).unwrap_err();
+        log_in(1, fixture.port, &auth(&names.next().unwrap(), "wrong")).unwrap_err();
         let port = fixture.port.to_string();
         let mut list = fixture.command(&["topic", "list", "--host", "127.0.0.1", "--port", &port]);
         let output = list.env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123").output().unwrap();

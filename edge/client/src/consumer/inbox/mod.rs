@@ -86,10 +86,24 @@ impl Inbox {
         }
     }
 
-    pub fn poll(&mut self, waker: &Waker) -> Poll<Option<Result<Event, Error>>> {
+    /// Call when the application asks for the next event, which may be of another topic.
+    pub fn on_next(&mut self) {
         if self.config.commit_mode == CommitMode::Auto {
             self.commits.mark(None);
         }
+    }
+
+    /// Call when the application will take no more events.
+    pub fn end(&mut self) {
+        self.has_ended = true;
+    }
+
+    pub fn is_source_of(&self, records: &Records) -> bool {
+        records.origin.consumer == self.origin.consumer
+    }
+
+    pub fn poll(&mut self, waker: &Waker) -> Poll<Option<Result<Event, Error>>> {
+        self.on_next();
         if self.is_finished() {
             self.has_ended = true;
             return Poll::Ready(None);
@@ -122,7 +136,7 @@ impl Inbox {
     }
 
     pub fn request_commit(&mut self, last: Option<&Records>, waiter: Box<dyn Waiter>) {
-        if last.is_some_and(|last| last.origin.consumer != self.origin.consumer) {
+        if last.is_some_and(|last| !self.is_source_of(last)) {
             return waiter.complete(Err(Error::InvalidUsage("the records came from another consumer")));
         }
         if let Some(error) = &self.failure {
@@ -151,7 +165,7 @@ impl Inbox {
     }
 
     /// How many records a consumer without a group should fetch now, if any.
-    pub(super) fn fetch_size(&self) -> Option<u32> {
+    pub(crate) fn fetch_size(&self) -> Option<u32> {
         (self.queue.is_empty() && !self.is_finished()).then(|| at_most(self.config.max, self.remaining))
     }
 
@@ -162,7 +176,7 @@ impl Inbox {
     }
 
     /// Queues the events of one response. Fails if it has more records than were asked for.
-    pub(super) fn deliver(&mut self, Delivery { page, notices }: Delivery) -> Result<(), Error> {
+    pub(crate) fn deliver(&mut self, Delivery { page, notices }: Delivery) -> Result<(), Error> {
         if notices.reset {
             self.discard();
             self.assignment = None;
@@ -188,7 +202,11 @@ impl Inbox {
             .map(|(cause, count)| {
                 Event::Lost(Loss { cause, count: (count != Page::LOST_UNKNOWN).then_some(count) })
             });
-        let records = (page.count > 0).then_some(Records { page, origin: self.origin });
+        let records = (page.count > 0).then(|| Records {
+            topic: self.config.topic.as_str().into(),
+            page,
+            origin: self.origin,
+        });
         let mut events = losses.chain(records.map(Event::Records)).peekable();
         while let Some(event) = events.next() {
             self.push(event, checkpoint.take_if(|_| events.peek().is_none()));
@@ -211,7 +229,7 @@ impl Inbox {
         self.assignment = Some(new);
     }
 
-    pub(super) fn report(&mut self, event: Event) {
+    pub(crate) fn report(&mut self, event: Event) {
         self.push(event, None);
     }
 
@@ -243,7 +261,7 @@ impl Inbox {
     /// Call when the task ends with an error. Queued records are still delivered, but not committed.
     pub fn fail(&mut self, error: Error) {
         self.commits.abandon(&error);
-        self.failure = Some(error);
+        self.failure.get_or_insert(error);
         self.wake();
     }
 

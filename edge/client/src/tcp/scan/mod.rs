@@ -54,7 +54,7 @@ impl Client {
     ///
     /// Fails with `no_such_topic`.
     pub async fn scan(&self, topic: &str, selection: Selection) -> Result<Scanner, Error> {
-        let client = Self::open(self.options().clone()).await?;
+        let client = Self::open(self.connection().options()).await?;
         let follows = selection.wait().is_some();
         let mut source = Source::new(client, topic, selection);
         let start = source.seek_start().await?;
@@ -89,6 +89,10 @@ impl Scanner {
     /// [`Error::RecordsLost`] (the default) or are skipped with an event. Their count covers all keys.
     pub fn fail_on_loss(&mut self, fail: bool) {
         self.source.fail_on_loss = fail;
+    }
+
+    pub(super) fn set_reconnect_timeout(&mut self, timeout: Duration) {
+        self.source.reconnect_timeout = timeout;
     }
 
     /// Returns the next records, or `None` at the end of the selection. Cancel safe.

@@ -13,10 +13,11 @@ use wire::scan::{FetchSpan, Layout};
 use wire::{Page, Payload, Reason, Request, Str};
 
 use super::Selection;
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, Causes};
 use crate::consumer::SILENCE_MAX;
 use crate::link::unexpected_payload;
 use crate::tcp::client::string;
+use crate::tcp::clock::Clock;
 use crate::{Client, Error, Event, Loss, LossCause, batch_codec};
 
 /// The most records that a broker returns for `fetch_span`.
@@ -54,23 +55,36 @@ pub(super) struct Source {
     pub(super) selection: Selection,
     pub(super) on_event: Box<dyn FnMut(&Event) + Send>,
     pub(super) fail_on_loss: bool,
+    pub(super) reconnect_timeout: Duration,
     /// Whether the cursor for new records covers only the key's hash slot.
     pub(super) follows_slot: bool,
-    is_reconnecting: bool,
+    causes: Causes,
+    clock: Clock,
 }
 
 impl Source {
     pub(super) fn new(client: Client, topic: &str, selection: Selection) -> Self {
         let backoff = Backoff::new(client.options().seed);
+        let on_retry = std::sync::Arc::clone(&client.options().on_retry);
         Self {
+            reconnect_timeout: if selection.follow {
+                Duration::MAX
+            } else {
+                client.options().reconnect_timeout
+            },
             client,
             topic: string(topic.as_bytes()),
             backoff,
             selection,
-            on_event: Box::new(|_| {}),
+            on_event: Box::new(move |event| {
+                if let Event::Reconnecting(error) = event {
+                    on_retry(error);
+                }
+            }),
             fail_on_loss: true,
             follows_slot: false,
-            is_reconnecting: false,
+            causes: Causes::default(),
+            clock: Clock::start(),
         }
     }
 
@@ -167,7 +181,7 @@ impl Source {
 
     fn on_progress(&mut self) {
         self.backoff.reset();
-        if std::mem::take(&mut self.is_reconnecting) {
+        if self.causes.end() {
             (self.on_event)(&Event::Reconnected);
         }
     }
@@ -204,7 +218,7 @@ impl Source {
         let mut failing_since = None;
         loop {
             // A retry gets the full request timeout, in case the read is merely slow.
-            let is_poll = !wait.is_zero() && !self.is_reconnecting;
+            let is_poll = !wait.is_zero() && !self.causes.is_outage();
             let limit = if is_poll { wait + SILENCE_MAX } else { Duration::MAX };
             let call = self.client.call_with_extra_timeout(request.clone(), wait);
             let result = tokio::time::timeout(limit, call).await.unwrap_or_else(|_| {
@@ -224,8 +238,7 @@ impl Source {
         failing_since: &mut Option<Instant>,
         error: Error,
     ) -> Result<(), Error> {
-        let limit =
-            if self.selection.follow { Duration::MAX } else { self.client.options().reconnect_timeout };
+        let limit = self.reconnect_timeout;
         let delay = if let Some(delay) = error.reason().and_then(|reason| self.backoff.retry_delay(reason)) {
             // The broker responded, so any earlier outage is over.
             *failing_since = None;
@@ -235,7 +248,7 @@ impl Source {
         } else {
             return Err(error);
         };
-        if !std::mem::replace(&mut self.is_reconnecting, true) {
+        if self.causes.is_news(&error, self.clock.now()) {
             (self.on_event)(&Event::Reconnecting(error));
         }
         tokio::time::sleep(delay).await;

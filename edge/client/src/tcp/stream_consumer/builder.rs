@@ -1,20 +1,27 @@
 //! Configures a stream consumer, resolves its start position and starts its task.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Notify, oneshot};
-use types::{TopicName, limits};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use types::limits;
 use wire::request::ResetGroup;
 use wire::{Reason, Request, Str};
 
-use super::{Shared, StreamConsumer};
-use crate::consumer::{CommitMode, Config, Inbox, Member, Outage, Poller};
+use super::StreamConsumer;
+use super::reader::{Reader, Spawner};
+use super::topics::Topics;
+use crate::consumer::{CommitMode, Config, Outage};
 use crate::tcp::client::string;
 use crate::tcp::clock::Clock;
-use crate::{Client, Error};
+use crate::{Client, Error, Event, Selection};
+
+/// How long another member may take to create a new group on its next topic.
+const GROUP_CREATION_GRACE: Duration = Duration::from_secs(1);
 
 /// Where a [`StreamConsumer`] starts, unless its group already exists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +29,7 @@ pub enum Start {
     /// At the earliest retained record.
     #[default]
     Beginning,
-    /// After the latest record.
+    /// After the latest record. Not for a group that reads a pattern.
     End,
     /// At the first record appended at or after this time, in Unix milliseconds.
     Time(u64),
@@ -36,15 +43,25 @@ pub enum Start {
 pub struct StreamConsumerBuilder {
     client: Client,
     start: Start,
+    selection: Option<Selection>,
     reconnect_timeout: Option<Duration>,
     config: Config,
 }
 
 impl Client {
-    /// Starts building a [`StreamConsumer`], which opens its own connection.
-    pub fn stream_consumer(&self, topic: &str) -> StreamConsumerBuilder {
-        let (client, config) = (self.clone(), Config::new(topic));
-        StreamConsumerBuilder { client, start: Start::Beginning, reconnect_timeout: None, config }
+    /// Starts building a [`StreamConsumer`], which opens a connection for each of up to 256 topics.
+    ///
+    /// `topics` is one name, or names and patterns separated by commas: `orders,logs.*`. A pattern is a prefix
+    /// followed by `*`, and also matches the topics that are created later.
+    pub fn stream_consumer(&self, topics: &str) -> StreamConsumerBuilder {
+        let (client, config) = (self.clone(), Config::new(topics));
+        StreamConsumerBuilder {
+            client,
+            start: Start::Beginning,
+            selection: None,
+            reconnect_timeout: None,
+            config,
+        }
     }
 }
 
@@ -69,6 +86,13 @@ impl StreamConsumerBuilder {
         self
     }
 
+    /// Reads only the selected records of one topic, like [`Client::scan`], without a group. The selection takes
+    /// the place of [`start`](Self::start) and [`follow`](Self::follow).
+    pub fn select(mut self, selection: Selection) -> Self {
+        self.selection = Some(selection);
+        self
+    }
+
     /// Sets when a member commits. Default: [`CommitMode::Auto`].
     pub fn commit_mode(mut self, mode: CommitMode) -> Self {
         self.config.commit_mode = mode;
@@ -89,7 +113,7 @@ impl StreamConsumerBuilder {
         self
     }
 
-    /// Ends the stream after exactly this many records.
+    /// Ends the stream after exactly this many records. With several topics, each event then has one record.
     pub fn limit(mut self, records: u64) -> Self {
         self.config.limit = records;
         self
@@ -133,60 +157,144 @@ impl StreamConsumerBuilder {
         } else if self.config.member.is_some() {
             return Err(Error::InvalidUsage("a member requires a consumer group"));
         }
-        TopicName::new(self.config.topic.as_bytes()).map_err(|_| Error::Refused(Reason::InvalidTopicName))?;
-        let options = Arc::clone(self.client.options());
-        // No event can reach the application yet, so this wait is never unlimited by default.
+        let topics = Topics::parse(&self.config.topic)?;
+        // A group exists only on its topics. If none of them is left, it cannot be told from a new one.
+        let starts_at_end = matches!(self.start, Start::End | Start::Time(u64::MAX));
+        if starts_at_end && topics.has_patterns() && self.config.group.is_some() {
+            return Err(Error::InvalidUsage(
+                "a group cannot start a pattern at the end, because a restart could skip the records of new \
+                 topics; start it at the end once with the topics' names, then use the pattern with the default start",
+            ));
+        }
+        if !topics.is_single() {
+            if self.selection.is_some() || matches!(self.start, Start::Cursor(_)) {
+                return Err(Error::InvalidUsage("a selection or a cursor needs a single topic"));
+            }
+            // The topics share the limit, and part of an event could not be committed.
+            self.config.max = if self.config.limit < u64::MAX { 1 } else { self.config.max };
+        }
+        // A scanner follows by itself.
+        self.config.follow &= self.selection.is_none();
+        let options = self.client.connection().options();
+        let default_timeout = if self.config.follow { Duration::MAX } else { options.reconnect_timeout };
+        let reconnect_timeout = self.reconnect_timeout.unwrap_or(default_timeout);
+        let spawner = Spawner { config: self.config.clone(), reconnect_timeout, runtime: Handle::current() };
+        let mut readers = match self.selection.take() {
+            Some(selection) => vec![Box::pin(self.scan(selection, &spawner)).await?],
+            None => Box::pin(self.read(&topics, &spawner)).await?,
+        };
+        let mut listings = None;
+        if topics.has_patterns() && self.config.follow {
+            let ((sender, receiver), outage) =
+                (mpsc::channel(1), Outage::new(reconnect_timeout, options.seed));
+            let watcher = spawner.until_closed(&self.config.topic, |shared| {
+                topics.clone().watch(options, outage, sender, shared)
+            });
+            if readers.is_empty() {
+                watcher.shared.inbox().report(Event::WaitingForTopic);
+            }
+            readers.push(watcher);
+            listings = Some(receiver);
+        }
+        let last = readers.len().checked_sub(1).ok_or(Error::Refused(Reason::NoSuchTopic))?;
+        let (latest, remaining) = ((last, self.config.topic.into()), self.config.limit);
+        Ok(StreamConsumer { topics, spawner, readers, listings, latest, remaining })
+    }
+
+    async fn scan(&self, selection: Selection, spawner: &Spawner) -> Result<Reader, Error> {
+        if self.config.group.is_some() {
+            return Err(Error::InvalidUsage("a group would commit the records that a selection leaves out"));
+        }
+        let mut scanner = self.client.scan(&self.config.topic, selection).await?;
+        if let Some(timeout) = self.reconnect_timeout {
+            scanner.set_reconnect_timeout(timeout);
+        }
+        Ok(spawner.until_closed(&self.config.topic, |shared| super::selection::run(scanner, shared)))
+    }
+
+    async fn read(&self, topics: &Topics, spawner: &Spawner) -> Result<Vec<Reader>, Error> {
+        let names = self.retry(|| topics.resolve(&self.client)).await?;
+        // A match that an existing group has not seen was created since it started, perhaps while all its
+        // members were down. The start position would skip that topic's first records.
+        let resumes =
+            topics.has_patterns() && self.start != Start::Beginning && self.group_exists(&names).await?;
+        let mut starts = Vec::new();
+        for topic in &names {
+            let cursor = if resumes && topics.is_optional(topic) {
+                None
+            } else {
+                match self.retry(|| self.resolve_start(topic)).await {
+                    Err(Error::Refused(Reason::NoSuchTopic)) => None,
+                    resolved => resolved?,
+                }
+            };
+            starts.push((topic, cursor));
+        }
+        let options = self.client.connection().options();
+        Ok(starts
+            .into_iter()
+            .map(|(topic, cursor)| spawner.read(topic, cursor, Arc::clone(&options)))
+            .collect())
+    }
+
+    /// No event can reach the application yet, so this wait is never unlimited by default.
+    async fn retry<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let (options, clock) = (self.client.options(), Clock::start());
         let mut outage =
             Outage::new(self.reconnect_timeout.unwrap_or(options.reconnect_timeout), options.seed);
-        let clock = Clock::start();
-        let cursor = loop {
-            match self.resolve_start().await {
-                Ok(cursor) => break cursor,
-                Err(Error::Refused(Reason::NoSuchTopic)) => break None,
-                Err(error) => tokio::time::sleep(outage.retry_delay(&error, clock.now()).ok_or(error)?).await,
-            }
-        };
+        loop {
+            let error = match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            let Some(delay) = outage.retry_delay(&error, clock.now()) else { return Err(error) };
+            (options.on_retry)(&error);
+            tokio::time::sleep(delay).await;
+        }
+    }
 
-        let config = self.config;
-        let default_timeout = if config.follow { Duration::MAX } else { options.reconnect_timeout };
-        let outage = Outage::new(self.reconnect_timeout.unwrap_or(default_timeout), options.seed);
-        let shared =
-            Arc::new(Shared { inbox: Mutex::new(Inbox::new(config.clone())), changed: Notify::new() });
-        let (open, closed) = oneshot::channel();
-        let member = config.member.clone();
-        let task = match member {
-            Some(_) => {
-                tokio::spawn(super::member::run(Member::new(outage), options, Arc::clone(&shared), closed))
+    /// Whether the group exists on any of the topics. Waits while another member is creating it on the rest.
+    async fn group_exists(&self, topics: &BTreeSet<String>) -> Result<bool, Error> {
+        let Some(group) = &self.config.group else { return Ok(false) };
+        let mut previous = 0;
+        loop {
+            let mut found = 0;
+            for topic in topics {
+                match self.retry(|| self.client.describe_group(topic, group)).await {
+                    Ok(_) => found += 1,
+                    Err(Error::Refused(Reason::NoSuchGroup | Reason::NoSuchTopic)) => {}
+                    Err(error) => return Err(error),
+                }
             }
-            None => tokio::spawn(super::poller::run(
-                Poller::new(outage, cursor),
-                options,
-                Arc::clone(&shared),
-                closed,
-            )),
-        };
-        Ok(StreamConsumer { shared, member, open, task })
+            if found <= previous || found == topics.len() {
+                return Ok(found.max(previous) > 0);
+            }
+            previous = found;
+            tokio::time::sleep(GROUP_CREATION_GRACE).await;
+        }
     }
 
     /// Returns the cursor to start at. A new group is created there.
-    async fn resolve_start(&self) -> Result<Str, Error> {
+    async fn resolve_start(&self, topic: &str) -> Result<Str, Error> {
         let cursor = match &self.start {
             Start::Beginning => return Ok(None),
-            Start::End => self.client.seek_time(&self.config.topic, u64::MAX).await?,
-            Start::Time(at_ms) => self.client.seek_time(&self.config.topic, *at_ms).await?,
+            Start::End => self.client.seek_time(topic, u64::MAX).await?,
+            Start::Time(at_ms) => self.client.seek_time(topic, *at_ms).await?,
             Start::Cursor(cursor) => cursor.clone(),
         };
         if let Some(group) = &self.config.group {
-            self.create_group_if_new(group, cursor.clone()).await?;
+            self.create_group_if_new(topic, group, cursor.clone()).await?;
         }
         Ok(Some(cursor))
     }
 
-    async fn create_group_if_new(&self, group: &Bytes, cursor: Bytes) -> Result<(), Error> {
-        let (client, topic) = (&self.client, &self.config.topic);
+    async fn create_group_if_new(&self, topic: &str, group: &Bytes, cursor: Bytes) -> Result<(), Error> {
         let (topic, group, cursor) = (string(topic.as_bytes()), Some(group.clone()), Some(cursor));
         let create = ResetGroup { topic, group, cursor, source_group: None, force: false, dry_run: false };
-        match client.call(Request::CreateGroup(create)).await {
+        match self.client.call(Request::CreateGroup(create)).await {
             Ok(_) | Err(Error::Refused(Reason::AlreadyExists)) => Ok(()),
             Err(error) => Err(error),
         }

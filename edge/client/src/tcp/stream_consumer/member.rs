@@ -8,8 +8,9 @@ use wire::Reason;
 
 use super::Shared;
 use crate::consumer::{CLOSE_TIMEOUT, Member, Message, Stream};
-use crate::link::Link;
+use crate::link::{Link, Received};
 use crate::tcp::clock::Clock;
+use crate::tcp::connection::Ticket;
 use crate::tcp::failover::Brokers;
 use crate::tcp::socket::Socket;
 use crate::{Error, Options};
@@ -36,7 +37,9 @@ pub(super) async fn run(
         _ = closed => {}
     }
     let Some((socket, stream)) = joined.filter(|(_, stream)| stream.is_open()) else { return Ok(()) };
-    timeout(CLOSE_TIMEOUT, task.leave(socket, stream)).await.unwrap_or(Err(Error::TimedOut))
+    let left = timeout(CLOSE_TIMEOUT, task.leave(socket, stream)).await.unwrap_or(Err(Error::TimedOut));
+    // A commit must not wait for a task that has ended.
+    left.inspect_err(|error| task.shared.inbox().fail(error.clone()))
 }
 
 impl Task {
@@ -76,13 +79,22 @@ impl Task {
 
     /// Sends the next request if it is due, then waits for one thing to happen. Cancel safe.
     async fn step(&mut self, socket: &mut Socket, stream: &mut Stream) -> Result<(), Error> {
+        if !stream.is_waiting() {
+            self.brokers.refresh_if_due(socket);
+        }
         let wake_at = stream.poll(&mut socket.link, &mut self.shared.inbox(), self.clock.now());
         tokio::select! {
             biased;
-            received = socket.read(Link::receive) => {
-                let message = Message::decode(received?, self.frame_bytes_max)?;
-                self.member.on_message(stream, message, &mut self.shared.inbox(), self.clock.now())
-            }
+            received = socket.read(Link::receive) => match received? {
+                Received::Response(Ticket::Hello, response) => {
+                    self.brokers.on_hello(socket, response);
+                    Ok(())
+                }
+                received => {
+                    let message = Message::decode(received, self.frame_bytes_max)?;
+                    self.member.on_message(stream, message, &mut self.shared.inbox(), self.clock.now())
+                }
+            },
             () = self.clock.sleep_until(wake_at) => stream.on_timer(&mut socket.link, self.clock.now()),
             () = self.shared.changed.notified(), if !stream.is_waiting() => Ok(()),
         }

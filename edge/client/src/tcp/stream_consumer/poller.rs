@@ -1,10 +1,8 @@
 //! The task of a stream consumer without a group, which runs the fetches of a [`Poller`].
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use wire::request::Fetch;
 
@@ -13,24 +11,7 @@ use crate::consumer::{Delivery, Poller, SILENCE_MAX};
 use crate::tcp::clock::Clock;
 use crate::{Client, Error, Options};
 
-pub(super) async fn run(
-    poller: Poller,
-    options: Arc<Options>,
-    shared: Arc<Shared>,
-    closed: oneshot::Receiver<()>,
-) -> Result<(), Error> {
-    tokio::select! {
-        Err(error) = read_forever(poller, &options, &shared) => shared.inbox().fail(error),
-        _ = closed => {}
-    }
-    Ok(())
-}
-
-async fn read_forever(
-    mut poller: Poller,
-    options: &Arc<Options>,
-    shared: &Shared,
-) -> Result<Infallible, Error> {
+pub(super) async fn run(mut poller: Poller, options: Arc<Options>, shared: Arc<Shared>) -> Result<(), Error> {
     let (clock, mut client) = (Clock::start(), None);
     loop {
         let next = poller.next_fetch(&shared.inbox());
@@ -38,7 +19,7 @@ async fn read_forever(
             shared.changed.notified().await;
             continue;
         };
-        let fetched = fetch(&mut client, options, request).await;
+        let fetched = fetch(&mut client, &options, request).await;
         if let Err(error) = fetched.and_then(|delivery| poller.on_page(delivery, &mut shared.inbox())) {
             let delay = poller.on_failure(error, &mut shared.inbox(), clock.now())?;
             sleep(delay).await;

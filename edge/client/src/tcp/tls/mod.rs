@@ -1,7 +1,10 @@
 //! Client TLS: certificate loading, server verification and the handshake.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::UNIX_EPOCH;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -14,6 +17,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::Error;
+
+/// The system's trust store is too large to read for every connection.
+const SYSTEM_ROOTS_SECONDS: u64 = 10;
 
 /// TLS certificate settings. The default trusts the system's root CAs and presents no client certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,9 +37,23 @@ pub struct TlsFiles {
 #[error("{0}")]
 pub struct TlsConfigError(String);
 
-/// A loaded TLS configuration. Cheap to clone.
+/// A TLS configuration that follows its files. Cheap to clone.
+///
+/// Every new connection reads the files again. While they are unusable, for example between the replacement of
+/// a certificate and of its key, the previous contents stay in use.
 #[derive(Clone)]
-pub struct Tls(Arc<ClientConfig>);
+pub struct Tls {
+    files: Arc<TlsFiles>,
+    loaded: Arc<Mutex<Loaded>>,
+}
+
+struct Loaded {
+    config: Arc<ClientConfig>,
+    /// Identifies the contents that `config` was built from.
+    fingerprint: Option<u64>,
+    /// Why the last reload failed.
+    problem: Option<TlsConfigError>,
+}
 
 impl std::fmt::Debug for Tls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -49,23 +69,30 @@ impl Tls {
     /// Fails if a file is unreadable or malformed, if the key does not match the certificate, or if no CA
     /// certificates are available.
     pub fn open(files: &TlsFiles) -> Result<Self, TlsConfigError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| TlsConfigError(format!("TLS versions: {error}")))?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(verifier(files, provider)?);
-        let config = match &files.identity {
-            None => builder.with_no_client_auth(),
-            Some((certificate, key)) => {
-                let chain = load_certificates(certificate)?;
-                let private_key = PrivateKeyDer::from_pem_file(key);
-                let private_key = private_key.map_err(|error| file_error(key, &error))?;
-                builder
-                    .with_client_auth_cert(chain, private_key)
-                    .map_err(|error| file_error(certificate, &error))?
-            }
+        let fingerprint = files.fingerprint().ok();
+        let loaded = Loaded { config: files.load()?, fingerprint, problem: None };
+        // The process may change its working directory.
+        let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+        let files = TlsFiles {
+            ca_file: files.ca_file.as_ref().map(absolute),
+            identity: files.identity.as_ref().map(|(chain, key)| (absolute(chain), absolute(key))),
+            insecure: files.insecure,
         };
-        Ok(Self(Arc::new(config)))
+        Ok(Self { files: Arc::new(files), loaded: Arc::new(Mutex::new(loaded)) })
+    }
+
+    fn loaded(&self) -> MutexGuard<'_, Loaded> {
+        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Blocks. Unchanged files keep their configuration, and with it the sessions that TLS can resume.
+    fn reload(&self) -> Result<(), TlsConfigError> {
+        let fingerprint = Some(self.files.fingerprint()?);
+        if self.loaded().fingerprint != fingerprint {
+            let config = self.files.load()?;
+            *self.loaded() = Loaded { config, fingerprint, problem: None };
+        }
+        Ok(())
     }
 
     /// Performs the handshake, using the host of `address` (`host:port`) as the server name.
@@ -78,11 +105,70 @@ impl Tls {
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(host);
         let name = name.map_err(|_| Error::InvalidUsage("the host is not a valid TLS server name"))?;
-        TlsConnector::from(Arc::clone(&self.0)).connect(name, stream).await.map_err(|error| {
-            let is_tls_error = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
-            let error = Arc::new(error);
-            if is_tls_error { Error::Tls(error) } else { Error::ConnectFailed(error) }
-        })
+        let tls = self.clone();
+        let reloaded = tokio::task::spawn_blocking(move || tls.reload()).await;
+        self.loaded().problem = reloaded.ok().and_then(Result::err);
+        let connector = TlsConnector::from(Arc::clone(&self.loaded().config));
+        let connected = connector.connect(name, stream).await;
+        connected.map_err(|error| self.explain(address, Error::ConnectFailed(Arc::new(error))))
+    }
+
+    /// Turns an I/O error that TLS caused into an [`Error::Tls`]. With TLS 1.3, the refusal of a client
+    /// certificate arrives only after the handshake.
+    pub(super) fn explain(&self, address: &str, error: Error) -> Error {
+        use rustls::AlertDescription as Alert;
+        let (Error::ConnectFailed(io) | Error::Network(io)) = &error else { return error };
+        let Some(cause) = io.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>()) else {
+            return error;
+        };
+        let meaning = match cause {
+            rustls::Error::AlertReceived(Alert::CertificateRequired) => "a client certificate is required: ",
+            rustls::Error::AlertReceived(
+                Alert::UnknownCA
+                | Alert::BadCertificate
+                | Alert::CertificateExpired
+                | Alert::CertificateUnknown
+                | Alert::UnsupportedCertificate
+                | Alert::DecryptError,
+            ) => "the client certificate was refused: ",
+            _ => "",
+        };
+        let stale =
+            self.loaded().problem.as_ref().map(|it| format!("; cannot reload {it}")).unwrap_or_default();
+        Error::Tls(Arc::new(io::Error::new(io.kind(), format!("{meaning}{cause} (broker {address}){stale}"))))
+    }
+}
+
+impl TlsFiles {
+    fn load(&self) -> Result<Arc<ClientConfig>, TlsConfigError> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| TlsConfigError(format!("TLS versions: {error}")))?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier(self, provider)?);
+        let Some((certificate, key)) = &self.identity else {
+            return Ok(Arc::new(builder.with_no_client_auth()));
+        };
+        let chain = load_certificates(certificate)?;
+        let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, &error))?;
+        let config = builder.with_client_auth_cert(chain, private_key);
+        config.map(Arc::new).map_err(|error| file_error(certificate, &error))
+    }
+
+    /// Changes whenever [`load`](Self::load) may give another result.
+    fn fingerprint(&self) -> Result<u64, TlsConfigError> {
+        let mut hasher = DefaultHasher::new();
+        if self.ca_file.is_none() && !self.insecure {
+            (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / SYSTEM_ROOTS_SECONDS).hash(&mut hasher);
+        }
+        for path in self.ca_file.iter().chain(self.identity.iter().flat_map(|(chain, key)| [chain, key])) {
+            // A pipe can be read only once, and opening it again could block.
+            if path.metadata().is_ok_and(|file| !file.is_file()) {
+                return Err(file_error(path, &"not a regular file"));
+            }
+            std::fs::read(path).map_err(|error| file_error(path, &error))?.hash(&mut hasher);
+        }
+        Ok(hasher.finish())
     }
 }
 

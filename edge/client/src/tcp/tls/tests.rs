@@ -224,3 +224,26 @@ fn config_error_names_the_file() {
         assert!(error.starts_with(&format!("{}: ", path.display())), "{error}");
     }
 }
+
+#[tokio::test]
+async fn each_connection_uses_the_current_files_or_says_why_not() {
+    let (old, new) = (pki(true), pki(true));
+    let shared = options(0, &old.files_with_identity());
+    let to =
+        async |pki: &Pki| Options { address: format!("localhost:{}", echo(pki).await), ..shared.clone() };
+    let refusal = async || match crate::Client::connect_with(to(&new).await).await.unwrap_err() {
+        Error::Tls(cause) => cause.to_string(),
+        other => panic!("{other:?}"),
+    };
+    let read = |pki: &Pki, name: &str| std::fs::read_to_string(pki.file(name)).unwrap();
+    assert!(refusal().await.contains("invalid peer certificate"));
+    std::fs::write(old.file("ca.pem"), read(&old, "ca.pem") + &read(&new, "ca.pem")).unwrap();
+    assert!(refusal().await.contains("the client certificate was refused"));
+
+    // The certificate and the key do not match for a while.
+    std::fs::write(old.file("client.pem"), read(&new, "client.pem")).unwrap();
+    assert_echoes(&mut Transport::open(&to(&old).await).await.unwrap(), 10).await;
+    assert!(refusal().await.contains(&format!("cannot reload {}", old.file("client.pem").display())));
+    std::fs::write(old.file("client.key"), read(&new, "client.key")).unwrap();
+    assert_echoes(&mut Transport::open(&to(&new).await).await.unwrap(), 10).await;
+}

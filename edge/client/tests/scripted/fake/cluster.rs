@@ -58,7 +58,7 @@ impl Cluster {
     fn status(&self) -> ClusterStatus {
         let leader = self.leader.or(self.nodes.first().map(|node| node.node));
         ClusterStatus {
-            responder: self.nodes[0].node,
+            responder: self.nodes.first().map_or(NodeId(1), |node| node.node),
             term: 3,
             leader,
             group: self.group.clone().unwrap_or_else(|| RaftGroupStatus {

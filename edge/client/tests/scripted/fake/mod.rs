@@ -56,6 +56,14 @@ pub struct State {
     pub missing_features: u64,
     /// The error that answers `hello`, before and after the login.
     pub hello_refusal: Option<Reason>,
+    /// The error that answers every login.
+    pub login_refusal: Option<Reason>,
+    /// Whether connections are closed at their next request.
+    pub is_down: bool,
+    /// The other brokers that `hello` lists.
+    pub brokers: Vec<Bytes>,
+    /// Responses to `hello` so far.
+    pub hellos: usize,
     /// Number of producer ids issued.
     pub producers: u64,
     /// Record counts of stored idempotent requests, by producer id and sequence number.
@@ -148,6 +156,7 @@ impl Connection {
         while !self.login(state)? {}
         loop {
             let (id, request) = self.next_request()??;
+            state.lock().ok().filter(|state| !state.is_down).map(drop)?;
             if let Request::Hello { .. } = request {
                 self.send_hello(id, features::BASELINE, state)?;
                 continue;
@@ -220,14 +229,19 @@ impl Connection {
             self.respond(id, &Response::Error(Reason::InvalidCredentials))?;
             return None;
         }
+        if let Some(reason) = state.lock().ok()?.login_refusal {
+            self.respond(id, &Response::Error(reason))?;
+            return None;
+        }
         state.lock().ok()?.logins += 1;
         self.respond(id, &Response::Ok(Payload::Token("token".into())))?;
         Some(true)
     }
 
     fn send_hello(&mut self, id: u32, features: u64, state: &Mutex<State>) -> Option<()> {
-        let (missing, refusal) =
-            state.lock().map(|state| (state.missing_features, state.hello_refusal)).ok()?;
+        let mut state = state.lock().ok().filter(|state| !state.is_down)?;
+        let (missing, refusal) = (state.missing_features, state.hello_refusal);
+        state.hellos += 1;
         let hello = Hello {
             server: "fake/1".into(),
             features: features & !missing,
@@ -236,7 +250,7 @@ impl Connection {
             fetch_wait_ms_max: 30_000,
             stream_window_max: 10_000,
             cluster_id: Some(types::ControlPlaneId(1)),
-            brokers: Vec::new(),
+            brokers: state.brokers.clone(),
         };
         self.respond(id, &refusal.map_or(Response::Ok(Payload::Hello(hello)), Response::Error))
     }

@@ -38,6 +38,10 @@ impl Connection {
                 self.respond(id, &Response::Ok(Payload::CompressedBatches(page)))?;
             }
             let Some((request_id, request)) = self.next_request()? else { continue };
+            if let Request::Hello { .. } = request {
+                self.send_hello(request_id, wire::features::BASELINE, state)?;
+                continue;
+            }
             state.lock().ok()?.seen.push(request.api_key());
             let action = (script.lock().ok()?)(&request);
             let Subscribe { topic, group, member, .. } = subscribe.clone();

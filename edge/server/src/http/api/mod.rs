@@ -50,8 +50,9 @@ fn routes() -> OpenApiRouter<Shared> {
 }
 
 /// Every route, and the OpenAPI document, which is public.
-pub(super) fn router() -> Router<Shared> {
-    let (router, document) = routes().split_for_parts();
+pub(super) fn router(prefix: &str) -> Router<Shared> {
+    let (router, mut document) = routes().split_for_parts();
+    document.servers = (!prefix.is_empty()).then(|| vec![utoipa::openapi::Server::new(prefix)]);
     let document = ([(header::CONTENT_TYPE, "application/json")], Bytes::from(openapi::render(document)));
     router.route("/api/v1/openapi.json", get(document)).method_not_allowed_fallback(method_not_allowed)
 }

@@ -60,7 +60,7 @@ pub(in crate::http) async fn log_in(
         }
         error
     })?;
-    Ok((visitor.shared.set_cookie(Some(&token)), Json(LoggedIn { s: Success::Ok, token })))
+    Ok((visitor.cookies.session(Some(&token)), Json(LoggedIn { s: Success::Ok, token })))
 }
 
 /// Log out
@@ -70,7 +70,7 @@ pub(in crate::http) async fn log_in(
     responses((status = 200, description = "Logged out", body = Acknowledged)))]
 async fn log_out(visitor: Visitor) -> impl IntoResponse {
     visitor.log_out();
-    (visitor.shared.set_cookie(None), ACKNOWLEDGED)
+    (visitor.cookies.session(None), ACKNOWLEDGED)
 }
 
 /// Describe the current session

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use axum::body::Body;
-use axum::extract::{FromRequestParts, OptionalFromRequest, Request};
+use axum::extract::{DefaultBodyLimit, FromRequestParts, OptionalFromRequest, Request};
 use serde_json::Value;
 
 use super::{ApiError, Json, Query};
@@ -46,10 +46,9 @@ pub(in crate::http) async fn refuse_undeclared_input(request: Request) -> Result
         return Ok(Request::from_parts(parts, body));
     }
     // The caller is not authenticated yet, so this reads no more than an empty object needs.
-    let no_body = || ApiError::invalid("This route takes no request body.");
-    if axum::body::HttpBody::size_hint(&body).upper().is_none_or(|length| length > 16) {
-        return Err(no_body());
-    }
-    Json::<Empty>::from_request(Request::new(body), &()).await.map_err(|_| no_body())?;
+    let mut request = Request::new(body);
+    DefaultBodyLimit::max(16).apply(&mut request);
+    let empty = Json::<Empty>::from_request(request, &()).await;
+    empty.map_err(|_| ApiError::invalid("This route takes no request body."))?;
     Ok(Request::from_parts(parts, Body::empty()))
 }

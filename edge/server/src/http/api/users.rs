@@ -63,7 +63,7 @@ pub(in crate::http) async fn list_users(
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(in crate::http) struct NewUser {
-    #[schema(pattern = "^[A-Za-z0-9._@:/+-]{1,128}$")]
+    #[schema(pattern = "^[!-~]{1,128}$")]
     username: String,
     #[schema(format = Password, min_length = 1)]
     password: String,

@@ -78,6 +78,13 @@ impl Bundle {
         }
     }
 
+    /// Replaces text in `index.html`, which is how settings reach the application.
+    pub(super) fn replace_in_index(&mut self, from: &str, to: &str) {
+        let index = self.files.get_mut(INDEX).expect("a bundle has an index");
+        let html = String::from_utf8_lossy(&index.content).replace(from, to);
+        *index = File::new(html.into(), index.metadata.take());
+    }
+
     /// Responds to a GET, or returns `None` if there is no such file.
     pub(super) fn respond(&self, path: &str, headers: &HeaderMap) -> Option<Response> {
         let (name, file) = self.find(path).or_else(|| {

@@ -3,13 +3,16 @@
 //! The broker works without its console, so neither a missing bundle nor a taken port stops the node.
 
 mod bundle;
+mod sign_on;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::http::{HeaderValue, Method, StatusCode};
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, Method, StatusCode, Uri};
+use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Response};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -37,8 +40,15 @@ pub(super) async fn serve(embedded: EmbeddedFiles, shared: Shared, stop: watch::
         Some(dir) => Bundle::read(dir).map_err(|error| format!("{}: {error}", dir.display())),
         None => Bundle::embedded(embedded).map_err(|_| MISSING.trim_end().to_owned()),
     };
-    let bundle =
-        bundle.inspect_err(|detail| tracing::warn!(detail, "web console is missing")).ok().map(Arc::new);
+    let mut bundle = bundle.inspect_err(|detail| tracing::warn!(detail, "web console is missing")).ok();
+    if let Some(bundle) = &mut bundle {
+        bundle.replace_in_index("=\"/", &format!("=\"{}/", config.prefix()));
+        if let Ok((_, url)) = sign_on::settings(&shared) {
+            let tag = r#"name="sso" content=""#;
+            bundle.replace_in_index(tag, &format!("{tag}{}", url.of(sign_on::START)));
+        }
+    }
+    let bundle = bundle.map(Arc::new);
     let listener = tokio::select! {
         listener = listen(ip, port) => listener,
         () = stopped(stop.clone()) => return,
@@ -55,11 +65,32 @@ pub(super) async fn serve(embedded: EmbeddedFiles, shared: Shared, stop: watch::
         tracing::info!(url = %format_args!("{url}api/v1"), "HTTP API is listening");
     }
     let files = move |request: Request| std::future::ready(respond(bundle.as_deref(), &request));
-    let router = middleware::guard(api::router().fallback(files).with_state(shared.clone()));
+    let router =
+        api::router(config.prefix()).merge(sign_on::routes()).fallback(files).with_state(shared.clone());
+    let mut router = middleware::guard(router, config.public_url.as_ref().map(|url| url.origin.as_str()));
+    if !config.prefix().is_empty() {
+        // A router's own layers run after it has chosen the route.
+        let strip = map_request_with_state(Arc::<str>::from(config.prefix()), strip_prefix);
+        router = Router::new().fallback_service(router).layer(strip);
+    }
     let router = super::allowed_hosts::guard(router, config);
     let router =
         middleware::default_headers(router, config, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
     listener::serve(listener, router, shared, stop).await;
+}
+
+/// The prefix is optional: a proxy may have removed it, and scripts may call the node directly.
+async fn strip_prefix(State(prefix): State<Arc<str>>, mut request: Request) -> Request {
+    let target = request.uri().to_string();
+    let stripped = target.strip_prefix(&*prefix).and_then(|rest| match rest.chars().next() {
+        Some('/') => rest.parse::<Uri>().ok(),
+        None | Some('?') => Some(Uri::from_static("/")),
+        Some(_) => None,
+    });
+    if let Some(uri) = stripped {
+        *request.uri_mut() = uri;
+    }
+    request
 }
 
 /// Waits until the port can be opened.

@@ -9,10 +9,12 @@ use wire::Reason;
 
 use super::pages::redirect;
 use crate::http::Shared;
+use crate::http::cookie::Scope;
 use crate::http::error::ApiError;
 
 pub(super) async fn apply(State(shared): State<Shared>, request: Request, next: Next) -> Response {
     let (uri, origin) = (request.uri().clone(), request.headers().get(header::ORIGIN).cloned());
+    let cookies = Scope::new(&shared.config.http, request.headers(), false);
     let mut response = if request.method() == Method::OPTIONS {
         StatusCode::NO_CONTENT.into_response()
     } else {
@@ -23,7 +25,7 @@ pub(super) async fn apply(State(shared): State<Shared>, request: Request, next: 
         let is_navigation = matches!(uri.path(), "/" | "/stream") && origin.is_none();
         response = if is_navigation && error.status == StatusCode::UNAUTHORIZED {
             // The browser would otherwise keep sending its dead token.
-            (has_bad_credential(&error).then(|| shared.set_cookie(None)), redirect("/login")).into_response()
+            (has_bad_credential(&error).then(|| cookies.session(None)), redirect("/login")).into_response()
         } else {
             restate(error, uri.path())
         };

@@ -59,7 +59,8 @@ pub(super) fn router(shared: &Shared, workers: Handle) -> Router {
         .route("/ready", any(probes::readiness))
         .fallback(ApiError::not_found())
         .with_state(shared.clone());
-    let router = middleware::guard(router).layer(from_fn_with_state(shared.clone(), conventions::apply));
+    let router =
+        middleware::guard(router, None).layer(from_fn_with_state(shared.clone(), conventions::apply));
     let router = super::allowed_hosts::guard(router, &shared.config.http);
     middleware::default_headers(router, &shared.config.http, shared.config.http.dashboard_csp.clone())
 }

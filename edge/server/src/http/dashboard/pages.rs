@@ -29,7 +29,7 @@ pub(super) async fn login_form() -> Response {
 
 pub(super) async fn log_out(visitor: Visitor) -> impl IntoResponse {
     visitor.log_out();
-    (visitor.shared.set_cookie(None), redirect("/login"))
+    (visitor.cookies.session(None), redirect("/login"))
 }
 
 pub(super) async fn logo() -> impl IntoResponse {

@@ -1,5 +1,6 @@
 //! Verifies a JWT: first its signature, then its claims.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use jsonwebtoken::Algorithm;
@@ -18,7 +19,7 @@ const LIFETIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 #[derive(Debug)]
 pub(super) enum KeySource {
     File(Key),
-    Provider(Box<Provider>),
+    Provider(Arc<Provider>),
 }
 
 #[derive(Debug)]
@@ -45,7 +46,7 @@ impl TokenVerifier {
     }
 
     /// Returns `None` for a bad signature. Fails if the provider has supplied no key.
-    async fn signed_claims(&self, jwt: &[u8]) -> Result<Option<Value>, Reason> {
+    pub(super) async fn signed_claims(&self, jwt: &[u8]) -> Result<Option<Value>, Reason> {
         let provider = match &self.keys {
             KeySource::File(key) => return Ok(key.signed_claims(jwt)),
             KeySource::Provider(provider) => provider,
@@ -70,9 +71,14 @@ impl TokenVerifier {
 
     /// `now` is the time since the Unix epoch. The library's own checks do not fit: they have one leeway for
     /// `exp` and `nbf`, and accept a list of issuers.
-    fn check_claims(&self, claims: &Value, now: Duration) -> Result<(String, Duration), &'static str> {
-        let expiry = claims["exp"].as_u64().ok_or("missing_expiry")?;
-        let lifetime = Duration::from_secs(expiry).saturating_sub(now);
+    pub(super) fn check_claims(
+        &self,
+        claims: &Value,
+        now: Duration,
+    ) -> Result<(String, Duration), &'static str> {
+        let expiry = claims["exp"].as_f64().ok_or("missing_expiry")?;
+        let lifetime =
+            Duration::try_from_secs_f64(expiry.max(0.0)).unwrap_or(Duration::MAX).saturating_sub(now);
         if lifetime.is_zero() {
             return Err("token_expired");
         }
@@ -158,7 +164,10 @@ mod tests {
         for (name, value, expected) in [
             ("exp", json!(1001), None),
             ("exp", json!(1000), Some("token_expired")),
-            ("exp", json!(2000.5), Some("missing_expiry")),
+            ("exp", json!(1000.5), None),
+            ("exp", json!(999.5), Some("token_expired")),
+            ("exp", json!(-1), Some("token_expired")),
+            ("exp", json!(1e300), None),
             ("exp", Value::Null, Some("missing_expiry")),
             ("iss", json!(["idp"]), Some("invalid_issuer")),
             ("iss", Value::Null, Some("invalid_issuer")),

@@ -1,16 +1,18 @@
 //! Login by client certificate or by JSON Web Token (JWT).
 //!
-//! Both prove only a user name. The user must exist, and the permissions come from the user record. Failures
-//! count against the per-address limit, but never towards a lockout.
+//! Both prove only a user name. The user must exist, and the permissions come from the user record. A signature
+//! cannot be guessed, so the limits on passwords do not apply. They would let one client with an expired token shut
+//! out all that share its address.
 
 mod certificate;
 mod jwt;
 mod key;
 mod provider;
 mod settings;
+mod sign_on;
 
-use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::{Login, Session};
 use bytes::Bytes;
@@ -19,8 +21,12 @@ use wire::Reason;
 
 use self::certificate::NameField;
 use self::jwt::TokenVerifier;
-use super::login::{LoginError, LoginLimit, request};
+pub(crate) use self::sign_on::{Attempt as SignOnAttempt, SignOn};
+use super::login::{LoginError, request};
 use crate::core_client::CoreClient;
+
+/// Slows a client that retries a bad token in a loop, like Kafka's `connection.failed.authentication.delay.ms`.
+const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 
 /// What a client presented instead of a password.
 #[derive(Clone)]
@@ -54,6 +60,8 @@ pub(crate) struct ExternalLogin {
     tokens: Result<Arc<TokenVerifier>, Reason>,
     /// Why `tokens` is `oidc_misconfigured`.
     token_problem: Option<String>,
+    /// The console's single sign-on, which is independent of `tokens`.
+    pub(crate) sign_on: Option<Arc<SignOn>>,
 }
 
 impl ExternalLogin {
@@ -70,31 +78,26 @@ impl ExternalLogin {
         if let Some(problem) = &self.token_problem {
             tracing::error!(problem, "token login is misconfigured");
         }
-        if let Ok(tokens) = &self.tokens {
-            tokens.refresh_periodically().await;
-        }
+        let mut refreshes = Vec::new();
+        refreshes.extend(self.tokens.as_deref().ok().map(TokenVerifier::refresh_periodically));
+        refreshes.extend(self.sign_on.as_ref().map(|it| it.id_tokens.refresh_periodically()));
+        futures_util::future::join_all(refreshes).await;
     }
 
     /// Authenticates `proof`. The order of the checks is part of the protocol.
     pub(crate) async fn log_in(
         &self,
         core_client: &mut CoreClient,
-        client: IpAddr,
-        limit: LoginLimit<'_>,
         proof: &Proof,
     ) -> Result<Verified, LoginError> {
         let login = async {
             let (name, expires_at) = match proof {
                 Proof::Certificate(der) => {
                     let field = self.certificates?;
-                    limit.check(client)?;
                     let der = der.as_ref().ok_or(Reason::NoPeerCertificate)?;
                     (field.read(der).map_err(LoginError::invalid)?, None)
                 }
                 Proof::Jwt(jwt) => {
-                    if self.is_jwt_enabled() {
-                        limit.check(client)?;
-                    }
                     let (name, lifetime) = self.tokens.clone()?.verify(jwt).await?;
                     (name, Some(Instant::now() + lifetime))
                 }
@@ -106,10 +109,10 @@ impl ExternalLogin {
                 Err(reason) => Err(reason.into()),
             }
         };
-        login.await.inspect_err(|error| {
-            if matches!(error.reason, Reason::InvalidCredentials | Reason::NoPeerCertificate) {
-                limit.record_failure(client);
-            }
-        })
+        let result: Result<_, LoginError> = login.await;
+        if result.is_err() && matches!(proof, Proof::Jwt(_)) {
+            tokio::time::sleep(REFUSAL_DELAY).await;
+        }
+        result
     }
 }

@@ -1,4 +1,4 @@
-//! Fetches and caches the key set (JWKS) of an OpenID Connect provider.
+//! Fetches and caches the discovery document and key set (JWKS) of an OpenID Connect provider.
 //!
 //! Invariants:
 //! - A successful fetch replaces all keys, so a withdrawn key stops working. A failed one changes nothing.
@@ -6,11 +6,13 @@
 //! - URLs come from the settings and the discovery document, never from a token.
 
 use std::error::Error;
+use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{Request, Uri, header};
+use axum::http::{HeaderValue, Request, Response, Uri, header};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -24,7 +26,7 @@ use crate::identity::{Rate, RateLimiter};
 use crate::telemetry::truncate;
 
 /// Time allowed for discovery and the key set together. Shorter than the connect timeout of clients.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed periodic fetch.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Limits the fetches that tokens with an unknown key cause, because anybody can send such tokens.
@@ -49,6 +51,7 @@ pub(super) struct Provider {
     http: Client<HttpsConnector<HttpConnector>, Body>,
     refresh_interval: Duration,
     keys: watch::Sender<Arc<Vec<Key>>>,
+    discovery: watch::Sender<Option<Arc<Value>>>,
     fetching: Mutex<()>,
     on_demand: RateLimiter<()>,
 }
@@ -67,6 +70,7 @@ impl Provider {
                 .build(connector.enable_http1().build()),
             refresh_interval,
             keys: watch::Sender::default(),
+            discovery: watch::Sender::default(),
             fetching: Mutex::default(),
             on_demand: RateLimiter::new(ON_DEMAND_RATE),
         }
@@ -74,6 +78,15 @@ impl Provider {
 
     pub(super) fn keys(&self) -> Arc<Vec<Key>> {
         self.keys.borrow().clone()
+    }
+
+    /// The latest discovery document. Without one, this tries a fetch within the rate limit.
+    pub(super) async fn discovery(&self) -> Option<Arc<Value>> {
+        let is_missing = self.discovery.borrow().is_none();
+        if is_missing {
+            self.keys_newer_than(&self.keys()).await;
+        }
+        self.discovery.borrow().clone()
     }
 
     /// Tries to replace `stale`, within the rate limit, and returns the current keys. Concurrent callers share
@@ -113,8 +126,7 @@ impl Provider {
                 true
             }
             Err(error) => {
-                let causes = std::iter::successors(Some(&*error as &dyn Error), |&error| error.source());
-                let error = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+                let error = with_causes(&*error);
                 tracing::warn!(
                     error,
                     cached_keys = self.keys().len(),
@@ -130,11 +142,12 @@ impl Provider {
             Location::KeySet(url) => self.get(url).await?,
             Location::Issuer(issuer) => {
                 let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-                let discovery = self.get(&url).await?;
+                let discovery = Arc::new(self.get(&url).await?);
                 let found = discovery["issuer"].as_str().unwrap_or_default();
                 if found != issuer {
                     return Err(format!("the provider's issuer is {}, not {issuer}", truncate(found)).into());
                 }
+                self.discovery.send_replace(Some(discovery.clone()));
                 self.get(discovery["jwks_uri"].as_str().ok_or("the discovery document has no jwks_uri")?)
                     .await?
             }
@@ -144,14 +157,35 @@ impl Provider {
     }
 
     async fn get(&self, url: &str) -> Result<Value, FetchError> {
-        // The firewalls of some providers reject requests without a user agent.
-        let request =
-            Request::get(url.parse::<Uri>()?).header(header::USER_AGENT, "malachi").body(Body::empty())?;
-        let response = self.http.request(request).await?;
+        let request = Request::get(url.parse::<Uri>()?).body(Vec::new())?;
+        let response = self.send(request).await?;
         if !response.status().is_success() {
             return Err(format!("{} returned {}", truncate(url), response.status()).into());
         }
-        let body = axum::body::to_bytes(Body::new(response.into_body()), DOCUMENT_BYTES_MAX).await?;
-        Ok(serde_json::from_slice(&body)?)
+        Ok(serde_json::from_slice(response.body())?)
     }
+
+    async fn send(&self, mut request: Request<Vec<u8>>) -> io::Result<Response<Vec<u8>>> {
+        // The firewalls of some providers reject requests without a user agent.
+        request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("malachi"));
+        let response = self.http.request(request.map(Body::from)).await.map_err(io::Error::other)?;
+        let (head, body) = response.into_parts();
+        let body =
+            axum::body::to_bytes(Body::new(body), DOCUMENT_BYTES_MAX).await.map_err(io::Error::other)?;
+        Ok(Response::from_parts(head, body.to_vec()))
+    }
+}
+
+impl<'c> oauth2::AsyncHttpClient<'c> for Provider {
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Response<Vec<u8>>>> + Send + 'c>>;
+
+    fn call(&'c self, request: Request<Vec<u8>>) -> Self::Future {
+        Box::pin(self.send(request))
+    }
+}
+
+pub(super) fn with_causes(error: &(dyn Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

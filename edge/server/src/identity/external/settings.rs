@@ -12,16 +12,16 @@ use jsonwebtoken::Algorithm;
 use rustls::{ClientConfig, RootCertStore};
 use wire::Reason;
 
-use super::ExternalLogin;
 use super::certificate::NameField;
 use super::jwt::{KeySource, TokenVerifier};
 use super::key::Key;
 use super::provider::{Location, Provider};
+use super::{ExternalLogin, SignOn};
 use crate::config::{Environment, Values};
 use crate::tls::files;
 
 /// A setting and what is wrong with it.
-type Problem = (&'static str, String);
+pub(super) type Problem = (&'static str, String);
 
 impl ExternalLogin {
     /// Reads the key and CA files, but does not contact the provider.
@@ -30,6 +30,11 @@ impl ExternalLogin {
         if values.text("OIDC_PUBLIC_KEY_FILE").and(values.text("OIDC_JWKS_URL")).is_some() {
             values.refuse("OIDC_JWKS_URL", "conflicts with MALACHI_OIDC_PUBLIC_KEY_FILE");
         }
+        let sign_on =
+            SignOn::configure(values, environment, &algorithms).unwrap_or_else(|(name, problem)| {
+                values.refuse(name, &problem);
+                None
+            });
         let (tokens, token_problem) =
             match values.flag("OIDC_AUTH").then(|| verifier(values, environment, algorithms)) {
                 None => (Err(Reason::OidcAuthDisabled), None),
@@ -39,7 +44,7 @@ impl ExternalLogin {
                     (Err(Reason::OidcMisconfigured), Some(format!("MALACHI_{name} {problem}")))
                 }
             };
-        Self { certificates: name_field(values), tokens, token_problem }
+        Self { certificates: name_field(values), tokens, token_problem, sign_on: sign_on.map(Arc::new) }
     }
 }
 
@@ -84,7 +89,12 @@ fn verifier(
         Some(path) => {
             KeySource::File(key_file(path, &algorithms).map_err(|problem| ("OIDC_PUBLIC_KEY_FILE", problem))?)
         }
-        None => KeySource::Provider(Box::new(provider(values, environment, &issuer)?)),
+        None => KeySource::Provider(Arc::new(provider(
+            values,
+            environment,
+            &issuer,
+            values.text("OIDC_JWKS_URL"),
+        )?)),
     };
     Ok(TokenVerifier { keys, algorithms, issuer, audience, identity_claim: required("OIDC_IDENTITY_CLAIM")? })
 }
@@ -99,8 +109,13 @@ fn key_file(path: &str, algorithms: &[Algorithm]) -> Result<Key, String> {
     Ok(key)
 }
 
-fn provider(values: &Values, environment: Environment, issuer: &str) -> Result<Provider, Problem> {
-    let (name, url, location) = match values.text("OIDC_JWKS_URL") {
+pub(super) fn provider(
+    values: &Values,
+    environment: Environment,
+    issuer: &str,
+    key_set: Option<&str>,
+) -> Result<Provider, Problem> {
+    let (name, url, location) = match key_set {
         Some(url) => ("OIDC_JWKS_URL", url, Location::KeySet(url.to_owned())),
         None => ("OIDC_ISSUER", issuer, Location::Issuer(issuer.to_owned())),
     };
@@ -124,7 +139,7 @@ fn provider(values: &Values, environment: Environment, issuer: &str) -> Result<P
 }
 
 /// Anyone who can change the keys in transit can log in as anybody, so production needs TLS or loopback.
-fn is_safe_url(url: &str, environment: Environment) -> bool {
+pub(super) fn is_safe_url(url: &str, environment: Environment) -> bool {
     let Ok(url) = url.parse::<Uri>() else { return false };
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());

@@ -14,6 +14,8 @@ use crate::audit::Change;
 use crate::tcp::Shared;
 use crate::tcp::recv_budget::RecvBudget;
 
+const CLIENT_ID_LOGGED_BYTES: usize = 255;
+
 pub(super) struct KafkaHost<'a> {
     pub(super) shared: &'a Shared,
     pub(super) client: IpAddr,
@@ -69,6 +71,15 @@ impl Host for KafkaHost<'_> {
     fn on_produced(&mut self, topic: &TopicName, records: u32, bytes: u64) {
         self.shared.metrics.records_produced.inc_by(records.into());
         self.shared.metrics.record_produced_to(topic.as_str().as_bytes(), records, bytes);
+    }
+
+    fn on_split(&mut self, topic: &TopicName, partition: u32, client_id: &[u8]) {
+        let client_id = types::name::escape(&client_id[..client_id.len().min(CLIENT_ID_LOGGED_BYTES)]);
+        tracing::warn!(
+            client = %self.client, client_id, topic = topic.as_str(), partition,
+            "partition split under a Kafka reader; unless it subscribes as a group, it misses the moved keys \
+             until it reads the new partition"
+        );
     }
 
     fn on_consumed(&mut self, topic: &TopicName, records: u32, bytes: u64) {

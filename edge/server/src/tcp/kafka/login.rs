@@ -78,11 +78,9 @@ impl<'a> Authenticator<'a> {
                 let attempt = LoginAttempt { username: Some(username), password: Some(password) };
                 lasting(identity::log_in(auth, core, client, limit, attempt).await?)
             }
-            (Credential::Jwt(jwt), _) => auth.external.log_in(core, client, limit, &Proof::Jwt(jwt)).await?,
+            (Credential::Jwt(jwt), _) => auth.external.log_in(core, &Proof::Jwt(jwt)).await?,
             (Credential::Implicit, _) if self.certificate.is_some() => {
-                auth.external
-                    .log_in(core, client, limit, &Proof::Certificate(self.certificate.clone()))
-                    .await?
+                auth.external.log_in(core, &Proof::Certificate(self.certificate.clone())).await?
             }
             (Credential::Implicit, _) => {
                 self.claimed = self.shared.kafka.anonymous_user.clone().ok_or(Reason::AuthRequired)?;

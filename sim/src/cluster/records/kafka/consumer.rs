@@ -54,7 +54,7 @@ pub(super) struct Consumer {
     pub(super) view: View,
     /// The next offset of each assigned partition, once it is known.
     pub(super) positions: BTreeMap<i32, Option<i64>>,
-    node: Option<NodeId>,
+    pub(super) node: Option<NodeId>,
     fetch_version: i16,
     stalled_until: u64,
 }
@@ -129,10 +129,19 @@ impl World {
         }
     }
 
-    fn fetch_partitions(&mut self, index: usize, node: NodeId) -> Checked {
-        let (wait_ms, bytes_min) = (self.pick(&[0, 50, 400]), self.pick(&[1, 1, 2000]));
+    pub(super) fn fetch_partitions(&mut self, index: usize, node: NodeId) -> Checked {
         let limits: &[i32] = if self.healing { &[1 << 20] } else { &[1, 500, 3000, 1 << 20] };
-        let (bytes_max, partition_bytes_max) = (self.pick(limits).saturating_mul(2), self.pick(limits));
+        let limits = (self.pick(limits).saturating_mul(2), self.pick(limits));
+        self.fetch_up_to(index, node, limits)
+    }
+
+    pub(super) fn fetch_up_to(
+        &mut self,
+        index: usize,
+        node: NodeId,
+        (bytes_max, partition_bytes_max): (i32, i32),
+    ) -> Checked {
+        let (wait_ms, bytes_min) = (self.pick(&[0, 50, 400]), self.pick(&[1, 1, 2000]));
         self.consumer(index).node = Some(node);
         let kafka = &self.records.kafka;
         let consumer @ &Consumer { topic, view, fetch_version, .. } = &kafka.consumers[index];

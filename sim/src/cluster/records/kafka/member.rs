@@ -18,7 +18,7 @@ use rand::Rng;
 use types::NodeId;
 
 use super::consumer::{Consumer, Protocol};
-use super::{Checked, Client, SESSION_TIMEOUT, name_of, unexpected};
+use super::{Checked, Client, name_of, unexpected};
 use crate::cluster::world::World;
 use crate::invariants::Violation;
 use crate::invariants::kafka::{Commits, Owner};
@@ -41,7 +41,7 @@ pub(super) struct Member {
 }
 
 #[derive(Clone, Debug)]
-struct Commit {
+pub(super) struct Commit {
     id: StrBytes,
     generation: i32,
     offsets: BTreeMap<i32, i64>,
@@ -55,10 +55,10 @@ impl Member {
 
 impl Consumer {
     fn group_id(&self) -> GroupId {
-        string(format!("kafka-{}", self.group)).into()
+        string(group_name(self.group)).into()
     }
 
-    fn commit(&self) -> Commit {
+    pub(super) fn commit(&self) -> Commit {
         Commit { id: self.member.id.clone(), generation: self.member.generation, offsets: self.offsets() }
     }
 
@@ -93,6 +93,10 @@ impl Consumer {
         }
         Ok(code == 0)
     }
+}
+
+pub(super) fn group_name(group: usize) -> String {
+    format!("kafka-{group}")
 }
 
 fn instance_id(index: usize) -> Option<StrBytes> {
@@ -136,6 +140,7 @@ impl World {
     }
 
     fn join_group(&mut self, index: usize, node: NodeId, any_node: NodeId) -> Checked {
+        let session_timeout = self.kafka().session_timeout();
         let (client, consumer) = (Client::Consumer(index), self.consumer(index));
         let (topic, protocol) =
             (consumer.topic, JoinGroupRequestProtocol::default().with_name("rotate".into()));
@@ -143,7 +148,7 @@ impl World {
             .with_group_id(consumer.group_id())
             .with_member_id(consumer.member.id.clone())
             .with_group_instance_id(instance_id(index))
-            .with_session_timeout_ms(SESSION_TIMEOUT.as_millis() as i32)
+            .with_session_timeout_ms(session_timeout.as_millis() as i32)
             .with_rebalance_timeout_ms(REBALANCE_TIMEOUT_MS)
             .with_protocol_type(consumer::PROTOCOL_TYPE.into())
             .with_protocols(vec![protocol.with_metadata(consumer::subscription(&[&name_of(topic)]))]);
@@ -259,7 +264,7 @@ impl World {
     }
 
     /// The process ends, and a new one takes its place.
-    fn leave_group(&mut self, index: usize, node: NodeId) -> Checked {
+    pub(super) fn leave_group(&mut self, index: usize, node: NodeId) -> Checked {
         let (socket, is_static) = ((Client::Consumer(index), node), instance_id(index).is_some());
         let consumer = self.consumer(index);
         let last = heartbeat_of(index, consumer, if is_static { -2 } else { -1 });
@@ -275,7 +280,7 @@ impl World {
     }
 
     /// The metadata of each offset is the number of its commit.
-    fn commit_offsets(&mut self, index: usize, node: NodeId, commit: Commit) -> Checked {
+    pub(super) fn commit_offsets(&mut self, index: usize, node: NodeId, commit: Commit) -> Checked {
         let Commit { id, generation, offsets } = commit;
         if offsets.is_empty() {
             return Ok(());
@@ -312,7 +317,7 @@ impl World {
         })
     }
 
-    fn fetch_offsets(&mut self, index: usize, node: NodeId) -> Checked {
+    pub(super) fn fetch_offsets(&mut self, index: usize, node: NodeId) -> Checked {
         let (acknowledged, consumer) = (self.commits_of(index).acknowledged.clone(), self.consumer(index));
         let topic = OffsetFetchRequestTopic::default()
             .with_name(name_of(consumer.topic))
@@ -326,9 +331,12 @@ impl World {
             for found in response.topics.iter().flat_map(|topic| &topic.partitions) {
                 let (partition, offset) = (found.partition_index, found.committed_offset);
                 let number = found.metadata.as_ref().and_then(|number| number.parse().ok());
+                // After a split, a partition without a commit may get its first retained offset. The member
+                // starts there, so the delivery checks cover that.
+                let is_start = number.is_none() && world.consumer(index).topic != super::FIXED_TOPIC;
                 world.commits_of(index).check_fetched(
                     number,
-                    offset,
+                    if is_start { -1 } else { offset },
                     acknowledged.get(&partition).copied(),
                 )?;
                 if let Some(position) = world.consumer(index).positions.get_mut(&partition) {

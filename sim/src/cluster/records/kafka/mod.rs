@@ -14,6 +14,7 @@ mod consumer;
 mod member;
 mod port;
 mod producer;
+pub mod scenarios;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,14 +34,12 @@ use self::producer::Producer;
 use super::loss::Loss;
 use super::{Records, bytes, topic_name};
 use crate::cluster::client::Op;
-use crate::cluster::world::{SimEvent, World};
+use crate::cluster::world::{ProcessId, SimEvent, World};
 use crate::harness::{Options, Outcome, Simulation};
 use crate::invariants::Violation;
 use crate::invariants::kafka::Offsets;
 
 const FIXED_TOPIC: usize = 1;
-/// Short, so that a run has many expired members.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 const BRIEF_FAULTS: usize = 30;
 
 type Checked = Result<(), Violation>;
@@ -54,6 +53,9 @@ pub(in crate::cluster) struct Kafka {
     pub(super) offsets: Offsets,
     /// Whether a topic may split after a Kafka write, which moves the keys of Kafka producers.
     remaps_keys: bool,
+    has_long_sessions: bool,
+    /// When each process last reached a quorum of the cluster Raft group.
+    quorum_at: BTreeMap<ProcessId, u64>,
     is_closed: bool,
 }
 
@@ -103,10 +105,15 @@ impl Kafka {
     pub(super) fn configure(&self, config: &mut Config) {
         if self.is_enabled() {
             config.kafka.address = Some(format!("{}:9092", config.identity.name).into());
-            config.kafka.group_initial_delay = SESSION_TIMEOUT / 10;
-            config.kafka.group_session_timeouts = SESSION_TIMEOUT..=SESSION_TIMEOUT;
-            config.kafka.consumer_session_timeout = SESSION_TIMEOUT;
+            config.kafka.group_initial_delay = Duration::from_millis(300);
+            config.kafka.group_session_timeouts = self.session_timeout()..=self.session_timeout();
+            config.kafka.consumer_session_timeout = self.session_timeout();
         }
+    }
+
+    /// Usually short, so that a run has many expired members.
+    fn session_timeout(&self) -> Duration {
+        Duration::from_secs(if self.has_long_sessions { 20 } else { 3 })
     }
 
     fn add_group(&mut self, topic: usize, protocol: Protocol, rng: &mut SmallRng) {

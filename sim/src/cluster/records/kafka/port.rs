@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use broker::api::kafka::Listener;
-use broker::test_hooks::TestHooks;
+use broker::test_hooks::{CLUSTER_GROUP, TestHooks};
 use broker::{ConnectionId, Event, Reply, RequestId};
 use bytes::{Buf, Bytes};
 use connection::kafka::{Close, Connection, Login, Settings, Step, Verdict};
@@ -50,6 +50,12 @@ pub(super) struct Socket {
     calls: VecDeque<Call>,
     stalled_until: u64,
     hangs_up_at: u64,
+}
+
+impl Socket {
+    pub(super) fn is_idle(&self) -> bool {
+        self.calls.is_empty()
+    }
 }
 
 type OnResponse = Box<dyn FnOnce(&mut World, Bytes) -> Checked>;
@@ -106,13 +112,12 @@ impl World {
 
     fn connect_kafka(&mut self, client: Client, to: NodeId) -> Option<ConnectionId> {
         let id = ConnectionId(FIRST_ID + self.next_number());
-        let sockets = &mut self.records.kafka.sockets;
+        let sockets = &self.records.kafka.sockets;
         if let Some((id, _)) = sockets.iter().find(|(_, it)| it.client == Some(client) && it.process.0 == to)
         {
             return Some(*id);
         }
-        let node = self.nodes.get(&to)?;
-        node.process.as_ref().filter(|process| process.ready && process.node.serves_kafka())?;
+        let node = self.nodes.get(&to).filter(|_| self.is_kafka_port_open(to))?;
         let socket = Socket {
             client: Some(client),
             process: (to, node.boot_id),
@@ -121,7 +126,7 @@ impl World {
             stalled_until: 0,
             hangs_up_at: u64::MAX,
         };
-        sockets.insert(id, socket);
+        self.kafka().sockets.insert(id, socket);
         Some(id)
     }
 
@@ -143,11 +148,14 @@ impl World {
         }
     }
 
-    /// Notices crashed nodes, and runs the timers of both ends.
+    /// Notices crashed nodes and closed ports, and runs the timers of both ends.
     pub(super) fn check_kafka_sockets(&mut self) -> Checked {
+        self.probe_quorums();
+        let open = Vec::from_iter(self.nodes.keys().copied().filter(|node| self.is_kafka_port_open(*node)));
         for id in Vec::from_iter(self.kafka().sockets.keys().copied()) {
             let (now, socket) = (self.clock.now, &self.records.kafka.sockets[&id]);
-            let Some(resumes_at) = self.resumes_at(id).filter(|at| now < socket.hangs_up_at.max(*at)) else {
+            let hangs_up_at = if open.contains(&socket.process.0) { socket.hangs_up_at } else { now };
+            let Some(resumes_at) = self.resumes_at(id).filter(|at| now < hangs_up_at.max(*at)) else {
                 self.hang_up(id)?;
                 continue;
             };
@@ -170,6 +178,27 @@ impl World {
 impl World {
     fn socket(&mut self, id: ConnectionId) -> &mut Socket {
         self.kafka().sockets.get_mut(&id).expect("the socket is open")
+    }
+
+    /// Stands in for the server's probes, which a leader answers while it has a quorum.
+    fn probe_quorums(&mut self) {
+        let leader = self.leader(CLUSTER_GROUP).map(|(id, _)| id);
+        for (id, node) in &self.nodes {
+            let Some(process) = &node.process else { continue };
+            if process.node.has_cluster_leader() || leader.is_some_and(|it| self.is_reachable(*id, it)) {
+                self.records.kafka.quorum_at.insert((*id, node.boot_id), self.clock.now);
+            }
+        }
+    }
+
+    pub(super) fn is_kafka_port_open(&self, id: NodeId) -> bool {
+        let node = &self.nodes[&id];
+        node.process.as_ref().is_some_and(|process| {
+            let quorum_at =
+                self.records.kafka.quorum_at.get(&(id, node.boot_id)).unwrap_or(&process.started_at);
+            process.ready
+                && process.node.kafka_problem(Duration::from_micros(self.clock.now - quorum_at)).is_none()
+        })
     }
 
     /// From when the connection can run. `None` if it, or its process, has ended.

@@ -35,7 +35,7 @@ pub(super) struct Producer {
     /// It has made a batch since the cluster healed.
     has_last_batch: bool,
     node: Option<NodeId>,
-    id_and_epoch: Option<(i64, i16)>,
+    pub(super) id_and_epoch: Option<(i64, i16)>,
     partition_count: i32,
     partitions: BTreeMap<i32, Partition>,
 }
@@ -138,7 +138,7 @@ impl World {
         if needs_pin { self.set_pinned(node, topic, true) } else { Ok(()) }
     }
 
-    fn add_batch(&mut self, index: usize, (id, epoch): (i64, i16)) {
+    pub(super) fn add_batch(&mut self, index: usize, (id, epoch): (i64, i16)) {
         let (request, codec) = (self.next_number(), self.pick(&[Codec::None, Codec::Snappy, Codec::Zstd]));
         let (rng, kafka) = (&mut self.records.rng, &mut self.records.kafka);
         let producer = &mut kafka.producers[index];
@@ -170,7 +170,7 @@ impl World {
     }
 
     /// Sends the next batch of each partition in one request.
-    fn send_batches(&mut self, index: usize, socket: (Client, NodeId)) -> Checked {
+    pub(super) fn send_batches(&mut self, index: usize, socket: (Client, NodeId)) -> Checked {
         let producer = self.producer(index);
         let (mut topic, mut sent) =
             (TopicProduceData::default().with_name(name_of(producer.topic)), Vec::new());

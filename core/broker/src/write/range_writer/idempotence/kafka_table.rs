@@ -1,15 +1,22 @@
 //! The Kafka producers of one range, each with its epoch, its next sequence number and its last batches.
 //!
 //! Kafka consumers see producer ids. In the native table, one of them could thus fence a native producer.
+//!
+//! Java limits the batches in flight per connection, not per partition. When the leader changes, it can store
+//! any number through the new node before it retries those that it sent to the old one. If they were refused as
+//! out of sequence, it would store them again under a new epoch. So the table *holds* the batches before a change
+//! of node, and those that it recovers.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use types::{Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeSeq, WallTime, limits};
+use types::{NodeId, Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeSeq, WallTime, limits};
 
 use crate::api::append::StoredBatch;
 
-/// An idempotent Kafka producer has at most this many batches in flight to a partition.
+/// An idempotent Kafka producer has at most this many batches in flight to one node.
 const BATCHES_KEPT: usize = 5;
+/// Limit on a producer's committed batches, including the held ones. It covers three changes of node.
+const BATCHES_MAX: usize = 4 * BATCHES_KEPT;
 
 /// How a batch relates to the earlier ones of its producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,13 +46,41 @@ struct Producer {
     epoch: ProducerEpoch,
     next: u32,
     used_at: WallTime,
-    /// Oldest first, each with its first sequence number.
-    batches: VecDeque<(u32, StoredBatch)>,
+    /// The node that forwarded the last batch, if any did.
+    via: Option<NodeId>,
+    /// Oldest first.
+    batches: VecDeque<Entry>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    first: u32,
+    checksum: u32,
+    batch: StoredBatch,
+    is_held: bool,
 }
 
 impl Producer {
-    fn find(&self, epoch: ProducerEpoch, first: u32) -> Option<StoredBatch> {
-        self.batches.iter().find(|it| it.0 == first && self.epoch == epoch).map(|it| it.1)
+    /// Beyond the last five, the checksum must match too. A client that has lost its count starts again at 0, and
+    /// its new records must not be acknowledged as duplicates.
+    fn find(&self, epoch: ProducerEpoch, first: u32, checksum: Option<u32>) -> Option<StoredBatch> {
+        let (age, entry) = self.batches.iter().rev().enumerate().find(|(_, it)| it.first == first)?;
+        let is_same = age < BATCHES_KEPT || checksum == Some(entry.checksum);
+        (self.epoch == epoch && is_same).then_some(entry.batch)
+    }
+
+    /// Drops the committed batches before the last five, except for the held ones among the newest `max`.
+    fn trim(&mut self, max: usize, range: RangeSeq, committed_end: Offset) {
+        let is_committed = |it: &Entry| it.batch.range != range || it.batch.end() <= committed_end;
+        let mut old =
+            self.batches.partition_point(is_committed).min(self.batches.len().saturating_sub(BATCHES_KEPT));
+        for index in (0..old).rev() {
+            if !self.batches[index].is_held {
+                self.batches.remove(index);
+                old -= 1;
+            }
+        }
+        self.batches.drain(..old.saturating_sub(max - BATCHES_KEPT));
     }
 }
 
@@ -56,7 +91,7 @@ impl KafkaTable {
     }
 
     /// Looks up a batch of `count` records.
-    pub(super) fn classify(&self, sequence: &ProducerSequence, count: u32) -> Status {
+    pub(super) fn classify(&self, sequence: &ProducerSequence, count: u32, checksum: u32) -> Status {
         let &ProducerSequence { producer, epoch, first, after, .. } = sequence;
         let Some(known) = self.producers.get(&producer) else {
             // A retry may have any sequence: librdkafka keeps counting when a topic is recreated.
@@ -66,10 +101,11 @@ impl KafkaTable {
             Status::Fenced
         } else if first == if epoch == known.epoch { known.next } else { 0 } {
             Status::New
-        } else if let Some(original) = known.find(epoch, first).filter(|it| it.count == count) {
+        } else if let Some(original) = known.find(epoch, first, Some(checksum)).filter(|it| it.count == count)
+        {
             Status::Duplicate(original)
         } else if after.is_some_and(|after| {
-            after != ProducerSequence::KAFKA_UNSEEN && known.find(epoch, after).is_none()
+            after != ProducerSequence::KAFKA_UNSEEN && known.find(epoch, after, None).is_none()
         }) {
             Status::Early
         } else {
@@ -80,9 +116,9 @@ impl KafkaTable {
     /// Whether frames that are older than all recorded ones could change the batch's status.
     pub(super) fn needs_older_frames(&self, sequence: &ProducerSequence) -> bool {
         self.producers.get(&sequence.producer).map_or(!self.has_evicted, |known| {
-            let oldest = known.batches.front().map_or(known.next, |it| it.0);
+            let oldest = known.batches.front().map_or(known.next, |it| it.first);
             known.epoch == sequence.epoch
-                && known.batches.len() < BATCHES_KEPT
+                && known.batches.len() < BATCHES_MAX
                 && sequence.kafka_precedes(oldest)
         })
     }
@@ -91,7 +127,8 @@ impl KafkaTable {
     pub(super) fn on_append(
         &mut self,
         sequence: &ProducerSequence,
-        batch: StoredBatch,
+        (batch, checksum): (StoredBatch, u32),
+        via: Option<NodeId>,
         committed_end: Offset,
     ) {
         if self.has_no_room_for(sequence.producer) {
@@ -102,26 +139,31 @@ impl KafkaTable {
         if known.epoch != sequence.epoch {
             known.batches.clear();
         }
-        let is_committed = |old: StoredBatch| old.range != batch.range || old.end() <= committed_end;
-        while known.batches.len() >= BATCHES_KEPT && is_committed(known.batches[0].1) {
-            known.batches.pop_front();
+        if std::mem::replace(&mut known.via, via) != via {
+            known.batches.iter_mut().rev().take(BATCHES_KEPT).for_each(|it| it.is_held = true);
         }
-        known.batches.push_back((sequence.first, batch));
+        known.batches.push_back(Entry { first: sequence.first, checksum, batch, is_held: false });
+        known.trim(BATCHES_MAX, batch.range, committed_end);
         (known.epoch, known.next, known.used_at) =
             (sequence.epoch, sequence.kafka_next(batch.count), batch.time);
         self.batches = known.batches.len() + self.batches - before;
     }
 
     /// Records a stored batch that is older than all recorded ones. Its producer is idle from `since`.
-    pub(super) fn on_recovered(&mut self, sequence: &ProducerSequence, batch: StoredBatch, since: WallTime) {
+    pub(super) fn on_recovered(
+        &mut self,
+        sequence: &ProducerSequence,
+        (batch, checksum): (StoredBatch, u32),
+        since: WallTime,
+    ) {
         if self.has_no_room_for(sequence.producer)
             || (self.has_evicted && !self.producers.contains_key(&sequence.producer))
         {
             return;
         }
         let known = self.entry(sequence, batch.count, since);
-        if known.epoch == sequence.epoch && known.batches.len() < BATCHES_KEPT {
-            known.batches.push_front((sequence.first, batch));
+        if known.epoch == sequence.epoch && known.batches.len() < BATCHES_MAX {
+            known.batches.push_front(Entry { first: sequence.first, checksum, batch, is_held: true });
             self.batches += 1;
         }
     }
@@ -132,14 +174,20 @@ impl KafkaTable {
 
     fn entry(&mut self, sequence: &ProducerSequence, count: u32, used_at: WallTime) -> &mut Producer {
         let (epoch, next, batches) = (sequence.epoch, sequence.kafka_next(count), VecDeque::new());
-        self.producers.entry(sequence.producer).or_insert(Producer { epoch, next, used_at, batches })
+        self.producers.entry(sequence.producer).or_insert(Producer {
+            epoch,
+            next,
+            used_at,
+            via: None,
+            batches,
+        })
     }
 
     /// Forgets the appends to `range` beyond `end`, which were not stored.
     pub(super) fn truncate(&mut self, range: RangeSeq, end: Offset) {
         for known in self.producers.values_mut() {
-            while let Some(&(first, _)) =
-                known.batches.back().filter(|(_, it)| it.range == range && it.end() > end)
+            while let Some(&Entry { first, .. }) =
+                known.batches.back().filter(|it| it.batch.range == range && it.batch.end() > end)
             {
                 known.next = first;
                 known.batches.pop_back();
@@ -151,7 +199,8 @@ impl KafkaTable {
     /// Evicts the quarter of the producers whose last batches are oldest, which amortizes the search. Times
     /// would not do, because all recovered producers have the same one.
     pub(super) fn evict_oldest(&mut self) {
-        let position = |known: &Producer| known.batches.back().map(|(_, last)| (last.range, last.base));
+        let position =
+            |known: &Producer| known.batches.back().map(|last| (last.batch.range, last.batch.base));
         let mut positions: Vec<_> = self.producers.values().map(position).collect();
         positions.sort_unstable();
         self.retain(|known| position(known) > positions[positions.len() / 4]);
@@ -160,6 +209,16 @@ impl KafkaTable {
     /// Evicts the producers last active at or before `limit`.
     pub(super) fn evict_until(&mut self, limit: WallTime) {
         self.retain(|known| known.used_at > limit);
+    }
+
+    /// Frees the held batches, which matter less than any producer's last five.
+    pub(super) fn evict_held(&mut self, range: RangeSeq, committed_end: Offset) {
+        for known in self.producers.values_mut() {
+            self.batches -= known.batches.len();
+            known.trim(BATCHES_KEPT, range, committed_end);
+            known.batches.shrink_to_fit();
+            self.batches += known.batches.len();
+        }
     }
 
     fn retain(&mut self, keeps: impl Fn(&Producer) -> bool) {
@@ -189,8 +248,20 @@ mod tests {
         let mut table = KafkaTable::default();
         (0..14)
             .step_by(2)
-            .for_each(|first| table.on_append(&sequence(1, first), pair_at(first), committed_end));
+            .for_each(|first| table.on_append(&sequence(1, first), (pair_at(first), 0), None, committed_end));
         table
+    }
+
+    #[test]
+    fn held_batches_are_bounded_and_go_before_their_producer() {
+        let mut table = KafkaTable::default();
+        for first in (0..100).step_by(2) {
+            table.on_append(&sequence(1, first), (pair_at(first), 0), Some(NodeId(first.into())), ALL);
+        }
+        assert_eq!(table.len(), (1, BATCHES_MAX));
+        table.evict_held(RangeSeq(1), ALL);
+        assert_eq!(table.len(), (1, BATCHES_KEPT));
+        assert_eq!(table.classify(&sequence(1, 90), 2, 0), Status::Duplicate(pair_at(90)));
     }
 
     #[test]
@@ -209,19 +280,19 @@ mod tests {
             (2, 14, 2, None, Status::WrongSequence),
         ] {
             let batch = ProducerSequence { after, ..sequence(epoch, first) };
-            assert_eq!(table.classify(&batch, count), status, "{batch:?}");
+            assert_eq!(table.classify(&batch, count, 0), status, "{batch:?}");
         }
-        table.on_append(&sequence(2, 0), pair_at(14), ALL);
-        assert_eq!((table.len(), table.classify(&sequence(2, 12), 2)), ((1, 1), Status::WrongSequence));
+        table.on_append(&sequence(2, 0), (pair_at(14), 0), None, ALL);
+        assert_eq!((table.len(), table.classify(&sequence(2, 12), 2, 0)), ((1, 1), Status::WrongSequence));
     }
 
     #[test]
     fn unknown_producer_starts_anywhere_and_wraps() {
         let (mut table, last) = (KafkaTable::default(), sequence(0, ProducerSequence::KAFKA_END - 1));
-        assert_eq!(table.classify(&ProducerSequence { after: Some(3), ..last }, 2), Status::Early);
-        assert_eq!(table.classify(&last, 2), Status::New);
-        table.on_append(&last, pair_at(0), ALL);
-        assert_eq!(table.classify(&sequence(0, 1), 2), Status::New);
+        assert_eq!(table.classify(&ProducerSequence { after: Some(3), ..last }, 2, 0), Status::Early);
+        assert_eq!(table.classify(&last, 2, 0), Status::New);
+        table.on_append(&last, (pair_at(0), 0), None, ALL);
+        assert_eq!(table.classify(&sequence(0, 1), 2, 0), Status::New);
     }
 
     #[test]
@@ -231,7 +302,7 @@ mod tests {
         assert_eq!(table.len(), (1, 6), "an ancestor's batches stay");
         table.truncate(RangeSeq(1), Offset(2));
         assert_eq!(
-            [2, 4].map(|at| table.classify(&sequence(1, at), 2)),
+            [2, 4].map(|at| table.classify(&sequence(1, at), 2, 0)),
             [Status::New, Status::WrongSequence]
         );
     }
@@ -241,11 +312,11 @@ mod tests {
         let mut table = KafkaTable::default();
         let needs = |table: &KafkaTable| [2, 4, 6].map(|first| table.needs_older_frames(&sequence(1, first)));
         assert_eq!(needs(&table), [true; 3]);
-        table.on_recovered(&sequence(1, 4), pair_at(4), WallTime(9));
+        table.on_recovered(&sequence(1, 4), (pair_at(4), 0), WallTime(9));
         assert_eq!(needs(&table), [true, false, false]);
-        table.on_recovered(&sequence(1, 2), pair_at(2), WallTime(9));
-        table.on_recovered(&sequence(0, 0), pair_at(0), WallTime(9));
-        let statuses = [0, 2, 6].map(|first| table.classify(&sequence(1, first), 2));
+        table.on_recovered(&sequence(1, 2), (pair_at(2), 0), WallTime(9));
+        table.on_recovered(&sequence(0, 0), (pair_at(0), 0), WallTime(9));
+        let statuses = [0, 2, 6].map(|first| table.classify(&sequence(1, first), 2, 0));
         assert_eq!(statuses, [Status::WrongSequence, Status::Duplicate(pair_at(2)), Status::New]);
     }
 
@@ -253,17 +324,17 @@ mod tests {
     fn recovery_does_not_bring_back_an_evicted_producer() {
         let mut table = filled(ALL);
         table.evict_oldest();
-        table.on_recovered(&sequence(1, 0), pair_at(0), WallTime(9));
-        assert_eq!(table.classify(&sequence(1, 14), 2), Status::New);
+        table.on_recovered(&sequence(1, 0), (pair_at(0), 0), WallTime(9));
+        assert_eq!(table.classify(&sequence(1, 14), 2, 0), Status::New);
     }
 
     #[test]
     fn full_table_keeps_the_recent_producers() {
         let (mut table, max) = (KafkaTable::default(), limits::PRODUCERS_PER_RANGE_MAX);
         let of = |id: u32| ProducerSequence { producer: ProducerId(id.into()), ..sequence(0, 0) };
-        (0..=max as u32).for_each(|id| table.on_append(&of(id), pair_at(2 * id), ALL));
+        (0..=max as u32).for_each(|id| table.on_append(&of(id), (pair_at(2 * id), 0), None, ALL));
         assert_eq!(table.len(), (max / 4 * 3, max / 4 * 3));
-        assert_eq!([0, max as u32 / 2].map(|id| table.classify(&of(id), 2) == Status::New), [true, false]);
+        assert_eq!([0, max as u32 / 2].map(|id| table.classify(&of(id), 2, 0) == Status::New), [true, false]);
         table.evict_until(WallTime(9));
         assert_eq!(table.len(), (0, 0));
     }

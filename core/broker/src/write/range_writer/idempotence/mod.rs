@@ -31,9 +31,10 @@ use self::state_recovery::StateRecovery;
 use self::table::{ProducerTable, RequestStatus};
 use super::{Env, Error, PendingAppend, RangeWriter, Ranges, append_times};
 use crate::api::append::StoredBatch;
+use crate::api::trace::Requester;
 use crate::context::Context;
 use crate::metadata::Catalog;
-use crate::payload::{KeyLayout, Records};
+use crate::payload::{KeyLayout, Records, kafka_checksum};
 use crate::probe::probe;
 
 /// As in Kafka, because some of its clients retry without a deadline. Only while memory is to spare.
@@ -67,15 +68,18 @@ impl ProducerState {
     /// Records a request that was appended as `batch`.
     pub(crate) fn on_append(
         &mut self,
-        (sequence, encoding): (&ProducerSequence, Encoding),
+        (sequence, records, requester): (&ProducerSequence, &Records, Requester),
         segment: SegmentId,
         batch: StoredBatch,
         committed_end: Offset,
     ) {
         self.last = Some(segment);
-        match encoding {
+        match records.encoding {
             Encoding::Native(_) => self.table.on_append(sequence, batch),
-            Encoding::Kafka => self.kafka.on_append(sequence, batch, committed_end),
+            Encoding::Kafka => {
+                let via = if let Requester::Peer { node, .. } = requester { Some(node) } else { None };
+                self.kafka.on_append(sequence, (batch, kafka_checksum(&records.records)), via, committed_end);
+            }
         }
     }
 }
@@ -228,7 +232,7 @@ impl RangeWriter {
                 return Some(request);
             }
         }
-        match kafka.classify(&sequence, request.records.count) {
+        match kafka.classify(&sequence, request.records.count, kafka_checksum(&request.records.records)) {
             Status::New => self.append_batch(env, request, None),
             Status::Duplicate(original) => {
                 stats.duplicates += 1;
@@ -343,7 +347,12 @@ impl Ranges {
         }
         if requests > ctx.rt.config.budget.producer_requests {
             let idle_cutoff = WallTime(ctx.rt.wall.0.saturating_sub(limits::PRODUCER_IDLE_MS));
-            self.writers.values_mut().for_each(|range| range.producers.kafka.evict_until(idle_cutoff));
+            for range in self.writers.values_mut() {
+                let sealed_end = ctx.meta.state_for(range.id.topic).sealed_end_of(range.id);
+                let committed_end = range.committed_end().or(sealed_end).unwrap_or_default();
+                range.producers.kafka.evict_until(idle_cutoff);
+                range.producers.kafka.evict_held(range.id.seq, committed_end);
+            }
             requests = self.writers.values().map(|range| range.producers.len().1).sum();
         }
         while requests > ctx.rt.config.budget.producer_requests {

@@ -81,9 +81,9 @@ struct ChunkRead {
     tried: Vec<NodeId>,
     /// Offset and append time of the chunk's first frame.
     first: Option<(Offset, WallTime)>,
-    /// The Kafka batches so far. They count only once the chunk is complete: until then, the retry of a
-    /// later one would look like its producer's next batch.
-    kafka: Vec<(ProducerSequence, StoredBatch)>,
+    /// The Kafka batches so far, with their checksums. They count only once the chunk is complete: until
+    /// then, the retry of a later one would look like its producer's next batch.
+    kafka: Vec<(ProducerSequence, (StoredBatch, u32))>,
 }
 
 impl Default for StateRecovery {
@@ -410,12 +410,13 @@ fn kafka_batches(
     id: RangeId,
     source: RangeId,
     batches: &[Batch],
-) -> impl Iterator<Item = (ProducerSequence, StoredBatch)> {
+) -> impl Iterator<Item = (ProducerSequence, (StoredBatch, u32))> {
     let start_of = |id: RangeId| meta.state_for(id.topic).range(id).map(|range| range.span.start());
     let batches = if start_of(id) == start_of(source) { batches } else { &[] };
     batches.iter().filter_map(move |batch @ Batch { header, .. }| {
         let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
-        Some((payload::kafka_sequence(batch)?, StoredBatch { range: source.seq, base, count, time }))
+        let stored = StoredBatch { range: source.seq, base, count, time };
+        Some((payload::kafka_sequence(batch)?, (stored, payload::kafka_checksum(&batch.payload))))
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod kafka_port;
 mod provider;
+mod sign_on;
 mod tokens;
 
 use std::sync::Arc;
@@ -136,8 +137,14 @@ fn refusals_follow_the_order_of_the_protocol() {
     let _broker = start(&fixture);
     assert_eq!(log_in(&fixture, &token).err(), Some(Reason::OidcMisconfigured));
     assert_eq!(log_in(&fixture, &certificate).err(), Some(Reason::NoPeerCertificate));
-    assert_eq!(log_in(&fixture, &certificate).err(), Some(Reason::RateLimitExceeded));
-    assert_eq!(log_in(&fixture, &token).err(), Some(Reason::InvalidCredentials));
+    // Only wrong passwords use up the address's limit, and only passwords are refused by it.
+    let guess = |user: &'static str| {
+        log_in(&fixture, &Request::Auth { username: Some(user.into()), password: Some("wrong".into()) }).err()
+    };
+    assert_eq!(["", "", "app"].map(guess), [Some(Reason::InvalidCredentials); 3]);
+    assert_eq!(guess("admin"), Some(Reason::RateLimitExceeded));
+    assert_eq!(log_in(&fixture, &certificate).err(), Some(Reason::NoPeerCertificate));
+    assert_eq!(log_in(&fixture, &token).err(), Some(Reason::OidcMisconfigured));
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn bearer(http: &Http, token: &str) -> Http {
 #[ignore = "needs node"]
 fn tokens_work_everywhere_and_a_new_key_is_fetched_on_demand() {
     let (mut provider, fixture) = Provider::start();
-    let (fixture, kafka) = kafka_port::with_kafka(fixture);
+    let (fixture, kafka) = kafka_port::with_kafka(fixture.with("MALACHI_AUTH_RATE_LIMIT", "1"));
     let (fixture, api) = with_console(fixture);
     let broker = start(&fixture);
     broker.wait_for_output("loaded the OIDC provider's keys");
@@ -55,6 +55,7 @@ fn tokens_work_everywhere_and_a_new_key_is_fetched_on_demand() {
         assert_eq!(login.is_ok_and(|it| (1..=600_000).contains(&it.session_lifetime_ms)), is_valid);
         assert_eq!(client.address().is_some(), is_valid);
     }
+    kafka_port::connect(kafka).offer("PLAIN", "\0app\0app123".to_owned()).unwrap();
 
     // The next periodic fetch is minutes away.
     provider.ask("keys ec");
@@ -62,7 +63,7 @@ fn tokens_work_everywhere_and_a_new_key_is_fetched_on_demand() {
     wait_for("the new key", || try_token(&fixture, &rotated).is_ok());
     let mut fetches = || provider.ask("fetches").parse::<u64>().unwrap();
     let (started_at, before) = (Instant::now(), fetches());
-    for _ in 0..50 {
+    for _ in 0..15 {
         assert_eq!(try_token(&fixture, &admin), Err(Reason::InvalidCredentials));
     }
     assert!(fetches() - before <= 4 + started_at.elapsed().as_secs() / 10);

@@ -3,6 +3,7 @@
 //! A read keeps no state between requests: its cursor has everything, so any node can serve the next page.
 //! [`query`] finds the start, [`in_log_order`] or [`in_time_order`] fetches, and [`page`] bounds the work.
 
+mod encoding;
 mod frontier;
 mod in_log_order;
 mod in_time_order;
@@ -12,13 +13,13 @@ mod tail;
 mod topic;
 
 use axum::Extension;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use views::record::JsonRecord;
+use views::record::NewRecord;
 use wire::request::{Commit, Produce};
 use wire::{Effect, Payload, Reason};
 
@@ -41,7 +42,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
 #[serde(deny_unknown_fields)]
 struct ProduceRecords {
     #[schema(min_items = 1)]
-    records: Vec<JsonRecord>,
+    records: Vec<NewRecord>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -53,7 +54,7 @@ struct RecordsStored {
 /// Produce records
 ///
 /// After a 4xx, nothing was stored. After `errors.records.outcome_unknown`, any of the records may be stored,
-/// and a retry may duplicate them.
+/// and a retry may duplicate them. The body may have `Content-Encoding: gzip`.
 #[utoipa::path(
     post,
     path = "/api/v1/topics/{topic}/records",
@@ -65,11 +66,13 @@ struct RecordsStored {
 async fn produce_records(
     RecordCaller(mut caller): RecordCaller,
     Path(topic): Path<String>,
+    headers: HeaderMap,
     request: axum::extract::Request,
 ) -> Result<Json<RecordsStored>, ApiError> {
     // A client that is still sending might see a reset instead of the denial, so the body is received first.
     let body = extract::read_body(request).await?;
     caller.check_produce(&topic, body.len()).await?;
+    let body = encoding::decode(&headers, body)?;
     let Json::<ProduceRecords>(body) = extract::parse(&body)?;
     if body.records.is_empty() {
         return Err(ApiError::invalid("records must have at least one record"));

@@ -28,7 +28,7 @@ const SCAN_TIME: Duration = Duration::from_secs(1);
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(super) struct RecordPage {
     pub(super) records: Vec<JsonRecord>,
-    /// Continues the read on any node. Send it with the same `order`, `key` and `contains`.
+    /// Continues the read on any node. Send it with the same `order` and filters.
     pub(super) cursor: String,
     /// False once the read has reached the end. While it is true, a page may be short or empty.
     pub(super) more: bool,
@@ -96,12 +96,18 @@ pub(super) struct Match {
 pub(super) struct Filter {
     pub(super) key: Option<Bytes>,
     text: Option<Box<Finder<'static>>>,
+    /// The path of a JSON field, and the text that it must have, if any.
+    field: Option<(String, Option<String>)>,
 }
 
 impl Filter {
-    pub(super) fn new(key: Option<Bytes>, contains: Option<&str>) -> Self {
+    pub(super) fn new(
+        key: Option<Bytes>,
+        contains: Option<&str>,
+        field: Option<(String, Option<String>)>,
+    ) -> Self {
         let text = contains.filter(|text| !text.is_empty());
-        Self { key, text: text.map(|text| Box::new(Finder::new(text).into_owned())) }
+        Self { key, field, text: text.map(|text| Box::new(Finder::new(text).into_owned())) }
     }
 
     pub(super) fn matches(&self, record: &Record) -> bool {
@@ -109,6 +115,10 @@ impl Filter {
         let mut fields = record.key.iter().chain([&record.value]).chain(headers);
         (self.key.is_none() || self.key == record.key)
             && self.text.as_ref().is_none_or(|text| fields.any(|field| text.find(field).is_some()))
+            && self.field.as_ref().is_none_or(|(path, equals)| {
+                let found = views::record::field(&record.value, path);
+                found.is_some() && (equals.is_none() || found == *equals)
+            })
     }
 }
 
@@ -137,7 +147,8 @@ impl<'a> PageBuilder<'a> {
 
     /// The most records that are worth fetching at once.
     pub(super) fn fetch_size(&self) -> u32 {
-        let takes_all = self.filter.key.is_none() && self.filter.text.is_none();
+        let takes_all =
+            self.filter.key.is_none() && self.filter.text.is_none() && self.filter.field.is_none();
         if takes_all { self.room() } else { broker::Scan::RECORDS_MAX }
     }
 

@@ -19,6 +19,10 @@ use super::page::{Filter, PageBuilder, RecordPage};
 use super::topic::{EARLIEST, LATEST, Topic};
 use super::{ApiError, Caller, in_time_order};
 
+/// The filter parses a value once for each name in the path of `field`.
+const FIELD_NAMES_MAX: usize = 8;
+const FIELD_BYTES_MAX: usize = 256;
+
 /// Which records to read.
 #[derive(Debug, Default, Deserialize, IntoParams, ToSchema)]
 #[into_params(parameter_in = Query)]
@@ -42,6 +46,11 @@ pub(super) struct RecordQuery {
     pub(super) key_base64: Option<String>,
     /// Returns only the records that have this text in the key, the value or a header. Case-sensitive.
     pub(super) contains: Option<String>,
+    /// Returns only the records whose value is a JSON object with this field, other than null. Dots separate up
+    /// to 8 nested names, as in `customer.id`.
+    pub(super) field: Option<String>,
+    /// What `field` must be: a string without its quotes, or other JSON exactly as the record has it.
+    pub(super) equals: Option<String>,
     /// Maximum number of records. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     #[schema(minimum = 1, maximum = 1000)]
@@ -91,6 +100,16 @@ impl TryFrom<RecordQuery> for Read {
         if order != RecordOrder::Log && (wait_ms > 0 || query.group.is_some()) {
             return Err(ApiError::invalid("wait_ms and group need order=log"));
         }
+        if query.equals.is_some() && query.field.is_none() {
+            return Err(ApiError::invalid("equals needs field"));
+        }
+        if let Some(path) = &query.field
+            && (!(1..=FIELD_BYTES_MAX).contains(&path.len()) || path.split('.').count() > FIELD_NAMES_MAX)
+        {
+            return Err(ApiError::invalid(format!(
+                "field must have 1 to {FIELD_BYTES_MAX} bytes and at most {FIELD_NAMES_MAX} names"
+            )));
+        }
         if let Some(group) = &query.group {
             GroupName::new(group.as_bytes()).map_err(|_| Reason::InvalidGroup)?;
             if key.is_some() || query.from.is_some() {
@@ -111,7 +130,7 @@ impl TryFrom<RecordQuery> for Read {
             from,
             cursor: query.cursor.map(Bytes::from),
             group: query.group.map(Bytes::from),
-            filter: Filter::new(key, query.contains.as_deref()),
+            filter: Filter::new(key, query.contains.as_deref(), query.field.map(|path| (path, query.equals))),
             limit,
             wait: Duration::from_millis(wait_ms.into()),
         })

@@ -40,6 +40,11 @@ pub(super) struct TailQuery {
     key_base64: Option<String>,
     /// Sends only the records that have this text in the key, the value or a header. Case-sensitive.
     contains: Option<String>,
+    /// Sends only the records whose value is a JSON object with this field, other than null. Dots separate up
+    /// to 8 nested names, as in `customer.id`.
+    field: Option<String>,
+    /// What `field` must be: a string without its quotes, or other JSON exactly as the record has it.
+    equals: Option<String>,
     /// Maximum number of records per event. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<u32>,
@@ -68,7 +73,7 @@ pub(super) async fn tail_records(
     Query(query): Query<TailQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let TailQuery { from, cursor, key, key_base64, contains, limit } = query;
+    let TailQuery { from, cursor, key, key_base64, contains, field, equals, limit } = query;
     let last_id = headers.get("last-event-id").filter(|id| !id.is_empty());
     let cursor = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()).or(cursor);
     let from = from.or_else(|| Some("latest".to_owned()));
@@ -78,6 +83,8 @@ pub(super) async fn tail_records(
         key,
         key_base64,
         contains,
+        field,
+        equals,
         limit,
         ..RecordQuery::default()
     })?;

@@ -1,0 +1,100 @@
+//! Searches the local replicas for Kafka batches, which show that their topic was pinned.
+//!
+//! A lost pin precedes its topic's Kafka batches, so they are in segments that no survivor knows to be sealed.
+//! The search has a time limit, because the vnode is down meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use storage::format::batch::Flags;
+use storage::store;
+use types::codec::Codec;
+use types::{Instant, Offset, SegmentId};
+
+use super::survey::SegmentReplica;
+use crate::context::Context;
+use crate::runtime::tags::Io;
+
+const TIME_MAX: Duration = Duration::from_secs(5);
+const READS_MAX: usize = 16;
+/// Unit tests read one batch at a time.
+const READ_BYTES: usize = if cfg!(test) { 1 } else { 512 * 1024 };
+
+/// A replica is in neither set if it was not read to its end.
+#[derive(Clone, Debug, Default, Codec)]
+pub(super) struct Found {
+    pub(super) with_kafka: BTreeSet<SegmentId>,
+    pub(super) only_native: BTreeSet<SegmentId>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PinSearch {
+    pub(super) found: Found,
+    started: BTreeSet<SegmentId>,
+    /// Replicas take turns.
+    queue: VecDeque<Cursor>,
+    reading: BTreeMap<SegmentId, Cursor>,
+    deadline: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Cursor {
+    replica: SegmentReplica,
+    /// `None` for the first read, which is of the last batch: that is the likeliest to follow a pin.
+    next: Option<Offset>,
+}
+
+impl PinSearch {
+    /// Adds the replicas that are new. Returns whether the search has ended.
+    pub(super) fn poll(&mut self, ctx: &mut Context, replicas: &[SegmentReplica]) -> bool {
+        // Newest first, for a node that does not know which segments are sealed.
+        let mut by_age = Vec::from_iter(replicas.iter().copied().filter(|it| it.end > it.base));
+        by_age.sort_by_key(|it| (it.is_sealed, std::cmp::Reverse(it.segment.seq)));
+        for replica @ SegmentReplica { segment, .. } in by_age {
+            if ctx.meta.state_for(segment.range.topic).may_hide_pin(segment) && self.started.insert(segment) {
+                self.deadline.get_or_insert(ctx.rt.now.plus(TIME_MAX));
+                self.queue.push_back(Cursor { replica, next: None });
+            }
+        }
+        self.read(ctx);
+        self.is_idle()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.reading.is_empty()
+    }
+
+    /// Returns `false` if the search has not asked for this.
+    pub(super) fn on_read(&mut self, ctx: &mut Context, segment: SegmentId, reply: &store::Reply) -> bool {
+        let Some(Cursor { replica, next }) = self.reading.remove(&segment) else { return false };
+        if let store::Reply::Read(batches) = reply
+            && let Some(last) = batches.last()
+        {
+            let next = if next.is_some() { last.header.end_offset() } else { replica.base };
+            if batches.iter().any(|batch| batch.header.flags.has(Flags::KAFKA)) {
+                self.found.with_kafka.insert(segment);
+            } else if next < replica.end {
+                self.queue.push_back(Cursor { replica, next: Some(next) });
+            } else {
+                self.found.only_native.insert(segment);
+            }
+        }
+        self.read(ctx);
+        true
+    }
+
+    fn read(&mut self, ctx: &mut Context) {
+        while self.reading.len() < READS_MAX
+            && Some(ctx.rt.now) < self.deadline
+            && let Some(cursor) = self.queue.pop_front()
+        {
+            let SegmentReplica { segment, end, .. } = cursor.replica;
+            let from = cursor.next.unwrap_or(Offset(end.0 - 1));
+            self.reading.insert(segment, cursor);
+            ctx.submit_to_store(
+                Io::Recovery(segment),
+                store::Request::Read { segment, from, bytes_max: READ_BYTES },
+            );
+        }
+    }
+}

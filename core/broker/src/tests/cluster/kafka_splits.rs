@@ -1,0 +1,83 @@
+//! Where a Kafka group continues in the partitions without a commit, after its topic has split.
+
+use super::kafka_groups::{ask, coordinator, group_name, request, start_group};
+use super::*;
+use crate::api::kafka::Exchange;
+use crate::api::kafka::consumer_groups::Heartbeat;
+use crate::api::kafka::groups::{Change, Committer, GroupOp, GroupReply, Identity};
+use crate::api::kafka::offsets::{self, CommittedOffset};
+
+fn topic() -> TopicName {
+    TopicName::new(b"t").unwrap()
+}
+
+fn run(cluster: &mut Cluster, group: &str, op: GroupOp) -> GroupReply {
+    let reply = ask(cluster, coordinator(cluster, group), request(group, op));
+    assert!(!matches!(reply, GroupReply::Failed(_)), "{reply:?}");
+    reply
+}
+
+fn start_kip_848_group(cluster: &mut Cluster, group: &str) {
+    let (topics, rebalance_timeout_ms) = (Some([topic()].into()), Some(60_000));
+    let beat = Heartbeat { topics, rebalance_timeout_ms, owned: Some([].into()), ..Heartbeat::default() };
+    let GroupReply::Member(member) = run(cluster, group, GroupOp::ConsumerHeartbeat(beat)) else { panic!() };
+    assert!(!member.assignment.unwrap().is_empty());
+}
+
+/// What OffsetFetch answers for partitions 0 to 2.
+fn offsets_of(cluster: &mut Cluster, node: usize, group: &str) -> [i64; 3] {
+    let topics = Some([(topic(), (0..3).collect())].into());
+    let reply =
+        cluster.call(node, Request::from(offsets::Request::Fetch { group: group_name(group), topics }));
+    let Some(offsets::Reply::Fetched(fetched)) = offsets::Request::reply(reply) else { panic!() };
+    [0, 1, 2].map(|partition| fetched.topics["t"].get(&partition).map_or(-1, |it| it.offset))
+}
+
+#[test]
+fn only_groups_that_ran_across_a_split_restart_at_the_first_offset() {
+    let mut cluster = Cluster::with_nodes(3);
+    let old = coordinator(&cluster, "a");
+    let all = |it: &mut Cluster| ["a", "b", "c", "d"].map(|group| offsets_of(it, (old + 1) % 3, group));
+    assert_eq!(cluster.call(old, create("t")), Reply::DONE);
+    start_group(&mut cluster, "a");
+    start_kip_848_group(&mut cluster, "b");
+    assert_eq!(all(&mut cluster), [[-1; 3]; 4]);
+
+    cluster.call(old, split(0));
+    start_kip_848_group(&mut cluster, "c");
+    start_group(&mut cluster, "d");
+    let expected = [[0, 0, -1], [0, 0, -1], [-1; 3], [-1; 3]];
+    assert_eq!(all(&mut cluster), expected);
+    cluster.isolate(old);
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(all(&mut cluster), expected);
+    let logged = cluster.nodes[(old + 1) % 3].log_events.iter().filter(
+        |it| matches!(it, LogEvent::KafkaGroup { change, .. } if matches!(**change, Change::Rewound { .. })),
+    );
+    assert_eq!(logged.count(), 2);
+
+    cluster.call((old + 1) % 3, split(2));
+    cluster.advance(Duration::from_secs(2));
+    assert_eq!(all(&mut cluster), [[0; 3]; 4]);
+}
+
+#[test]
+fn stopped_group_starts_anew_unless_it_has_committed_one_half() {
+    let mut cluster = Cluster::with_nodes(1);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let members = ["half", "none"].map(|group| (group, start_group(&mut cluster, group)));
+    cluster.call(0, split(0));
+    let Identity { id: member, instance } = members[0].1.clone();
+    let by = Committer { member, instance, generation: 1, knows_member_epochs: false };
+    let offsets = [(0, CommittedOffset::new(7))].into();
+    run(&mut cluster, "half", GroupOp::Commit { by, topic: topic(), offsets });
+    for (group, member) in members {
+        run(&mut cluster, group, GroupOp::Leave(vec![(member, None)]));
+    }
+    start_kip_848_group(&mut cluster, "none");
+    assert_eq!(["half", "none"].map(|group| offsets_of(&mut cluster, 0, group)), [[7, 0, -1], [-1; 3]]);
+    run(&mut cluster, "half", GroupOp::DeleteOffsets { topic: topic(), partitions: [1].into() });
+    assert_eq!(offsets_of(&mut cluster, 0, "half"), [7, 0, -1]);
+    run(&mut cluster, "half", GroupOp::DeleteOffsets { topic: topic(), partitions: [0, 1].into() });
+    assert_eq!(offsets_of(&mut cluster, 0, "half"), [-1; 3]);
+}

@@ -1,0 +1,94 @@
+//! A range returns to its preferred primary.
+
+use peer::Message;
+
+use super::write_order::with_primary;
+use super::*;
+
+fn newest_primary(cluster: &Cluster, node: usize) -> usize {
+    repair::node_index(cluster.segments(node, "t").last().unwrap().1.replicas[0])
+}
+
+/// A range with the records `first` and `a`, its preferred primary, and the node that took over in an outage.
+fn displaced() -> (Cluster, usize, usize) {
+    let (mut cluster, preferred) = with_primary();
+    let other = (preferred + 1) % 3;
+    cluster.isolate(preferred);
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!(cluster.call(other, produce("t", &["a"])), produced(1));
+    let substitute = newest_primary(&cluster, other);
+    for node in &mut cluster.nodes {
+        // The segment must not roll for its missing replica.
+        node.node.ctx.rt.config.follower_lag_max = Duration::from_secs(3600);
+        node.node.ctx.rt.config.primary_balance_delay = Some(Duration::from_secs(5));
+    }
+    cluster.reconnect(preferred);
+    (cluster, preferred, substitute)
+}
+
+#[test]
+fn busy_range_moves_once_and_keeps_its_order() {
+    for via in 0..3 {
+        let (mut cluster, preferred, substitute) = displaced();
+        cluster.advance(Duration::from_secs(3));
+        // An append in flight keeps the segment draining, so that later ones queue.
+        cluster.hold(move |_, to, message| to == substitute && matches!(message, Message::ReplicaReply(_)));
+        let draining = cluster.nodes[substitute].send(produce("t", &["b"]));
+        cluster.wait_until("the move starts", |it| it.nodes[substitute].node.gauges().open_segments == 0);
+        let queued = ["c", "d", "e"].map(|value| cluster.nodes[via].send(produce("t", &[value])));
+        cluster.deliver_all();
+        cluster.release();
+        assert_eq!(cluster.await_reply(substitute, draining), produced(1));
+        queued.into_iter().for_each(|id| assert_eq!(cluster.await_reply(via, id), produced(1)));
+        assert_eq!(newest_primary(&cluster, via), preferred);
+        cluster.advance(Duration::from_secs(12));
+        assert_eq!(cluster.nodes[preferred].node.gauges().open_segments, 1);
+        assert_eq!(cluster.read_all(via, "t"), ["first", "a", "b", "c", "d", "e"]);
+    }
+}
+
+#[test]
+fn late_sub_batch_takes_the_range_back_only_if_its_sender_avoids_the_preferred_primary() {
+    for avoids in [false, true] {
+        let (mut cluster, preferred, substitute) = displaced();
+        let via = 3 - preferred - substitute;
+        if avoids {
+            avoid(&mut cluster.nodes[via].node.ctx, id(preferred));
+        }
+        cluster.hold(|_, _, message| matches!(message, Message::Append(_)));
+        let request = cluster.nodes[via].send(produce("t", &["b"]));
+        cluster
+            .wait_until("the segment is sealed", |it| !it.segments(via, "t").last().unwrap().1.is_active());
+        cluster.release();
+        assert_eq!(cluster.await_reply(via, request), produced(1));
+        assert_eq!(newest_primary(&cluster, via), if avoids { substitute } else { preferred });
+        assert!(eligible_nodes(&cluster.nodes[via].node.ctx).contains(&id(substitute)));
+    }
+}
+
+#[test]
+fn fixed_partitions_spread_evenly_and_kafka_clients_know_where_before_the_first_write() {
+    use crate::api::kafka::{Exchange, Listener, admin};
+    let mut cluster = Cluster::with_nodes(3);
+    let (topic, settings) = (name("t"), Default::default());
+    cluster.call(0, wire::Request::CreateFixedTopic { topic, partitions: 30, settings, dry_run: false });
+    let requests =
+        [admin::Request::Cluster(Listener::Main), admin::Request::Topic(TopicName::new(b"t").unwrap())];
+    let replies = requests.map(|request| admin::Request::reply(cluster.call(0, request)));
+    let [Some(admin::Reply::Cluster(mut view)), Some(admin::Reply::Topic(found))] = replies else {
+        panic!("refused")
+    };
+    let broker = |id| (id, admin::Broker { id, host: String::new(), port: 0, rack: None });
+    view.brokers = view.nodes.values().map(|node| broker(node.id)).collect();
+    let (ctx, mut counts) = (&mut cluster.nodes[0].node.ctx, [0; 3]);
+    let range = |partition: &admin::Partition| types::RangeId { topic: found.topic.id, seq: partition.range };
+    let primaries: Vec<_> =
+        found.topic.partitions.iter().map(|it| preferred_primary(ctx, range(it))).collect();
+    avoid(ctx, id(1));
+    for (partition, primary) in found.topic.partitions.iter().zip(primaries) {
+        counts[repair::node_index(primary)] += 1;
+        assert_eq!(view.replicas(&found.topic, partition).all[0], view.nodes[&primary].id);
+        assert_eq!(preferred_primary(ctx, range(partition)) != primary, primary == id(1));
+    }
+    assert_eq!(counts, [10; 3]);
+}

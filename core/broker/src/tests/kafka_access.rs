@@ -1,0 +1,63 @@
+//! What the grants of a monitoring user allow, and what they do not.
+
+use super::kafka_fetch::{at, kafka_fetch, list, results};
+use super::*;
+use crate::api::kafka::fetch::Target;
+use crate::api::kafka::groups::{self, Committer, GroupOp, GroupReply, GroupRequest};
+use crate::api::kafka::{Exchange, offsets};
+
+const MONITOR: Permissions = Permissions { admin: false, produce: false, consume: false };
+
+fn grant(broker: &mut TestBroker, user: String, operation: &'static str, pattern: &'static str) {
+    let acl = wire::request::Acl {
+        username: Some(user.into()),
+        operation: name(operation),
+        pattern: name(pattern),
+    };
+    assert_eq!(broker.call(wire::Request::GrantAcl(acl)), Reply::DONE);
+}
+
+fn is_denied(broker: &mut TestBroker, request: impl Into<Request>) -> bool {
+    broker.call_as(MONITOR, request.into()) == failed(Reason::PermissionDenied)
+}
+
+#[test]
+fn describing_a_topic_shows_neither_records_nor_settings() {
+    let broker = &mut TestBroker::with_topic();
+    let setup = || wire::Request::DescribeSetup { topic: name("t") };
+    grant(broker, user_with(MONITOR), "create", "t");
+    assert!(is_denied(broker, list(Target::End)));
+    assert!(is_denied(broker, wire::Request::Routes { topic: name("t") }));
+    grant(broker, user_with(MONITOR), "describe", "t");
+    assert!(!is_denied(broker, list(Target::End)) && is_denied(broker, setup()));
+    grant(broker, user_with(MONITOR), "describe_configs", "t");
+    assert!(!is_denied(broker, setup()));
+    assert!(is_denied(broker, produce("t", &["a"])) && is_denied(broker, Request::Fetch(fetch("t"))));
+    let read = kafka_fetch(&[at(broker, 0)], 0);
+    assert!(results(broker.call_as(MONITOR, read.into()))[0].is_err());
+}
+
+#[test]
+fn describing_a_group_allows_no_part_in_it() {
+    let broker = &mut TestBroker::with_topic();
+    let of_group = |op| groups::Request::Group(GroupRequest { group: "g".into(), op });
+    let commit = of_group(GroupOp::Commit {
+        by: Committer { member: "".into(), instance: None, generation: -1, knows_member_epochs: false },
+        topic: types::TopicName::new(b"t").unwrap(),
+        offsets: [(0, offsets::CommittedOffset { offset: 0, ..offsets::CommittedOffset::none() })].into(),
+    });
+    let positions = || offsets::Request::Fetch { group: types::GroupName::new(b"g").unwrap(), topics: None };
+    broker.call(commit.clone());
+    grant(broker, "owner".to_owned(), "group", "g");
+    assert!(is_denied(broker, of_group(GroupOp::Describe)) && is_denied(broker, positions()));
+
+    grant(broker, user_with(MONITOR), "describe_group", "g");
+    let mut ask = |it: groups::Request| groups::Request::reply(broker.call_as(MONITOR, it.into())).unwrap();
+    assert!(matches!(ask(of_group(GroupOp::Describe)), GroupReply::Described { may_delete: false, .. }));
+    assert!(matches!(ask(groups::Request::List { after: None }), GroupReply::Listed(it) if it.len() == 1));
+    assert!(!is_denied(broker, positions()));
+    grant(broker, user_with(MONITOR), "consume", "t");
+    for change in [commit, of_group(GroupOp::Leave(Vec::new())), of_group(GroupOp::Delete)] {
+        assert!(is_denied(broker, change));
+    }
+}

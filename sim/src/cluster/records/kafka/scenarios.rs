@@ -1,0 +1,322 @@
+//! Scripted situations that the `kafka` world rarely reaches, or soon covers up with the next rebalance or commit.
+//!
+//! The clients and checks are that world's, but a client acts only when the script lets it, and never misbehaves.
+//! Even seeds have a classic group, and odd ones a KIP-848 group.
+
+use broker::test_hooks::TestHooks;
+use broker::{Event, Request, Volume};
+use types::keyspace::KeyHash;
+use types::{GroupName, NodeId, VnodeId};
+
+use super::consumer::{Consumer, Group, Protocol};
+use super::member::group_name;
+use super::{Checked, Client, Producer};
+use crate::cluster::client::Op;
+use crate::cluster::records::scenarios::three_node_world;
+use crate::cluster::records::topic_name;
+use crate::cluster::world::World;
+use crate::harness::{Options, Outcome, Simulation};
+use crate::invariants::{Violation, ensure};
+
+const SECOND: u64 = 1_000_000;
+const STEP: u64 = SECOND / 100;
+const TIMEOUT: u64 = 60 * SECOND;
+/// The consumers: one without a group, and two members.
+const READER: usize = 0;
+const MEMBER: usize = 1;
+const OTHER_MEMBER: usize = 2;
+
+/// Where things are when a script starts.
+#[derive(Clone, Copy)]
+struct Roles {
+    topic_vnode: VnodeId,
+    topic_leader: NodeId,
+    group_vnode: VnodeId,
+    /// Not the topic's leader.
+    coordinator: NodeId,
+    /// Neither the topic's leader nor its primary.
+    follower: NodeId,
+}
+
+/// A topic splits under a stable group, which nothing else rebalances.
+pub fn split_under_group(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, roles| {
+        world.consume_all(roles.follower)?;
+        world.split_partition(roles.topic_leader)
+    })
+}
+
+/// A reader that is halfway through a split range moves to a node that has missed the split.
+pub fn missed_split(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { topic_vnode, topic_leader, follower, .. }| {
+        (0..8).try_for_each(|_| world.write_all_keys(topic_leader))?;
+        world.consume_all(follower)?;
+        world.network.cut_replica = Some((follower, topic_vnode));
+        world.split_partition(topic_leader)?;
+        world.kafka().groups[0] = Group::default();
+        world.consumer(READER).positions = [(0, Some(0))].into();
+        for node in [topic_leader; 3].into_iter().chain([follower; 4]) {
+            world.fetch_up_to(READER, node, (1, 1))?;
+            world.await_responses()?;
+        }
+        Ok(())
+    })
+}
+
+/// A new producer's second batch reaches the range while its first is held up on another node.
+pub fn overtaken_batch(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { topic_leader, follower, .. }| {
+        let producer = Producer::new(0, &mut world.records.rng);
+        world.kafka().producers.push(producer);
+        let mut id = None;
+        world.repeat_until("a producer id", |world| {
+            id = world.kafka().producers[0].id_and_epoch;
+            world.run_kafka_producer(0, topic_leader).map(|()| id.is_some())
+        })?;
+        world.node(follower).paused_until = world.clock.now + SECOND;
+        for node in [follower, topic_leader] {
+            world.add_batch(0, id.expect("awaited above"));
+            world.send_batches(0, (Client::Producer(0), node))?;
+        }
+        world.await_responses()?;
+        world.records.is_draining = true;
+        world.repeat_until("the acknowledgements", |world| {
+            world.run_kafka_producer(0, topic_leader).map(|()| world.kafka().producers[0].is_finished())
+        })
+    })
+}
+
+/// A partition changes hands while its coordinator is paused. That node then gets a commit of the former owner.
+pub fn deposed_coordinator(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, roles @ Roles { coordinator, .. }| {
+        world.commit_once(MEMBER, coordinator)?;
+        let commit = world.consumer(MEMBER).commit();
+        world.node(coordinator).paused_until = world.clock.now + 5 * SECOND;
+        let successor = world.depose_coordinator(roles)?;
+        world.leave_group(MEMBER, successor)?;
+        world.take_partition(OTHER_MEMBER, successor)?;
+        world.commit_offsets(MEMBER, coordinator, commit)?;
+        world.await_responses()?;
+        world.fetch_offsets(OTHER_MEMBER, successor)
+    })
+}
+
+/// A commit reaches the topic's vnode after one that the next coordinator has acknowledged.
+pub fn late_commit(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, roles @ Roles { coordinator, .. }| {
+        world.commit_once(MEMBER, coordinator)?;
+        world.network.held_commits = Some(Vec::new());
+        world.run_consumers(&[MEMBER], coordinator, "a commit to hold", |world| {
+            world.network.held_commits.as_ref().is_some_and(|held| !held.is_empty())
+        })?;
+        let held = world.network.held_commits.take();
+        let successor = world.depose_coordinator(roles)?;
+        world.commit_once(MEMBER, successor)?;
+        held.into_iter().flatten().try_for_each(|(node, event)| world.step(node, event))?;
+        world.run_until(world.clock.now + SECOND)?;
+        world.fetch_offsets(MEMBER, successor)
+    })
+}
+
+/// One member joins at a coordinator that can no longer store the generation, and another at its successor.
+pub fn unstored_generation(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, roles @ Roles { coordinator, .. }| {
+        world.take_partition(MEMBER, coordinator)?;
+        world.leave_group(MEMBER, coordinator)?;
+        world.run_until(world.clock.now + SECOND)?;
+        world.network.cut_replica = Some((coordinator, roles.group_vnode));
+        let until = world.clock.now + SECOND;
+        world.run_consumers(&[MEMBER], coordinator, "an attempt to join", |world| {
+            world.clock.now >= until || !world.consumer(MEMBER).positions.is_empty()
+        })?;
+        let successor = world.depose_coordinator(roles)?;
+        world.take_partition(OTHER_MEMBER, successor)
+    })
+}
+
+/// A reader's node is isolated, is in a minority, or withdraws. Like a real client, whose metadata comes from that
+/// node, the reader stays until its connection fails.
+pub fn cut_off_node(seed: u64, options: Options) -> Outcome {
+    let (nodes, withdraws) = [(3, false), (5, false), (3, true)][(seed % 3) as usize];
+    run(seed, options, nodes, |world, _| {
+        let mut ids = world.ids();
+        ids.rotate_left((seed / 3) as usize % nodes);
+        let (minority, majority) = ids.split_at(nodes / 2);
+        let (node, healthy) = (minority[0], majority[0]);
+        world.consume_all(node)?;
+        world.kafka().consumers.truncate(1);
+        world.consumer(READER).node = Some(node);
+        if withdraws {
+            world.step(node, Event::VolumeTested(Volume::Log, Some("gone".to_owned())))?;
+        } else {
+            let links = minority.iter().flat_map(|a| majority.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
+            world.network.links.cut.extend(links);
+        }
+        let deadline = world.clock.now + 20 * SECOND;
+        world.run_until(world.clock.now + 3 * SECOND)?;
+        world.write_all_keys(healthy)?;
+        world.repeat_until("the reader", |world| {
+            ensure(world.clock.now < deadline, "PARTITION", || format!("node {node} stalls a Kafka reader"))?;
+            if world.requests_in_flight(Client::Consumer(READER)) == 0 {
+                let node = world.consumer(READER).node.unwrap_or(healthy);
+                world.fetch_partitions(READER, node)?;
+            }
+            Ok(world.find_unconsumed().is_none())
+        })?;
+        world.heal_network();
+        world.step(node, Event::VolumeTested(Volume::Log, None))?;
+        world.repeat_until("the port to reopen", |world| Ok(world.is_kafka_port_open(node)))
+    })
+}
+
+/// After the script, all consumers must get every record, including a new one of each key.
+fn run(
+    seed: u64,
+    options: Options,
+    nodes: usize,
+    script: impl FnOnce(&mut World, Roles) -> Checked,
+) -> Outcome {
+    let mut world = three_node_world(seed, options);
+    // With this many replicas, no minority takes a quorum with it.
+    (world.setup.vnodes, world.setup.vnode_replicas, world.setup.nodes_max) = (4, nodes, nodes);
+    let settings = world.records.settings.as_mut().expect("the world has records");
+    (settings.replication_factor, settings.split_rate) = (nodes, None);
+    (3..nodes).for_each(|_| _ = world.add_node());
+    world.records.kafka.add_group(0, Protocol::None, &mut world.records.rng);
+    world.model.topic(&topic_name(0)).may_be_pinned = true;
+    (world.healing, world.records.kafka.has_long_sessions) = (true, true);
+    world.run_script(|world| {
+        let roles = world.set_up_kafka_scenario()?;
+        script(world, roles)?;
+        world.await_responses()?;
+        world.network.cut_replica = None;
+        world.write_all_keys(roles.topic_leader)?;
+        world.consume_all(roles.coordinator)
+    })
+}
+
+impl World {
+    fn set_up_kafka_scenario(&mut self) -> Result<Roles, Violation> {
+        self.boot_all();
+        self.wait(Self::convergence_blocker)?;
+        self.create_missing_topics()?;
+        self.write_all_keys(self.ids()[0])?;
+        let mut found = None;
+        self.repeat_until("vnodes with different leaders", |world| {
+            found = (1..64).find_map(|group| Some((group, world.roles_with(group)?)));
+            Ok(found.is_some())
+        })?;
+        let (group, roles) = found.expect("awaited above");
+        let protocol = if self.seed.is_multiple_of(2) { Protocol::Classic } else { Protocol::Consumer };
+        let members =
+            [MEMBER, OTHER_MEMBER].map(|_| Consumer::new(group, 0, protocol, &mut self.records.rng));
+        self.kafka().consumers.extend(members);
+        self.kafka().groups.resize_with(group + 1, Group::default);
+        Ok(roles)
+    }
+
+    fn roles_with(&self, group: usize) -> Option<Roles> {
+        let ring = &self.nodes.values().next()?.process.as_ref()?.node.cluster_metadata().topology()?.ring;
+        let locate = |topic: &str| {
+            let vnode = ring.route(KeyHash::Xxh32.of(topic.as_bytes()))?;
+            Some((vnode, self.leader(vnode)?.0))
+        };
+        let (topic_vnode, topic_leader) = locate(&topic_name(0))?;
+        let group = GroupName::new(group_name(group).as_bytes()).ok()?;
+        let (group_vnode, coordinator) = locate(group.coordinator_topic().as_str())?;
+        let primary = self.pipeline_ranges().first()?.1;
+        let follower = self.ids().into_iter().find(|id| *id != topic_leader && Some(*id) != primary)?;
+        (coordinator != topic_leader).then_some(Roles {
+            topic_vnode,
+            topic_leader,
+            group_vnode,
+            coordinator,
+            follower,
+        })
+    }
+
+    /// Lets time pass between the calls of `step`, until one returns `true`.
+    fn repeat_until(
+        &mut self,
+        goal: &str,
+        mut step: impl FnMut(&mut Self) -> Result<bool, Violation>,
+    ) -> Checked {
+        let deadline = self.clock.now + TIMEOUT;
+        while !step(self)? {
+            ensure(self.clock.now < deadline, "LIVENESS", || {
+                format!("timed out waiting for {goal}: {:?}", self.find_unconsumed())
+            })?;
+            self.run_until(self.clock.now + STEP)?;
+            self.check_kafka_sockets()?;
+        }
+        Ok(())
+    }
+
+    fn run_consumers(
+        &mut self,
+        indexes: &[usize],
+        via: NodeId,
+        goal: &str,
+        is_done: impl Fn(&mut Self) -> bool,
+    ) -> Checked {
+        self.repeat_until(goal, |world| {
+            if is_done(world) {
+                return Ok(true);
+            }
+            indexes.iter().try_for_each(|index| world.run_kafka_consumer(*index, via)).map(|()| false)
+        })
+    }
+
+    fn await_responses(&mut self) -> Checked {
+        self.repeat_until("the responses", |world| Ok(world.kafka().sockets.values().all(|it| it.is_idle())))
+    }
+
+    fn consume_all(&mut self, via: NodeId) -> Checked {
+        let all = Vec::from_iter(0..self.kafka().consumers.len());
+        self.run_consumers(&all, via, "the consumers", |world| world.find_unconsumed().is_none())?;
+        self.await_responses()
+    }
+
+    fn take_partition(&mut self, member: usize, via: NodeId) -> Checked {
+        self.run_consumers(&[member], via, "an assignment", |world| {
+            !world.consumer(member).positions.is_empty()
+        })
+    }
+
+    fn commit_once(&mut self, member: usize, via: NodeId) -> Checked {
+        let before = self.summary.kafka_commits;
+        self.run_consumers(&[member], via, "a commit", |world| world.summary.kafka_commits > before)
+    }
+
+    /// Returns the successor, of which the coordinator does not hear.
+    fn depose_coordinator(
+        &mut self,
+        Roles { coordinator, group_vnode, .. }: Roles,
+    ) -> Result<NodeId, Violation> {
+        self.network.cut_replica = Some((coordinator, group_vnode));
+        let leader = |world: &Self| world.leader(group_vnode).map_or(coordinator, |(id, _)| id);
+        self.repeat_until("an election", |world| Ok(leader(world) != coordinator))?;
+        Ok(leader(self))
+    }
+
+    fn split_partition(&mut self, via: NodeId) -> Checked {
+        let (name, range) = (topic_name(0), self.pipeline_ranges()[0].0.seq.0);
+        let split = wire::Request::SplitRange { topic: Some(name.clone().into()), range };
+        self.send_request(via, Op::Split(name), Request::Wire(split))?;
+        self.repeat_until("the split", |world| {
+            Ok(world.clients.is_idle() && world.pipeline_ranges().len() == 2)
+        })
+    }
+
+    /// Writes native records with the same keys each time, until they are acknowledged.
+    fn write_all_keys(&mut self, via: NodeId) -> Checked {
+        let before = self.summary.records_acknowledged;
+        self.repeat_until("a write", |world| {
+            let is_done = world.summary.records_acknowledged > before;
+            if !is_done && world.records.producers[0].is_idle() {
+                world.produce_keys(via, 0, (0..8).map(|key| Some(format!("k{key}").into())).collect())?;
+            }
+            Ok(is_done)
+        })
+    }
+}
