@@ -109,6 +109,9 @@ impl Maintenance {
             InternalEvent::ReplicaUnused(segment) => self.orphans.remove_replica(ctx, *segment),
             InternalEvent::ReplicaDeleted => self.scrubber.prune_findings(ctx),
             InternalEvent::ReadFailed(segment) => self.scrubber.prioritize(ctx, *segment),
+            InternalEvent::VerificationPassed(segment, records, bytes) => {
+                self.scrubber.on_found_intact(ctx, *segment, (*records, *bytes));
+            }
             _ => {}
         }
     }

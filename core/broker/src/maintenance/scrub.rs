@@ -159,6 +159,17 @@ impl Scrubber {
         }
     }
 
+    /// Drops a finding that a later verification has disproved. Repair may now delete the other replicas, and
+    /// nothing would lift a quarantine of the last one.
+    pub(super) fn on_found_intact(&mut self, ctx: &mut Context, segment: SegmentId, extent: (u64, u64)) {
+        if self.findings.contains(&segment)
+            && can_scrub(ctx, segment)
+            && sealed_extent(&ctx.meta, segment) == Some(extent)
+        {
+            self.record_ok(ctx, segment);
+        }
+    }
+
     fn record_ok(&mut self, ctx: &mut Context, segment: SegmentId) {
         let was_damaged = self.findings.remove(&segment);
         let result = if was_damaged { ScrubResult::Repaired } else { ScrubResult::Verified };

@@ -89,6 +89,9 @@ impl Replicas {
             store::Reply::Verified(store::Report { damage: Some(_), .. }) => {
                 rt.emit(InternalEvent::VerificationFailed(segment));
             }
+            store::Reply::Verified(report) => {
+                rt.emit(InternalEvent::VerificationPassed(segment, report.records, report.bytes));
+            }
             _ => {}
         }
         let reply = translate::reply_to_peer(segment, reply);

@@ -103,6 +103,8 @@ pub(crate) enum InternalEvent {
     ReadFailed(SegmentId),
     /// Verifying the local replica found corruption.
     VerificationFailed(SegmentId),
+    /// Verifying the local replica found this many records and bytes, all intact.
+    VerificationPassed(SegmentId, u64, u64),
     /// The local replica of a prepared segment will never be used, and must be removed.
     ReplicaUnused(SegmentId),
     /// The store has deleted a local replica.

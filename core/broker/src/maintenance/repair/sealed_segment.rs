@@ -47,6 +47,10 @@ const STRAY_PROBES_MAX: usize = 8;
 /// Once a segment has been under-replicated for this long, a replica that keeps failing is moved to another
 /// node.
 const REPLACE_FAILING_AFTER: Duration = Duration::from_secs(30);
+/// A verified replica can be quarantined while the job waits for a slower one. After this long, the job inspects
+/// it again before dropping any. The rounds are limited, so that a node that is always slow blocks no repair.
+const REINSPECT_AFTER: Duration = Duration::from_secs(1);
+const REINSPECTIONS_MAX: u8 = 3;
 
 /// What all jobs share.
 #[derive(Debug, Default)]
@@ -87,6 +91,9 @@ pub(super) struct RepairJob {
     strays: BTreeSet<NodeId>,
     /// Replicas that were read in full and match the metadata.
     verified: BTreeSet<NodeId>,
+    /// When the first of them last answered.
+    inspected_at: Option<Instant>,
+    reinspections: u8,
     /// Replicas to repair, one at a time.
     targets: VecDeque<NodeId>,
     /// The replica being repaired.
@@ -185,6 +192,8 @@ impl RepairJob {
             conditions: BTreeMap::new(),
             strays: BTreeSet::new(),
             verified: BTreeSet::new(),
+            inspected_at: None,
+            reinspections: 0,
             targets: VecDeque::new(),
             current: None,
             backfill: None,
@@ -529,6 +538,10 @@ impl RepairJob {
             self.awaiting = unverified;
             return Progress::Waiting;
         }
+        let relied_on = set.iter().copied().filter(must_verify).collect();
+        if self.reinspect_if_stale(ctx, relied_on) {
+            return Progress::Waiting;
+        }
         if set == self.replicas && !deletes_strays {
             if self.queue_rebuilds(kept.iter().filter(|node| broken.contains(node))) {
                 return self.repair_next_replica(ctx, limits);
@@ -547,6 +560,19 @@ impl RepairJob {
         self.propose(ctx, set)
     }
 
+    /// Returns whether the job now waits for the verified `nodes`.
+    fn reinspect_if_stale(&mut self, ctx: &mut Context, nodes: BTreeSet<NodeId>) -> bool {
+        let is_stale = self.inspected_at.is_some_and(|at| ctx.rt.now.since(at) >= REINSPECT_AFTER);
+        if !is_stale || nodes.is_empty() || self.reinspections == REINSPECTIONS_MAX {
+            return false;
+        }
+        let (segment, tag) = (self.segment, RepairIo::Job(self.segment, RepairStep::Verify));
+        nodes.iter().for_each(|node| ctx.request_replica(*node, tag, Request::Inspect { segment }));
+        (self.awaiting, self.inspected_at) = (nodes, None);
+        self.reinspections += 1;
+        true
+    }
+
     /// Handles the verification result of a replica that is to remain.
     fn on_verified(
         &mut self,
@@ -562,6 +588,9 @@ impl RepairJob {
                 let exact = (report.records, report.bytes) == (length, self.expected.bytes);
                 if exact && report.damage.is_none() {
                     self.verified.insert(node);
+                    if node == ctx.rt.config.node {
+                        ctx.emit(InternalEvent::VerificationPassed(segment, length, report.bytes));
+                    }
                     // Verification also passes on a replica that was quarantined since the job probed it.
                     let tag = RepairIo::Job(segment, RepairStep::Verify);
                     ctx.request_replica(node, tag, Request::Inspect { segment });
@@ -578,6 +607,7 @@ impl RepairJob {
             }
         }
         self.awaiting.remove(&node);
+        self.inspected_at.get_or_insert(ctx.rt.now);
         if self.awaiting.is_empty() { self.choose_replica_set(ctx, limits) } else { Progress::Waiting }
     }
 

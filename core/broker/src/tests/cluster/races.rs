@@ -344,6 +344,27 @@ fn replica_quarantined_during_a_repair_does_not_count_as_complete() {
     drain_beside_a_quarantined_replica(false);
 }
 
+#[test]
+fn replica_quarantined_after_its_verification_does_not_count_as_complete() {
+    let (mut cluster, _) = false_end::read_to_the_end(OnDisk, 3);
+    assert!(matches!(cluster.call(0, split(0)), Reply::Ok(_)));
+    cluster.advance(15 * SECOND);
+    let (leader, segment) = (cluster.leader(FIRST_VNODE).unwrap(), cluster.segments(0, "t")[0].0);
+    let (slow, leaving) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.hold(move |_, to, message| {
+        let Message::Replica(call) = message else { return false };
+        to == slow && call.request == peer::message::replica::Request::Verify
+    });
+    drain(&mut cluster, leader, leaving);
+    cluster.wait_until("the remaining replicas are being verified", |cluster| !cluster.held.is_empty());
+    cluster.advance(2 * SECOND);
+    cluster.nodes[leader].quarantine(segment, FailReason::Eio);
+    cluster.nodes[leader].log.fail_writes = Some(ErrorKind::Io);
+    cluster.release();
+    cluster.advance(SECOND);
+    assert!(cluster.segments(leader, "t")[0].1.replicas.contains(&id(leaving)));
+}
+
 fn drain_beside_a_quarantined_replica(restart_repair: bool) {
     let (mut cluster, _) = false_end::read_to_the_end(OnDisk, 3);
     cluster.advance(15 * SECOND);

@@ -575,6 +575,22 @@ fn check_rebalance(scan_batch_max: usize) {
 }
 
 #[test]
+fn replica_that_a_leader_has_verified_is_not_quarantined_for_an_earlier_failed_scrub() {
+    use peer::message::replica::{ReplicaRequest, Request as ReplicaOp};
+    let mut cluster = with_sealed_segment(InMemory, 3, 3);
+    let (segment, holder) = (cluster.segments(0, "t")[0].0, &mut cluster.nodes[2]);
+    let failure = Err(store::Error::EndOfData { end: types::Offset(0) });
+    holder.node.maintenance.scrubber_mut().on_verified(&mut holder.node.ctx, segment, failure);
+    holder.node.ctx.rt.out.clear();
+    for (request, findings) in [(ReplicaOp::Inspect, 1), (ReplicaOp::Verify, 0)] {
+        let message = peer::Message::Replica(ReplicaRequest { segment, bulk: false, request });
+        holder.step(Event::Peer(id(0), PeerEvent::Request { call: CallId(0), message }));
+        holder.run_to_idle();
+        assert_eq!(holder.node.maintenance.scrubber().damaged().count(), findings);
+    }
+}
+
+#[test]
 fn stale_delete_spares_a_replica_that_a_new_leader_relies_on() {
     use peer::message::replica::{ReplicaRequest, Request as ReplicaOp};
     let mut cluster = with_sealed_segment(InMemory, 3, 3);
