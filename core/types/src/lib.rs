@@ -20,6 +20,7 @@ pub mod offset;
 pub mod producer;
 pub mod quorum;
 pub mod record;
+pub mod record_id;
 pub mod replica;
 pub mod ring;
 mod rng;
@@ -39,6 +40,7 @@ pub use ids::{
 pub use keyspace::{KeySpan, Keyspace, Position};
 pub use offset::Offset;
 pub use producer::{ProducerEpoch, ProducerId, ProducerSequence};
+pub use record_id::RecordId;
 pub use ring::{Ring, TokenRange};
 pub use rng::Rng;
 pub use time::{Instant, WallTime};
