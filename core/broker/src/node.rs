@@ -62,6 +62,7 @@ pub struct Node {
     pub(crate) writer: Writer,
     pub(crate) reader: Reader,
     consumers: Consumers,
+    id_requests: produce::IdRequests,
     pub(crate) kafka: Kafka,
     pub(crate) health: Health,
     pub(crate) groups: Groups,
@@ -107,6 +108,7 @@ impl Node {
             writer: Writer::new(&config),
             reader: Reader::new(&config),
             consumers: Consumers::new(),
+            id_requests: produce::IdRequests::default(),
             kafka: Kafka::default(),
             health: Health::new(&config),
             groups: Groups::new(&config),
@@ -261,7 +263,9 @@ impl Node {
             return ctx.reply(id, Reply::Failed(Reason::Unavailable));
         }
         match request {
-            Request::Produce(request) => produce::produce(ctx, &mut self.writer, id, session, request),
+            Request::Produce(request) => {
+                produce::produce(ctx, (&mut self.writer, &mut self.id_requests), id, session, request)
+            }
             Request::CheckProduce { topic } => {
                 produce::check_produce(ctx, &mut self.writer, id, session, topic)
             }
@@ -420,7 +424,9 @@ impl Node {
                 Io::Recovery(segment) => self.recovery.on_replica(ctx, segment, &response.into_store_reply()),
                 Io::Admin(tag) => self.admin.on_replica(ctx, node, tag, response),
             },
-            Completion::Append(Requester::Client(id), result) => produce::on_appended(ctx, id, result),
+            Completion::Append(Requester::Client(id), result) => {
+                produce::on_appended(ctx, &mut self.id_requests, id, result)
+            }
             Completion::Append(Requester::Kafka { id, index }, result) => {
                 self.kafka.produces.on_appended(ctx, (id, index), result)
             }

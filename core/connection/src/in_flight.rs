@@ -171,6 +171,7 @@ mod tests {
             crc: 0,
             sequence: None,
             partitioned: None,
+            wants_ids: false,
         })
     }
 

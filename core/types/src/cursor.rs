@@ -122,6 +122,26 @@ impl Cursor {
         *self == Self::for_missing_topic()
     }
 
+    /// Moves the keys of `to.span` to `to`, and leaves all other keys where they are.
+    pub fn set(&mut self, to: SpanPosition) {
+        let start = self.positions.partition_point(|at| at.span.end() <= to.span.start());
+        let end = self.positions.partition_point(|at| at.span.start() < to.span.end());
+        let mut parts = vec![to];
+        // If two aligned blocks overlap, one contains the other.
+        if let [mut outer] = self.positions[start..end] {
+            while outer.span != to.span
+                && outer.span.covers(to.span)
+                && let Some((low, high)) = outer.span.split()
+            {
+                let (inside, outside) = if low.covers(to.span) { (low, high) } else { (high, low) };
+                parts.push(SpanPosition { span: outside, ..outer });
+                outer.span = inside;
+            }
+        }
+        parts.sort_unstable_by_key(|at| at.span.start());
+        self.positions.splice(start..end, parts);
+    }
+
     /// Encodes the token. Panics if [`Cursor::positions`] violates its invariants, which indicates a broker
     /// bug.
     #[must_use]
@@ -444,6 +464,22 @@ mod tests {
             let token = cursor.encode();
             prop_assert!(token.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_')));
             prop_assert_eq!(Cursor::decode(&token), Ok(cursor));
+        }
+
+        #[test]
+        fn set_moves_exactly_the_keys_of_its_span(mut cursor in cursor(), moves in positions()) {
+            let place = |positions: &[SpanPosition], key: u64| {
+                let found = positions.iter().find(|at| (at.span.start()..at.span.end()).contains(&key));
+                found.map(|at| (at.range, at.next))
+            };
+            let before = cursor.positions.clone();
+            moves.iter().for_each(|to| cursor.set(*to));
+            prop_assert!(is_sorted_and_disjoint(&cursor.positions));
+            for at in before.iter().chain(&moves) {
+                for key in [at.span.start().saturating_sub(1), at.span.start(), at.span.end() - 1, at.span.end()] {
+                    prop_assert_eq!(place(&cursor.positions, key), place(&moves, key).or(place(&before, key)));
+                }
+            }
         }
 
         #[test]

@@ -78,6 +78,9 @@ pub const TOPIC_DELETING: u64 = 1 << 47;
 /// The layouts of topics in which any range may hold any key, which only the client advertises. Other clients get
 /// `unsupported`, because they would search one range for a key and miss records.
 pub const UNROUTED_KEYS: u64 = 1 << 52;
+/// The [runs](crate::response::Run) that give records their ids, in compressed pages and in the responses to
+/// produce requests. Only the client advertises it.
+pub const RECORD_IDS: u64 = 1 << 53;
 
 /// What every broker since release 0.2.0 announces after the login, and so what our clients require. Do not add
 /// to it: a client must check for each later bit.

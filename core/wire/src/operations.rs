@@ -354,6 +354,10 @@ operations! {
     118 "describe_setup" DescribeSetup { topic: Str } -> Setup;
     /// Returns what a consumer group's Kafka coordinator knows of it.
     120 "describe_kafka_group" DescribeKafkaGroup { topic: Str, group: Str } -> KafkaGroup;
+    /// Reads exactly the record with this id.
+    121 "fetch_record" FetchRecord { topic: Str, id: Bytes } -> CompressedBatches;
+    /// Returns the cursor before the record with this id. Other ranges start at that record's append time.
+    122 "seek_record" SeekRecord { topic: Str, id: Bytes } -> Cursor;
 
     aliases:
     /// A `ProduceIdempotent` that is appended only if a given earlier request is stored.
@@ -416,6 +420,6 @@ mod tests {
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
         let expected = (0..=16).chain(31..=38).chain(40..=79).chain([84, 85, 90]).chain(95..=97);
-        assert_eq!(actual, expected.chain(110..=118).chain([120]).collect::<Vec<_>>());
+        assert_eq!(actual, expected.chain(110..=118).chain(120..=122).collect::<Vec<_>>());
     }
 }

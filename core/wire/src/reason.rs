@@ -153,6 +153,9 @@ reasons! {
     InvalidPolicy = "invalid_policy", Retry::Never, Effect::None, closes: false =>
         "Use a name of 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`, and `--read-max-age-ms` \
          only with `--unread-max-age-ms`. Keep `--min-domains` within the replication factor.",
+    /// The record id is mistyped, or belongs to another topic or to a deleted topic of the same name.
+    InvalidRecordId = "invalid_record_id", Retry::Never, Effect::None, closes: false =>
+        "Copy the whole id, and check the name of the topic.",
     /// The request has an invalid role (allowed: viewer, operator, admin, none).
     InvalidRole = "invalid_role", Retry::Never, Effect::None, closes: false =>
         "Assign an allowed role with `malachi user role USER ROLE`.",
@@ -209,6 +212,9 @@ reasons! {
     /// The topic has no range with that ID.
     NoSuchRange = "no_such_range", Retry::Never, Effect::None, closes: false =>
         "See `malachi range list TOPIC`.",
+    /// The topic has never had a record with that id.
+    NoSuchRecord = "no_such_record", Retry::Never, Effect::None, closes: false =>
+        "Use an id that a consumer or an acknowledgement reported.",
     /// The connection has no open stream with that ID.
     NoSuchStream = "no_such_stream", Retry::Never, Effect::None, closes: false =>
         "Subscribe again.",
@@ -272,6 +278,9 @@ reasons! {
     /// The user exceeded its quota; nothing was stored.
     RateLimited = "rate_limited", Retry::AfterChange, Effect::None, closes: false =>
         "Slow down, or raise the broker's `MALACHI_PUBLISH_RATE_LIMIT`.",
+    /// Retention has deleted the record with that id.
+    RecordExpired = "record_expired", Retry::Never, Effect::None, closes: false =>
+        "Start from a time or from the beginning instead.",
     /// The range is no longer active: it was split, merged or sealed.
     Sealed = "sealed", Retry::Soon, Effect::Unknown, closes: false =>
         "See `malachi range list TOPIC` for the active ranges, then retry.",

@@ -121,6 +121,8 @@ fn request() -> impl Strategy<Value = Request> {
             Request::FetchBatches(Fetch { topic: a, cursor: b, group: c, member: d, max: n, wait_ms: m })
         }
         ApiKey::SeekTime => Request::SeekTime { topic: a, at_ms: x },
+        ApiKey::FetchRecord => Request::FetchRecord { topic: a, id: b.unwrap_or_default() },
+        ApiKey::SeekRecord => Request::SeekRecord { topic: a, id: b.unwrap_or_default() },
         ApiKey::ListGroups => Request::ListGroups { topic: a, after: b, max: n },
         ApiKey::DescribeGroup => Request::DescribeGroup { topic: a, group: b },
         ApiKey::DescribeKafkaGroup => Request::DescribeKafkaGroup { topic: a, group: b },
@@ -442,7 +444,7 @@ fn base_response() -> impl Strategy<Value = (ApiKey, Response)> {
     let page = (records(), bytes(60)).prop_map(|(records, next_cursor)| {
         let Produce { records, count, .. } = Produce::new(b"", &records);
         let records = if count == 0 { Vec::new() } else { vec![records] };
-        Payload::Page(Page { count, records, next_cursor, lost: 0 })
+        Payload::Page(Page { count, records, next_cursor, ..Page::default() })
     });
     let ok = |api_key: ApiKey| move |payload| (api_key, Response::Ok(payload));
     prop_oneof![
@@ -527,7 +529,7 @@ proptest! {
         let starts = [0].into_iter().chain(cuts.iter().copied());
         let ends = cuts.iter().copied().chain([bytes.len()]);
         let slices = starts.zip(ends).map(|(start, end)| bytes.slice(start..end)).collect();
-        let page = Page { count, records: slices, next_cursor: Bytes::from_static(b"c"), lost: 0 };
+        let page = Page { count, records: slices, next_cursor: Bytes::from_static(b"c"), ..Page::default() };
         let mut frame = encode_response(&Response::Ok(Payload::Page(page)), 1);
         let body = frame::take(&mut frame, FRAME_BYTES).unwrap().unwrap();
         match Reply::split(body).unwrap().decode(ApiKey::Fetch) {

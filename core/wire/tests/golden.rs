@@ -83,7 +83,7 @@ fn page(records: &[Record], next_cursor: &'static str) -> Response {
         count,
         records: vec![bytes],
         next_cursor: next_cursor.into(),
-        lost: 0,
+        ..Page::default()
     }))
 }
 

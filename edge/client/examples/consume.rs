@@ -26,7 +26,7 @@ pub(crate) async fn run(address: &str) -> Result<usize, Error> {
             records.iter().for_each(|record| println!("{:?} {:?}", record.key, record.value));
             count += records.len();
             // A cursor is an opaque string. Store it anywhere to resume from it in a later run.
-            position = Start::Cursor(records.cursor().clone());
+            position = Start::Cursor(records.cursor());
         }
     }
 

@@ -20,10 +20,10 @@ pub(crate) async fn run(address: &str) -> Result<usize, Error> {
     // Without `follow(false)`, the consumer would wait for new records.
     let mut consumer = client.stream_consumer("orders").group("workers").follow(false).open().await?;
     let mut count = 0;
-    // Asking for an event commits the previous records. A crash before that redelivers them.
-    while let Some(event) = consumer.next().await {
+    // Asking for an event commits the previous record. After a crash, the group resumes at the record in hand.
+    while let Some(event) = consumer.next_record().await {
         match event? {
-            Event::Records(records) => count += records.iter().count(),
+            Event::Record(record) => count += usize::from(!record.value.is_empty()),
             // Assignments, reconnects, and records that retention removed.
             other => println!("{other}"),
         }

@@ -44,5 +44,5 @@ pub fn decompress(page: BatchPage, mut bytes_max: usize) -> Result<Page, Error> 
         }
         records.push(decompressed);
     }
-    Ok(Page { count, records, next_cursor: page.next_cursor, lost: page.lost })
+    Ok(Page { count, records, next_cursor: page.next_cursor, lost: page.lost, runs: page.runs })
 }

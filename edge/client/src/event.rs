@@ -1,12 +1,12 @@
 //! What consumers and producers report to the application.
 
 use std::fmt;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use types::codec::Reader;
 
-use crate::{Error, Loss, Page, Record};
+use crate::consumer::Checkpoint;
+use crate::{Error, Loss, Page, Record, RecordId};
 
 /// An item of a [`StreamConsumer`](crate::StreamConsumer). Its `Display` form is one line for a log.
 #[derive(Clone, Debug)]
@@ -14,6 +14,8 @@ use crate::{Error, Loss, Page, Record};
 pub enum Event {
     /// The next records.
     Records(Records),
+    /// The next record. Only [`StreamConsumer::next_record`](crate::StreamConsumer::next_record) returns this.
+    Record(Consumed),
     /// There is nothing more to read for now.
     CaughtUp,
     /// The member's ranges have changed. With manual commits, commit now: a range moves to its new owner once
@@ -42,6 +44,9 @@ pub enum Event {
     WaitingForTopic,
     /// A topic that matched a pattern was deleted. The consumer goes on with the others.
     TopicDeleted,
+    /// The user may not consume a topic that matches a pattern. The consumer goes on with the others, and reads
+    /// the topic once it is permitted.
+    TopicDenied,
     /// Reading failed with this error and is being retried. Each cause is reported once a minute.
     Reconnecting(Error),
     /// The outage is over.
@@ -54,6 +59,7 @@ impl Event {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Records(_) => "records",
+            Self::Record(_) => "record",
             Self::CaughtUp => "caught_up",
             Self::Assigned { .. } => "assigned",
             Self::WaitingForHandOver => "waiting_for_hand_over",
@@ -63,6 +69,7 @@ impl Event {
             Self::GroupReset => "group_reset",
             Self::WaitingForTopic => "waiting_for_topic",
             Self::TopicDeleted => "topic_deleted",
+            Self::TopicDenied => "topic_denied",
             Self::Reconnecting(_) => "reconnecting",
             Self::Reconnected => "reconnected",
         }
@@ -73,6 +80,7 @@ impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Records(records) => write!(f, "records received: {}", records.len()),
+            Self::Record(_) => f.write_str("record received"),
             Self::CaughtUp => f.write_str("caught up"),
             Self::Assigned { ranges } => match ranges.len() {
                 0 => f.write_str("assigned no ranges"),
@@ -93,6 +101,9 @@ impl fmt::Display for Event {
             Self::GroupReset => f.write_str("the group was reset; continuing from its new position"),
             Self::WaitingForTopic => f.write_str("the topic does not exist; waiting for it to be created"),
             Self::TopicDeleted => Error::TopicDeleted.fmt(f),
+            Self::TopicDenied => {
+                f.write_str("not reading this topic: no permission to consume it or to use the group")
+            }
             Self::Reconnecting(error) => write!(f, "reconnecting ({error})"),
             Self::Reconnected => f.write_str("reconnected"),
         }
@@ -102,27 +113,16 @@ impl fmt::Display for Event {
 /// One or more records, in order for each key. Clones share the data.
 #[derive(Clone, Debug)]
 pub struct Records {
-    pub(crate) topic: Arc<str>,
     pub(crate) page: Page,
-    pub(crate) origin: Origin,
-}
-
-/// Where a page stands among everything that consumers have read.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Origin {
-    /// Identifies the consumer within this process.
-    pub(crate) consumer: u64,
-    /// Counts that consumer's assignments.
-    pub(crate) assignment: u64,
-    /// Counts that consumer's pages, from 1.
-    pub(crate) number: u64,
+    /// The place after the last of them.
+    pub(crate) end: Checkpoint,
 }
 
 impl Records {
     /// The topic of these records.
     #[must_use]
     pub fn topic(&self) -> &str {
-        &self.topic
+        &self.end.origin.topic
     }
 
     /// The number of records, at least 1.
@@ -141,6 +141,16 @@ impl Records {
         })
     }
 
+    /// Like [`iter`](Self::iter), with each record's id and position.
+    pub fn each(&self) -> impl Iterator<Item = Consumed> {
+        let (mut ids, first) = (self.page.ids(), self.end.done - self.page.count + 1);
+        (first..).zip(self.iter()).map(move |(done, record)| Consumed {
+            record,
+            id: ids.next(),
+            end: Checkpoint { done, ..self.end.clone() },
+        })
+    }
+
     /// The records in their wire encoding.
     #[must_use]
     pub fn page(&self) -> &Page {
@@ -148,10 +158,49 @@ impl Records {
     }
 
     /// The position after these records. A consumer without a group resumes there with
-    /// [`Start::Cursor`](crate::Start::Cursor). The records of a selection have an empty cursor.
+    /// [`Start::Cursor`](crate::Start::Cursor). It is empty where [`Consumed::cursor`] is `None`.
     #[must_use]
-    pub fn cursor(&self) -> &Bytes {
-        &self.page.next_cursor
+    pub fn cursor(&self) -> Bytes {
+        self.end.cursor().unwrap_or_default()
+    }
+
+    /// Removes and returns the first `count` records, which must be fewer than all.
+    pub(crate) fn split_to(&mut self, count: u32) -> Self {
+        let page = self.page.split_to(count);
+        Self { page, end: Checkpoint { done: self.end.done - self.page.count, ..self.end.clone() } }
+    }
+}
+
+/// One record and its place in its topic. It dereferences to the [`Record`].
+#[derive(Clone, Debug)]
+pub struct Consumed {
+    /// The key, value, timestamp and headers.
+    pub record: Record,
+    /// The record's id, whose `Display` form is its text. Brokers of release 0.2.0 give none.
+    pub id: Option<RecordId>,
+    pub(crate) end: Checkpoint,
+}
+
+impl Consumed {
+    /// The topic of this record.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        &self.end.origin.topic
+    }
+
+    /// The position after this record, for [`Start::Cursor`](crate::Start::Cursor). The records of a selection
+    /// have none. With brokers of release 0.2.0 it may be earlier, or missing at first.
+    #[must_use]
+    pub fn cursor(&self) -> Option<Bytes> {
+        self.end.cursor()
+    }
+}
+
+impl std::ops::Deref for Consumed {
+    type Target = Record;
+
+    fn deref(&self) -> &Record {
+        &self.record
     }
 }
 

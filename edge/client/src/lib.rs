@@ -45,7 +45,7 @@ struct Readme;
 pub use batch::Batch;
 pub use consumer::CommitMode;
 pub use error::{ClusterMismatch, Error, Loss, LossCause};
-pub use event::{Event, ProducerEvent, Records};
+pub use event::{Consumed, Event, ProducerEvent, Records};
 pub use producer::Progress;
 #[cfg(feature = "tcp")]
 pub use tcp::{
@@ -57,7 +57,7 @@ pub use tcp::{
 pub use tcp::{Tls, TlsConfigError, TlsFiles};
 pub use types::Compression;
 pub use types::record::{Header, Record};
-pub use types::{ControlPlaneId as ClusterId, NodeId, VnodeId};
+pub use types::{ControlPlaneId as ClusterId, NodeId, RecordId, VnodeId};
 pub use wire::request::{
     Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Subject, Subscribe,
 };

@@ -124,7 +124,7 @@ class Admin:
     async def reset_group(
         self, topic: str, group: str, to: Position, *, force: bool = False, dry_run: bool = False
     ) -> int:
-        """Moves a group to `"earliest"`, `"latest"`, a time or a cursor, and returns its new lag in records.
+        """Moves a group to `"earliest"`, `"latest"`, a time, a record id or a cursor, and returns its lag.
 
         Fails with `group_active` while the group has members, unless `force` makes them follow.
         """

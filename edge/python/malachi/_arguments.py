@@ -1,14 +1,16 @@
 """Argument types, and checks that name the argument in their errors."""
 
 import math
+import re
 import time
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
-from typing import Literal, TypeAlias
+from typing import TypeAlias
 
 Data: TypeAlias = bytes | bytearray | memoryview | str
 Headers: TypeAlias = Mapping[str, Data] | Iterable[tuple[str, Data]]
-Position: TypeAlias = Literal["earliest", "latest"] | datetime | bytes
+Position: TypeAlias = str | datetime | bytes
+"""`"earliest"`, `"latest"`, a record id, a time or a cursor."""
 
 U64_MAX = 2**64 - 1
 _YEAR_SECONDS = 365 * 86400
@@ -35,8 +37,8 @@ def deadline_after(timeout: float | None) -> float:
     return math.inf if timeout is None else time.monotonic() + duration("timeout", timeout).total_seconds()
 
 
-def position(name: str, value: Position) -> int | bytes:
-    """Returns Unix milliseconds or a cursor."""
+def position(name: str, value: Position) -> int | str | bytes:
+    """Returns Unix milliseconds, a record id or a cursor."""
     match value:
         case bytes():
             return value
@@ -46,4 +48,8 @@ def position(name: str, value: Position) -> int | bytes:
             return 0
         case "latest":
             return U64_MAX
-    raise ValueError(f"{name} must be 'earliest', 'latest', a datetime or a cursor, not {value!r}")
+        case str() if re.fullmatch("[0-9a-hjkmnp-tv-z]{10,39}", value):
+            return value
+    raise ValueError(
+        f"{name} must be 'earliest', 'latest', a datetime, a record id or a cursor: not {value!r}"
+    )

@@ -95,9 +95,9 @@ class Producer(_Wrapper[aio.Producer], _Closing):
         key: Data | None = None,
         headers: Headers | None = None,
         timestamp_ms: int | None = None,
-    ) -> None:
-        """Sends a record and waits until it is stored. If this is interrupted, it may still be stored."""
-        self.send(value, key=key, headers=headers, timestamp_ms=timestamp_ms).result()
+    ) -> str | None:
+        """Sends a record, and returns its id once it is stored. If interrupted, it may still be stored."""
+        return self.send(value, key=key, headers=headers, timestamp_ms=timestamp_ms).result()
 
     @property
     def pending(self) -> int:
@@ -123,21 +123,20 @@ class Consumer(_Wrapper[aio.Consumer], _Closing):
 
     @property
     def cursor(self) -> bytes | None:
-        """The position after the last fully returned batch. Without a group, pass it as `start`."""
+        """The position after the last record that was returned. Without a group, pass it as `start`."""
         return self._inner.cursor
 
     def __iter__(self) -> Consumer:
         return self
 
     def __next__(self) -> Record:
-        # Another thread may close the consumer, which replaces the queue.
-        while not (records := self._inner._records):
-            if not run(self._inner._fill(math.inf)):
-                raise StopIteration
-        return records.popleft()
+        inner = self._inner
+        for record in (not inner._reading.locked() and inner._take_now(1)) or run(inner._take(1, math.inf)):
+            return record
+        raise StopIteration
 
     def batches(self) -> Iterator[list[Record]]:
-        """Iterates over whole batches, which are the unit of commits."""
+        """Iterates over lists of records. Asking for one declares the earlier ones processed."""
         while not self.ended and (records := self.poll_batch()):
             yield records
 
@@ -173,7 +172,7 @@ class Subscription(_Closing):
         self._ended.set()
 
     def stop(self) -> None:
-        """Ends the subscription after the current batch, without waiting. The handler may call this."""
+        """Ends the subscription after the current record, without waiting. The handler may call this."""
         self._consumer.stop()
 
     def wait(self, timeout: float | None = None) -> bool:
@@ -186,10 +185,10 @@ class Subscription(_Closing):
         return ended
 
     def close(self, timeout: float | None = None) -> None:
-        """Stops and waits. After `timeout` seconds, it abandons the current batch without a commit."""
+        """Stops and waits. After `timeout` seconds, it abandons the current record without a commit."""
         self.stop()
         if not self.wait(timeout):
-            run(self._consumer._inner._close(math.inf, is_processed=False))
+            run(self._consumer._inner._close(math.inf))
 
 
 class Admin(_Wrapper[aio.Admin]):
@@ -225,6 +224,7 @@ class Client(_Wrapper[aio.Client], _Closing):
         self._subscriptions: weakref.WeakSet[Subscription] = weakref.WeakSet()
 
     producer = _adapt(aio.Client.producer, Producer)
+    fetch_record = _blocking(aio.Client.fetch_record)
     consumer = _adapt(aio.Client.consumer, lambda opening: Consumer(run(opening)))
 
     def subscribe(
@@ -255,7 +255,7 @@ class Client(_Wrapper[aio.Client], _Closing):
     def close(self, timeout: float | None = None) -> None:
         """Closes the subscriptions, flushes the producers, closes the consumers and disconnects.
 
-        The consumers' current batches stay uncommitted, because they may still be in use.
+        The consumers' current records stay uncommitted, because they may still be in use.
         """
         with ExitStack() as steps:
             steps.callback(lambda: run(self._inner.close(timeout)))

@@ -195,13 +195,13 @@ class Client(Closing):
             topic: A name, a prefix followed by `*`, or a list of both. Later matches are read in full.
             group: Share the topic's ranges with the group's other members. Without it, read all of them.
             member: A name that is unique in the group. By default, one is generated.
-            start: `"earliest"`, `"latest"`, a `datetime` or a cursor. An existing group keeps its position.
+            start: `"earliest"`, `"latest"`, a time, a record id or a cursor. An existing group ignores it.
             key: Read only the records with this key. Needs one existing topic, and no group.
             last: Begin with the newest this many records that match `start` and `key`. Needs the same.
-            auto_commit: Commit a batch when the record after it is requested, and on closing.
+            auto_commit: Commit records when later ones are requested, and at the end.
             follow: Wait for new records. If false, end once caught up.
             limit: End after exactly this many records.
-            batch_records: The most records in a batch, up to 1,000. A batch is the unit of commits.
+            batch_records: The most records that `poll_batch` returns, up to 1,000.
             fail_on_loss: Raise `RecordsLostError` instead of skipping records that were removed unread.
             reconnect_timeout: Seconds that an outage may last. Default: any time, or 30 without `follow`.
             on_event: Called with every `Event`, during a read. Events are also logged.
@@ -239,6 +239,10 @@ class Client(Closing):
 
         return Opening(open_consumer())
 
+    async def fetch_record(self, topic: str, id: str) -> Record:
+        """Reads the record with this id. Raises `NotFoundError` if it has expired."""
+        return Record(*await complete(self._wait, self._connection().fetch_record(topic, id)))
+
     def subscribe(
         self,
         topic: str | Iterable[str],
@@ -273,7 +277,7 @@ class Client(Closing):
     async def close(self, timeout: float | None = None) -> None:
         """Closes the subscriptions, flushes the producers, closes the consumers and disconnects.
 
-        The consumers' current batches stay uncommitted, because they may still be in use.
+        The consumers' current records stay uncommitted, because they may still be in use.
         """
         async with AsyncExitStack() as steps:
             steps.push_async_callback(self._disconnect, timeout)
@@ -284,7 +288,7 @@ class Client(Closing):
         deadline, self._native = deadline_after(timeout), None
         async with AsyncExitStack() as steps:
             for consumer in list(self._consumers):
-                steps.push_async_callback(consumer._close, deadline, is_processed=False)
+                steps.push_async_callback(consumer._close, deadline)
             for producer, owner in _producer.unclosed.copy().items():
                 if owner is self._identity:
                     steps.push_async_callback(_producer.close, producer, self._wait, deadline)

@@ -1,7 +1,6 @@
-"""The consumer, which hands out the Rust client's batches record by record.
+"""The consumer. The Rust client tracks its progress, so it takes from there only what it hands out.
 
-A batch can be committed only after all its records were handed out. The read in progress belongs to the
-consumer and not to its caller, so a timeout or a cancellation loses nothing.
+A read takes records only once they have arrived, so a timeout or a cancellation loses nothing.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ import logging
 import math
 import sys
 import threading
-from collections import deque
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from itertools import starmap
@@ -22,22 +20,29 @@ from typing import Any
 from . import _native
 from ._arguments import deadline_after, integer
 from ._closing import Closing, log
-from ._waiting import Wait, complete
+from ._waiting import Wait, complete, in_loop
 from .errors import AssignmentLostError, ClosedError
 
 _LOG_LEVELS = {"caught_up": logging.DEBUG, "assigned": logging.INFO}
 _CLOSE_SECONDS = 10
+_RECORDS_MAX = 1000
+# A task that only reads a backlog would otherwise never let the event loop run.
+_RECORDS_PER_TURN = 256
 
 
 @dataclass(slots=True)
 class Record:
-    """A record that was read. `timestamp_ms` is the producer's Unix time."""
+    """A record that was read. `timestamp_ms` is the producer's Unix time.
+
+    `id` names the record within its topic for as long as it is stored. Brokers of release 0.2.0 give none.
+    """
 
     key: bytes | None
     value: bytes
     timestamp_ms: int = 0
     headers: list[tuple[str, bytes]] = field(default_factory=list)
     topic: str = field(default="", compare=False)
+    id: str | None = field(default=None, compare=False)
 
     def json(self) -> Any:
         """Parses the value as JSON."""
@@ -50,8 +55,8 @@ class Event:
 
     Attributes:
         kind: `assigned`, `assignment_lost`, `more_members_than_ranges`, `caught_up`, `lost`, `group_reset`,
-            `waiting_for_topic`, `topic_deleted`, `waiting_for_hand_over`, `reconnecting` or `reconnected`.
-            Later releases may add more.
+            `waiting_for_topic`, `topic_deleted`, `topic_denied`, `waiting_for_hand_over`, `reconnecting` or
+            `reconnected`. Later releases may add more.
         message: One line for a log.
         ranges: For `assigned`, the ids of all ranges that the member now has.
         count: For `lost`, the number of records, if it is known.
@@ -84,14 +89,12 @@ class Consumer(Closing):
         self._auto_commit = auto_commit and native.member is not None
         self._on_event = on_event
         self._reading = threading.Lock()
-        self._read: _native.Call[_native.Batch | dict[str, Any] | None] | None = None
-        self._previous: _native.Batch | None = None
-        self._current: _native.Batch | None = None
-        self._committed: _native.Batch | None = None
-        # For each topic, its last batch before the current one, until `commit` has dealt with it.
-        self._uncommitted: dict[str, _native.Batch] = {}
-        # The rest of the current batch.
-        self._records: deque[Record] = deque()
+        # What was taken from the Rust client and not handed out: an event, or the fields of records.
+        self._inbox: list[Any] = []
+        # How many records the application has, and has neither committed nor gone on from.
+        self._in_hand = 0
+        self._turn_left = _RECORDS_PER_TURN
+        self._is_drained = False
         self._ended = False
         self._closed = False
 
@@ -107,153 +110,129 @@ class Consumer(Closing):
 
     @property
     def cursor(self) -> bytes | None:
-        """The position after the last fully returned batch. Without a group, pass it as `start`.
+        """The position after the last record that was returned. Without a group, pass it as `start`.
 
-        Before the first batch, it is the cursor that was passed as `start`, if any. It is `None` with
+        Before the first record, it is the cursor that was passed as `start`, if any. It is `None` with
         `key`, `last` or several topics.
         """
-        if not self._native.has_cursor:
-            return None
-        return batch.cursor() if (batch := self._last_full_batch()) else self._start
+        return self._native.cursor() or self._start
 
     def __aiter__(self) -> Consumer:
         return self
 
     async def __anext__(self) -> Record:
-        if self._records or await self._fill(math.inf):
-            return self._records.popleft()
+        for record in await self._take(1, math.inf):
+            return record
         raise StopAsyncIteration
 
     async def poll(self, timeout: float | None = None) -> Record | None:
         """Returns the next record, or `None` after `timeout` seconds or at the end."""
-        self._check_open()
-        if self._records or await self._fill(deadline_after(timeout)):
-            return self._records.popleft()
-        return None
+        return next(iter(await self.poll_batch(timeout, max_records=1)), None)
 
     async def poll_batch(
         self, timeout: float | None = None, *, max_records: int | None = None
     ) -> list[Record]:
         """Returns records as soon as there are any, or `[]` after `timeout` seconds or at the end."""
         self._check_open()
-        wanted = sys.maxsize if max_records is None else integer("max_records", max_records, 1)
-        await self._fill(deadline_after(timeout))
-        if wanted < len(self._records):
-            return [self._records.popleft() for _ in range(wanted)]
-        records, self._records = list(self._records), deque()
-        return records
+        wanted = _RECORDS_MAX if max_records is None else integer("max_records", max_records, 1)
+        return await self._take(min(wanted, _RECORDS_MAX), deadline_after(timeout))
 
     async def batches(self) -> AsyncIterator[list[Record]]:
-        """Iterates over whole batches, which are the unit of commits."""
+        """Iterates over lists of records. Asking for one declares the earlier ones processed."""
         while not self.ended and (records := await self.poll_batch()):
             yield records
 
-    async def _fill(self, deadline: float) -> bool:
-        """Reads until there are records to hand out, and returns whether there are."""
+    async def _take(self, wanted: int, deadline: float) -> list[Record]:
+        """Waits for records, and reports the events before them."""
         if self._reading.locked():
             raise RuntimeError("another thread or task is already reading from this consumer")
         with self._reading:
-            while not self._records and not self.ended:
-                self._read = self._read or self._native.next()
-                if not await self._wait(self._read, deadline) or self._closed:
-                    break
-                # A failed read stays in place, so every later one raises the same error.
-                item = self._read.result()
-                if isinstance(item, _native.Batch):
-                    records = deque(starmap(Record, item.records()))
-                    if self._current and self.member:
-                        self._uncommitted[self._current.topic()] = self._current
-                    self._previous, self._current, self._records, self._read = (
-                        self._current,
-                        item,
-                        records,
-                        None,
-                    )
-                elif item is None:
-                    await self._commit_automatically(deadline_after(_CLOSE_SECONDS))
+            if self._turn_left <= 0 and self._wait is in_loop:
+                self._turn_left = _RECORDS_PER_TURN
+                await asyncio.sleep(0)
+            while not (records := self._take_now(wanted)) and not self.ended:
+                if self._inbox:
+                    self._report(Event(**self._inbox.pop()))
+                elif self._is_drained:
+                    await self._commit_automatically()
                     self._ended = True
-                else:
-                    self._read = None
-                    self._report(Event(**item))
-        return bool(self._records)
+                elif not await self._wait_for_change(deadline):
+                    break
+        self._turn_left -= len(records)
+        return records
+
+    def _take_now(self, wanted: int) -> list[Record]:
+        """Returns the next records if they have arrived. This declares the earlier ones processed."""
+        if self._ended or self._closed:
+            return []
+        if not (inbox := self._inbox):
+            self._in_hand = 0
+            self._is_drained = self._native.take(wanted, inbox) is False
+        if not inbox or not isinstance(fields := inbox[0], list):
+            return []
+        records = list(starmap(Record, fields[:wanted]))
+        self._in_hand = len(records)
+        # Only after an interrupt can there be more than are wanted.
+        inbox[:] = [fields[wanted:]] if len(fields) > wanted else []
+        return records
+
+    async def _wait_for_change(self, deadline: float) -> bool:
+        changed = self._native.changed()
+        try:
+            return await self._wait(changed, deadline)
+        finally:
+            changed.cancel()
 
     def _report(self, event: Event) -> None:
         log.log(_LOG_LEVELS.get(event.kind, logging.WARNING), 'topic "%s": %s', event.topic, event.message)
-        if event.kind == "topic_deleted":
-            self._uncommitted.pop(event.topic, None)
         if self._on_event:
             self._on_event(event)
 
-    def _last_full_batch(self) -> _native.Batch | None:
-        return self._previous if self._records else self._current
+    async def commit(self, record: Record | str | None = None, *, timeout: float | None = None) -> None:
+        """Commits all records that were returned, and waits for the broker.
 
-    def _returned_of_partial_batch(self) -> int:
-        return len(self._current) - len(self._records) if self._current and self._records else 0
-
-    async def commit(self, timeout: float | None = None) -> int:
-        """Commits every batch that was returned in full, and waits for the broker.
-
-        Returns the number of returned records that stay uncommitted because their batch is not finished.
-        Raises `AssignmentLostError` if the member was evicted meanwhile, and `ValueError` without a group.
+        Given a record or its id, it commits only that record and the earlier ones of its topic. Raises
+        `AssignmentLostError` if the member was evicted meanwhile, and `ValueError` without a group.
         """
         self._check_open()
         if self.member is None:
             raise ValueError("a consumer without a group cannot commit; save its cursor instead")
-        await self._commit(deadline_after(timeout))
-        return self._returned_of_partial_batch()
+        last = record.id if isinstance(record, Record) else record
+        if last is None and record is not None:
+            raise ValueError("the record has no id; with brokers of release 0.2.0, call commit() without it")
+        self._in_hand = 0
+        await complete(self._wait, self._native.commit(last), deadline_after(timeout), "the commit")
 
-    async def _commit(self, deadline: float) -> None:
-        batches, lost = self._uncommitted.copy(), None
-        if last := self._last_full_batch():
-            batches[last.topic()] = last
-        for topic, batch in batches.items():
-            try:
-                if batch is not self._committed:
-                    await complete(self._wait, self._native.commit(batch), deadline, "the commit")
-                    self._committed = batch
-            except AssignmentLostError as error:
-                # The other topics can still be committed.
-                lost = error
-            if self._uncommitted.get(topic) is batch:
-                self._uncommitted.pop(topic, None)
-        if lost:
-            raise lost
-
-    async def _commit_automatically(self, deadline: float) -> None:
+    async def _commit_automatically(self) -> None:
         try:
             if self._auto_commit:
-                await self._commit(deadline)
+                await self.commit(timeout=_CLOSE_SECONDS)
         except AssignmentLostError as error:
             log.warning("%s", error)
 
     def stop(self) -> None:
-        """Ends the iteration after the current batch. Safe in a signal handler and from any thread."""
+        """Ends the iteration after the current record. Safe in a signal handler and from any thread."""
         self._native.stop()
 
     async def close(self, timeout: float | None = None) -> None:
-        """Commits if `auto_commit` is on, and leaves the group, within `timeout` seconds (default: 10).
+        """Finishes the pending commits and leaves the group, within `timeout` seconds (default: 10).
 
-        During an exception, the current batch does not count as processed. Closing again does nothing.
+        It does not commit the records of the last read, because the application may have failed on them.
+        Closing again does nothing.
         """
-        deadline = deadline_after(_CLOSE_SECONDS if timeout is None else timeout)
-        await self._close(deadline, is_processed=sys.exc_info()[1] is None)
-
-    async def _close(self, deadline: float, is_processed: bool) -> None:
-        if self._closed:
-            return
-        self.stop()
-        if is_processed and self.member and (count := self._returned_of_partial_batch()):
+        if self._auto_commit and self._in_hand and not self._closed and sys.exc_info()[1] is None:
             log.warning(
-                'topic "%s": closed in the middle of a batch, so the group gets the last %d records again; '
-                "stop(), limit=N or batch_records=1 avoids that",
+                'topic "%s": the group gets the last %d record(s) again, because closing does not commit '
+                "them; if they were processed, call commit() first, or end with stop() or limit=N",
                 self._topic,
-                count,
+                self._in_hand,
             )
-        self._closed, self._current, self._records = True, self._last_full_batch(), deque()
-        try:
-            if is_processed:
-                await self._commit_automatically(deadline)
-        finally:
+        await self._close(deadline_after(_CLOSE_SECONDS if timeout is None else timeout))
+
+    async def _close(self, deadline: float) -> None:
+        if not self._closed:
+            self._closed = True
+            self.stop()
             await complete(self._wait, self._native.close(), deadline, "the last commit")
 
     def _check_open(self) -> None:
@@ -279,7 +258,7 @@ class Subscription(Closing):
             raise
 
     def stop(self) -> None:
-        """Ends the subscription after the current batch, without waiting. The handler may call this."""
+        """Ends the subscription after the current record, without waiting. The handler may call this."""
         self._consumer.stop()
 
     async def wait(self, timeout: float | None = None) -> bool:
@@ -292,7 +271,7 @@ class Subscription(Closing):
         return self._task.done()
 
     async def close(self, timeout: float | None = None) -> None:
-        """Stops and waits. After `timeout` seconds, it abandons the current batch without a commit."""
+        """Stops and waits. After `timeout` seconds, it abandons the current record without a commit."""
         self.stop()
         if not await self.wait(timeout):
             self._task.cancel()

@@ -38,15 +38,18 @@ class Delivery:
         """Whether the record has been stored or has failed."""
         return self._native.done()
 
-    async def result(self, timeout: float | None = None) -> None:
-        """Waits until the record is stored durably, or raises its `MalachiError`.
+    async def result(self, timeout: float | None = None) -> str | None:
+        """Waits until the record is stored durably and returns its id, or raises its `MalachiError`.
 
-        After `timeout` seconds it raises `TimedOutError`, and the delivery continues.
+        After `timeout` seconds it raises `TimedOutError`, and the delivery continues. The id may be `None`
+        until the cluster's upgrade from release 0.2.0 is finalized.
         """
         stored = self._native.stored(self._producer._native)
-        await complete(self._producer._wait, stored, deadline_after(timeout), "the record's acknowledgement")
+        return await complete(
+            self._producer._wait, stored, deadline_after(timeout), "the record's acknowledgement"
+        )
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any, None, str | None]:
         return self.result().__await__()
 
 
@@ -125,9 +128,9 @@ class Producer(Closing):
         key: Data | None = None,
         headers: Headers | None = None,
         timestamp_ms: int | None = None,
-    ) -> None:
-        """Sends a record and waits until it is stored. If this is interrupted, it may still be stored."""
-        await (await self.send(value, key=key, headers=headers, timestamp_ms=timestamp_ms))
+    ) -> str | None:
+        """Sends a record, and returns its id once it is stored. If interrupted, it may still be stored."""
+        return await (await self.send(value, key=key, headers=headers, timestamp_ms=timestamp_ms))
 
     @property
     def pending(self) -> int:

@@ -85,7 +85,8 @@ _CODES: dict[type[MalachiError], str] = {
     "mtls_auth_disabled mtls_auth_unavailable no_peer_certificate oidc_auth_disabled oidc_misconfigured",
     ClosedError: "closed forked",
     NetworkError: "connect_failed connection_lost",
-    NotFoundError: "no_such_group no_such_range no_such_topic topic_deleted user_not_found",
+    NotFoundError: "no_such_group no_such_range no_such_record no_such_topic record_expired topic_deleted "
+    "user_not_found",
     PermissionDeniedError: "permission_denied",
     RecordTooLargeError: "frame_too_large",
     RecordsLostError: "data_loss records_lost",

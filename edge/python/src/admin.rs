@@ -113,6 +113,7 @@ impl Admin {
         self.run(|client| async move {
             let cursor = match to {
                 Position::Time(at_ms) => client.seek_time(&topic, at_ms).await?,
+                Position::Record(id) => client.seek_record(&topic, &id).await?,
                 Position::Cursor(cursor) => cursor.into(),
             };
             let reset = GroupReset { to: ResetTarget::Cursor(&cursor), force, dry_run };

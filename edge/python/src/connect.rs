@@ -119,6 +119,10 @@ impl Connection {
     fn consumer(&self, topic: &str, settings: consumer::Settings) -> Result<Call> {
         Consumer::open(&self.0.get()?.0, topic, settings)
     }
+
+    fn fetch_record(&self, topic: String, id: String) -> Result<Call> {
+        consumer::fetch_record(self.0.get()?.0.clone(), topic, id)
+    }
 }
 
 /// Work that needs the interpreter.

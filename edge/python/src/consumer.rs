@@ -1,18 +1,19 @@
-//! A task that owns a [`StreamConsumer`], so that Python can commit or close while it waits for records.
-//!
-//! The task reads only on request, because with automatic commits a read marks earlier batches as processed.
+//! A [`StreamConsumer`] that Python reads without waiting, and can commit or close while it waits for records.
 
-use std::sync::Arc;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use client::{Client, CommitMode, Error, Event, Records, Selection, Start, StreamConsumer};
+use client::{Client, CommitMode, Error, Event, Record, Records, Selection, Start, StreamConsumer};
+use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyString};
-use tokio::sync::{SetOnce, mpsc, oneshot};
+use pyo3::types::{PyList, PyString};
+use tokio::sync::Notify;
 
-use crate::call::{Call, Value};
+use crate::call::Call;
 use crate::failure::{Failure, Result};
-use crate::runtime::ProcessLocal;
+use crate::runtime::{ProcessLocal, lock};
 
 /// The arguments of `Client.consumer`.
 #[derive(FromPyObject)]
@@ -35,62 +36,63 @@ pub(crate) struct Settings {
 pub(crate) enum Position {
     /// Unix milliseconds, where 0 is the beginning and `u64::MAX` the end.
     Time(u64),
+    Record(String),
     Cursor(Vec<u8>),
 }
 
-type Reply<T> = oneshot::Sender<Result<T>>;
-
-enum Command {
-    Next(Reply<Option<Item>>),
-    Commit(Records, Reply<()>),
-    Close(Reply<()>),
+/// The fields of `malachi.Event`.
+#[derive(IntoPyObject)]
+struct EventFields {
+    kind: &'static str,
+    message: String,
+    ranges: Option<Vec<u64>>,
+    count: Option<u64>,
+    topic: String,
 }
 
-#[derive(Clone, IntoPyObject)]
-enum Item {
-    Batch(Batch),
-    /// The fields of `malachi.Event`.
-    Event {
-        kind: &'static str,
-        message: String,
-        ranges: Option<Vec<u64>>,
-        count: Option<u64>,
-        topic: String,
-    },
-}
-
-impl Item {
-    fn new(event: Event, topic: &str) -> Self {
-        let (ranges, count) = match &event {
-            Event::Records(records) => return Self::Batch(Batch(records.clone())),
-            Event::Assigned { ranges } => (Some(ranges.clone()), None),
-            Event::Lost(loss) => (None, loss.count),
-            _ => (None, None),
-        };
-        Self::Event { kind: event.kind(), message: event.to_string(), ranges, count, topic: topic.to_owned() }
-    }
-}
-
+/// The consumer is polled on Python's thread, one call at a time. With automatic commits, each poll marks the
+/// earlier records as processed, so nothing here reads ahead of Python.
 #[pyclass(frozen, module = "malachi._native")]
 #[derive(Clone)]
 pub(crate) struct Consumer {
-    commands: ProcessLocal<mpsc::Sender<Command>>,
-    stopped: Arc<SetOnce<()>>,
+    shared: ProcessLocal<Arc<Shared>>,
     #[pyo3(get)]
     member: Option<String>,
-    /// Whether a batch's cursor is the position of the whole consumer.
-    #[pyo3(get)]
-    has_cursor: bool,
+}
+
+struct Shared {
+    /// Names the topics in messages.
+    topics: String,
+    state: Mutex<State>,
+    changed: Arc<Changed>,
+}
+
+struct State {
+    /// `None` once closed.
+    consumer: Option<StreamConsumer>,
+    is_stopped: bool,
+    /// The error that ended the stream, which every later read raises too.
+    failure: Option<Failure>,
+    last: Option<Records>,
+}
+
+/// Tells a waiting reader to try again.
+#[derive(Default)]
+struct Changed(Notify);
+
+impl Wake for Changed {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
 }
 
 impl Consumer {
     pub(crate) fn open(client: &Client, topic: &str, settings: Settings) -> Result<Call> {
         let mut builder = client.stream_consumer(topic);
-        let selects = settings.key.is_some() || settings.last.is_some();
-        if selects {
+        if settings.key.is_some() || settings.last.is_some() {
             let (since_ms, last) = match (&settings.start, settings.last) {
-                (Position::Cursor(_), _) => {
-                    return Err(Failure::invalid("key and last cannot start at a cursor"));
+                (Position::Cursor(_) | Position::Record(_), _) => {
+                    return Err(Failure::invalid("key and last cannot start at a cursor or a record id"));
                 }
                 (Position::Time(u64::MAX), Some(_)) => {
                     return Err(Failure::invalid("last cannot start at 'latest'"));
@@ -107,6 +109,7 @@ impl Consumer {
                 Position::Time(0) => Start::Beginning,
                 Position::Time(u64::MAX) => Start::End,
                 Position::Time(at_ms) => Start::Time(at_ms),
+                Position::Record(id) => Start::Record(id),
                 Position::Cursor(cursor) => Start::Cursor(cursor.into()),
             })
             .commit_mode(if settings.auto_commit { CommitMode::Auto } else { CommitMode::Manual })
@@ -129,121 +132,129 @@ impl Consumer {
         }
         let topic = topic.to_owned();
         Call::spawn(async move {
-            let consumer = builder.open().await.map_err(about(&topic))?;
-            let has_cursor = !selects && !consumer.has_many_topics();
+            let consumer = builder.open().await.map_err(about(topic.clone()))?;
             let member = consumer.member().map(|name| String::from_utf8_lossy(name).into_owned());
-            let ((commands, receiver), stopped) = (mpsc::channel(16), Arc::default());
-            tokio::spawn(serve(consumer, topic, receiver, Arc::clone(&stopped)));
-            Ok(Self { commands: ProcessLocal::new(commands), stopped, member, has_cursor })
+            let state = State { consumer: Some(consumer), is_stopped: false, failure: None, last: None };
+            let shared = Shared { topics: topic, state: Mutex::new(state), changed: Arc::default() };
+            Ok(Self { shared: ProcessLocal::new(Arc::new(shared)), member })
         })
-    }
-
-    fn request<T: Value>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<Call> {
-        let (reply, replied) = oneshot::channel();
-        let (commands, command) = (self.commands.get()?.clone(), command(reply));
-        Ok(Call::new(async move {
-            drop(commands.send(command).await);
-            replied.await.map_err(|_| Failure::closed("consumer"))?
-        }))
     }
 }
 
 #[pymethods]
 impl Consumer {
-    fn next(&self) -> Result<Call> {
-        self.request(Command::Next)
+    /// Appends to `inbox` instead of returning, because a `KeyboardInterrupt` can discard a return value.
+    fn take(&self, max: u32, inbox: &Bound<'_, PyList>) -> PyResult<Option<bool>> {
+        let Poll::Ready(next) = self.shared.get()?.poll(max) else { return Ok(None) };
+        let Some((event, topic)) = next? else { return Ok(Some(false)) };
+        let (ranges, count) = match &event {
+            Event::Records(records) => return append_records(records, inbox).map(|()| Some(true)),
+            Event::Assigned { ranges } => (Some(ranges.clone()), None),
+            Event::Lost(loss) => (None, loss.count),
+            _ => (None, None),
+        };
+        inbox.append(EventFields { kind: event.kind(), message: event.to_string(), ranges, count, topic })?;
+        Ok(Some(true))
     }
 
-    fn commit(&self, through: &Batch) -> Result<Call> {
-        self.request(|reply| Command::Commit(through.0.clone(), reply))
+    fn changed(&self) -> Result<Call> {
+        let changed = Arc::clone(&self.shared.get()?.changed);
+        Ok(Call::new(async move {
+            changed.0.notified().await;
+            Ok(())
+        }))
+    }
+
+    fn cursor(&self) -> Result<Option<Vec<u8>>> {
+        let last = lock(&self.shared.get()?.state).last.clone();
+        Ok(last.map(|records| records.cursor().to_vec()).filter(|cursor| !cursor.is_empty()))
+    }
+
+    fn commit(&self, id: Option<&str>) -> Result<Call> {
+        let shared = self.shared.get()?;
+        let (state, about) = (lock(&shared.state), about(shared.topics.clone()));
+        let consumer = state.consumer.as_ref().ok_or_else(|| Failure::closed("consumer"))?;
+        let committed: Pin<Box<dyn Future<Output = _> + Send>> = match id {
+            Some(id) => Box::pin(consumer.commit_id(id)),
+            None => Box::pin(consumer.commit()),
+        };
+        Ok(Call::new(async move { committed.await.map_err(about) }))
     }
 
     fn stop(&self) -> Result<()> {
-        self.commands.get()?;
-        // Stopping twice is harmless.
-        let _ = self.stopped.set(());
+        let shared = self.shared.get()?;
+        lock(&shared.state).is_stopped = true;
+        shared.changed.0.notify_one();
         Ok(())
     }
 
     fn close(&self) -> Result<Call> {
-        self.request(Command::Close)
+        let shared = self.shared.get()?;
+        let consumer = lock(&shared.state).consumer.take().ok_or_else(|| Failure::closed("consumer"))?;
+        let about = about(shared.topics.clone());
+        Ok(Call::new(async move { consumer.close().await.map_err(about) }))
     }
 }
 
-fn about(topic: &str) -> impl FnOnce(Error) -> Failure {
+impl Shared {
+    /// The next event. Unless it has records, which know their topic, it comes with that.
+    fn poll(&self, max: u32) -> Poll<Result<Option<(Event, String)>>> {
+        let State { consumer, is_stopped, failure, last } = &mut *lock(&self.state);
+        if let Some(failure) = failure {
+            return Poll::Ready(Err(failure.clone()));
+        }
+        let Some(consumer) = consumer.as_mut().filter(|_| !*is_stopped) else { return Poll::Ready(Ok(None)) };
+        let waker = Waker::from(Arc::clone(&self.changed));
+        consumer.poll_up_to(&mut Context::from_waker(&waker), max).map(|next| match next {
+            Some(Ok(Event::Records(records))) => {
+                *last = Some(records.clone()).filter(|_| !consumer.has_many_topics());
+                Ok(Some((Event::Records(records), String::new())))
+            }
+            Some(Ok(event)) => Ok(Some((event, consumer.topic().to_owned()))),
+            Some(Err(error)) => Err(failure.insert(about(consumer.topic().to_owned())(error)).clone()),
+            None => Ok(None),
+        })
+    }
+}
+
+fn about(topic: String) -> impl FnOnce(Error) -> Failure {
     move |error| Failure::from(error).about(&format!("topic {topic:?}"))
 }
 
-async fn serve(
-    mut consumer: StreamConsumer,
-    topics: String,
-    mut commands: mpsc::Receiver<Command>,
-    stopped: Arc<SetOnce<()>>,
-) {
-    let mut reader: Option<Reply<Option<Item>>> = None;
-    loop {
-        let event = tokio::select! {
-            biased;
-            event = consumer.next(), if reader.is_some() => event,
-            _ = stopped.wait(), if reader.is_some() => None,
-            command = commands.recv() => {
-                match command {
-                    Some(Command::Next(reply)) => reader = Some(reply),
-                    Some(Command::Commit(records, mut reply)) => tokio::select! {
-                        biased;
-                        result = consumer.commit_through(&records) => {
-                            drop(reply.send(result.map_err(about(records.topic()))));
-                        }
-                        () = reply.closed() => {}
-                    },
-                    Some(Command::Close(reply)) => {
-                        return drop(reply.send(consumer.close().await.map_err(about(&topics))));
-                    }
-                    None => return,
-                }
-                continue;
-            }
-        };
-        // A batch that is dropped here stays uncommitted, because Python reads no more after the end.
-        let event = event.filter(|_| !stopped.initialized());
-        if let Some(reader) = reader.take() {
-            let event = event.transpose().map_err(about(consumer.topic()));
-            drop(reader.send(event.map(|event| event.map(|event| Item::new(event, consumer.topic())))));
-        }
-    }
+/// Appends one list with the fields of each `malachi.Record`.
+fn append_records(records: &Records, inbox: &Bound<'_, PyList>) -> PyResult<()> {
+    let (topic, mut ids) = (PyString::new(inbox.py(), records.topic()), records.page().ids());
+    let fields = records.iter().map(|record| fields_of(&record, ids.next().map(|id| id.to_string()), &topic));
+    inbox.append(fields.collect::<PyResult<Vec<_>>>()?)
 }
 
-#[pyclass(frozen, module = "malachi._native")]
+fn fields_of(record: &Record, id: Option<String>, topic: &Bound<'_, PyString>) -> PyResult<Py<PyAny>> {
+    let headers = record.headers.iter().map(|it| (String::from_utf8_lossy(&it.name), &it.value[..]));
+    let (key, value) = (record.key.as_deref(), &record.value[..]);
+    (key, value, record.timestamp, headers.collect::<Vec<_>>(), topic, id).into_py_any(topic.py())
+}
+
+/// Reads one record as the fields of a `malachi.Record`.
+pub(crate) fn fetch_record(client: Client, topic: String, id: String) -> Result<Call> {
+    Call::spawn(async move {
+        let record = client.fetch_record(&topic, &id).await.map_err(about(topic.clone()))?;
+        Ok(Fetched { record, topic, id })
+    })
+}
+
 #[derive(Clone)]
-pub(crate) struct Batch(Records);
+struct Fetched {
+    record: Record,
+    topic: String,
+    id: String,
+}
 
-/// The fields of `malachi.Record`.
-type Fields<'py> =
-    (Option<Bound<'py, PyBytes>>, Bound<'py, PyBytes>, u64, Vec<(String, Vec<u8>)>, Bound<'py, PyString>);
+impl<'py> IntoPyObject<'py> for Fetched {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
 
-#[pymethods]
-impl Batch {
-    fn records<'py>(&self, py: Python<'py>) -> Vec<Fields<'py>> {
-        let topic = PyString::new(py, self.0.topic());
-        let records = self.0.iter().map(|record| {
-            let headers = record.headers.iter();
-            let headers =
-                headers.map(|header| (String::from_utf8_lossy(&header.name).into(), header.value.to_vec()));
-            let key = record.key.map(|key| PyBytes::new(py, &key));
-            (key, PyBytes::new(py, &record.value), record.timestamp, headers.collect(), topic.clone())
-        });
-        records.collect()
-    }
-
-    fn topic(&self) -> &str {
-        self.0.topic()
-    }
-
-    fn cursor(&self) -> &[u8] {
-        self.0.cursor()
-    }
-
-    fn __len__(&self) -> usize {
-        self.0.len()
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        Ok(fields_of(&self.record, Some(self.id), &PyString::new(py, &self.topic))?.into_bound(py))
     }
 }

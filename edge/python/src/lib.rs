@@ -26,7 +26,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<connect::Connection>()?;
     module.add_class::<connect::Notices>()?;
     module.add_class::<connect::TokenRequest>()?;
-    module.add_class::<consumer::Batch>()?;
     module.add_class::<consumer::Consumer>()?;
     module.add_class::<producer::Delivery>()?;
     module.add_class::<producer::Producer>()

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use client::{BufferOptions, BufferedProducer, Client, Effect, Error, Header, Record, RetryFilter};
+use client::{BufferOptions, BufferedProducer, Client, Effect, Error, Header, Record, RecordId, RetryFilter};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
@@ -22,7 +22,7 @@ use crate::runtime::{ProcessLocal, lock, runtime};
 /// The approximate memory of a queued record beyond its encoding.
 const RECORD_OVERHEAD_BYTES: usize = 256;
 
-type Outcome = Arc<SetOnce<Result<(), Error>>>;
+type Outcome = Arc<SetOnce<Result<Option<RecordId>, Error>>>;
 type Queued = (Record, Outcome, OwnedSemaphorePermit);
 
 #[pyclass(frozen, module = "malachi._native")]
@@ -205,7 +205,9 @@ impl Delivery {
     fn stored(&self, producer: &Producer) -> Result<Call> {
         let (outcome, shared) = (Arc::clone(&self.0), Arc::clone(producer.0.get()?));
         Ok(Call::new(async move {
-            outcome.wait().await.clone().map_err(|error| Failure::from(error).about(&shared.context))
+            let id =
+                outcome.wait().await.clone().map_err(|error| Failure::from(error).about(&shared.context))?;
+            Ok(id.map(|id| id.to_string()))
         }))
     }
 }

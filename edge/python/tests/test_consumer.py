@@ -1,4 +1,6 @@
+import pickle
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import datetime, timedelta
 
 import pytest
@@ -30,33 +32,80 @@ def test_members_share_the_ranges(client, topic):
     assert all(received) and sorted(numbers(received[0] + received[1])) == list(range(400))
 
 
-def test_an_exception_leaves_its_record_uncommitted(client, topic):
-    fill(client, topic, range(5))
-    with pytest.raises(ZeroDivisionError), client.consumer(topic, group="g", batch_records=1) as consumer:
-        for record in consumer:
-            1 / (int(record.value) - 2)
-    with client.consumer(topic, group="g", batch_records=1) as consumer:
-        assert next(consumer).value == b"2"
-    assert stored(client, topic, group="g") == [3, 4]
+def crash(records, after=lambda: None):
+    for record in records:
+        1 / (int(record.value) - 350)
+        after()
 
 
-def test_a_commit_never_covers_records_that_were_not_returned(client, topic, caplog):
+def crash_in_the_block(consumer):
+    with pytest.raises(ZeroDivisionError), consumer:
+        crash(consumer)
+
+
+def crash_and_leave_the_block_normally(consumer):
+    with consumer, pytest.raises(ZeroDivisionError):
+        crash(consumer)
+
+
+def crash_after_a_commit_of_each_record(consumer):
+    with pytest.raises(ZeroDivisionError), consumer:
+        crash(consumer, consumer.commit)
+
+
+def crash_outside_a_generator(consumer):
+    def records():
+        with consumer:
+            yield from iter(consumer.poll, None)
+
+    with pytest.raises(ZeroDivisionError), closing(records()) as generator:
+        crash(generator)
+
+
+@pytest.mark.parametrize("run", [value for name, value in list(globals().items()) if "crash_" in name])
+def test_a_group_resumes_at_the_record_that_failed(client, topic, run):
+    fill(client, topic, range(1000))
+    for _ in range(2):
+        run(client.consumer(topic, group="g", auto_commit=run is not crash_after_a_commit_of_each_record))
+    assert stored(client, topic, group="g") == list(range(350, 1000))
+
+
+def test_finished_records_are_committed_while_the_handler_has_the_next(client, topic, caplog):
     fill(client, topic, range(30))
-    with client.consumer(topic, group="g", batch_records=10) as consumer:
-        count = len(consumer.poll_batch())
-        assert numbers(consumer.poll_batch(max_records=1)) == [count]
-        assert consumer.commit() == 1
-    assert "middle of a batch" in caplog.text
-    assert stored(client, topic, group="g") == list(range(count, 30))
+    with client.consumer(topic, group="g") as consumer:
+        for lag in (30, 29, 28):
+            next(consumer)
+            until(lambda lag=lag: client.admin.describe_group(topic, "g")["lag"] == lag)
+    assert "closing does not commit" in caplog.text
+    assert stored(client, topic, group="g") == list(range(2, 30))
 
 
-def test_without_auto_commit_only_commit_commits(client, topic):
+def test_a_commit_covers_exactly_the_records_that_were_returned(client, topic):
     fill(client, topic, range(30))
     with client.consumer(topic, group="g", auto_commit=False, follow=False, batch_records=10) as consumer:
         count = len(consumer.poll_batch())
-        assert consumer.commit() == 0
-        assert sum(map(len, consumer.batches())) == 30 - count and consumer.ended
-    assert stored(client, topic, group="g") == list(range(count, 30))
+        assert numbers(consumer.poll_batch(max_records=1)) == [count]
+        consumer.commit()
+        assert sum(map(len, consumer.batches())) == 29 - count and consumer.ended
+    assert stored(client, topic, group="g") == list(range(count + 1, 30))
+
+
+def test_an_id_reads_starts_from_and_commits_its_record(client, topic):
+    with client.producer(topic) as producer:
+        ids = [it.result() for it in [producer.send(str(number), key="k") for number in range(9)]]
+        ids.append(producer.send_and_wait("9"))
+    with client.consumer(topic, group="g", auto_commit=False, follow=False) as consumer:
+        records = list(consumer)
+        consumer.commit(records[2])
+        consumer.commit(ids[4])
+        with pytest.raises(ValueError, match="id"):
+            consumer.commit("nonsense")
+    assert [it.id for it in records] == [it.id for it in client.consumer(topic, last=10, follow=False)] == ids
+    assert stored(client, topic, group="g") == list(range(5, 10))
+    fetched = pickle.loads(pickle.dumps(client.fetch_record(topic, ids[3])))
+    assert (fetched, fetched.id, fetched.topic) == (records[3], ids[3], topic)
+    assert stored(client, topic, start=ids[7]) == [7, 8, 9]
+    assert client.admin.reset_group(topic, "g", ids[8]) == 2
 
 
 def test_start_positions(client, topic):
@@ -85,9 +134,7 @@ def test_a_waiting_read_lets_another_thread_run_and_end_it(client, topic, method
 
 def test_a_failing_handler_ends_its_subscription(client, topic):
     fill(client, topic, range(3))
-    subscription = client.subscribe(
-        topic, lambda record: 1 / (int(record.value) - 1), group="g", batch_records=1
-    )
+    subscription = client.subscribe(topic, lambda record: 1 / (int(record.value) - 1), group="g")
     with pytest.raises(ZeroDivisionError):
         subscription.wait()
     assert stored(client, topic, group="g") == [1, 2]
@@ -105,13 +152,16 @@ def test_expired_records_are_an_event_or_an_error(tmp_path):
         client.admin.create_topic("t")
         fill(client, "t", range(10))
         stored(client, "t", group="g", limit=3)
+        first = next(client.consumer("t")).id
         # The split seals the only segment, which lets it expire.
         client.admin.alter_topic("t", ranges=2, retention_bytes=1)
         until(lambda: stored(client, "t") == [])
+        with pytest.raises(malachi.NotFoundError, match="Retention has deleted"):
+            client.fetch_record("t", first)
         with pytest.raises(malachi.RecordsLostError) as raised:
             stored(client, "t", group="g", fail_on_loss=True)
         events = []
-        stored(client, "t", group="g", on_event=events.append)
+        stored(client, "t", group="g", start=first, on_event=events.append)
         assert raised.value.count == sum(event.count for event in events if event.kind == "lost") == 7
 
 

@@ -98,6 +98,9 @@ pub struct NewRecord {
     /// Ignored: the key decides the range.
     #[serde(rename = "range")]
     _range: Option<u64>,
+    /// Ignored: a new record gets a new id.
+    #[serde(rename = "id")]
+    _id: Option<String>,
     /// Ignored. `consume` prints it when it reads several topics.
     #[serde(rename = "topic")]
     #[schema(ignore)]

@@ -567,5 +567,6 @@ pub(super) fn one_record(topic: &str, value: &str) -> Produce {
         crc,
         sequence: None,
         partitioned: None,
+        wants_ids: false,
     }
 }

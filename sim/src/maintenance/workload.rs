@@ -104,6 +104,7 @@ impl World {
             crc,
             sequence: None,
             partitioned: None,
+            wants_ids: false,
         }))?;
         self.readers.in_flight.insert(id);
         let pending: Vec<RequestId> = self.readers.in_flight.iter().copied().collect();

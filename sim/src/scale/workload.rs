@@ -89,6 +89,7 @@ impl Workload {
                 crc,
                 sequence: None,
                 partitioned: None,
+                wants_ids: false,
             };
             (topic.producer, Request::Produce(produce))
         });

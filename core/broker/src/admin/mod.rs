@@ -51,6 +51,7 @@ use crate::health::Health;
 use crate::maintenance::Maintenance;
 use crate::metadata::{Catalog, cluster_error_reason};
 use crate::native::consume::{self, Consumers};
+use crate::native::lookup::Lookup;
 use crate::native::scan;
 use crate::read::Reader;
 use crate::runtime::tags::admin::{
@@ -279,6 +280,20 @@ impl Admin {
             R::SeekTime { topic, at_ms } => {
                 let lower = &mut consume::Deps { ctx, writer: deps.writer, reader: deps.reader };
                 deps.consumers.seek(lower, id, session, &topic.unwrap_or_default(), at_ms);
+                PENDING
+            }
+            ref request @ (R::FetchRecord { ref topic, id: ref record }
+            | R::SeekRecord { ref topic, id: ref record }) => {
+                let lookup =
+                    if matches!(request, R::SeekRecord { .. }) { Lookup::Seek } else { Lookup::Fetch };
+                let lower = &mut consume::Deps { ctx, writer: deps.writer, reader: deps.reader };
+                deps.consumers.look_up(
+                    lower,
+                    id,
+                    session,
+                    (&topic.clone().unwrap_or_default(), record),
+                    lookup,
+                )?;
                 PENDING
             }
 

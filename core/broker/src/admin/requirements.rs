@@ -57,6 +57,7 @@ fn required_role(request: &R) -> Option<Role> {
     match request {
         R::CreateTopic { .. } | R::ListTopics { .. } | R::DescribeTopic { .. } | R::Routes { .. } => None,
         R::DescribeLayout { .. } | R::DescribeSetup { .. } | R::SeekTime { .. } | R::ClusterTime => None,
+        R::FetchRecord { .. } | R::SeekRecord { .. } => None,
         R::CreateTopicWith { settings, .. } if settings.0.is_empty() => Some(Role::Operator),
         R::ListGroups { .. }
         | R::DescribeGroup { .. }
@@ -149,8 +150,8 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
                 sees_topic(topic) && auth::can_read_settings(ctx, session, bytes(topic))
             }
             R::CreateTopic { topic, .. } => auth::can_create_topic(ctx, session, bytes(topic)),
-            R::DescribeLayout { topic } => consumes(topic, &None),
-            R::SeekTime { topic, .. } => consumes(topic, &None) || operates(),
+            R::DescribeLayout { topic } | R::FetchRecord { topic, .. } => consumes(topic, &None),
+            R::SeekTime { topic, .. } | R::SeekRecord { topic, .. } => consumes(topic, &None) || operates(),
             R::Commit(Commit { topic, group, .. }) | R::LeaveGroup { topic, group, .. } => {
                 consumes(topic, group)
             }
@@ -287,6 +288,9 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         }
         // These are refused, or pass a dry run, by the local state.
         R::CreateFixedTopic { topic, .. } | R::AddPartitions { topic, .. } => {
+            Some(Freshness::Topic(topic.as_deref()))
+        }
+        R::FetchRecord { topic, .. } | R::SeekRecord { topic, .. } => {
             Some(Freshness::Topic(topic.as_deref()))
         }
         R::PreviewPolicy { .. } | R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::Cluster),
@@ -427,6 +431,8 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::ForceSplitRange { topic, .. }
             | R::MergeRanges { topic, .. }
             | R::SeekTime { topic, .. }
+            | R::FetchRecord { topic, .. }
+            | R::SeekRecord { topic, .. }
             | R::DeleteGroup { topic, .. }
             | R::DescribeGroup { topic, .. }
             | R::ResetGroup(ResetGroup { topic, .. })

@@ -10,8 +10,7 @@ pub(crate) struct Appended {
     /// One batch for each range that the records reached. A duplicate gets the batch of its original, which
     /// may be in an ancestor of that range.
     ///
-    /// Two kinds are left out: a batch that a peer stored before machine version 3, and an original that was
-    /// stored before its range was merged.
+    /// A batch that a peer stored before machine version 3 is left out.
     pub(crate) batches: Vec<StoredBatch>,
 }
 

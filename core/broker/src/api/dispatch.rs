@@ -72,6 +72,7 @@ impl Dispatch {
                     crc,
                     sequence: None,
                     partitioned: None,
+                    wants_ids: false,
                 })
             }
             Wire::ProduceBatch(batch) => verify_batch(batch, None)?,
@@ -157,7 +158,16 @@ fn verify_batch(batch: ProduceBatch, sequence: Option<ProducerSequence>) -> Resu
     if checksum(&records) != crc {
         return Err(Reason::MalformedRequest);
     }
-    Ok(Request::Produce(Produce { topic, records, compression, count, crc, sequence, partitioned: None }))
+    Ok(Request::Produce(Produce {
+        topic,
+        records,
+        compression,
+        count,
+        crc,
+        sequence,
+        partitioned: None,
+        wants_ids: false,
+    }))
 }
 
 fn fetch(fetch: wire::request::Fetch, format: FetchFormat) -> Request {

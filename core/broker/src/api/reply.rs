@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use types::{KeySpan, RecordId, TopicId};
+use wire::response::Run;
 use wire::{BatchPage, Page, Payload, Reason, Response};
 
 use crate::api::policy::{self, ListedPolicy, TopicPolicy};
@@ -71,6 +73,8 @@ impl Reply {
 pub struct Fetched {
     /// The name of the topic.
     pub topic: Bytes,
+    /// `None` if the topic does not exist, or if the response must not have record ids.
+    pub topic_id: Option<TopicId>,
     /// Total number of records in `slices`.
     pub count: u32,
     /// In delivery order.
@@ -91,19 +95,39 @@ impl Fetched {
         self.into_payload(format).map_or(Response::Error(Reason::Storage), Response::Ok)
     }
 
+    /// Where the records are stored, in their order.
+    #[must_use]
+    pub fn runs(&self) -> Vec<Run> {
+        let mut runs = Vec::new();
+        let Some(topic) = self.topic_id else { return runs };
+        for &RecordSlice { ref batch, range, span } in &self.slices {
+            assert_eq!(batch.end.since(batch.first), u64::from(batch.count), "a run has no holes");
+            let first = RecordId { topic, range, offset: batch.first };
+            Run { first, count: batch.count, span }.append_to(&mut runs);
+        }
+        runs
+    }
+
     fn into_payload(self, format: FetchFormat) -> Result<Payload, MalformedBatch> {
+        let runs = if format == FetchFormat::Compressed { self.runs() } else { Vec::new() };
         let Self { count, slices, cursor: next_cursor, lost, notices, .. } = self;
         let slices = slices.into_iter().map(|slice| slice.batch);
         let payload = match format {
             FetchFormat::Records => {
                 let records = slices.map(|slice| slice.decompressed()).collect::<Result<_, _>>()?;
-                return Ok(Payload::Page(Page { count, records, next_cursor, lost }));
+                return Ok(Payload::Page(Page { count, records, next_cursor, lost, runs }));
             }
             FetchFormat::Batches => Payload::Batches,
             FetchFormat::Compressed => Payload::CompressedBatches,
         };
         let batches = slices.map(|slice| slice.into_wire(format == FetchFormat::Compressed));
-        Ok(payload(BatchPage { batches: batches.collect::<Result<_, _>>()?, next_cursor, lost, notices }))
+        Ok(payload(BatchPage {
+            batches: batches.collect::<Result<_, _>>()?,
+            next_cursor,
+            lost,
+            notices,
+            runs,
+        }))
     }
 }
 
@@ -113,6 +137,8 @@ pub struct RecordSlice {
     pub batch: BatchSlice,
     /// The range that stores the records.
     pub range: types::RangeSeq,
+    /// The keys that the reader was reading in that range.
+    pub span: KeySpan,
 }
 
 /// The stored credentials that the server verifies a password against.

@@ -78,7 +78,11 @@ impl Request {
     /// How to encode the records of the reply, if it has any.
     #[must_use]
     pub fn fetch_format(&self) -> FetchFormat {
-        if let Self::Fetch(fetch) = self { fetch.format } else { FetchFormat::default() }
+        match self {
+            Self::Fetch(fetch) => fetch.format,
+            Self::Wire(wire::Request::FetchRecord { .. }) => FetchFormat::Compressed,
+            _ => FetchFormat::default(),
+        }
     }
 }
 
@@ -97,6 +101,8 @@ pub struct Produce {
     pub sequence: Option<ProducerSequence>,
     /// Set by [`prepare`](Self::prepare). Without it, the node partitions the records.
     pub partitioned: Option<Box<Partitioned>>,
+    /// Whether the reply may be [`wire::Payload::StoredAt`].
+    pub wants_ids: bool,
 }
 
 /// A request to read records.

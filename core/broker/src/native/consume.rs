@@ -5,7 +5,8 @@ use types::WallTime;
 use wire::Reason;
 
 use super::fetch::{ActiveFetch, Fetches, Resumed, Start};
-use super::seek::Seeks;
+use super::lookup::{self, Lookup};
+use super::seek::{Seeks, may_seek};
 use crate::api::event::RequestId;
 use crate::api::request::Fetch;
 use crate::api::session::Session;
@@ -56,6 +57,31 @@ impl Consumers {
         self.seeks.start(deps, id, session, topic, WallTime(at_ms));
     }
 
+    /// The topic's metadata must be fresh.
+    pub(crate) fn look_up(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        (topic, record): (&Bytes, &[u8]),
+        lookup: Lookup,
+    ) -> Result<(), Reason> {
+        let is_allowed = match lookup {
+            Lookup::Fetch => auth::can_consume(deps.ctx, session, topic, None),
+            Lookup::Seek => may_seek(deps.ctx, session, topic),
+        };
+        if !is_allowed {
+            return Err(Reason::PermissionDenied);
+        }
+        let request = lookup::fetch_of(&deps.ctx.meta, topic, record)?;
+        let deadline = self.fetches.register(deps.ctx, id, session, &request);
+        if let Some(mut fetch) = self.fetches.start(deps, Start { id, request, deadline, is_fresh: true }) {
+            fetch.read.lookup = Some(lookup);
+            self.run(deps, fetch);
+        }
+        Ok(())
+    }
+
     fn start(&mut self, deps: &mut Deps<'_>, start: Start) {
         if let Some(fetch) = self.fetches.start(deps, start) {
             self.run(deps, fetch);
@@ -63,9 +89,14 @@ impl Consumers {
     }
 
     fn run(&mut self, deps: &mut Deps<'_>, fetch: Box<ActiveFetch>) {
-        if let Some((fetch, next)) = self.fetches.read(deps, fetch) {
-            self.fetches.proceed(deps, fetch, next);
+        let Some((fetch, next)) = self.fetches.read(deps, fetch) else { return };
+        if fetch.read.lookup == Some(Lookup::Seek)
+            && let Some((position, at)) = fetch.read.first_record()
+        {
+            deps.reader.cancel(deps.ctx, fetch.read.caller.tag);
+            return self.seeks.begin(deps, fetch.id, fetch.read.topic, at, Some(position));
         }
+        self.fetches.proceed(deps, fetch, next);
     }
 
     pub(crate) fn on_read(&mut self, deps: &mut Deps<'_>, tag: NativeRead, outcome: ReadOutcome) {

@@ -5,6 +5,7 @@
 pub(crate) mod consume;
 pub(crate) mod cursor_read;
 pub(crate) mod fetch;
+pub(crate) mod lookup;
 pub(crate) mod positions;
 pub(crate) mod produce;
 pub(crate) mod scan;

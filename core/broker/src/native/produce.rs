@@ -2,12 +2,15 @@
 //!
 //! Order, in-flight limits and rerouting belong to `write`, because all protocols share them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use metadata::vnode::TopicState;
-use types::{RangeId, TopicId};
+use types::{RangeId, RecordId, TopicId};
+use wire::response::{Run, StoredAt};
 use wire::{Effect, Payload, Reason};
 
-use crate::api::append::{Appended, Cause, Failure, Outcome};
+use crate::api::append::{Appended, Cause, Failure, Outcome, StoredBatch};
 use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::api::request::Produce;
@@ -15,35 +18,46 @@ use crate::api::session::{Operation, Session};
 use crate::api::trace::{Requester, TraceEvent};
 use crate::auth::is_authorized;
 use crate::context::Context;
-use crate::metadata::{nodes, retriable_if_stale};
-use crate::payload::Records;
+use crate::metadata::{Catalog, nodes, retriable_if_stale};
+use crate::payload::{KeyLayout, Records};
 use crate::probe::probe;
 use crate::write::Writer;
+
+/// The requests in flight whose clients want record ids, with the key layout that partitioned them.
+#[derive(Debug, Default)]
+pub(crate) struct IdRequests(BTreeMap<RequestId, (TopicId, KeyLayout)>);
 
 /// Handles a produce request. The reply follows once the records are durable, or immediately on refusal.
 pub(crate) fn produce(
     ctx: &mut Context,
-    writer: &mut Writer,
+    (writer, wanted): (&mut Writer, &mut IdRequests),
     id: RequestId,
     session: &Session,
     request: Produce,
 ) {
-    if let Err(reason) = submit(ctx, writer, id, session, request) {
+    if let Err(reason) = submit(ctx, (writer, wanted), id, session, request) {
+        wanted.0.remove(&id);
         ctx.reply(id, Reply::Failed(reason));
     }
 }
 
 fn submit(
     ctx: &mut Context,
-    writer: &mut Writer,
+    (writer, wanted): (&mut Writer, &mut IdRequests),
     id: RequestId,
     session: &Session,
     request: Produce,
 ) -> Result<(), Reason> {
-    let Produce { topic, records, compression, count, crc, sequence, partitioned } = request;
+    let Produce { topic, records, compression, count, crc, sequence, partitioned, wants_ids } = request;
     let (topic, only_range) = writable_topic(ctx, session, &topic.unwrap_or_default())?;
     let records = Records { records, encoding: compression.into(), count, crc, sequence, sample: None };
     let tag = Requester::Client(id);
+    if wants_ids
+        && count > 0
+        && let Some(row) = ctx.meta.state_for(topic).topic(topic)
+    {
+        wanted.0.insert(id, (topic, KeyLayout::of(row)));
+    }
     if count == 0 {
         ctx.reply(id, Reply::Ok(Payload::Stored(0)));
     } else if let (Some(range), None) = (only_range, &partitioned) {
@@ -56,12 +70,22 @@ fn submit(
     Ok(())
 }
 
-/// Replies to a produce request. Native clients see no offsets.
-pub(crate) fn on_appended(ctx: &mut Context, id: RequestId, result: Result<Appended, Failure>) {
+/// Replies to a produce request.
+pub(crate) fn on_appended(
+    ctx: &mut Context,
+    wanted: &mut IdRequests,
+    id: RequestId,
+    result: Result<Appended, Failure>,
+) {
+    let wanted = wanted.0.remove(&id);
     match result {
         Ok(Appended { count, batches }) => {
-            batches.into_iter().for_each(|batch| ctx.rt.trace(|| TraceEvent::Stored { id, batch }));
-            ctx.reply(id, Reply::Ok(Payload::Stored(count)));
+            batches.iter().for_each(|&batch| ctx.rt.trace(|| TraceEvent::Stored { id, batch }));
+            let located = wanted.and_then(|topic| locate(&ctx.meta, topic, count, batches));
+            ctx.reply(
+                id,
+                Reply::Ok(located.map_or(Payload::Stored(count), |it| Payload::StoredAt(it.into()))),
+            );
         }
         Err(failure) => {
             let reason = reason_of(failure);
@@ -69,6 +93,25 @@ pub(crate) fn on_appended(ctx: &mut Context, id: RequestId, result: Result<Appen
             ctx.reply(id, Reply::Failed(retriable_if_stale(reason)));
         }
     }
+}
+
+/// Returns `None` unless `batches` account for all `count` records.
+fn locate(
+    meta: &Catalog,
+    (topic, KeyLayout { keyspace, hash }): (TopicId, KeyLayout),
+    count: u32,
+    mut batches: Vec<StoredBatch>,
+) -> Option<StoredAt> {
+    // After a split, each part of a retry finds the same original.
+    batches.sort_unstable_by_key(|batch| (batch.range, batch.base));
+    batches.dedup_by_key(|batch| (batch.range, batch.base));
+    let vnode = meta.state_for(topic);
+    let run = |StoredBatch { range, base, count, .. }| {
+        let span = vnode.range(RangeId { topic, seq: range }).filter(|_| count > 0)?.span;
+        Some(Run { first: RecordId { topic, range, offset: base }, count, span })
+    };
+    let runs = batches.into_iter().map(run).collect::<Option<_>>()?;
+    Some(StoredAt { count, keyspace, hash, runs }).filter(StoredAt::is_valid)
 }
 
 /// A native error has no field for the outcome: each reason implies one. A cause whose reason promises that

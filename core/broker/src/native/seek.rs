@@ -1,4 +1,4 @@
-//! Finds the cursor for a timestamp.
+//! Finds the cursor for a timestamp or a record.
 //!
 //! Append times never decrease along a key's chain of ranges. A seek therefore searches each range, and goes on
 //! to its children if all its records are older.
@@ -35,6 +35,8 @@ struct Seek {
     at: WallTime,
     /// The freshness ticket issued when the seek arrived.
     ticket: u64,
+    /// The record that is sought. Its position replaces what the time gives for the keys of its range.
+    record: Option<SpanPosition>,
     /// Final positions.
     found: Vec<SpanPosition>,
     /// The ranges still to search.
@@ -52,17 +54,28 @@ impl Seeks {
         name: &Bytes,
         at: WallTime,
     ) {
-        let Deps { ctx, reader, .. } = deps;
-        if !auth::is_authorized(ctx, session, Operation::Consume, name)
-            && !auth::has_role(&ctx.meta, session, Role::Operator)
-        {
+        let ctx = &mut *deps.ctx;
+        if !may_seek(ctx, session, name) {
             return ctx.reply(id, Err(Reason::PermissionDenied));
         }
         let Some(topic) = ctx.meta.topic(name) else { return ctx.reply(id, Err(Reason::NoSuchTopic)) };
+        self.begin(deps, id, topic, at, None);
+    }
+
+    /// Starts a seek that is authorized.
+    pub(super) fn begin(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        topic: TopicId,
+        at: WallTime,
+        record: Option<SpanPosition>,
+    ) {
+        let Deps { ctx, reader, .. } = deps;
         let (vnode, ticket) = (ctx.meta.state_for(topic), reader.next_ticket());
         self.0.insert(
             id,
-            Seek { topic, at, ticket, found: Vec::new(), pending: Walk::default(), in_flight: 0 },
+            Seek { topic, at, ticket, record, found: Vec::new(), pending: Walk::default(), in_flight: 0 },
         );
         // Any seek but one to the beginning may stop at the end of a range.
         if at == WallTime(0) {
@@ -145,7 +158,8 @@ impl Seek {
 
     fn reply(mut self, ctx: &mut Context, id: RequestId) {
         self.found.sort_unstable_by_key(|position| position.span.start());
-        let positions = positions::coalesce(self.found);
+        let spans: Vec<_> = self.found.iter().map(|position| position.span).collect();
+        let positions = positions::resolve(self.record.as_slice(), &self.found, &spans);
         if positions.len() > limits::CURSOR_POSITIONS_MAX {
             return ctx.reply(id, Err(Reason::InternalError));
         }
@@ -153,6 +167,11 @@ impl Seek {
         let cursor = Cursor { reset_epoch, ..Cursor::new(self.topic, positions) };
         ctx.reply(id, Ok(Payload::Cursor(cursor.encode())));
     }
+}
+
+pub(super) fn may_seek(ctx: &Context, session: &Session, topic: &[u8]) -> bool {
+    auth::is_authorized(ctx, session, Operation::Consume, topic)
+        || auth::has_role(&ctx.meta, session, Role::Operator)
 }
 
 /// For each key, the first range that may still get records. A parent does until its segment is sealed,

@@ -25,6 +25,7 @@ mod policies;
 mod produce;
 mod ranges;
 mod readahead;
+mod record_ids;
 mod regressions;
 mod retention;
 mod revocation;
@@ -436,6 +437,7 @@ fn produce(topic: &'static str, values: &[&str]) -> Request {
         crc,
         sequence: None,
         partitioned: None,
+        wants_ids: false,
     })
 }
 
@@ -457,6 +459,7 @@ fn produce_keyed(topic: &'static str, records: &[(&str, &str)]) -> Request {
         crc,
         sequence: None,
         partitioned: None,
+        wants_ids: false,
     })
 }
 

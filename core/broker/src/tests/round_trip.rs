@@ -55,6 +55,7 @@ fn stored(requests: &[Vec<Record>], segment_bytes: u64, restarted: bool) -> Test
             crc,
             sequence: None,
             partitioned: None,
+            wants_ids: false,
         });
         assert_eq!(broker.call(produce), produced(count));
     }

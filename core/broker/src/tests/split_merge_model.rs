@@ -88,6 +88,7 @@ impl World {
             crc,
             sequence: None,
             partitioned: None,
+            wants_ids: false,
         }));
         assert_eq!(reply, produced(count));
     }

@@ -104,6 +104,7 @@ impl Writer {
         let outcome = match result {
             Ok(Appended { count, batches }) => match batches[..] {
                 [batch] if sends_offsets => Outcome::StoredAt { count, batch },
+                [_, _, ..] if sends_offsets => Outcome::StoredInParts { count, batches },
                 _ => Outcome::Stored { count },
             },
             Err(Failure { cause, outcome }) => {
@@ -118,7 +119,8 @@ impl Writer {
     fn record_outcome(&mut self, ctx: &mut Context, caller: (NodeId, CallId), index: u32, outcome: Outcome) {
         let outcomes = self.peer_calls.get_mut(&caller).expect("a call stays open until its last outcome");
         outcomes[index as usize] = Some(outcome);
-        if let Some(outcomes) = outcomes.iter().copied().collect() {
+        if outcomes.iter().all(Option::is_some) {
+            let outcomes = outcomes.drain(..).flatten().collect();
             self.peer_calls.remove(&caller);
             ctx.rt.respond(caller.0, caller.1, peer::Message::AppendReply(AppendReply(outcomes)));
         }

@@ -133,6 +133,9 @@ impl<H: Host> Connection<H> {
             fetched.memory.resize(fetched.memory.amount() + self.unsent.amount());
             self.unsent = std::mem::take(&mut fetched.memory);
         }
+        if !self.has_feature(features::RECORD_IDS) {
+            fetched.topic_id = None;
+        }
         if !self.has_feature(features::READER_NOTICES) {
             fetched.notices = wire::response::Notices::default();
         }

@@ -234,7 +234,8 @@ impl<H: Host> Connection<H> {
         Next::Submit(slot.then(if_admin), Request::CheckAdmin)
     }
 
-    fn measure_produce(&mut self, mut slot: Slot<H::Change>, produce: Produce) -> Next<H::Change> {
+    fn measure_produce(&mut self, mut slot: Slot<H::Change>, mut produce: Produce) -> Next<H::Change> {
+        produce.wants_ids = self.has_feature(features::RECORD_IDS);
         if self.host.is_rate_limited(&self.session.user, self.last_read_at) {
             return self.refusal(&slot, Reason::RateLimited);
         }

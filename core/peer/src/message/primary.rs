@@ -50,7 +50,7 @@ pub struct TraceParent {
 pub struct AppendReply(#[codec(len = 1..=limits::FORWARD_SUB_BATCHES_MAX)] pub Vec<Outcome>);
 
 /// The outcome of one sub-batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
 pub enum Outcome {
     /// All `count` records are durable on a quorum.
@@ -61,6 +61,8 @@ pub enum Outcome {
     Unknown(UnknownOutcome) = 2,
     /// As `Stored`, with the batch that holds the records. Sent from machine version 3.
     StoredAt { count: u32, batch: StoredBatch } = 3,
+    /// As `StoredAt`, for a retry of which the parents of a merge hold parts.
+    StoredInParts { count: u32, batches: Vec<StoredBatch> } = 4,
 }
 
 /// Where and when a topic stored one batch.

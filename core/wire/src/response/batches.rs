@@ -1,7 +1,7 @@
 //! Fetch responses made of batches, each with its append time and checksum.
 //!
 //! ```text
-//! payload = list<batch> next_cursor:str [lost:u64 [notices]]
+//! payload = list<batch> next_cursor:str [lost:u64 [notices [runs]]]
 //! batch   = [flags:u8] append_time:u64 count:u32 crc:u32 records:blob
 //! ```
 
@@ -10,7 +10,8 @@ use types::codec::{self, Codec, Format, Reader, Writer};
 use types::record::{Record, RecordScanner};
 use types::{Compression, limits};
 
-use super::Notices;
+use super::runs::{Runs, count_of};
+use super::{Notices, Run};
 use crate::Malformed;
 use crate::formats::NonNull;
 use crate::request::checksum;
@@ -30,6 +31,9 @@ pub struct BatchPage {
     /// Encoded only in the compressed layout. See [`READER_NOTICES`](crate::features::READER_NOTICES).
     #[codec(absent = Notices::default())]
     pub notices: Notices,
+    /// See [`Page::runs`](super::Page::runs). Encoded only in the compressed layout.
+    #[codec(absent = Vec::new())]
+    pub runs: Vec<Run>,
 }
 
 /// Consecutive records from one append.
@@ -113,12 +117,15 @@ impl Format<BatchPage> for Compressed {
     fn encode_to(page: &BatchPage, out: &mut impl Writer) {
         page.batches.encode_to(out);
         NonNull::encode_to(&page.next_cursor, out);
-        let has_notices = page.notices != Notices::default();
+        let has_notices = page.notices != Notices::default() || !page.runs.is_empty();
         if page.lost > 0 || has_notices {
             page.lost.encode_to(out);
         }
         if has_notices {
             page.notices.encode_to(out);
+        }
+        if !page.runs.is_empty() {
+            Runs::encode_to(&page.runs, out);
         }
     }
 
@@ -131,7 +138,11 @@ impl Format<BatchPage> for Compressed {
         }
         if reader.remaining() > 0 {
             page.notices = reader.read()?;
-            codec::ensure(page.notices != Notices::default(), "empty notices")?;
+            codec::ensure(page.notices != Notices::default() || reader.remaining() > 0, "empty notices")?;
+        }
+        if reader.remaining() > 0 {
+            page.runs = Runs::decode_from(reader)?;
+            codec::ensure(count_of(&page.runs) == page.count(), "the number of records in runs")?;
         }
         Ok(page)
     }

@@ -18,6 +18,7 @@ mod page;
 mod placement;
 mod raft_status;
 mod routes;
+mod runs;
 mod topics;
 mod upgrade;
 mod users;
@@ -38,6 +39,7 @@ pub use page::Page;
 pub use placement::{Flag, FlagEnabled, Flags, Rebalancing, VnodeMove};
 pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus};
 pub use routes::{Route, Routes};
+pub use runs::{Run, StoredAt};
 pub use topics::{
     PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummaries,
     TopicSummary,
@@ -71,6 +73,8 @@ pub enum Payload {
     Token(#[codec(with = NonNull)] Bytes),
     /// The number of records stored.
     Stored(u32),
+    /// Replaces `Stored` for a client that wants record ids, if the broker knows them.
+    StoredAt(Box<StoredAt>),
     /// Fetched or pushed records.
     Page(Page),
     /// All users.
@@ -162,6 +166,18 @@ pub enum Payload {
     Routes(Routes),
 }
 
+impl Payload {
+    /// The number of records stored, if this answers a produce request.
+    #[must_use]
+    pub fn stored_count(&self) -> Option<u32> {
+        match self {
+            Self::Stored(count) => Some(*count),
+            Self::StoredAt(stored) => Some(stored.count),
+            _ => None,
+        }
+    }
+}
+
 /// A response with an undecoded payload. The payload's layout depends on the request's API key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
@@ -220,6 +236,9 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
     match api_key {
         ApiKey::StreamAck => Err(Error::Invalid("a success response to stream_ack")),
         ApiKey::Backup if payload.is_empty() => Ok(Payload::Empty),
+        _ if api_key.response() == PayloadKind::Stored && payload.len() > u32::BYTES_MIN => {
+            Payload::decode_fields(PayloadKind::StoredAt, payload)
+        }
         _ => Payload::decode_fields(api_key.response(), payload),
     }
 }

@@ -3,6 +3,8 @@
 use types::codec::Codec;
 
 /// Changes that concern a reader. A fetch reports only `expired`.
+///
+/// A page's runs follow it on the wire, so it cannot have trailing fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Notices {
     /// Unread records before the page's cursor that retention has deleted. An upper bound if the reader has

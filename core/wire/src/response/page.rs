@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use types::codec::{self, Codec, Error, Format, Reader, Writer};
-use types::limits;
 use types::record::{Record, RecordScanner};
+use types::{RecordId, limits};
 
+use super::Run;
 use crate::Malformed;
 use crate::formats::NonNull;
 
@@ -23,6 +24,9 @@ pub struct Page {
     /// `subscribe` responses cannot carry this field; see
     /// [`LOSS_REPORTING`](crate::features::LOSS_REPORTING).
     pub lost: u64,
+    /// Where the records are stored, in their order. Empty unless the response can carry it; see
+    /// [`RECORD_IDS`](crate::features::RECORD_IDS).
+    pub runs: Vec<Run>,
 }
 
 impl Page {
@@ -33,6 +37,37 @@ impl Page {
     #[must_use]
     pub fn records_len(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
+    }
+
+    /// The id of each record, in order. Empty if the broker did not tell them.
+    pub fn ids(&self) -> impl Iterator<Item = RecordId> {
+        self.runs.iter().flat_map(|run| run.ids())
+    }
+
+    /// Removes and returns the first `count` records, or all if there are fewer. They have no cursor. The
+    /// slices must be valid and end at record boundaries, as those of a decoded page do.
+    #[must_use]
+    pub fn split_to(&mut self, count: u32) -> Self {
+        let mut front = Self::default();
+        for slice in &mut self.records {
+            let counted = (front.count..count).zip(RecordScanner::new(slice).flatten());
+            let Some((index, end)) = counted.map(|(index, span)| (index, span.end)).last() else { break };
+            front.count = index + 1;
+            front.records.push(slice.split_to(end));
+        }
+        let mut left = front.count;
+        for run in &mut self.runs {
+            if left == 0 {
+                break;
+            }
+            let taken = run.split_to(left);
+            left -= taken.count;
+            front.runs.push(taken);
+        }
+        self.count -= front.count;
+        self.records.drain(..self.records.iter().take_while(|slice| slice.is_empty()).count());
+        self.runs.drain(..self.runs.iter().take_while(|run| run.count == 0).count());
+        front
     }
 
     /// Decodes the records without copying. No record may span slices, which holds for any decoded page.
@@ -66,6 +101,6 @@ impl Codec for Page {
         }
         let records = reader.take(spans.position())?;
         let records = if records.is_empty() { Vec::new() } else { vec![records] };
-        Ok(Self { count, records, next_cursor: NonNull::decode_from(reader)?, lost: 0 })
+        Ok(Self { count, records, next_cursor: NonNull::decode_from(reader)?, ..Self::default() })
     }
 }

@@ -67,6 +67,7 @@ pub(crate) fn compressed_page() -> impl Strategy<Value = BatchPage> {
             batches: vec![Batch { compression, ..batch }],
             next_cursor,
             lost,
+            runs: Vec::new(),
         },
     )
 }

@@ -23,6 +23,10 @@ pub(crate) struct Args {
     /// Keep waiting for new records, and reconnect for as long as it takes
     #[arg(long, short)]
     follow: bool,
+    /// Print only the record with this id
+    #[arg(long, value_name = "ID")]
+    #[arg(conflicts_with_all = ["follow", "group", "limit", "from_beginning", "from_end", "from_id", "SelectArgs"])]
+    id: Option<String>,
     #[command(flatten)]
     select: SelectArgs,
     #[command(flatten)]
@@ -30,7 +34,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, clap::Args)]
-#[group(conflicts_with = "batch_records")]
+#[group(conflicts_with_all = ["batch_records", "from_id"])]
 struct SelectArgs {
     /// Start with the newest N records of the whole topic, oldest first. Counts only those that match --key,
     /// --since and --until
@@ -49,7 +53,7 @@ struct SelectArgs {
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { read, follow, select: SelectArgs { last, key, since, until }, connect } = args;
+    let Args { read, follow, id, select: SelectArgs { last, key, since, until }, connect } = args;
     let needs_scan = last.is_some() || key.is_some() || since.is_some() || until.is_some();
     if read.group.is_some() && needs_scan {
         bail!(failure::usage(
@@ -61,6 +65,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         bail!(failure::usage("--since is later than --until (a duration counts back from now)"));
     }
     let reading = Reading::open("consume", &read, &connect).await?;
+    if let Some(id) = id {
+        return reading.print_record(&id).await;
+    }
     if needs_scan {
         let (key, last) = (key.map(|key| key.into_vec().into()), last.or(read.from_end.then_some(0)));
         let selection = Selection { key, since_ms: since, until_ms: until, last, follow };

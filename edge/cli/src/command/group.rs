@@ -81,6 +81,9 @@ struct Position {
     #[arg(long, alias = "to-datetime", value_name = "TIME", value_parser = units::parse_time)]
     #[arg(allow_hyphen_values = true)]
     to_time: Option<u64>,
+    /// The record with this id. The keys of other ranges start at its append time
+    #[arg(long, value_name = "ID")]
+    to_id: Option<String>,
     /// The position of another consumer group on this topic
     #[arg(long, value_name = "GROUP")]
     to_group: Option<String>,
@@ -277,9 +280,10 @@ fn print_members(members: &[Member]) -> std::io::Result<()> {
 impl Position {
     /// The other group's name, or a cursor, for [`Self::target`] to borrow.
     async fn resolve(&self, client: &Client, topic: &str) -> Result<Bytes, Error> {
-        match &self.to_group {
-            Some(group) => Ok(name_of(group)),
-            None => {
+        match (&self.to_group, &self.to_id) {
+            (Some(group), _) => Ok(name_of(group)),
+            (_, Some(id)) => client.seek_record(topic, id).await,
+            _ => {
                 client.seek_time(topic, self.to_time.unwrap_or(if self.to_end { u64::MAX } else { 0 })).await
             }
         }

@@ -19,6 +19,7 @@ mod group;
 mod health;
 mod loadtest;
 mod output;
+mod pipe;
 mod policy;
 mod produce;
 mod profile;

@@ -3,9 +3,10 @@
 //! The `value` format writes each value verbatim with a newline, so consuming a produced text file reproduces
 //! that file.
 
+use std::fmt::Display;
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 
-use client::{Page, Record};
+use client::{Batch, Page, Record};
 use memchr::{memchr, memmem};
 use rustix::event::{PollFd, PollFlags, poll};
 use types::record::RecordScanner;
@@ -44,6 +45,9 @@ pub(crate) struct FormatArgs {
     /// Use --format kv, with this text instead of the tab
     #[arg(long, short = 'K', value_name = "TEXT", value_parser = parse_delimiter, conflicts_with = "json")]
     key_delimiter: Option<String>,
+    /// Print each record's id: before a tab in the formats value and kv. JSON always has it
+    #[arg(long)]
+    print_ids: bool,
 }
 
 impl FormatArgs {
@@ -57,7 +61,8 @@ impl FormatArgs {
             (None, None) if io::stdout().is_terminal() => Format::Full,
             (None, None) => Format::Value,
         };
-        Ok(Output::new(format, self.key_delimiter.as_deref().unwrap_or(TAB), io::stdout().lock()))
+        let output = Output::new(format, self.key_delimiter.as_deref().unwrap_or(TAB), io::stdout().lock());
+        Ok(Output { prints_ids: self.print_ids, ..output })
     }
 }
 
@@ -84,6 +89,7 @@ pub(super) async fn closed() -> io::Error {
 pub(super) struct Output<W: Write> {
     format: Format,
     delimiter: String,
+    prints_ids: bool,
     out: BufWriter<W>,
     written: u64,
     /// Whether a raw format has printed a record that `produce` would read back differently.
@@ -93,7 +99,14 @@ pub(super) struct Output<W: Write> {
 impl<W: Write> Output<W> {
     fn new(format: Format, delimiter: &str, out: W) -> Self {
         let out = BufWriter::with_capacity(BUFFER_BYTES, out);
-        Self { format, delimiter: delimiter.to_owned(), out, written: 0, is_ambiguous: false }
+        Self {
+            format,
+            delimiter: delimiter.to_owned(),
+            prints_ids: false,
+            out,
+            written: 0,
+            is_ambiguous: false,
+        }
     }
 
     /// Records written so far.
@@ -111,23 +124,47 @@ impl<W: Write> Output<W> {
 
     /// Writes and flushes the records of `page`. The formats that are not raw include `topic`.
     pub(super) fn write_page(&mut self, page: &Page, topic: Option<&str>) -> anyhow::Result<()> {
-        // A topic name needs no escaping, and a record is never an empty object.
-        let with_topic = |object: String| match topic {
-            Some(topic) => format!(r#"{{"topic":"{topic}",{}"#, &object[1..]),
-            None => object,
+        self.write(page, page.ids(), topic)
+    }
+
+    pub(super) fn write_record(&mut self, record: &Record, id: &str) -> anyhow::Result<()> {
+        let records = vec![Batch::from_iter([record]).into_produce(None).records];
+        self.write(&Page { count: 1, records, ..Page::default() }, std::iter::once(id), None)
+    }
+
+    /// A broker of release 0.2.0 gives no `ids`.
+    fn write(
+        &mut self,
+        page: &Page,
+        mut ids: impl Iterator<Item: Display>,
+        topic: Option<&str>,
+    ) -> anyhow::Result<()> {
+        let encode = match self.format {
+            Format::Value | Format::Kv => return self.write_raw(page, ids),
+            Format::Full => None,
+            Format::Json => Some(json::encode as fn(&Record) -> String),
+            Format::JsonNested => Some(json::encode_nested as _),
         };
-        match self.format {
-            Format::Value | Format::Kv => self.write_raw(page)?,
-            Format::Full => self.write_lines(page, |n, record| format_full(n, topic, record))?,
-            Format::Json => self.write_lines(page, |_, record| with_topic(json::encode(record)))?,
-            Format::JsonNested => {
-                self.write_lines(page, |_, record| with_topic(json::encode_nested(record)))?
+        for record in &page.decode_records()? {
+            self.written += 1;
+            let (id, out) = (ids.next(), &mut self.out);
+            if let Some(encode) = encode {
+                // Neither a topic name nor an id needs escaping, and a record is never an empty object.
+                out.write_all(b"{")?;
+                topic.map_or(Ok(()), |topic| write!(out, r#""topic":"{topic}","#))?;
+                id.map_or(Ok(()), |id| write!(out, r#""id":"{id}","#))?;
+                writeln!(out, "{}", &encode(record)[1..])?;
+            } else {
+                write!(out, "[{}] ", self.written)?;
+                topic.map_or(Ok(()), |topic| write!(out, "topic={topic} "))?;
+                id.filter(|_| self.prints_ids).map_or(Ok(()), |id| write!(out, "id={id} "))?;
+                writeln!(out, "{}", format_full(record))?;
             }
         }
         Ok(self.out.flush()?)
     }
 
-    fn write_raw(&mut self, page: &Page) -> anyhow::Result<()> {
+    fn write_raw(&mut self, page: &Page, mut ids: impl Iterator<Item: Display>) -> anyhow::Result<()> {
         let spans =
             page.records.iter().flat_map(|slice| RecordScanner::new(slice).map(move |span| (slice, span)));
         for (slice, span) in spans {
@@ -135,6 +172,12 @@ impl<W: Write> Output<W> {
             let value =
                 &slice[span.start + span.key.map_or(1, |key| 5 + key.len()) + 4..][..span.value_bytes];
             self.written += 1;
+            if self.prints_ids {
+                match ids.next() {
+                    Some(id) => write!(self.out, "{id}\t")?,
+                    None => self.out.write_all(b"-\t")?,
+                }
+            }
             if self.format == Format::Kv {
                 let prefix = [span.key.unwrap_or_default(), self.delimiter.as_bytes()].concat();
                 let key_len = memmem::find(&prefix, self.delimiter.as_bytes());
@@ -149,7 +192,7 @@ impl<W: Write> Output<W> {
             self.out.write_all(value)?;
             self.out.write_all(b"\n")?;
         }
-        Ok(())
+        Ok(self.out.flush()?)
     }
 
     fn warn_once(&mut self, problem: &str) {
@@ -160,20 +203,10 @@ impl<W: Write> Output<W> {
             ));
         }
     }
-
-    fn write_lines(&mut self, page: &Page, line: impl Fn(u64, &Record) -> String) -> anyhow::Result<()> {
-        for record in &page.decode_records()? {
-            self.written += 1;
-            writeln!(self.out, "{}", line(self.written, record))?;
-        }
-        Ok(())
-    }
 }
 
-fn format_full(n: u64, topic: Option<&str>, record: &Record) -> String {
-    let key = record.key.as_deref().map_or_else(|| "(no key)".to_owned(), printable);
-    let topic = topic.map(|topic| format!("topic={topic} ")).unwrap_or_default();
-    let mut line = format!("[{n}] {topic}key={key}");
+fn format_full(record: &Record) -> String {
+    let mut line = format!("key={}", record.key.as_deref().map_or_else(|| "(no key)".to_owned(), printable));
     for header in &record.headers {
         line += &format!(" [{}={}]", printable(&header.name), printable(&header.value));
     }
@@ -196,7 +229,7 @@ fn printable(bytes: &[u8]) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use bytes::Bytes;
-    use client::{Batch, Header};
+    use client::Header;
 
     use super::*;
 

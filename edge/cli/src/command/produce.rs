@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use client::{Batch, Header, Producer};
+use client::{Batch, Header, Producer, Receipt};
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use types::limits;
 
@@ -83,6 +84,9 @@ pub(crate) struct Args {
     /// Print the result as JSON. For JSON input, use --format json
     #[arg(long)]
     json: bool,
+    /// Print one line for each record, in the order of the input: its id once it is acknowledged, or else -
+    #[arg(long, conflicts_with = "json")]
+    print_ids: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -159,7 +163,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let client = args.connect.open_with(&mut options).await?;
     if args.create {
         client.create_topic(&args.topic, 0).await?;
-        if !args.json {
+        if !args.json && !args.print_ids {
             print::line(&format_args!("Topic \"{}\" created", args.topic))?;
         }
     }
@@ -170,7 +174,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         let what = if args.format() == Format::Whole { "one record" } else { "one record per line" };
         print::note(&format_args!("Type {what} for {:?}. Press Ctrl-D to finish.", args.topic));
     }
+    let (receipts, awaited) = mpsc::channel(args.in_flight.into());
+    let (receipts, printer) = (Some(receipts).filter(|_| args.print_ids), tokio::spawn(print_ids(awaited)));
     let mut sender = Sender {
+        receipts,
         producer: client.producer(&args.topic, args.in_flight.into()),
         batcher: args.batcher(client.server_info().frame_bytes_max as usize),
         progress: print::Progress::start(!is_typed && !args.json),
@@ -185,7 +192,23 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             Ok(Outcome::Interrupted)
         }
     };
+    sender.receipts = None;
+    let printed = printer.await?.context("cannot print the record ids");
+    let end = end.and_then(|outcome| printed.map(|()| outcome));
     report(&args, &sender.producer, end, sender.progress.finish()).await
+}
+
+async fn print_ids(mut awaited: mpsc::Receiver<Vec<Receipt>>) -> std::io::Result<()> {
+    while let Some(receipts) = awaited.recv().await {
+        let mut lines = Vec::with_capacity(receipts.len());
+        for receipt in receipts {
+            lines.push(
+                receipt.stored().await.ok().flatten().map_or_else(|| "-".to_owned(), |id| id.to_string()),
+            );
+        }
+        tokio::task::spawn_blocking(move || print::line(&lines.join("\n"))).await??;
+    }
+    Ok(())
 }
 
 async fn grace_expired(mut interrupt: Interrupt) {
@@ -197,6 +220,8 @@ async fn grace_expired(mut interrupt: Interrupt) {
 
 struct Sender {
     producer: Producer,
+    /// Set with `--print-ids`.
+    receipts: Option<mpsc::Sender<Vec<Receipt>>>,
     batcher: Batcher,
     progress: print::Progress,
     interrupt: Interrupt,
@@ -289,7 +314,13 @@ impl Sender {
     }
 
     async fn send(&mut self, batch: Batch) -> anyhow::Result<()> {
-        self.producer.send(batch).await?;
+        if let Some(printer) = &self.receipts {
+            let receipts = self.producer.send_with_receipts(batch).await?;
+            // The printer's error is reported at the end.
+            drop(self.producer.drive_until(printer.send(receipts)).await?);
+        } else {
+            self.producer.send(batch).await?;
+        }
         self.progress.show(self.producer.progress().stored);
         Ok(())
     }
@@ -321,7 +352,7 @@ async fn report(
             "records_per_s": rate,
             "complete": matches!(end, Ok(Outcome::Done)),
         }))?;
-    } else if matches!(end, Ok(Outcome::Done)) {
+    } else if matches!(end, Ok(Outcome::Done)) && !args.print_ids {
         print::line(&format_args!("Appended {} record(s)", counts.stored))?;
         print::line(&format_args!("time: {}ms   rate: {rate} rec/s", elapsed.as_millis()))?;
     }

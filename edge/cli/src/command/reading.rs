@@ -1,20 +1,25 @@
 //! What `consume` and `subscribe` share: their common flags, and the loop that prints records and events.
 //!
 //! A record is committed only after it has been written and flushed, so delivery is at-least-once even if the
-//! process is killed.
+//! process is killed. If the output is a [`Pipe`], its reader must also have gone on to later records.
 
 use std::io::StdoutLock;
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::builder::NonEmptyStringValueParser;
-use client::{Client, Error, Event, Start, StreamConsumer, StreamConsumerBuilder};
+use client::{Client, CommitMode, Error, Event, Start, StreamConsumer, StreamConsumerBuilder};
 use serde_json::json;
 
 use super::output::{self, Output};
+use super::pipe::Pipe;
 use crate::connect::{self, ConnectArgs};
 use crate::interrupt::{self, Interrupt};
 use crate::{failure, print};
+
+/// How long a signal waits for the reader of a pipe to finish.
+const PIPE_GRACE: Duration = Duration::from_secs(1);
 
 /// Arguments of both commands.
 #[derive(Debug, clap::Args)]
@@ -42,6 +47,10 @@ pub(super) struct ReadArgs {
     /// Start after the latest record, unless --group has a committed position
     #[arg(long, alias = "new", conflicts_with = "from_beginning")]
     pub(super) from_end: bool,
+    /// Start at the record with this id, unless --group has a committed position. The keys of other ranges start at
+    /// its append time
+    #[arg(long, value_name = "ID", conflicts_with_all = ["from_beginning", "from_end"])]
+    from_id: Option<String>,
     /// Fail, instead of warning and going on, if unread records were removed by retention or are damaged
     #[arg(long)]
     fail_on_loss: bool,
@@ -54,6 +63,8 @@ pub(super) struct Reading<'a> {
     args: &'a ReadArgs,
     client: Client,
     output: Output<StdoutLock<'static>>,
+    /// Set for a member that prints to a pipe.
+    pipe: Option<Pipe>,
 }
 
 enum Outcome {
@@ -80,14 +91,16 @@ impl<'a> Reading<'a> {
             args.topic
         );
         output.caption(&print::printable(&heading))?;
-        Ok(Self { args, client, output })
+        Ok(Self { args, client, output, pipe: args.group.as_ref().and_then(|_| Pipe::of_stdout()) })
     }
 
     /// A consumer with the common flags applied.
     pub(super) fn consumer(&self) -> StreamConsumerBuilder {
         let args = self.args;
+        let start = if args.from_end { Start::End } else { Start::Beginning };
         let mut builder = (self.client.stream_consumer(&args.topic))
-            .start(if args.from_end { Start::End } else { Start::Beginning })
+            .start(args.from_id.clone().map_or(start, Start::Record))
+            .commit_mode(if self.pipe.is_some() { CommitMode::Manual } else { CommitMode::Auto })
             .max(args.batch_records.unwrap_or(types::limits::FETCH_RECORDS_MAX))
             .fail_on_loss(args.fail_on_loss);
         if let Some(group) = &args.group {
@@ -102,12 +115,18 @@ impl<'a> Reading<'a> {
         builder
     }
 
+    pub(super) async fn print_record(mut self, id: &str) -> anyhow::Result<ExitCode> {
+        let record = self.client.fetch_record(&self.args.topic, id).await?;
+        let outcome = self.output.write_record(&record, id).map(|()| Outcome::Done);
+        self.finish(outcome)
+    }
+
     /// Prints everything that the consumer delivers, then commits and leaves its group.
     pub(super) async fn consume(mut self, builder: StreamConsumerBuilder) -> anyhow::Result<ExitCode> {
         let mut consumer = builder.open().await?;
         let mut outcome = until_stopped(self.print_events(&mut consumer)).await;
         // After an error, the last records may not have been printed.
-        if outcome.is_ok() && self.args.group.is_some() {
+        if self.args.group.is_some() && self.is_all_processed(&outcome).await {
             match consumer.commit().await {
                 Ok(()) => {}
                 Err(Error::AssignmentLost) => report(&self.args.topic, &Event::AssignmentLost),
@@ -119,21 +138,56 @@ impl<'a> Reading<'a> {
         self.finish(outcome)
     }
 
+    async fn is_all_processed(&mut self, outcome: &anyhow::Result<Outcome>) -> bool {
+        match (&mut self.pipe, outcome) {
+            (Some(pipe), Ok(Outcome::Stopped)) if pipe.has_unread() => false,
+            (Some(pipe), Ok(Outcome::Stopped)) => tokio::select! {
+                biased;
+                _ = output::closed() => false,
+                lingered = tokio::time::timeout(PIPE_GRACE, pipe.linger()) => lingered.is_ok(),
+            },
+            _ => outcome.is_ok(),
+        }
+    }
+
+    /// Asking for an event lets the consumer commit the previous ones, unless the reader of a pipe decides that.
+    async fn next_event(&mut self, consumer: &mut StreamConsumer) -> Option<Result<Event, Error>> {
+        let Some(pipe) = &mut self.pipe else { return consumer.next().await };
+        tokio::select! {
+            biased;
+            event = consumer.next_up_to(pipe.chunk_records()) => return event,
+            () = pipe.linger() => drop(consumer.commit()),
+        }
+        consumer.next_up_to(pipe.chunk_records()).await
+    }
+
     async fn print_events(&mut self, consumer: &mut StreamConsumer) -> anyhow::Result<()> {
-        // Asking for an event lets the consumer commit the previous ones.
-        while let Some(event) = consumer.next().await {
+        while let Some(event) = self.next_event(consumer).await {
+            if let (Err(_), Some(pipe)) = (&event, &mut self.pipe) {
+                pipe.linger().await;
+                drop(consumer.commit());
+            }
             let topic = consumer.has_many_topics().then(|| consumer.topic());
             let event = match topic {
                 Some(topic) => event.with_context(|| format!("topic {topic}"))?,
                 None => event?,
             };
             match event {
-                Event::Records(records) => self.output.write_page(records.page(), topic)?,
+                Event::Records(records) => {
+                    let started = Instant::now();
+                    self.output.write_page(records.page(), topic)?;
+                    if let Some(pipe) = &mut self.pipe {
+                        pipe.deliver(records, started, consumer).await?;
+                    }
+                }
                 Event::CaughtUp => {}
                 event => report(consumer.topic(), &event),
             }
             // Notice a signal even if the next event is ready.
             tokio::task::yield_now().await;
+        }
+        if let Some(pipe) = &mut self.pipe {
+            pipe.linger().await;
         }
         Ok(())
     }

@@ -161,14 +161,18 @@ fn groups_members_and_streams() {
             malachi(&fixture, &args).spawn().unwrap()
         })
         .collect();
+    // A member commits only what has been read from its pipe.
+    let pipes = children.iter_mut().map(|child| child.stdout.take().unwrap());
+    let readers =
+        Vec::from_iter(pipes.map(|pipe| std::thread::spawn(|| std::io::read_to_string(pipe).unwrap())));
     wait_for("both members", || {
         let group = json(&fixture, &["group", "describe", "t", "g"]);
         group["members"].as_array().unwrap().len() == 2 && group["lag"] == 0
     });
     run_ok_with_input(&fixture, &["produce", "t", "--format", "kv"], &keyed(200..400));
     wait_for("the rest", || json(&fixture, &["group", "describe", "t", "g"])["lag"] == 0);
-    let outputs: Vec<Output> = children.drain(..).map(interrupt).collect();
-    let all: String = outputs.iter().map(|o| String::from_utf8(o.stdout.clone()).unwrap()).collect();
+    children.drain(..).for_each(|child| drop(interrupt(child)));
+    let all: String = readers.into_iter().map(|reader| reader.join().unwrap()).collect();
     // During the rebalance, both members may receive records from the reassigned range.
     let mut values = by_key(&all);
     for (key, expected) in in_order(0..400) {

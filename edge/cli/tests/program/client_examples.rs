@@ -6,6 +6,8 @@
 mod admin;
 #[path = "../../../client/examples/consume.rs"]
 mod consume;
+#[path = "../../../client/examples/dead_letters.rs"]
+mod dead_letters;
 #[path = "../../../client/examples/group.rs"]
 mod group;
 #[path = "../../../client/examples/produce.rs"]
@@ -16,7 +18,7 @@ use crate::process::{DEADLINE, Fixture};
 #[tokio::test]
 async fn every_example_runs() {
     let examples = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../client/examples")).unwrap();
-    assert_eq!(examples.count(), 4, "run the new example here");
+    assert_eq!(examples.count(), 5, "run the new example here");
     let fixture = Fixture::new();
     let (_broker, address) = (fixture.start(), fixture.address());
     let run = Box::pin(async {
@@ -25,6 +27,10 @@ async fn every_example_runs() {
         assert_eq!(consume::run(&address).await.unwrap(), 6000);
         assert_eq!(group::run(&address).await.unwrap(), 6000);
         assert_eq!(group::run(&address).await.unwrap(), 0, "the first run committed");
+        assert_eq!(
+            [dead_letters::run(&address).await.unwrap(), dead_letters::run(&address).await.unwrap()],
+            [1, 0]
+        );
     });
     tokio::time::timeout(4 * DEADLINE, run).await.unwrap();
 }

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 
+use crate::process::consume::without_ids;
 use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_ready};
 use crate::process::{Broker, Fixture, wait_for};
 use crate::shell::{assert_ok, text};
@@ -129,7 +130,7 @@ fn records_outlive_the_raft_log_and_load_into_a_new_broker() {
     let _broker = target.start();
     online(&target, "topic create orders");
     produce(&target, &lines, "none");
-    assert_eq!(online(&target, "consume orders --json"), lines);
+    assert_eq!(without_ids(&online(&target, "consume orders --json")), lines);
 }
 
 #[test]
@@ -262,7 +263,7 @@ fn standalone_broker_recovers_from_a_damaged_raft_log() {
 
     let broker = fixture.start();
     produce(&fixture, &records(20..30), "none");
-    assert_eq!(online(&fixture, "consume orders --group billing --json"), records(10..30));
+    assert_eq!(without_ids(&online(&fixture, "consume orders --group billing --json")), records(10..30));
     assert!(online(&fixture, "user list").contains("alice"));
     online(&fixture, "topic create nameless");
     online(&fixture, "produce nameless --file input --format json");
@@ -277,7 +278,7 @@ fn standalone_broker_recovers_from_a_damaged_raft_log() {
     assert!(risks.contains("of vnode 0 are lost") && risks.contains("10 record(s) can only be"), "{risks}");
     let mut broker = fixture.start();
     broker.allow_log("before-recovery-");
-    assert_eq!(online(&fixture, "consume orders --json"), records(0..30));
+    assert_eq!(without_ids(&online(&fixture, "consume orders --json")), records(0..30));
     broker.kill();
     let dir = format!("--log-dir=log/{}", report["backup"].as_str().unwrap());
     assert_eq!(data(&fixture, &["inspect", &dir], 0)["records"], 10);
@@ -315,6 +316,6 @@ fn survivor_becomes_a_new_cluster_that_grows_and_refuses_former_members() {
     // The exit status may report the possible gap after the old active segment.
     let mut consume = replacement.fixture.command(&["consume", "orders", "--json"]);
     let output = consume.env("MALACHI_PORT", replacement.fixture.port.to_string()).output().unwrap();
-    assert_eq!(text(&output.stdout), records(0..20), "{output:?}");
+    assert_eq!(without_ids(&text(&output.stdout)), records(0..20), "{output:?}");
     assert!(!a.is_ready());
 }

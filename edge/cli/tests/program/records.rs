@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use rustix::pty;
 
+use crate::process::consume::without_ids;
 use crate::process::{Broker, Fixture, wait_for};
 use crate::shell::{assert_ok, text};
 
@@ -185,13 +186,13 @@ fn keys_headers_and_binary_data_round_trip() {
 {"value":"{\n}","timestamp":3}
 "#;
     shell.feed("produce t --format json", awkward);
-    let original = shell.ok("consume t --json");
+    let original = without_ids(&shell.ok("consume t --json"));
     assert!(original.ends_with(awkward), "{original}");
     for format in ["json", "json-nested"] {
         shell.ok(&format!("topic create {format}"));
         let lines = shell.ok(&format!("consume t --format {format}"));
         shell.feed(&format!("produce {format} --format {format}"), &lines);
-        assert_eq!(shell.ok(&format!("consume {format} --json")), original);
+        assert_eq!(without_ids(&shell.ok(&format!("consume {format} --json"))), original);
     }
     assert!(text(&shell.run("consume t", "").stderr).contains("record 4 has a newline"));
 }

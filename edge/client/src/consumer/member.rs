@@ -11,7 +11,7 @@ use wire::request::{Fetch, Subscribe};
 use wire::{Payload, Reason, Request};
 
 use super::inbox::Ack;
-use super::{ACK_INTERVAL, Config, Delivery, Inbox, Outage, SILENCE_MAX};
+use super::{ACK_INTERVAL, Checkpoint, Config, Delivery, Inbox, Outage, SILENCE_MAX};
 use crate::backoff::ROUTING_RETRY_DELAY;
 use crate::link::{Link, Received, into_payload};
 use crate::{Error, Event};
@@ -225,7 +225,7 @@ impl Stream {
             (Request::FetchCompressed(fetch), InFlight::TopicCheck, COMMIT_TIMEOUT)
         } else {
             let ack = inbox.next_ack(self.commit_at <= now);
-            let cursor = ack.checkpoint.as_ref().map(|checkpoint| checkpoint.cursor.clone());
+            let cursor = ack.checkpoint.as_ref().and_then(Checkpoint::cursor);
             let limit = if cursor.is_some() { COMMIT_TIMEOUT } else { SILENCE_MAX };
             (Request::AckStream { stream: self.id, cursor, count: ack.credit }, InFlight::Ack(ack), limit)
         };

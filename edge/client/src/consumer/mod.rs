@@ -12,7 +12,8 @@ use std::time::Duration;
 use types::limits;
 use wire::Str;
 
-pub use self::inbox::{Delivery, Inbox, Waiter};
+pub(crate) use self::inbox::Checkpoint;
+pub use self::inbox::{Backlog, Delivery, Inbox, Waiter};
 pub use self::member::{CLOSE_TIMEOUT, Member, Message, Stream};
 pub use self::outage::Outage;
 pub use self::poller::Poller;
@@ -33,8 +34,7 @@ pub enum CommitMode {
     /// only if it finishes each event first, which stream adapters such as `buffered` do not.
     #[default]
     Auto,
-    /// Only in [`StreamConsumer::commit`](crate::StreamConsumer::commit) and
-    /// [`StreamConsumer::commit_through`](crate::StreamConsumer::commit_through).
+    /// Only in [`StreamConsumer::commit`](crate::StreamConsumer::commit) and its variants.
     Manual,
 }
 

@@ -287,9 +287,14 @@ pub fn into_payload(response: Response) -> Result<Payload, Error> {
     }
 }
 
-pub(crate) fn stored_count(payload: Payload) -> Result<u32, Error> {
-    let Payload::Stored(count) = payload else { return Err(unexpected_payload()) };
-    Ok(count)
+pub(crate) fn stored_count(payload: &Payload) -> Result<u32, Error> {
+    payload.stored_count().ok_or_else(unexpected_payload)
+}
+
+/// The id of each of the `records` that `payload` acknowledges, or none if the broker did not tell them.
+pub(crate) fn stored_ids(payload: &Payload, records: &[u8]) -> Vec<types::RecordId> {
+    let Payload::StoredAt(stored) = payload else { return Vec::new() };
+    stored.ids(records).unwrap_or_default()
 }
 
 pub(crate) fn unexpected_payload() -> Error {

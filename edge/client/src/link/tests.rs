@@ -86,7 +86,7 @@ fn push() -> Page {
         headers: Vec::new(),
     };
     let Produce { records, count, .. } = Produce::new(b"", &[record]);
-    Page { count, records: vec![records], next_cursor: "c1".into(), lost: 0 }
+    Page { count, records: vec![records], next_cursor: "c1".into(), ..Page::default() }
 }
 
 fn deliver(link: &mut Link<u32>, id: u32, response: &Response) -> Result<Option<Received<u32>>, Error> {
@@ -136,8 +136,7 @@ fn connection_error_fails_an_open_stream() {
 
 #[test]
 fn empty_push_and_ack_success_are_protocol_errors() {
-    let empty_push =
-        Response::Ok(Payload::Page(Page { count: 0, records: Vec::new(), next_cursor: "c".into(), lost: 0 }));
+    let empty_push = Response::Ok(Payload::Page(Page { next_cursor: "c".into(), ..Page::default() }));
     for (id, response) in
         [(1, empty_push), (2, Response::Ok(Payload::Empty)), (1, Response::Ok(Payload::Empty))]
     {

@@ -26,7 +26,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use types::{Instant, limits};
+use types::{Instant, RecordId, limits};
 use wire::{Payload, Reason, Request};
 
 pub use self::accumulator::Accumulator;
@@ -38,7 +38,7 @@ pub use self::progress::Progress;
 use self::progress::ProgressTracker;
 use self::sequencer::Sequencer;
 use crate::backoff::Backoff;
-use crate::link::{stored_count, unexpected_payload};
+use crate::link::{stored_count, stored_ids, unexpected_payload};
 use crate::{Batch, Error, ProducerEvent};
 
 /// The index of the broker that forwards whatever has no direct route.
@@ -54,8 +54,8 @@ pub enum Action<R> {
         broker: usize,
         request: Result<Request, Error>,
     },
-    /// The final outcome of these records.
-    Complete(Vec<R>, Result<(), Error>),
+    /// The final outcome of these records: an id for each, or none if they are unknown.
+    Complete(Vec<R>, Result<Vec<RecordId>, Error>),
     Report(ProducerEvent),
     Sleep(Duration),
     /// Drop the connection to this broker, which has stopped responding.
@@ -277,13 +277,17 @@ impl<R> Pipeline<R> {
     /// Takes the result of the oldest [`Action::Send`] that has had none.
     pub fn on_response(&mut self, response: Result<Payload, Error>, now: Instant) {
         let delivery = self.in_flight.pop_front().expect("a request is in flight");
-        match response.and_then(stored_count) {
+        let ids = match &response {
+            Ok(payload) if !delivery.receipts.is_empty() => stored_ids(payload, &delivery.produce.records),
+            _ => Vec::new(),
+        };
+        match response.and_then(|payload| stored_count(&payload)) {
             Ok(count) if self.is_retrying => {
                 self.backoff.reset();
                 if std::mem::take(&mut self.is_reported) {
                     self.actions.push_back(Action::Report(ProducerEvent::Recovered));
                 }
-                self.complete(delivery, count, false);
+                self.complete(delivery, count, ids, false);
             }
             Err(error) if self.is_retrying => {
                 self.failed.insert(self.failed_again, delivery.fail(error));
@@ -291,7 +295,7 @@ impl<R> Pipeline<R> {
             }
             Ok(count) => {
                 let overtook = self.failed.iter().any(|failed| failed.delivery.range == delivery.range);
-                self.complete(delivery, count, overtook && !self.encoding.idempotent);
+                self.complete(delivery, count, ids, overtook && !self.encoding.idempotent);
             }
             Err(error) => self.failed.push_back(delivery.fail(error)),
         }
@@ -310,9 +314,9 @@ impl<R> Pipeline<R> {
         }
     }
 
-    fn complete(&mut self, delivery: Delivery<R>, count: u32, is_reordered: bool) {
+    fn complete(&mut self, delivery: Delivery<R>, count: u32, ids: Vec<RecordId>, is_reordered: bool) {
         self.tracker.record_stored(delivery.batch_id, count, is_reordered);
-        self.actions.push_back(Action::Complete(delivery.receipts, Ok(())));
+        self.actions.push_back(Action::Complete(delivery.receipts, Ok(ids)));
     }
 
     /// Redirects the failed requests to the bootstrap broker, unless one of them has failed for good.

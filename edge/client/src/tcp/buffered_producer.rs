@@ -14,8 +14,8 @@ use types::record::Record;
 
 use super::producer::ReceiptSender;
 use super::{Client, Producer};
-use crate::Error;
 use crate::producer::Accumulator;
+use crate::{Error, RecordId};
 
 /// Queued records before `send` applies backpressure.
 const QUEUE_CAPACITY: usize = 1024;
@@ -46,12 +46,18 @@ pub struct BufferedProducer {
 /// The pending delivery result of one record. Dropping it does not cancel the send.
 #[derive(Debug)]
 pub struct Receipt {
-    stored: oneshot::Receiver<Result<(), Error>>,
+    stored: oneshot::Receiver<Result<Option<RecordId>, Error>>,
 }
 
 impl Receipt {
-    /// Waits until the record is stored durably or its delivery fails.
-    pub async fn stored(self) -> Result<(), Error> {
+    pub(super) fn new() -> (ReceiptSender, Self) {
+        let (sender, stored) = oneshot::channel();
+        (sender, Self { stored })
+    }
+
+    /// Waits until the record is stored durably or its delivery fails, and returns its id. The id may be
+    /// missing until the cluster's upgrade from release 0.2.0 is finalized.
+    pub async fn stored(self) -> Result<Option<RecordId>, Error> {
         // The sender is dropped if the producer task has exited.
         self.stored.await.unwrap_or(Err(Error::Closed))
     }
@@ -59,7 +65,7 @@ impl Receipt {
 
 #[derive(Debug)]
 enum Command {
-    Append(Record, oneshot::Sender<Result<(), Error>>),
+    Append(Record, ReceiptSender),
     Flush(oneshot::Sender<Result<(), Error>>),
 }
 
@@ -86,9 +92,9 @@ impl BufferedProducer {
         if bytes > max {
             return Err(Error::TooLarge { bytes, max });
         }
-        let (sender, stored) = oneshot::channel();
+        let (sender, receipt) = Receipt::new();
         self.commands.send(Command::Append(record, sender)).await.map_err(|_| Error::Closed)?;
-        Ok(Receipt { stored })
+        Ok(receipt)
     }
 
     /// Waits until all previously queued records are stored, or returns the first failure.
@@ -104,7 +110,7 @@ struct Task {
     commands: mpsc::Receiver<Command>,
     pending: Accumulator<ReceiptSender>,
     /// A record that did not fit in the pending batch.
-    overflow: Option<(Record, oneshot::Sender<Result<(), Error>>)>,
+    overflow: Option<(Record, ReceiptSender)>,
     /// Callers waiting in `flush`.
     flushes: Vec<oneshot::Sender<Result<(), Error>>>,
 }
@@ -165,7 +171,7 @@ impl Task {
         }
     }
 
-    fn append(&mut self, record: Record, receipt: oneshot::Sender<Result<(), Error>>) {
+    fn append(&mut self, record: Record, receipt: ReceiptSender) {
         if let Err(receipt) = self.pending.push(&self.producer.pipeline, &record, receipt) {
             self.overflow = Some((record, receipt));
         }
@@ -179,10 +185,10 @@ impl Task {
         unsent.for_each(|receipt| drop(receipt.send(Err(not_sent.clone()))));
         self.flushes.into_iter().for_each(|flush| drop(flush.send(Err(error.clone()))));
         while let Some(command) = self.commands.recv().await {
-            let _ = match command {
-                Command::Append(_, receipt) => receipt.send(Err(not_sent.clone())),
-                Command::Flush(flush) => flush.send(Err(error.clone())),
-            };
+            match command {
+                Command::Append(_, receipt) => drop(receipt.send(Err(not_sent.clone()))),
+                Command::Flush(flush) => drop(flush.send(Err(error.clone()))),
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 use types::limits;
-use wire::request::{Commit, Fetch};
+use wire::request::{Commit, Fetch, Produce};
 use wire::response::{Hello, Page};
 use wire::{Payload, Request, Str};
 
@@ -14,9 +14,9 @@ use super::connection::{Connection, PendingResponse, Session};
 use super::routes::RouteCache;
 use super::{BufferOptions, BufferedProducer, Options, Producer};
 use crate::consumer::Delivery;
-use crate::link::{into_payload, stored_count, unexpected_payload};
+use crate::link::{into_payload, stored_count, stored_ids, unexpected_payload};
 use crate::producer::Encoding;
-use crate::{Batch, ClusterId, Error, ProducerEvent, Record, link};
+use crate::{Batch, ClusterId, Error, ProducerEvent, Record, RecordId, link};
 
 /// An authenticated connection to a broker.
 ///
@@ -83,7 +83,18 @@ impl Client {
 
     /// Appends a batch in one request, without retries. Returns the number of records stored durably.
     pub async fn produce_batch(&self, topic: &str, batch: Batch) -> Result<u32, Error> {
-        let produce = batch.into_produce(string(topic.as_bytes()));
+        stored_count(&self.produce_once(&batch.into_produce(string(topic.as_bytes()))).await?)
+    }
+
+    /// Like [`produce`](Self::produce), but returns each record's id. They may all be missing until the
+    /// cluster's upgrade from release 0.2.0 is finalized.
+    pub async fn produce_with_ids(&self, topic: &str, records: &[Record]) -> Result<Vec<RecordId>, Error> {
+        let produce = Produce::new(topic.as_bytes(), records);
+        let payload = self.produce_once(&produce).await?;
+        stored_count(&payload).map(|_| stored_ids(&payload, &produce.records))
+    }
+
+    async fn produce_once(&self, produce: &Produce) -> Result<Payload, Error> {
         across_expiry(|| async {
             let request = self.encoding().request(produce.clone(), None)?;
             self.await_produce(self.submit_produce(request, self.session()).await?).await
@@ -149,6 +160,21 @@ impl Client {
         let at_ms = in_cluster_time(at_ms, self.call(Request::ClusterTime)).await?;
         let payload = self.call(Request::SeekTime { topic: string(topic.as_bytes()), at_ms }).await?;
         let Payload::Cursor(cursor) = payload else { return Err(unexpected_payload()) };
+        Ok(cursor)
+    }
+
+    /// Reads the record with this id. Fails with `invalid_record_id`, `record_expired` or `no_such_record`.
+    pub async fn fetch_record(&self, topic: &str, id: &str) -> Result<Record, Error> {
+        let request = Request::FetchRecord { topic: string(topic.as_bytes()), id: id.to_owned().into() };
+        let page = Delivery::decode(self.call(request).await?, self.options.frame_bytes_max)?.page;
+        page.decode_records().ok().and_then(|mut records| records.pop()).ok_or_else(unexpected_payload)
+    }
+
+    /// Returns a cursor before the record with this id. The keys of its range continue exactly there, and all
+    /// other keys at its append time. Fails like [`fetch_record`](Self::fetch_record).
+    pub async fn seek_record(&self, topic: &str, id: &str) -> Result<Bytes, Error> {
+        let request = Request::SeekRecord { topic: string(topic.as_bytes()), id: id.to_owned().into() };
+        let Payload::Cursor(cursor) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(cursor)
     }
 
@@ -220,9 +246,9 @@ impl Client {
     }
 
     /// Waits for the response to [`submit_produce`](Self::submit_produce).
-    pub(super) async fn await_produce(&self, pending: PendingResponse) -> Result<u32, Error> {
+    async fn await_produce(&self, pending: PendingResponse) -> Result<Payload, Error> {
         let result = timeout(self.options.request_timeout, await_payload(pending)).await;
-        stored_count(result.unwrap_or(Err(Error::TimedOut))?)
+        result.unwrap_or(Err(Error::TimedOut))
     }
 }
 

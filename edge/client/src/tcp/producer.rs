@@ -9,13 +9,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use wire::{Payload, Request};
 
-use super::Client;
 use super::clock::Clock;
 use super::connection::{PendingResponse, Session};
 use super::routes::{RouteTable, TopicRoutes};
+use super::{Client, Receipt};
 use crate::link::into_payload;
 use crate::producer::{Accumulator, Action, BOOTSTRAP, Encoding, Pipeline, Progress};
-use crate::{Batch, Error, ProducerEvent};
+use crate::{Batch, Error, ProducerEvent, RecordId};
 
 /// How often to check for a route change while waiting for a response.
 const ROUTE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -37,7 +37,7 @@ pub struct Producer {
 }
 
 /// The result channel of one record.
-pub(super) type ReceiptSender = oneshot::Sender<Result<(), Error>>;
+pub(super) type ReceiptSender = oneshot::Sender<Result<Option<RecordId>, Error>>;
 
 struct BrokerConnection {
     client: Client,
@@ -124,9 +124,20 @@ impl Producer {
     /// An error may come from an earlier batch. After an error nothing is in flight, and
     /// [`progress`](Self::progress) is final.
     pub async fn send(&mut self, batch: Batch) -> Result<(), Error> {
+        self.push(batch, Vec::new()).await
+    }
+
+    /// Like [`send`](Self::send), and returns a receipt for each record, which gives its id. Receipts complete
+    /// only during calls of this producer, such as [`flush`](Self::flush).
+    pub async fn send_with_receipts(&mut self, batch: Batch) -> Result<Vec<Receipt>, Error> {
+        let (senders, receipts) = (0..batch.count()).map(|_| Receipt::new()).unzip();
+        self.push(batch, senders).await.map(|()| receipts)
+    }
+
+    async fn push(&mut self, batch: Batch, receipts: Vec<ReceiptSender>) -> Result<(), Error> {
         self.ready().await?;
         self.update_routes();
-        self.pipeline.push(batch, Vec::new(), self.clock.now());
+        self.pipeline.push(batch, receipts, self.clock.now());
         self.perform_actions().await;
         Ok(())
     }
@@ -248,8 +259,14 @@ impl Producer {
                     self.responses.push_back(ResponseState::Ready(Err(error)))
                 }
                 Action::Complete(receipts, result) => {
-                    // The caller may have dropped a receipt.
-                    receipts.into_iter().for_each(|receipt| drop(receipt.send(result.clone())));
+                    for (index, receipt) in receipts.into_iter().enumerate() {
+                        // The caller may have dropped the receipt.
+                        drop(
+                            receipt.send(
+                                result.as_ref().map(|ids| ids.get(index).copied()).map_err(Error::clone),
+                            ),
+                        );
+                    }
                 }
                 Action::Report(event) => (self.on_event)(&event),
                 Action::Sleep(delay) => sleep(delay).await,

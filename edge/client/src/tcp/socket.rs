@@ -276,6 +276,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::UNROUTED_KEYS
         | features::LOGIN_RETRY
         | features::READER_NOTICES
+        | features::RECORD_IDS
         | discovery
 }
 

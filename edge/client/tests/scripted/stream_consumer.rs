@@ -77,7 +77,7 @@ async fn a_consumer_without_a_group_starts_where_it_is_told() {
     let mut first = builder.clone().open().await.unwrap();
     let Some(Ok(Event::Records(records))) = first.next().await else { panic!("no records") };
     assert_eq!(read(&mut first).await.unwrap(), Vec::from_iter(3..10));
-    let saved = Start::Cursor(records.cursor().clone());
+    let saved = Start::Cursor(records.cursor());
     for (start, from) in [(Start::Beginning, 0), (saved, 3), (Start::Time(7), 7), (Start::End, 10)] {
         assert_eq!(read_all(builder.clone().start(start)).await.unwrap(), Vec::from_iter(from..10));
     }

@@ -81,6 +81,7 @@ mod tests {
             crc: 0,
             sequence: None,
             partitioned: None,
+            wants_ids: false,
         };
         let session = Session { user: "u".into(), revision: 0, uses_role: false };
         let id = RequestId { connection: ConnectionId(1), number: 0 };

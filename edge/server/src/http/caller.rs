@@ -156,8 +156,10 @@ impl Caller {
             None => self.send_cancellable(request).await?,
         };
         self.shared.metrics.record_reply(operation, &reply, started_at.elapsed());
-        if let (Reply::Ok(Payload::Stored(count)), Some(produced)) = (&reply, &produced) {
-            self.shared.metrics.record_produced(produced, *count);
+        if let (Reply::Ok(payload), Some(produced)) = (&reply, &produced)
+            && let Some(count) = payload.stored_count()
+        {
+            self.shared.metrics.record_produced(produced, count);
         }
         if let Reply::Failed(reason) = reply { Err(reason.into()) } else { Ok(reply) }
     }

@@ -176,8 +176,9 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::InvalidGroup => ("group", StatusCode::BAD_REQUEST),
         R::NoSuchGroup => ("group", StatusCode::NOT_FOUND),
         R::GroupActive | R::GroupReset | R::TooManyGroups => ("group", StatusCode::CONFLICT),
-        R::InvalidCursor | R::PositionBeyondEnd => ("records", StatusCode::BAD_REQUEST),
-        R::DataLoss | R::NoSuchStream | R::StreamClosed => ("records", StatusCode::GONE),
+        R::InvalidCursor | R::InvalidRecordId | R::PositionBeyondEnd => ("records", StatusCode::BAD_REQUEST),
+        R::NoSuchRecord => ("records", StatusCode::NOT_FOUND),
+        R::DataLoss | R::RecordExpired | R::NoSuchStream | R::StreamClosed => ("records", StatusCode::GONE),
         R::OutOfOrder | R::OutOfWindow | R::ProducerFenced | R::ProducerForgotten => {
             ("records", StatusCode::CONFLICT)
         }

@@ -343,8 +343,8 @@ impl Metrics {
         }
         self.responses_ok[usize::from(operation.number())].inc();
         match reply {
-            Reply::Ok(Payload::Stored(count)) => {
-                self.records_produced.inc_by(u64::from(*count));
+            Reply::Ok(payload @ (Payload::Stored(_) | Payload::StoredAt(_))) => {
+                self.records_produced.inc_by(payload.stored_count().map_or(0, u64::from));
                 self.produce_seconds.observe(elapsed.as_secs_f64());
             }
             Reply::Fetched(fetched) => self.record_consumed(fetched),

@@ -8,7 +8,7 @@ use broker::budget::Charge;
 use broker::{Fetched, NewPassword, Reply, Request};
 use bytes::Bytes;
 use connection::{Host, Produced};
-use wire::{ApiKey, Payload};
+use wire::ApiKey;
 
 use super::Shared;
 use super::recv_budget::RecvBudget;
@@ -76,8 +76,10 @@ impl Host for ServerHost<'_> {
 
     fn on_reply(&mut self, operation: ApiKey, reply: &Reply, elapsed: Duration, produced: Option<&Produced>) {
         self.shared.metrics.record_reply(operation, reply, elapsed);
-        if let (Reply::Ok(Payload::Stored(count)), Some(produced)) = (reply, produced) {
-            self.shared.metrics.record_produced(produced, *count);
+        if let (Reply::Ok(payload), Some(produced)) = (reply, produced)
+            && let Some(count) = payload.stored_count()
+        {
+            self.shared.metrics.record_produced(produced, count);
         }
     }
 

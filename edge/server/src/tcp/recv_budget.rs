@@ -112,6 +112,7 @@ impl RecvBudget {
             // They read the log, but outside the reply pool.
             Request::Wire(
                 wire::Request::SeekTime { .. }
+                | wire::Request::SeekRecord { .. }
                 | wire::Request::GroupLag { .. }
                 | wire::Request::DescribeGroup { .. },
             ) => self.user.node.request_bytes / limits::LAG_QUERIES_MAX,

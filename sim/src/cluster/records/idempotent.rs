@@ -248,7 +248,9 @@ impl World {
                     Err(error) => drop(driver.responses.insert(ticket, Err(error))),
                 }
             }
-            Action::Complete(receipts, result) => return self.check_receipts(index, &receipts, result),
+            Action::Complete(receipts, result) => {
+                return self.check_receipts(index, &receipts, result.map(drop));
+            }
             Action::Sleep(delay) => {
                 // No guarantee may depend on the delay, and a shorter one makes more races.
                 let micros = self.records.rng.random_range(1..=delay.as_micros().min(500_000) as u64);

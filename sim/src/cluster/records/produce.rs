@@ -153,8 +153,16 @@ impl World {
         };
         let crc = crc32fast::hash(&records);
         let topic = Some(bytes(&self.records.topics[topic]));
-        let mut produce =
-            Produce { topic, records, compression, count, crc, sequence: None, partitioned: None };
+        let mut produce = Produce {
+            topic,
+            records,
+            compression,
+            count,
+            crc,
+            sequence: None,
+            partitioned: None,
+            wants_ids: false,
+        };
         if request.is_multiple_of(11) {
             self.records.producers[client].routes = self.route_table(id, produce.topic.as_deref());
         }

@@ -157,6 +157,7 @@ impl World {
             records: encoded.freeze(),
             sequence: None,
             partitioned: None,
+            wants_ids: false,
         };
         self.records.model.send(request, topic, records, false, true);
         self.records.producers[0].on_send(via);

@@ -17,6 +17,7 @@ use wire::Reason;
 
 use self::page::Page;
 use super::consume::{Deps, reason_of};
+use super::lookup::Lookup;
 use super::positions;
 use crate::api::maintenance_config::SkipOrigin;
 use crate::api::request::Scan;
@@ -58,6 +59,8 @@ pub(crate) struct CursorRead {
     /// Whether the client cannot be told of lost records, and so must not pass them.
     pub(crate) stops_at_loss: bool,
     pub(super) scan: Scan,
+    /// Set if the scan is for one record that the client has named by its id.
+    pub(super) lookup: Option<Lookup>,
     failed: Option<Reason>,
     /// Ranges that were unavailable on the last attempt.
     pub(super) unavailable: BTreeSet<RangeSeq>,
@@ -94,6 +97,7 @@ impl CursorRead {
             reports_gaps: false,
             stops_at_loss: false,
             scan: Scan::default(),
+            lookup: None,
             failed: None,
             unavailable: BTreeSet::new(),
         };
@@ -119,6 +123,7 @@ impl CursorRead {
                 Ok(Found::Batches(batches)) => self.take_batches(deps, range, batches),
                 Ok(Found::Gap(gap)) => self.skip(deps.ctx, skips, gap),
                 Ok(Found::End) => self.next_position(),
+                Ok(Found::Replaced) if self.lookup.is_some() => self.next_position(),
                 Ok(Found::Replaced) => self.enter_children(deps),
                 Ok(Found::Removed) => match self.scan.until {
                     // The scan was planned before the removal, and reads the later ranges by itself.
@@ -214,6 +219,15 @@ impl CursorRead {
         let is_unavailable = |position: &SpanPosition| self.unavailable.contains(&position.range);
         let unavailable = !self.unavailable.is_empty() && self.positions.iter().any(is_unavailable);
         self.failed.or(unavailable.then_some(Reason::Unavailable))
+    }
+
+    /// The error for a read that ends without records, if that is one.
+    pub(super) fn error_if_empty(&self) -> Option<Reason> {
+        match self.failed() {
+            None if self.lookup.is_some() && self.page.expired > 0 => Some(Reason::RecordExpired),
+            None | Some(Reason::PositionBeyondEnd) if self.lookup.is_some() => Some(Reason::NoSuchRecord),
+            failed => failed,
+        }
     }
 
     /// Whether the key filter has scanned so much that the fetch should return its progress even without

@@ -2,8 +2,8 @@
 
 use metadata::vnode::Vnode;
 use types::cursor::{Cursor, SpanPosition};
-use types::{KeySpan, RangeId, limits};
-use wire::response::Notices;
+use types::{KeySpan, RangeId, WallTime, limits};
+use wire::response::{Notices, Run};
 
 use super::CursorRead;
 use crate::api::reply::{Fetched, RecordSlice};
@@ -13,7 +13,7 @@ use crate::payload::{BatchSlice, Budget, KeyFilter, MalformedBatch, Selection};
 use crate::read::{Batches, Gap};
 
 /// Response overhead per record slice.
-const SLICE_OVERHEAD_BYTES: usize = 21;
+const SLICE_OVERHEAD_BYTES: usize = 21 + Run::BYTES_MAX;
 
 /// What a read has collected.
 #[derive(Debug, Default)]
@@ -103,8 +103,15 @@ impl CursorRead {
         if batch.count > 0 {
             self.caller.allowance.bytes += batch.uncompressed_len() + SLICE_OVERHEAD_BYTES;
             self.page.count += batch.count;
-            self.page.slices.push(RecordSlice { batch, range: self.positions[self.index].range });
+            let SpanPosition { range, span, .. } = self.positions[self.index];
+            self.page.slices.push(RecordSlice { batch, range, span });
         }
+    }
+
+    /// The position and the append time of the first record that was collected.
+    pub(in crate::native) fn first_record(&self) -> Option<(SpanPosition, WallTime)> {
+        let &RecordSlice { ref batch, range, span } = self.page.slices.first()?;
+        Some((SpanPosition { range, span, next: batch.first }, batch.append_time))
     }
 
     /// Returns the response and the final positions, or `None` if there are too many positions for a cursor.
@@ -117,6 +124,7 @@ impl CursorRead {
         let cursor = Cursor { topic, member, positions, reset_epoch };
         let fetched = Fetched {
             topic: name,
+            topic_id: Some(topic),
             count: page.count,
             slices: page.slices,
             cursor: cursor.encode(),

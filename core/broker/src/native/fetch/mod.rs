@@ -197,7 +197,7 @@ impl Fetches {
         if self.is_revoked(id) {
             return ctx.reply(id, Err(Reason::PermissionDenied));
         }
-        if let Some(error) = read.failed().filter(|_| read.is_empty()) {
+        if let Some(error) = read.error_if_empty().filter(|_| read.is_empty()) {
             return ctx.reply(id, Err(error));
         }
         // The end of a deleted topic must not pass for the end of its successor.

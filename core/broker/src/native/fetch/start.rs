@@ -206,6 +206,7 @@ impl Fetches {
         let memory = Charge::default();
         let fetched = Fetched {
             topic,
+            topic_id: None,
             count: 0,
             slices: Vec::new(),
             cursor,

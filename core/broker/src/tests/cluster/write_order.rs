@@ -82,13 +82,13 @@ impl Sender {
 fn refused_sub_batch_fails_if_a_later_one_may_be_stored() {
     let unknown = [UnknownOutcome::Timeout, UnknownOutcome::Storage].map(Outcome::Unknown);
     for (outcome, is_refusal_late) in
-        [STORED, unknown[0], unknown[1]].into_iter().flat_map(|it| [(it, false), (it, true)])
+        [STORED].into_iter().chain(unknown).flat_map(|it| [(it.clone(), false), (it, true)])
     {
         let (mut sender, request, first) = Sender::pipelining();
         sender.produce("b");
         let mut responses = [(first, REFUSED), (sender.expect_rpc(&["b"]), outcome)];
         responses.rotate_left(usize::from(is_refusal_late));
-        responses.into_iter().for_each(|(rpc, outcome)| sender.respond(rpc, &[outcome]));
+        responses.iter().for_each(|(rpc, outcome)| sender.respond(*rpc, std::slice::from_ref(outcome)));
         assert_eq!(sender.broker().reply(request), Some(failed(Reason::Unavailable)), "{responses:?}");
         assert_eq!(sender.take_rpcs(), [], "{responses:?}");
     }

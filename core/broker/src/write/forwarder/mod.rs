@@ -311,16 +311,19 @@ impl Forwarders {
 
 impl Forwarder {
     /// Handles the outcome of the sub-batch at `index` in `sent`.
-    fn on_outcome(&mut self, ctx: &mut Context, admission: &mut Admission, index: usize, outcome: Outcome) {
+    fn on_outcome(&mut self, ctx: &mut Context, admission: &mut Admission, index: usize, outcome: &Outcome) {
         let sent = &mut self.sent[index];
-        let result = match outcome {
-            Outcome::Stored { count } | Outcome::StoredAt { count, .. }
+        let result = match *outcome {
+            Outcome::Stored { count }
+            | Outcome::StoredAt { count, .. }
+            | Outcome::StoredInParts { count, .. }
                 if count != sent.queued.request.records.count =>
             {
                 Err(Error::Storage)
             }
             Outcome::Stored { count } => Ok(Appended { count, batches: Vec::new() }),
             Outcome::StoredAt { count, batch } => Ok(Appended { count, batches: vec![batch] }),
+            Outcome::StoredInParts { count, ref batches } => Ok(Appended { count, batches: batches.clone() }),
             Outcome::Unknown(UnknownOutcome::Storage) => Err(Error::Storage),
             Outcome::Unknown(UnknownOutcome::Timeout) => Err(Error::Timeout),
             Outcome::NotStored(refusal) => Err(match refusal {
@@ -486,8 +489,8 @@ impl Forwarders {
         let mut outcomes = outcomes.into_iter();
         while let Some(index) = self.complete_next(id, rpc) {
             let outcome = outcomes.next().unwrap_or(Outcome::Unknown(UnknownOutcome::Timeout));
-            self.learn_from(ctx, id, outcome);
-            self.range_mut(id).on_outcome(ctx, admission, index, outcome);
+            self.learn_from(ctx, id, &outcome);
+            self.range_mut(id).on_outcome(ctx, admission, index, &outcome);
         }
         self.range_mut(id).requeue_refused(ctx.rt.now.plus(RETRY_INTERVAL));
         if self.prune(id) {
@@ -497,8 +500,8 @@ impl Forwarders {
     }
 
     /// Notes what a refusal reveals about the local clock or about the target.
-    fn learn_from(&mut self, ctx: &mut Context, id: RangeId, outcome: Outcome) {
-        match outcome {
+    fn learn_from(&mut self, ctx: &mut Context, id: RangeId, outcome: &Outcome) {
+        match *outcome {
             Outcome::NotStored(Refusal::ClockAhead { now_ms }) => {
                 self.record_clock_skew(ctx.rt.now, ctx.rt.wall.0.saturating_sub(now_ms));
             }

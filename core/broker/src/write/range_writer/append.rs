@@ -107,6 +107,7 @@ impl RangeWriter {
         ctx.rt.trace(|| TraceEvent::Appended { requester, range: self.id, records: count, bytes });
         let first_sent_at = sequence.map(|sequence| sequence.first_sent_at).unwrap_or_default();
         self.appended_at = self.appended_at.max(ctx.rt.wall).max(first_sent_at);
+        let parts = if rest.is_some() { self.producers.batches_of(&records, None) } else { Vec::new() };
         let written = rest.unwrap_or_else(|| records.clone());
         let len = written.records.len();
         self.meter.record_append(written.count, len);
@@ -131,7 +132,8 @@ impl RangeWriter {
         open.bytes += header.frame_len();
         let batch =
             StoredBatch { range: self.id.seq, base: from, count: written.count, time: self.appended_at };
-        let append = InFlightAppend { requester, count, bytes, batch, at, records, duplicates: Vec::new() };
+        let append =
+            InFlightAppend { requester, count, bytes, batch, parts, at, records, duplicates: Vec::new() };
         open.in_flight.push_back(append);
         if let Some(sequence) = &sequence {
             self.producers.on_append((sequence, &written, requester), segment, batch, open.committed_end);

@@ -123,10 +123,10 @@ struct Env<'a> {
 }
 
 impl Env<'_> {
-    /// Completes a sub-batch that was not appended. A duplicate succeeds, with its original if that is known.
-    fn complete(&mut self, request: &PendingAppend, result: Result<Option<StoredBatch>, Error>) {
+    /// Completes a sub-batch that was not appended. A duplicate succeeds, with the batches of its original.
+    fn complete(&mut self, request: &PendingAppend, result: Result<Vec<StoredBatch>, Error>) {
         let count = request.records.count;
-        let result = result.map(|original| Appended { count, batches: Vec::from_iter(original) });
+        let result = result.map(|batches| Appended { count, batches });
         self.shared.results.push((request.requester, request.bytes(), result));
     }
 
@@ -136,12 +136,13 @@ impl Env<'_> {
         self.ctx.rt.trace(|| TraceEvent::Committed { requester, range, error: result.err() });
         self.shared.quorums.reached += u64::from(result.is_ok());
         self.shared.quorums.missed += u64::from(result == Err(Error::NoQuorum));
+        let batches = || append.parts.iter().copied().chain([batch]).collect();
         self.shared.results.push((
             requester,
             append.bytes,
-            result.map(|()| Appended { count, batches: vec![batch] }),
+            result.map(|()| Appended { count, batches: batches() }),
         ));
-        append.duplicates.iter().for_each(|duplicate| self.complete(duplicate, result.map(|()| Some(batch))));
+        append.duplicates.iter().for_each(|duplicate| self.complete(duplicate, result.map(|()| batches())));
     }
 
     fn follow_up(&mut self, id: RangeId, follow_up: FollowUp) {

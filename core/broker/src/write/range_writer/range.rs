@@ -103,6 +103,8 @@ pub(crate) struct InFlightAppend {
     pub(crate) bytes: usize,
     /// Has fewer than `count` records if an ancestor stores the others.
     pub(crate) batch: StoredBatch,
+    /// Where ancestors store those others.
+    pub(crate) parts: Vec<StoredBatch>,
     /// When the offsets were assigned.
     pub(crate) at: Instant,
     /// Kept to retry the append if the segment is sealed without it.

@@ -129,6 +129,7 @@ impl Fixture {
             count,
             sequence: None,
             partitioned: None,
+            wants_ids: false,
         });
         let session = self.broker.session("admin");
         assert!(matches!(self.broker.ask(|id| Event::Request { id, session, request }), Reply::Ok(_)));

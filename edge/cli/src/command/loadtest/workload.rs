@@ -139,7 +139,7 @@ impl Workload {
 
     /// Updates the ledger or cursor, and returns the response's record count and value bytes.
     fn on_success(&mut self, ticket: Ticket, payload: Payload) -> Result<(u64, u64), Error> {
-        if let Payload::Stored(count) = payload {
+        if let Some(count) = payload.stored_count() {
             self.ledger.acknowledge(ticket.first, count);
             return Ok((u64::from(count), u64::from(count) * self.run.args.record_size as u64));
         }

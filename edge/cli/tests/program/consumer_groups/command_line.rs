@@ -12,7 +12,7 @@ use crate::process::{Fixture, wait_for, wait_until};
 
 const MEMBER: &str = "consume t --group g --follow";
 
-fn command(fixture: &Fixture, port: u16, line: &str) -> Command {
+pub(super) fn command(fixture: &Fixture, port: u16, line: &str) -> Command {
     let mut command = fixture.command(&line.split(' ').collect::<Vec<_>>());
     command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", port.to_string());
     command.env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123");

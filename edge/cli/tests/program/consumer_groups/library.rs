@@ -13,12 +13,12 @@ use crate::process::{DEADLINE, Fixture, wait_for};
 
 impl Topic {
     #[track_caller]
-    fn run<T>(&self, future: impl Future<Output = T>) -> T {
+    pub(super) fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let _context = self.runtime.enter();
         self.runtime.block_on(tokio::time::timeout(2 * DEADLINE, future)).unwrap()
     }
 
-    fn member(&self) -> StreamConsumerBuilder {
+    pub(super) fn member(&self) -> StreamConsumerBuilder {
         self.client.stream_consumer("t").group("g")
     }
 
@@ -30,7 +30,7 @@ impl Topic {
 
     /// Skips events up to one of this kind, or up to the error.
     #[track_caller]
-    fn until(&self, consumer: &mut StreamConsumer, kind: &str) -> Result<Event, Error> {
+    pub(super) fn until(&self, consumer: &mut StreamConsumer, kind: &str) -> Result<Event, Error> {
         loop {
             let event = self.run(consumer.next()).unwrap()?;
             if event.kind() == kind {
@@ -46,7 +46,7 @@ impl Topic {
     }
 
     #[track_caller]
-    fn read_to_end(&self, builder: StreamConsumerBuilder) -> Vec<u32> {
+    pub(super) fn read_to_end(&self, builder: StreamConsumerBuilder) -> Vec<u32> {
         let mut consumer = self.run(builder.follow(false).open()).unwrap();
         let events: Vec<Event> = self.run((&mut consumer).try_collect()).unwrap();
         self.run(consumer.close()).unwrap();

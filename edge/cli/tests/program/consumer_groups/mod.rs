@@ -2,6 +2,7 @@
 
 mod command_line;
 mod library;
+mod record_ids;
 mod relay;
 
 use std::ops::Range;

@@ -100,7 +100,7 @@ mod tests {
             Record { key, value, timestamp: 0, headers: Vec::new() }.encode(&mut bytes);
         }
         let count = u32::try_from(records.len()).unwrap();
-        Page { count, records: vec![bytes.freeze()], next_cursor: bytes::Bytes::new(), lost: 0 }
+        Page { count, records: vec![bytes.freeze()], ..Page::default() }
     }
 
     #[test]

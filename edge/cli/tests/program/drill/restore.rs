@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use super::load::{Load, read_to_end};
 use super::{DrillConfig, log, pause_for};
 use crate::backup::{command, json, ok};
+use crate::process::consume::without_ids;
 use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
 use crate::process::{Broker, Fixture, ports, wait_for};
 
@@ -74,7 +75,10 @@ fn cluster(minio: &Minio, size: usize) -> (Vec<Node>, Vec<Broker>) {
 }
 
 fn values(node: &Node, arguments: &str) -> Vec<String> {
-    ok(&node.fixture, &format!("consume {arguments} --json")).lines().map(str::to_owned).collect()
+    without_ids(&ok(&node.fixture, &format!("consume {arguments} --json")))
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 pub(crate) fn run(config: DrillConfig) {

@@ -43,7 +43,7 @@ class Scenarios {
                 {"key":"%s","value":"","timestamp":%d,"headers":[["malachi-tombstone",""]]}
                 """.formatted(codec, time, codec, time + 1);
         }
-        equal(malachi("consume records --json", ""), json);
+        equal(malachi("consume records --json", "").replaceAll("\"id\":\"\\w+\",", ""), json);
         malachi("produce records --format json -z zstd", json);
         written.addAll(List.copyOf(written));
 

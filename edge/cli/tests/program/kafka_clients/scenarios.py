@@ -99,9 +99,11 @@ def records():
         equal(json.loads(statistics[-1])["tx_bytes"] < len(COMPRESSIBLE), codec != "none")
     equal(offsets, list(range(9, 24)))
 
-    equal(
-        [json.loads(it) for it in malachi("consume t --json").splitlines()], [native(*it) for it in written]
-    )
+    printed = [json.loads(it) for it in malachi("consume t --json").splitlines()]
+    ids = [it.pop("id") for it in printed]
+    equal(printed, [native(*it) for it in written])
+    for record_id, record in zip(ids, printed, strict=True):
+        equal(json.loads(malachi(f"consume t --json --id {record_id}")), {"id": record_id, **record})
     group = Group("g", {"check.crcs": True})
     consumer = group.join()
     poll_until([group], lambda it: len(it.read) >= len(written))

@@ -25,3 +25,10 @@ pub(crate) async fn read_all(client: &Client, topic: &str) -> Vec<Record> {
     }
     all
 }
+
+/// The output of `consume --json` without the record ids, which differ between topics.
+pub(crate) fn without_ids(lines: &str) -> String {
+    let strip =
+        |line: &str| format!("{{{}\n", line.strip_prefix(r#"{"id":"#).unwrap().split_once(',').unwrap().1);
+    lines.lines().map(strip).collect()
+}

@@ -1,17 +1,19 @@
-//! Tracks a member's cursors from the moment the application receives them until they are committed.
+//! Tracks a member's checkpoints from the moment the application receives them until they are committed.
 //!
 //! A cursor covers only the ranges of its assignment, so it replaces an earlier one only within the same
 //! assignment. Otherwise the last records of a revoked range would never be committed.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use bytes::Bytes;
-
+use super::checkpoint::{Checkpoint, Origin};
 use crate::Error;
-use crate::event::Origin;
 
 /// Assignments with an uncommitted cursor. Forgetting the oldest one can only repeat records.
 const ASSIGNMENTS_MAX: usize = 256;
+/// How many of the latest pages can be searched for a record id: at least, and at most while uncommitted.
+const PAGES_MIN: usize = 16;
+const PAGES_MAX: usize = 4096;
 
 /// A caller that waits for a commit.
 pub trait Waiter: Send + std::fmt::Debug {
@@ -20,45 +22,71 @@ pub trait Waiter: Send + std::fmt::Debug {
     fn is_cancelled(&self) -> bool;
 }
 
-/// The position after one page.
-#[derive(Clone, Debug)]
-pub(crate) struct Checkpoint {
-    pub(super) origin: Origin,
-    pub(crate) cursor: Bytes,
-}
-
-/// All numbers are page numbers, and 0 precedes the first page.
+/// All numbers are those of checkpoints, and 0 precedes the first.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
     /// Received by the application, and not yet processed.
     returned: VecDeque<Checkpoint>,
     /// Processed, and not yet committed.
     due: VecDeque<Checkpoint>,
+    pages: VecDeque<Arc<Origin>>,
     last_returned: u64,
+    /// The application has asked for what follows this one, or has had it committed.
+    last_finished: u64,
     last_committed: u64,
-    /// Pages up to this one can no longer be committed.
+    /// Checkpoints up to this one can no longer be committed.
     last_abandoned: u64,
     waiters: Vec<(u64, Box<dyn Waiter>)>,
 }
 
 impl Commits {
     pub(super) fn on_returned(&mut self, checkpoint: Checkpoint) {
-        self.last_returned = checkpoint.origin.number;
+        if self.pages.back().is_none_or(|last| !Arc::ptr_eq(last, &checkpoint.origin)) {
+            self.pages.push_back(Arc::clone(&checkpoint.origin));
+            while self.pages.len() > PAGES_MAX
+                || self.pages.get(PAGES_MIN).is_some_and(|page| page.number <= self.last_committed)
+            {
+                self.pages.pop_front();
+            }
+        }
+        self.last_returned = checkpoint.number();
         append(&mut self.returned, checkpoint);
     }
 
-    /// Marks the pages up to `last` as processed, or all if it is `None`.
+    /// The place after the returned record with this id. The latest, if it was delivered again.
+    pub(super) fn find(&self, id: &str) -> Option<Checkpoint> {
+        let mut found = self.pages.iter().rev().filter_map(|page| Checkpoint::after(page, id));
+        found.find(|checkpoint| checkpoint.number() <= self.last_returned)
+    }
+
+    /// The last checkpoint that was returned, unless it was abandoned.
+    pub(super) fn latest(&self) -> Option<Checkpoint> {
+        let origin = Arc::clone(self.pages.back().filter(|_| self.last_returned > self.last_abandoned)?);
+        Some(Checkpoint { done: u32::try_from(self.last_returned - origin.number).ok()?, origin })
+    }
+
+    pub(super) fn on_next(&mut self) {
+        self.last_finished = self.last_returned;
+    }
+
+    /// The last checkpoint that was returned, and the last that was finished.
+    pub(super) fn progress(&self) -> (u64, u64) {
+        (self.last_returned, self.last_finished)
+    }
+
+    /// Marks everything up to `last` as processed, or all if it is `None`.
     pub(super) fn mark(&mut self, last: Option<Checkpoint>) {
-        let number = last.as_ref().map_or(self.last_returned, |last| last.origin.number);
-        let count = self.returned.partition_point(|returned| returned.origin.number <= number);
+        let number = last.as_ref().map_or(self.last_returned, Checkpoint::number);
+        self.last_finished = self.last_finished.max(number);
+        let count = self.returned.partition_point(|returned| returned.number() <= number);
         for checkpoint in self.returned.drain(..count).chain(last) {
             append(&mut self.due, checkpoint);
         }
     }
 
-    /// Like `mark`, and tells `waiter` the outcome. That is `failure` if the pages were abandoned.
+    /// Like `mark`, and tells `waiter` the outcome. That is `failure` if `last` was abandoned.
     pub(super) fn request(&mut self, last: Option<Checkpoint>, waiter: Box<dyn Waiter>, failure: Error) {
-        let number = last.as_ref().map_or(self.last_returned, |last| last.origin.number);
+        let number = last.as_ref().map_or(self.last_returned, Checkpoint::number);
         if number <= self.last_abandoned && number != self.last_committed {
             waiter.complete(Err(failure));
         } else if number <= self.last_committed {
@@ -75,18 +103,18 @@ impl Commits {
     }
 
     pub(super) fn is_awaited(&self) -> bool {
-        !self.waiters.is_empty()
+        self.waiters.iter().any(|(_, waiter)| !waiter.is_cancelled())
     }
 
     pub(super) fn on_committed(&mut self, number: u64) {
         self.last_committed = number;
-        self.due.retain(|due| due.origin.number > number);
+        self.due.retain(|due| due.number() > number);
         for (_, waiter) in self.waiters.extract_if(.., |(awaited, _)| *awaited <= number) {
             waiter.complete(Ok(()));
         }
     }
 
-    /// Gives up on all returned pages. Committing them later could undo a reset or another member's progress.
+    /// Gives up on all returned records. Committing them later could undo a reset or another member's progress.
     pub(super) fn abandon(&mut self, error: &Error) {
         self.last_abandoned = self.last_returned;
         self.returned.clear();
@@ -97,7 +125,7 @@ impl Commits {
 
 fn append(list: &mut VecDeque<Checkpoint>, checkpoint: Checkpoint) {
     match list.back_mut() {
-        Some(last) if last.origin.number >= checkpoint.origin.number => {}
+        Some(last) if last.number() >= checkpoint.number() => {}
         Some(last) if last.origin.assignment == checkpoint.origin.assignment => *last = checkpoint,
         Some(_) | None => list.push_back(checkpoint),
     }

@@ -4,21 +4,27 @@
 //! - A cursor can be committed only after the application has received everything before it, losses included.
 //! - Records that a member has buffered are discarded when it loses its assignment or its group is reset.
 
+mod backlog;
+mod checkpoint;
 mod commits;
 mod window;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 
+use bytes::Bytes;
 use wire::response::{Assignment, Notices};
 use wire::{Page, Payload, Reason};
 
+pub use self::backlog::Backlog;
+pub(crate) use self::checkpoint::Checkpoint;
+use self::checkpoint::Origin;
+use self::commits::Commits;
 pub use self::commits::Waiter;
-use self::commits::{Checkpoint, Commits};
 use self::window::{Window, at_most};
 use super::{CommitMode, Config};
-use crate::event::Origin;
 use crate::link::unexpected_payload;
 use crate::{Error, Event, Loss, LossCause, Records, batch_codec};
 
@@ -49,15 +55,15 @@ pub(super) struct Ack {
 
 pub struct Inbox {
     pub(super) config: Config,
-    /// The last event of each page has the page's checkpoint.
+    /// A page's last loss has the checkpoint before the page's records.
     queue: VecDeque<(Event, Option<Checkpoint>)>,
     waker: Option<Waker>,
-    /// Records in `queue`.
+    /// Records of the pages in `queue`. Here and in `remaining`, a page counts in full until it leaves.
     buffered: u32,
     /// Records that the application has yet to receive before its limit.
     remaining: u64,
-    /// The origin of the newest page.
-    origin: Origin,
+    /// The newest page.
+    latest: Arc<Origin>,
     /// The last assignment that was reported.
     assignment: Option<Assignment>,
     window: Window,
@@ -76,7 +82,11 @@ impl Inbox {
             waker: None,
             buffered: 0,
             remaining: config.limit,
-            origin: Origin { consumer: CONSUMERS.fetch_add(1, Ordering::Relaxed), ..Origin::default() },
+            latest: Arc::new(Origin {
+                topic: config.topic.as_str().into(),
+                consumer: CONSUMERS.fetch_add(1, Ordering::Relaxed),
+                ..Origin::default()
+            }),
             assignment: None,
             window: Window::default(),
             commits: Commits::default(),
@@ -88,6 +98,7 @@ impl Inbox {
 
     /// Call when the application asks for the next event, which may be of another topic.
     pub fn on_next(&mut self) {
+        self.commits.on_next();
         if self.config.commit_mode == CommitMode::Auto {
             self.commits.mark(None);
         }
@@ -98,15 +109,32 @@ impl Inbox {
         self.has_ended = true;
     }
 
-    pub fn is_source_of(&self, records: &Records) -> bool {
-        records.origin.consumer == self.origin.consumer
+    pub(crate) fn is_source_of(&self, checkpoint: &Checkpoint) -> bool {
+        checkpoint.origin.consumer == self.latest.consumer
+    }
+
+    /// The place after the record with this id, if it was returned and is recent or uncommitted.
+    pub(crate) fn find(&self, id: &str) -> Option<Checkpoint> {
+        self.commits.find(id)
     }
 
     pub fn poll(&mut self, waker: &Waker) -> Poll<Option<Result<Event, Error>>> {
+        self.poll_up_to(waker, u32::MAX)
+    }
+
+    /// Returns at most `max` records, which is at least 1. The rest of their page stays buffered.
+    pub fn poll_up_to(&mut self, waker: &Waker, max: u32) -> Poll<Option<Result<Event, Error>>> {
         self.on_next();
         if self.is_finished() {
             self.has_ended = true;
             return Poll::Ready(None);
+        }
+        if let Some((Event::Records(records), _)) = self.queue.front_mut()
+            && records.page.count > max
+        {
+            let records = records.split_to(max);
+            self.commits.on_returned(records.end.clone());
+            return Poll::Ready(Some(Ok(Event::Records(records))));
         }
         let error = match self.queue.pop_front() {
             Some((Event::Lost(loss), _)) if self.config.fail_on_loss => Some(Error::RecordsLost(loss)),
@@ -114,10 +142,10 @@ impl Inbox {
                 Some(Error::Refused(Reason::NoSuchTopic))
             }
             Some((Event::CaughtUp, _)) if !self.config.follow => None,
-            Some((event, checkpoint)) => {
-                if let Event::Records(records) = &event {
-                    self.remaining -= u64::from(records.page.count);
-                    self.release(&records.page);
+            Some((event, mut checkpoint)) => {
+                if let Event::Records(Records { end, .. }) = &event {
+                    self.release(&end.origin, end.done);
+                    checkpoint = Some(end.clone());
                 }
                 if let Some(checkpoint) = checkpoint {
                     self.commits.on_returned(checkpoint);
@@ -135,20 +163,32 @@ impl Inbox {
         Poll::Ready(error.map(Err))
     }
 
+    /// Commits the records up to `last`, or all that were returned.
     pub fn request_commit(&mut self, last: Option<&Records>, waiter: Box<dyn Waiter>) {
-        if last.is_some_and(|last| !self.is_source_of(last)) {
+        self.request_commit_at(last.map(|last| last.end.clone()), waiter);
+    }
+
+    pub(crate) fn request_commit_at(&mut self, last: Option<Checkpoint>, waiter: Box<dyn Waiter>) {
+        if last.as_ref().is_some_and(|last| !self.is_source_of(last)) {
             return waiter.complete(Err(Error::InvalidUsage("the records came from another consumer")));
         }
         if let Some(error) = &self.failure {
             self.commits.abandon(error);
         }
-        let last = last.map(|last| Checkpoint { origin: last.origin, cursor: last.cursor().clone() });
         self.commits.request(last, waiter, self.failure.clone().unwrap_or(Error::AssignmentLost));
     }
 
-    fn release(&mut self, page: &Page) {
+    /// Accounts for a page that has left the queue, after the application has received `returned` of its records.
+    fn release(&mut self, page: &Origin, returned: u32) {
+        self.remaining -= u64::from(returned);
         self.buffered -= page.count;
-        self.window.release(page.count, page.records_len(), self.remaining);
+        self.window.release(page.count, page.bytes, self.remaining);
+    }
+
+    /// Everything that the task must react to while the application works through a page. Waking the task for
+    /// each record would cost more than the record.
+    pub(crate) fn agenda(&self) -> impl PartialEq + use<> {
+        (self.queue.len(), self.has_commit(), self.is_ack_urgent(), self.fetch_size(), self.is_finished())
     }
 }
 
@@ -166,7 +206,10 @@ impl Inbox {
 
     /// How many records a consumer without a group should fetch now, if any.
     pub(crate) fn fetch_size(&self) -> Option<u32> {
-        (self.queue.is_empty() && !self.is_finished()).then(|| at_most(self.config.max, self.remaining))
+        let is_begun =
+            |(event, _): &(Event, _)| matches!(event, Event::Records(it) if it.page.count < it.end.done);
+        let size = at_most(self.config.max, self.remaining.saturating_sub(self.buffered.into()));
+        (self.queue.iter().all(is_begun) && !self.has_ended && size > 0).then_some(size)
     }
 
     /// Starts the accounting for a new stream, and returns its initial credit.
@@ -182,34 +225,45 @@ impl Inbox {
             self.assignment = None;
             self.report(Event::GroupReset);
         }
+        let is_reassigned = notices.assignment.is_some();
         if let Some(assignment) = notices.assignment {
-            self.origin.assignment += 1;
             // An empty assignment is not news while the real one is about to follow.
             if !assignment.ranges.is_empty() || assignment.pending == 0 {
                 self.report_assignment(assignment);
             }
         }
-        let allowed = if self.config.group.is_some() { self.window.size() } else { self.config.max };
+        let allowed =
+            if self.config.group.is_some() { self.window.size() } else { self.buffered + self.config.max };
         if self.buffered.saturating_add(page.count) > at_most(allowed, self.remaining) {
             return Err(Error::Protocol("more records than requested".to_owned()));
         }
         self.buffered += page.count;
-        self.origin.number += 1;
-        let mut checkpoint = Some(Checkpoint { origin: self.origin, cursor: page.next_cursor.clone() });
+        let latest = &self.latest;
+        self.latest = Arc::new(Origin {
+            topic: Arc::clone(&latest.topic),
+            consumer: latest.consumer,
+            assignment: latest.assignment + u64::from(is_reassigned),
+            number: latest.number + u64::from(latest.count) + 1,
+            count: page.count,
+            bytes: page.records_len(),
+            runs: page.runs.clone(),
+            cursor: Bytes::copy_from_slice(&page.next_cursor),
+            previous: if is_reassigned || notices.reset { Bytes::new() } else { latest.cursor.clone() },
+        });
+        let mut checkpoint = Some(Checkpoint { origin: Arc::clone(&self.latest), done: 0 });
         let losses = [(LossCause::Retention, notices.expired), (LossCause::Damage, page.lost)]
             .into_iter()
             .filter(|(_, count)| *count > 0)
             .map(|(cause, count)| {
                 Event::Lost(Loss { cause, count: (count != Page::LOST_UNKNOWN).then_some(count) })
             });
-        let records = (page.count > 0).then(|| Records {
-            topic: self.config.topic.as_str().into(),
-            page,
-            origin: self.origin,
-        });
-        let mut events = losses.chain(records.map(Event::Records)).peekable();
+        let mut events = losses.peekable();
         while let Some(event) = events.next() {
             self.push(event, checkpoint.take_if(|_| events.peek().is_none()));
+        }
+        if page.count > 0 {
+            let end = Checkpoint { origin: Arc::clone(&self.latest), done: page.count };
+            self.push(Event::Records(Records { page, end }), None);
         }
         if notices.at_end {
             self.report(Event::CaughtUp);
@@ -268,13 +322,7 @@ impl Inbox {
     /// Forgets everything that was read and not committed.
     fn discard(&mut self) {
         self.commits.abandon(&Error::AssignmentLost);
-        for (event, _) in std::mem::take(&mut self.queue) {
-            if let Event::Records(records) = &event {
-                self.release(&records.page);
-            } else if !is_positional(&event) {
-                self.queue.push_back((event, None));
-            }
-        }
+        self.drop_buffered();
     }
 
     fn wake(&mut self) {
@@ -301,7 +349,7 @@ impl Inbox {
     pub(super) fn on_acked(&mut self, ack: &Ack) {
         self.window.on_acked(ack.credit);
         if let Some(checkpoint) = &ack.checkpoint {
-            self.commits.on_committed(checkpoint.origin.number);
+            self.commits.on_committed(checkpoint.number());
         }
     }
 }

@@ -5,6 +5,8 @@ use tokio::sync::oneshot;
 
 use super::*;
 
+mod records;
+
 fn member(change: impl FnOnce(&mut Config)) -> Inbox {
     let mut config = Config { group: Some("g".into()), window: Some(10), ..Config::new("t") };
     change(&mut config);
@@ -47,7 +49,7 @@ fn committed(inbox: &mut Inbox) -> Vec<Bytes> {
     let next = || {
         let ack = inbox.next_ack(true);
         inbox.on_acked(&ack);
-        Some(ack.checkpoint?.cursor)
+        ack.checkpoint?.cursor()
     };
     std::iter::from_fn(next).collect()
 }

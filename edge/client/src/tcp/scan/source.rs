@@ -10,7 +10,7 @@ use types::record::RecordScanner;
 use types::{Offset, TopicId, limits};
 use wire::request::Fetch;
 use wire::scan::{FetchSpan, Layout};
-use wire::{Page, Payload, Reason, Request, Str};
+use wire::{Page, Payload, Reason, Request, Str, response};
 
 use super::Selection;
 use crate::backoff::{Backoff, Causes};
@@ -30,12 +30,20 @@ pub(super) struct Run {
     pub(super) index: u32,
     pub(super) count: u32,
     records: Bytes,
+    /// `None` from a broker of release 0.2.0.
+    stored: Option<response::Run>,
 }
 
 impl Run {
     pub(super) fn append_to(self, page: &mut Page) {
         page.count += self.count;
         page.records.push(self.records);
+        // With ids for only some records, none could be matched.
+        let has_all = self.stored.is_some() && (page.count == self.count || !page.runs.is_empty());
+        match self.stored.filter(|_| has_all) {
+            Some(stored) => stored.append_to(&mut page.runs),
+            None => page.runs.clear(),
+        }
     }
 }
 
@@ -197,15 +205,27 @@ impl Source {
         let page = batch_codec::decompress(page, self.client.options().frame_bytes_max)?;
         let period = self.selection.since_ms.unwrap_or(0)..self.selection.until_ms.unwrap_or(u64::MAX);
         let (mut runs, mut index) = (VecDeque::new(), 0);
+        let mut places = VecDeque::from(page.runs.clone());
         for ((append_time, count), records) in appends.into_iter().zip(&page.records) {
+            let stored = places.front_mut().map(|run| run.split_to(count)).filter(|run| run.count == count);
+            if places.front().is_some_and(|run| run.count == 0) {
+                places.pop_front();
+            }
             match &self.selection.key {
                 _ if !period.contains(&append_time) => {}
-                None => runs.push_back(Run { append_time, index, count, records: records.clone() }),
+                None => runs.push_back(Run { append_time, index, count, records: records.clone(), stored }),
                 Some(key) => {
                     // The records were validated when they were decoded or decompressed.
-                    let spans = (index..).zip(RecordScanner::new(records).flatten());
-                    runs.extend(spans.filter(|(_, span)| span.key == Some(&key[..])).map(|(index, span)| {
-                        Run { append_time, index, count: 1, records: records.slice(span.start..span.end) }
+                    let spans = (0..).zip(RecordScanner::new(records).flatten());
+                    runs.extend(spans.filter(|(_, span)| span.key == Some(&key[..])).map(|(at, span)| {
+                        let stored = stored.map(|run| response::Run { first: run.id(at), count: 1, ..run });
+                        Run {
+                            append_time,
+                            index: index + at,
+                            count: 1,
+                            records: records.slice(span.start..span.end),
+                            stored,
+                        }
                     }));
                 }
             }

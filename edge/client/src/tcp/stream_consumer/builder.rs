@@ -35,6 +35,8 @@ pub enum Start {
     Time(u64),
     /// At a cursor that a consumer without a group saved.
     Cursor(Bytes),
+    /// At the record with this id. See [`Client::seek_record`] for the other ranges.
+    Record(String),
 }
 
 /// Configures a [`StreamConsumer`]. Created by [`Client::stream_consumer`].
@@ -167,10 +169,10 @@ impl StreamConsumerBuilder {
             ));
         }
         if !topics.is_single() {
-            if self.selection.is_some() || matches!(self.start, Start::Cursor(_)) {
-                return Err(Error::InvalidUsage("a selection or a cursor needs a single topic"));
+            if self.selection.is_some() || matches!(self.start, Start::Cursor(_) | Start::Record(_)) {
+                return Err(Error::InvalidUsage("a selection, a cursor or a record id needs a single topic"));
             }
-            // The topics share the limit, and part of an event could not be committed.
+            // The topics share the limit, and a broker of release 0.2.0 cannot commit part of a page.
             self.config.max = if self.config.limit < u64::MAX { 1 } else { self.config.max };
         }
         // A scanner follows by itself.
@@ -198,7 +200,7 @@ impl StreamConsumerBuilder {
         }
         let last = readers.len().checked_sub(1).ok_or(Error::Refused(Reason::NoSuchTopic))?;
         let (latest, remaining) = ((last, self.config.topic.into()), self.config.limit);
-        Ok(StreamConsumer { topics, spawner, readers, listings, latest, remaining })
+        Ok(StreamConsumer { topics, spawner, readers, listings, latest, remaining, denied: BTreeSet::new() })
     }
 
     async fn scan(&self, selection: Selection, spawner: &Spawner) -> Result<Reader, Error> {
@@ -225,6 +227,9 @@ impl StreamConsumerBuilder {
             } else {
                 match self.retry(|| self.resolve_start(topic)).await {
                     Err(Error::Refused(Reason::NoSuchTopic)) => None,
+                    // The topic's reader reports it.
+                    Err(Error::Refused(Reason::PermissionDenied)) if topics.is_optional(topic) => None,
+                    Err(Error::Refused(Reason::RecordExpired)) if self.group_exists(&names).await? => None,
                     resolved => resolved?,
                 }
             };
@@ -284,6 +289,7 @@ impl StreamConsumerBuilder {
             Start::End => self.client.seek_time(topic, u64::MAX).await?,
             Start::Time(at_ms) => self.client.seek_time(topic, *at_ms).await?,
             Start::Cursor(cursor) => cursor.clone(),
+            Start::Record(id) => self.client.seek_record(topic, id).await?,
         };
         if let Some(group) = &self.config.group {
             self.create_group_if_new(topic, group, cursor.clone()).await?;

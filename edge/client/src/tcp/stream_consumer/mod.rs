@@ -11,8 +11,9 @@ mod reader;
 mod selection;
 mod topics;
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
@@ -22,8 +23,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 pub use self::builder::{Start, StreamConsumerBuilder};
 use self::reader::{Reader, Spawner};
 use self::topics::{Listing, Topics};
-use crate::consumer::{Inbox, Waiter};
-use crate::{Error, Event, Reason, Records};
+use crate::consumer::{Checkpoint, Inbox, Waiter};
+use crate::{Consumed, Error, Event, Reason, Records};
 
 /// Reads topics as a [`Stream`](futures_core::Stream) of [`Event`]s, with at-least-once delivery. Created
 /// by [`Client::stream_consumer`](crate::Client::stream_consumer).
@@ -40,12 +41,24 @@ pub struct StreamConsumer {
     latest: (usize, Arc<str>),
     /// Records that the application has yet to receive before its limit. An error sets it to 0.
     remaining: u64,
+    /// The matches of a pattern that were reported as denied. Each listing tries them again.
+    denied: BTreeSet<Arc<str>>,
+}
+
+/// One topic's part of a commit.
+struct PendingCommit {
+    done: oneshot::Receiver<Result<(), Error>>,
+    is_optional: bool,
+    /// The reader's count of received events, if the commit covers them all.
+    covered: Option<(Arc<Shared>, u64)>,
 }
 
 struct Shared {
     inbox: Mutex<Inbox>,
     /// Wakes the task after the application has changed the inbox.
     changed: Notify,
+    /// How many of the reader's received events a `commit` has dealt with.
+    settled: AtomicU64,
 }
 
 impl Shared {
@@ -56,6 +69,17 @@ impl Shared {
     fn change(&self, change: impl FnOnce(&mut Inbox)) {
         change(&mut self.inbox());
         self.changed.notify_one();
+    }
+
+    /// Like `change`, but lets the task sleep while the application is in the middle of a page.
+    fn step<T>(&self, step: impl FnOnce(&mut Inbox) -> T) -> T {
+        let mut inbox = self.inbox();
+        let before = inbox.agenda();
+        let result = step(&mut inbox);
+        if inbox.agenda() != before {
+            self.changed.notify_one();
+        }
+        result
     }
 }
 
@@ -77,7 +101,21 @@ impl StreamConsumer {
     /// Fails with [`Error::TopicDeleted`], with [`Error::RecordsLost`] if so configured, with a refusal such
     /// as `permission_denied`, or with the last error of an outage that outlasted the reconnect timeout.
     pub async fn next(&mut self) -> Option<Result<Event, Error>> {
-        std::future::poll_fn(|context| self.poll_event(context)).await
+        self.next_up_to(u32::MAX).await
+    }
+
+    /// Like [`next`](Self::next), but returns one [`Event::Record`] at a time in place of [`Event::Records`].
+    /// Commits and hand-overs then follow each record, which suits handlers that are slow or may fail.
+    pub async fn next_record(&mut self) -> Option<Result<Event, Error>> {
+        Some(self.next_up_to(1).await?.map(|event| match event {
+            Event::Records(records) => Event::Record(records.each().next().expect("an event has records")),
+            other => other,
+        }))
+    }
+
+    /// Like [`next`](Self::next), but returns at most `max` records, and at least 1.
+    pub async fn next_up_to(&mut self, max: u32) -> Option<Result<Event, Error>> {
+        std::future::poll_fn(|context| self.poll_up_to(context, max)).await
     }
 
     /// The topic that the latest event or error is about. It is the whole list if the consumer waits for a
@@ -93,9 +131,10 @@ impl StreamConsumer {
         !self.topics.is_single()
     }
 
-    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Event, Error>>> {
+    /// [`next_up_to`](Self::next_up_to) for callers that poll.
+    pub fn poll_up_to(&mut self, context: &mut Context<'_>, max: u32) -> Poll<Option<Result<Event, Error>>> {
         if let Some(latest) = self.readers.get(self.latest.0) {
-            latest.shared.change(Inbox::on_next);
+            latest.shared.step(Inbox::on_next);
         }
         if self.remaining == 0 {
             self.end();
@@ -105,14 +144,15 @@ impl StreamConsumer {
         let mut otherwise = Poll::Ready(None);
         for step in 1..=self.readers.len() {
             let index = (self.latest.0 + step) % self.readers.len();
-            let shared = &self.readers[index].shared;
-            let Poll::Ready(item) = shared.inbox().poll(context.waker()) else {
-                otherwise = Poll::Pending;
-                continue;
-            };
-            shared.changed.notify_one();
-            if let Some(item) = item {
-                return Poll::Ready(Some(self.on_item(index, item)));
+            let polled =
+                self.readers[index].shared.step(|inbox| inbox.poll_up_to(context.waker(), max.max(1)));
+            match polled {
+                Poll::Pending => otherwise = Poll::Pending,
+                Poll::Ready(None) => {}
+                Poll::Ready(Some(item)) => {
+                    let item = self.on_item(index, item);
+                    return if item.is_some() { Poll::Ready(item) } else { self.poll_up_to(context, max) };
+                }
             }
         }
         otherwise
@@ -122,6 +162,7 @@ impl StreamConsumer {
     fn read_new_topics(&mut self, context: &mut Context<'_>) {
         let Some(listings) = &mut self.listings else { return };
         while let Poll::Ready(Some((mut topics, options))) = listings.poll_recv(context) {
+            self.denied.retain(|topic| topics.contains(&**topic));
             for reader in &self.readers {
                 topics.remove(&*reader.topic);
             }
@@ -130,17 +171,22 @@ impl StreamConsumer {
         }
     }
 
-    fn on_item(&mut self, index: usize, item: Result<Event, Error>) -> Result<Event, Error> {
-        let reader = &self.readers[index];
+    /// Returns `None` for what the application has been told already.
+    fn on_item(&mut self, index: usize, item: Result<Event, Error>) -> Option<Result<Event, Error>> {
+        let reader = &mut self.readers[index];
         self.latest = (index, Arc::clone(&reader.topic));
         let is_gone = matches!(item, Ok(Event::WaitingForTopic)) || item.as_ref().is_err_and(is_deletion);
         if is_gone && self.topics.is_optional(&reader.topic) {
             self.readers.remove(index);
-            return Ok(Event::TopicDeleted);
+            return Some(Ok(Event::TopicDeleted));
         }
-        reader
-            .needs_commit
-            .fetch_or(matches!(item, Ok(Event::Records(_) | Event::Lost(_))), Ordering::Relaxed);
+        if item.as_ref().is_err_and(is_denial) && self.topics.is_optional(&reader.topic) {
+            return self.denied.insert(self.readers.remove(index).topic).then_some(Ok(Event::TopicDenied));
+        }
+        if matches!(item, Ok(Event::Records(_) | Event::Lost(_))) {
+            reader.received += 1;
+            self.denied.remove(&reader.topic);
+        }
         match &item {
             Ok(Event::Records(records)) => {
                 self.remaining = self.remaining.saturating_sub(records.len() as u64)
@@ -148,7 +194,7 @@ impl StreamConsumer {
             Ok(_) => {}
             Err(_) => self.end(),
         }
-        item
+        Some(item)
     }
 
     fn end(&mut self) {
@@ -156,52 +202,76 @@ impl StreamConsumer {
         self.readers.iter().for_each(|reader| reader.shared.change(Inbox::end));
     }
 
-    /// Commits all records returned so far, and waits until that is durable. If the call is cancelled, the
-    /// commit goes on in the background.
+    /// Commits all records returned so far. The commit starts at once and goes on in the background; the future
+    /// only waits until it is durable, and may be dropped.
     ///
     /// After [`Error::AssignmentLost`], keep reading: the records will be delivered again. Without a group,
     /// the error is [`Error::InvalidUsage`].
-    pub async fn commit(&self) -> Result<(), Error> {
-        self.commit_up_to(None).await
+    pub fn commit(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.commit_up_to(Ok(None))
     }
 
     /// Like [`commit`](Self::commit), but only for `records` and the earlier ones of their topic.
-    pub async fn commit_through(&self, records: &Records) -> Result<(), Error> {
-        self.commit_up_to(Some(records)).await
+    pub fn commit_through(&self, records: &Records) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.commit_up_to(Ok(Some(records.end.clone())))
     }
 
-    async fn commit_up_to(&self, records: Option<&Records>) -> Result<(), Error> {
+    /// Like [`commit`](Self::commit), but only for `record` and the earlier ones of its topic.
+    pub fn commit_record(&self, record: &Consumed) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.commit_up_to(Ok(Some(record.end.clone())))
+    }
+
+    /// Like [`commit_record`](Self::commit_record), given the record's id. Fails with [`Error::InvalidUsage`]
+    /// if this consumer has not returned the record, or has committed it long ago.
+    pub fn commit_id(&self, id: &str) -> impl Future<Output = Result<(), Error>> + use<> {
+        let found = self.readers.iter().find_map(|reader| reader.shared.inbox().find(id));
+        let unknown = Error::InvalidUsage("this consumer has not recently returned a record with that id");
+        self.commit_up_to(found.map(Some).ok_or(unknown))
+    }
+
+    fn commit_up_to(
+        &self,
+        last: Result<Option<Checkpoint>, Error>,
+    ) -> impl Future<Output = Result<(), Error>> + use<> {
+        let requested = last.and_then(|last| self.request_commits(last.as_ref()));
+        async move {
+            let mut outcome = Ok(());
+            for PendingCommit { done, is_optional, covered } in requested? {
+                match done.await.unwrap_or(Err(Error::Closed)) {
+                    Err(error) if is_optional && (is_deletion(&error) || is_denial(&error)) => {}
+                    Err(Error::AssignmentLost) => outcome = Err(Error::AssignmentLost),
+                    result => result?,
+                }
+                if let Some((shared, received)) = covered {
+                    shared.settled.fetch_max(received, Ordering::Relaxed);
+                }
+            }
+            outcome
+        }
+    }
+
+    fn request_commits(&self, last: Option<&Checkpoint>) -> Result<Vec<PendingCommit>, Error> {
         if self.member().is_none() {
             return Err(Error::InvalidUsage("commit requires a consumer group"));
         }
         let mut pending = Vec::new();
-        for reader in &self.readers {
-            let is_due = match records {
-                Some(records) => reader.shared.inbox().is_source_of(records),
+        for Reader { topic, shared, received, .. } in &self.readers {
+            let is_due = match last {
+                Some(last) => shared.inbox().is_source_of(last),
                 // A quiet topic that once lost its assignment must not fail the commits of the others for ever.
-                None => self.topics.is_single() || reader.needs_commit.load(Ordering::Relaxed),
+                None => self.topics.is_single() || shared.settled.load(Ordering::Relaxed) < *received,
             };
             if is_due {
-                let (sender, committed) = oneshot::channel::<Result<(), Error>>();
-                reader.shared.change(|inbox| inbox.request_commit(records, Box::new(sender)));
-                pending.push((reader, committed));
+                let (sender, done) = oneshot::channel::<Result<(), Error>>();
+                shared.change(|inbox| inbox.request_commit_at(last.cloned(), Box::new(sender)));
+                let covered = last.is_none().then(|| (Arc::clone(shared), *received));
+                pending.push(PendingCommit { done, is_optional: self.topics.is_optional(topic), covered });
             }
         }
-        if pending.is_empty() && records.is_some_and(|records| !self.topics.is_optional(records.topic())) {
+        if pending.is_empty() && last.is_some_and(|last| !self.topics.is_optional(&last.origin.topic)) {
             return Err(Error::InvalidUsage("the records came from another consumer"));
         }
-        let mut outcome = Ok(());
-        for (reader, committed) in &mut pending {
-            match committed.await.unwrap_or(Err(Error::Closed)) {
-                Err(error) if is_deletion(&error) && self.topics.is_optional(&reader.topic) => {}
-                Err(Error::AssignmentLost) => outcome = Err(Error::AssignmentLost),
-                result => result?,
-            }
-        }
-        if records.is_none() {
-            pending.iter().for_each(|(reader, _)| reader.needs_commit.store(false, Ordering::Relaxed));
-        }
-        outcome
+        Ok(pending)
     }
 
     /// Finishes the pending commits and leaves the group, within 5 s. After an error, some of them
@@ -230,11 +300,15 @@ fn is_deletion(error: &Error) -> bool {
     matches!(error, Error::TopicDeleted | Error::Refused(Reason::NoSuchTopic))
 }
 
+fn is_denial(error: &Error) -> bool {
+    matches!(error, Error::Refused(Reason::PermissionDenied))
+}
+
 impl futures_core::Stream for StreamConsumer {
     type Item = Result<Event, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().poll_event(context)
+        self.get_mut().poll_up_to(context, u32::MAX)
     }
 }
 

@@ -1,6 +1,6 @@
 //! One background task of a stream consumer, with its inbox.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::{Error, Options, Str};
 pub(super) struct Reader {
     pub(super) topic: Arc<str>,
     pub(super) shared: Arc<Shared>,
-    /// Whether the application has received records or a loss since its last `commit`.
-    pub(super) needs_commit: AtomicBool,
+    /// How many events with records or a loss the application has received.
+    pub(super) received: u64,
     /// Dropping this tells the task to finish.
     _open: oneshot::Sender<()>,
     pub(super) task: JoinHandle<Result<(), Error>>,
@@ -63,9 +63,10 @@ impl Spawner {
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         let inbox = Inbox::new(Config { topic: topic.to_owned(), ..self.config.clone() });
-        let shared = Arc::new(Shared { inbox: Mutex::new(inbox), changed: Notify::new() });
+        let shared =
+            Arc::new(Shared { inbox: Mutex::new(inbox), changed: Notify::new(), settled: AtomicU64::new(0) });
         let (open, closed) = oneshot::channel();
         let task = self.runtime.spawn(run(Arc::clone(&shared), closed));
-        Reader { topic: topic.into(), shared, needs_commit: AtomicBool::new(false), _open: open, task }
+        Reader { topic: topic.into(), shared, received: 0, _open: open, task }
     }
 }

@@ -332,6 +332,8 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::Backup(_)
         | Request::DescribeKafkaGroup { .. }
         | Request::DescribeLayout { .. }
+        | Request::FetchRecord { .. }
+        | Request::SeekRecord { .. }
         | Request::DescribeSetup { .. }
         | Request::CreateFixedTopic { .. }
         | Request::AddPartitions { .. }

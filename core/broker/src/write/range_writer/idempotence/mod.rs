@@ -65,6 +65,12 @@ impl ProducerState {
         self.table.classify(sequence, self.recovery.unknown_until())
     }
 
+    /// The parts of a request that are in the parents of a merge, and then `last`.
+    pub(super) fn batches_of(&self, records: &Records, last: Option<StoredBatch>) -> Vec<StoredBatch> {
+        let native = records.sequence.filter(|_| records.encoding != Encoding::Kafka);
+        native.iter().flat_map(|sequence| self.table.parts_of(sequence)).chain(last).collect()
+    }
+
     /// Records a request that was appended as `batch`.
     pub(crate) fn on_append(
         &mut self,
@@ -171,7 +177,7 @@ impl RangeWriter {
             RequestStatus::New => self.append_batch(env, request, None),
             RequestStatus::Stored(original) => {
                 stats.duplicates += 1;
-                env.complete(&request, Ok(Some(original)));
+                env.complete(&request, Ok(self.producers.batches_of(&request.records, Some(original))));
             }
             RequestStatus::Appended(original) => {
                 stats.duplicates += 1;
@@ -181,7 +187,7 @@ impl RangeWriter {
                 match records_outside(&env.ctx.meta, self.id.topic, &sequence, &request.records, &spans) {
                     Some(rest) if rest.count == 0 => {
                         stats.duplicates += 1;
-                        env.complete(&request, Ok(None));
+                        env.complete(&request, Ok(self.producers.batches_of(&request.records, None)));
                     }
                     Some(rest) => {
                         probe!("write: an ancestor has part of a retried request");
@@ -246,7 +252,7 @@ impl RangeWriter {
                 } else if range == self.id {
                     self.wait_for_original(env, original, request);
                 } else {
-                    env.complete(&request, Ok(Some(original)));
+                    env.complete(&request, Ok(vec![original]));
                 }
             }
             Status::Fenced => {
@@ -269,7 +275,7 @@ impl RangeWriter {
         // The followers can commit an append before the local fsync raises the high watermark.
         let on_quorum = self.replica_set.as_ref().and_then(|set| set.primary.committed());
         if end <= open.committed_end.max(on_quorum.unwrap_or_default()) {
-            return env.complete(&request, Ok(Some(original)));
+            return env.complete(&request, Ok(self.producers.batches_of(&request.records, Some(original))));
         }
         probe!("write: a duplicate waits for its original");
         let index = open.in_flight.binary_search_by_key(&end, |append| append.batch.end());

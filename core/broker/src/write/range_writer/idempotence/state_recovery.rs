@@ -368,10 +368,11 @@ impl RangeWriter {
                 first_sent_at: header.append_time,
             };
             let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
+            let batch = StoredBatch { range: source.seq, base, count, time };
             let found = if source_span.covers(span) {
-                FoundIn::CoveringAncestor(StoredBatch { range: source.seq, base, count, time })
+                FoundIn::CoveringAncestor(batch)
             } else {
-                FoundIn::PartialAncestor(source_span)
+                FoundIn::PartialAncestor(source_span, batch)
             };
             // Evicting an entry from the future would otherwise lock out every producer.
             let is_rewound = self.producers.rewound_from > WallTime(0);

@@ -37,7 +37,7 @@ pub(crate) enum FoundIn {
     /// In an ancestor or earlier segment that covers all of this range's keys.
     CoveringAncestor(StoredBatch),
     /// In an ancestor that covers only this span.
-    PartialAncestor(KeySpan),
+    PartialAncestor(KeySpan, StoredBatch),
 }
 
 /// The recent requests of each idempotent producer.
@@ -70,8 +70,8 @@ struct Request {
     batch: Option<StoredBatch>,
     /// `batch` was read from a sealed segment, possibly of another range.
     is_recovered: bool,
-    /// The key spans whose records are stored in ancestors.
-    spans: Vec<KeySpan>,
+    /// The key spans whose records are stored in ancestors, and where.
+    spans: Vec<(KeySpan, StoredBatch)>,
 }
 
 impl ProducerEntry {
@@ -134,8 +134,17 @@ impl ProducerTable {
             Some(Request { batch: Some(batch), .. }) => RequestStatus::Appended(*batch),
             // The remaining records may be in unrecovered data, or their entry may have been evicted.
             Some(_) if if_absent == RequestStatus::Forgotten => RequestStatus::Forgotten,
-            Some(Request { spans, .. }) => RequestStatus::PartlyStored(spans.clone()),
+            Some(Request { spans, .. }) => {
+                RequestStatus::PartlyStored(spans.iter().map(|(span, _)| *span).collect())
+            }
         }
+    }
+
+    /// The batches in which the parents of a merge store parts of the request.
+    pub(crate) fn parts_of(&self, sequence: &ProducerSequence) -> Vec<StoredBatch> {
+        let entry = self.producers.get(&sequence.producer).filter(|entry| entry.epoch == sequence.epoch);
+        let request = entry.and_then(|entry| entry.requests.iter().find(|it| it.first == sequence.first));
+        request.iter().flat_map(|request| &request.spans).map(|(_, batch)| *batch).collect()
     }
 
     /// The fast path: the request is [`RequestStatus::New`], has its producer's highest sequence number, and
@@ -187,7 +196,7 @@ impl ProducerTable {
         match found {
             FoundIn::ThisRange(batch) => request.batch = Some(batch),
             FoundIn::CoveringAncestor(batch) => (request.batch, request.is_recovered) = (Some(batch), true),
-            FoundIn::PartialAncestor(span) => request.spans.push(span),
+            FoundIn::PartialAncestor(span, batch) => request.spans.push((span, batch)),
         }
         if entry.requests.len() > limits::PRODUCER_REQUESTS_MAX
             && let Some(evicted) = entry.requests.pop_front()
@@ -358,7 +367,7 @@ mod tests {
     fn ancestors_may_hold_part_of_a_request() {
         let mut table = ProducerTable::default();
         let request = sequence(1, 0, 10);
-        table.record(&request, FoundIn::PartialAncestor(span(0, 4)), WallTime(10));
+        table.record(&request, FoundIn::PartialAncestor(span(0, 4), ending_at(1)), WallTime(10));
         assert_eq!(table.classify(&request, WallTime(0)), RequestStatus::PartlyStored(vec![span(0, 4)]));
         assert_eq!(
             table.classify(&request, WallTime(10)),
@@ -383,7 +392,7 @@ mod tests {
     fn predecessor_must_be_stored_in_full_and_in_the_same_epoch() {
         let mut table = ProducerTable::default();
         let (first, next) = (sequence(1, 0, 10), ProducerSequence { after: Some(0), ..sequence(1, 1, 11) });
-        table.record(&first, FoundIn::PartialAncestor(span(0, 4)), WallTime(10));
+        table.record(&first, FoundIn::PartialAncestor(span(0, 4), ending_at(1)), WallTime(10));
         assert!(table.is_out_of_order(&next) && !table.is_next(&next, WallTime(0)));
         table.record(&first, FoundIn::ThisRange(ending_at(3)), WallTime(10));
         assert!(!table.is_out_of_order(&next) && table.is_next(&next, WallTime(0)));
