@@ -57,6 +57,8 @@ pub const SCENARIOS: &[World] = &[
     World("changing-constraints", records::constraints::run),
     World("replica-of-unknown-topic", records::scenarios::replica_of_unknown_topic),
     World("kafka-split-under-group", records::kafka::scenarios::split_under_group),
+    World("kafka-split-under-latest-group", records::kafka::scenarios::split_under_latest_group),
+    World("kafka-split-under-assigner", records::kafka::scenarios::split_under_assigner),
     World("kafka-missed-split", records::kafka::scenarios::missed_split),
     World("kafka-overtaken-batch", records::kafka::scenarios::overtaken_batch),
     World("kafka-deposed-coordinator", records::kafka::scenarios::deposed_coordinator),

@@ -437,7 +437,7 @@ impl Node {
                 Proposal::Ignore => {}
                 Proposal::Write(tag) => self.writer.on_proposal(ctx, tag, result),
                 Proposal::KafkaGroups(tag) => self.kafka_groups.on_proposal(ctx, tag, result),
-                Proposal::Trim(tag) => self.kafka.fetches.on_trimmed(ctx, tag.0, &result),
+                Proposal::Lookup(tag) => self.kafka.fetches.on_proposal(ctx, tag.0, &result),
                 Proposal::Pin(tag) => self.kafka.produces.pins.on_proposal(ctx, tag, result),
                 Proposal::Groups(tag) => self.groups.on_proposal(deps!(self, groups), tag, result),
                 Proposal::Maintenance(tag) => {

@@ -164,7 +164,7 @@ impl Admin {
                     finish(deps.ctx, id, outcome);
                 }
                 Waiter::Offsets(id, pending) => {
-                    let outcome = pending.resume(deps.ctx, tally, &mut self.logged_rewinds);
+                    let outcome = self.resume_offsets(deps.ctx, id, *pending, tally);
                     finish(deps.ctx, id, outcome);
                 }
                 Waiter::GroupTopics(search) => search.finish(deps.ctx, tally),

@@ -1,10 +1,10 @@
 //! Reads a Kafka group's offsets, which are spread over the vnodes of its topics. A census asks each of them
 //! once, so no topic is loaded. For selected partitions it also reads the group's stored row, which tells whether
-//! a topic has split under the group.
+//! a split has interrupted the group. If that may depend on another topic, a second census includes it.
 //!
 //! While a topic migrates, neither vnode accepts commits for it, so whichever has it can answer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use wire::Reason;
 use super::census::{Barriers, Findings, Question, Tally};
 use super::cluster_wide::Waiter;
 use super::kafka::native_members::Wanted;
-use super::{Admin, Deps, Outcome, ready, text};
+use super::{Admin, Deps, Outcome, PENDING, ready, text};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
 use crate::api::kafka::groups::Change;
@@ -26,17 +26,17 @@ use crate::auth;
 use crate::budget::Charge;
 use crate::context::Context;
 use crate::kafka::fetch::start_of;
-use crate::kafka_groups::{InitialPartitions, group_name, initial_partitions};
+use crate::kafka_groups::{Splits, group_name, splits_of};
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::kafka_groups::GroupTopics;
 
-/// Groups with their topics and partition counts. Monitoring tools repeat their queries.
+/// Groups with their topics and those topics' partition counts. Monitoring tools repeat their queries.
 pub(super) type LoggedRewinds = BTreeSet<(GroupName, TopicName, u32)>;
 const LOGGED_REWINDS_MAX: usize = 1024;
 
 /// Offsets are answered with one [`Row`] per topic, and groups with their names. The row of a coordinator topic
-/// has the group's [`InitialPartitions`].
+/// has the group's [`Splits`].
 #[derive(Clone, Debug, Codec)]
 #[repr(u8)]
 pub(crate) enum OffsetsQuestion {
@@ -51,12 +51,11 @@ pub(crate) enum OffsetsQuestion {
 #[derive(Default, Codec)]
 struct Row {
     committed: Offsets,
-    /// The first retained offsets of the other partitions, if the topic has ever split.
-    starts: Offsets,
+    /// The first retained offsets of the other partitions.
+    starts: BTreeMap<u32, u64>,
     /// 0 for a fixed topic.
     partition_count: u32,
-    /// In any partition.
-    has_commit: bool,
+    has_partial_commit: bool,
 }
 
 #[derive(Debug, Default)]
@@ -68,8 +67,20 @@ pub(super) struct Progress {
 /// A request that waits for its census.
 #[derive(Debug)]
 pub(super) enum Pending {
-    Fetch { session: Session, group: GroupName, so_far: Fetched, selected: usize, _slot: Charge },
+    Fetch(Fetch),
     Groups { _slot: Charge },
+}
+
+#[derive(Debug)]
+pub(super) struct Fetch {
+    session: Session,
+    group: GroupName,
+    so_far: Fetched,
+    /// `None` for all committed offsets.
+    selected: Option<Selection>,
+    /// Other topics of the group, which are only checked for a split.
+    related: BTreeSet<TopicName>,
+    _slot: Charge,
 }
 
 /// A coordinator's search for the topics of a group.
@@ -114,7 +125,7 @@ impl Admin {
         let Some(slot) = self.group_queries.account(&session.user).try_take_slot() else {
             return ctx.reply(id, Err(Reason::Overloaded));
         };
-        let (pending, question, vnodes) = match request {
+        match request {
             Request::CheckAccess(_) => return ctx.reply(id, Reply::Permitted),
             Request::NativeMembers(groups) => {
                 let wanted = groups.map_or_else(|| Wanted::Groups(led_coordinators(ctx)), Wanted::Members);
@@ -123,83 +134,120 @@ impl Admin {
             Request::Groups => {
                 let led = led_coordinators(ctx);
                 let vnodes = led.is_empty().then(Vec::new);
-                (Pending::Groups { _slot: slot }, OffsetsQuestion::Groups(session.clone(), led), vnodes)
+                let question = Question::Offsets(OffsetsQuestion::Groups(session.clone(), led));
+                let waiter = Waiter::Offsets(id, Box::new(Pending::Groups { _slot: slot }));
+                self.census.start(ctx, waiter, question, Barriers::All, vnodes);
             }
-            Request::Fetch { group, topics } => {
+            Request::Fetch { group, topics: mut selected } => {
                 let may_delete = auth::is_authorized(ctx, session, Operation::Group, group.as_bytes());
                 let mut so_far = Fetched { may_delete, ..Fetched::default() };
-                let (selected, vnodes, question) = match topics {
-                    Some(mut topics) => {
-                        so_far
-                            .hidden
-                            .extend(topics.keys().filter(|it| !is_visible(ctx, session, it)).cloned());
-                        topics.retain(|name, _| !so_far.hidden.contains(name));
-                        if !topics.is_empty() {
-                            topics.insert(group.coordinator_topic(), BTreeSet::new());
-                        }
-                        let vnodes =
-                            BTreeSet::from_iter(topics.keys().map(|name| ctx.meta.vnode_for_name(name)));
-                        (
-                            topics.len(),
-                            Some(Vec::from_iter(vnodes)),
-                            OffsetsQuestion::Selected(group.clone(), topics),
-                        )
-                    }
-                    None => (0, None, OffsetsQuestion::All(group.clone())),
-                };
-                (
-                    Pending::Fetch { session: session.clone(), group, so_far, selected, _slot: slot },
-                    question,
-                    vnodes,
-                )
+                if let Some(topics) = &mut selected {
+                    so_far.hidden.extend(topics.keys().filter(|it| !is_visible(ctx, session, it)).cloned());
+                    topics.retain(|name, _| !so_far.hidden.contains(name));
+                }
+                let (session, related) = (session.clone(), BTreeSet::new());
+                self.ask_for_offsets(
+                    ctx,
+                    id,
+                    Fetch { session, group, so_far, selected, related, _slot: slot },
+                );
             }
-        };
-        self.census.start(
-            ctx,
-            Waiter::Offsets(id, Box::new(pending)),
-            Question::Offsets(question),
-            Barriers::All,
-            vnodes,
-        );
+        }
         self.drain_census(deps);
     }
-}
 
-impl Pending {
-    pub(super) fn resume(self, ctx: &mut Context, tally: Tally, logged: &mut LoggedRewinds) -> Outcome {
-        let Self::Fetch { session, group, mut so_far, selected, .. } = self else {
-            return ready(Reply::Groups(
-                tally.found.names.iter().flat_map(|name| group_name(name)).collect(),
-            ));
+    fn ask_for_offsets(&mut self, ctx: &mut Context, id: RequestId, fetch: Fetch) {
+        let group = fetch.group.clone();
+        let (vnodes, question) = match fetch.topics() {
+            Some(topics) => {
+                let vnodes = BTreeSet::from_iter(topics.keys().map(|name| ctx.meta.vnode_for_name(name)));
+                (Some(Vec::from_iter(vnodes)), OffsetsQuestion::Selected(group, topics))
+            }
+            None => (None, OffsetsQuestion::All(group)),
         };
-        let mut rows = tally.complete()?.rows;
-        // A topic has left the vnode that was asked. Reporting no offsets would make the consumer reset them.
-        if rows.len() < selected {
-            return Err(Reason::Migrating);
+        let waiter = Waiter::Offsets(id, Box::new(Pending::Fetch(fetch)));
+        self.census.start(ctx, waiter, Question::Offsets(question), Barriers::All, vnodes);
+    }
+
+    pub(super) fn resume_offsets(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        pending: Pending,
+        tally: Tally,
+    ) -> Outcome {
+        let Pending::Fetch(mut fetch) = pending else {
+            let groups = tally.found.names.iter().flat_map(|name| group_name(name));
+            return ready(Reply::Groups(groups.collect()));
+        };
+        let (splits, rows) = fetch.decode(tally)?;
+        let has_split = splits
+            .known_counts()
+            .any(|(topic, known)| rows.get(topic).is_some_and(|row| row.partition_count > known));
+        let replays =
+            |name: &TopicName, row: &Row| has_split || row.has_partial_commit || splits.has_interrupted(name);
+        let unasked = splits.known_counts().map(|(topic, _)| topic).filter(|it| !rows.contains_key(*it));
+        let unasked = Vec::from_iter(unasked.cloned());
+        if !unasked.is_empty() && rows.iter().any(|(name, row)| !row.starts.is_empty() && !replays(name, row))
+        {
+            // The group is changing its subscriptions.
+            if !fetch.related.is_empty() {
+                return Err(Reason::Unavailable);
+            }
+            fetch.related.extend(unasked);
+            self.ask_for_offsets(ctx, id, fetch);
+            return PENDING;
         }
-        let initial =
-            rows.remove(&text(group.coordinator_topic().as_str())).map(InitialPartitions::from_bytes);
-        let initial = initial.transpose().map_err(|_| Reason::Unavailable)?.unwrap_or_default();
-        for (name, row) in rows {
-            let name = TopicName::new(&name).map_err(|_| Reason::Unavailable)?;
+        let Fetch { session, group, mut so_far, selected, related, .. } = fetch;
+        for (name, mut row) in rows.into_iter().filter(|(name, _)| !related.contains(name)) {
             if !is_visible(ctx, &session, &name) {
                 so_far.hidden.insert(name);
                 continue;
             }
-            let mut row = Row::from_bytes(row).map_err(|_| Reason::Unavailable)?;
-            if !row.starts.is_empty() && initial.has_split(&name, row.partition_count, row.has_commit) {
-                row.committed.append(&mut row.starts);
-                if logged.len() == LOGGED_REWINDS_MAX {
-                    logged.clear();
-                }
-                if logged.insert((group.clone(), name.clone(), row.partition_count)) {
-                    let change = Box::new(Change::Rewound { topic: name.clone() });
-                    ctx.log(LogEvent::KafkaGroup { group: group.clone(), change });
-                }
+            if selected.is_some() && !row.starts.is_empty() && replays(&name, &row) {
+                self.log_replay(ctx, &group, &name, row.partition_count);
+                let starts = row.starts.iter().map(|(at, it)| (*at, CommittedOffset::new(it.cast_signed())));
+                row.committed.extend(starts);
+                so_far.replays.insert(name.clone(), row.starts);
             }
             so_far.topics.insert(name, row.committed);
         }
         ready(Reply::Fetched(so_far))
+    }
+
+    fn log_replay(&mut self, ctx: &mut Context, group: &GroupName, topic: &TopicName, partitions: u32) {
+        if self.logged_rewinds.len() == LOGGED_REWINDS_MAX {
+            self.logged_rewinds.clear();
+        }
+        if self.logged_rewinds.insert((group.clone(), topic.clone(), partitions)) {
+            let change = Box::new(Change::Rewound { topic: topic.clone() });
+            ctx.log(LogEvent::KafkaGroup { group: group.clone(), change });
+        }
+    }
+}
+
+impl Fetch {
+    /// What the census asks for, unless that is every topic of the group.
+    fn topics(&self) -> Option<Selection> {
+        let mut topics = self.selected.clone()?;
+        if !topics.is_empty() {
+            let others = self.related.iter().cloned().chain([self.group.coordinator_topic()]);
+            topics.extend(others.map(|name| (name, BTreeSet::new())));
+        }
+        Some(topics)
+    }
+
+    fn decode(&self, tally: Tally) -> Result<(Splits, BTreeMap<TopicName, Row>), Reason> {
+        let mut rows = tally.complete()?.rows;
+        // A topic has left the vnode that was asked. Reporting no offsets would make the consumer reset them.
+        if self.topics().is_some_and(|topics| rows.len() < topics.len()) {
+            return Err(Reason::Migrating);
+        }
+        let splits = rows.remove(&text(self.group.coordinator_topic().as_str())).map(Splits::from_bytes);
+        let rows =
+            rows.into_iter().map(|(name, row)| TopicName::new(&name).ok().zip(Row::from_bytes(row).ok()));
+        let splits = splits.transpose().map_err(|_| Reason::Unavailable)?.unwrap_or_default();
+        Ok((splits, rows.collect::<Option<_>>().ok_or(Reason::Unavailable)?))
     }
 }
 
@@ -229,7 +277,7 @@ impl Progress {
                         None if !ctx.meta.is_authoritative_for(vnode, &name) => return Visit::Cost(1),
                         _ if name.is_internal() => {
                             let stored = state.coordinator(&name).and_then(|(_, rows)| rows.group(group));
-                            stored.map(initial_partitions).unwrap_or_default().to_bytes()
+                            stored.map(splits_of).unwrap_or_default().to_bytes()
                         }
                         Some((topic, _)) => row(state, topic, group, partitions.iter().copied()),
                         None => Row::default().to_bytes(),
@@ -279,12 +327,13 @@ fn led_coordinators(ctx: &Context) -> BTreeSet<TopicName> {
 fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterator<Item = u32>) -> Bytes {
     let splittable = state.topic(topic).filter(|it| !it.is_fixed());
     let partition_count = splittable.map_or(0, |it| it.partition_count() as u32);
-    let mut row = Row { partition_count, has_commit: state.has_commit(topic, group), ..Row::default() };
+    let mut row =
+        Row { partition_count, has_partial_commit: state.has_partial_commit(topic, group), ..Row::default() };
     for partition in partitions {
         if let Some(offset) = state.committed_offset(topic, group, partition) {
             row.committed.insert(partition, offset);
-        } else if let Some(chain) = state.chain(topic, partition).filter(|_| partition_count > 1) {
-            row.starts.insert(partition, CommittedOffset::new(start_of(state, chain).cast_signed()));
+        } else if let Some(chain) = state.chain(topic, partition) {
+            row.starts.insert(partition, start_of(state, chain));
         }
     }
     row.to_bytes()

@@ -10,7 +10,7 @@ use types::{GroupName, TopicName, WallTime};
 
 use super::leadership::Coordinated;
 use super::machine::Machine;
-use super::splits::InitialPartitions;
+use super::splits::Splits;
 use crate::api::event::RequestId;
 use crate::api::kafka::groups::{Description, GroupReply};
 use crate::context::Context;
@@ -26,7 +26,7 @@ const USED_TOPIC_BYTES: usize = 48;
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(super) machine: Machine,
-    pub(super) initial: InitialPartitions,
+    pub(super) splits: Splits,
     /// Its coordinator topic.
     pub(super) topic: TopicName,
     /// The user whose share of memory the group uses, and how much of it.
@@ -90,18 +90,18 @@ struct Header {
     used: UsedTopics,
     kind: u8,
     machine: Bytes,
-    initial: InitialPartitions,
+    splits: Splits,
 }
 
-pub(crate) fn initial_partitions(row: &StoredGroup) -> InitialPartitions {
-    Header::from_bytes(row.header.clone()).map(|header| header.initial).unwrap_or_default()
+pub(crate) fn splits_of(row: &StoredGroup) -> Splits {
+    Header::from_bytes(row.header.clone()).map(|header| header.splits).unwrap_or_default()
 }
 
 impl Group {
     pub(super) fn new(name: &GroupName, payer: Arc<str>) -> Self {
         Self {
             machine: Machine::default(),
-            initial: InitialPartitions::default(),
+            splits: Splits::default(),
             topic: name.coordinator_topic(),
             payer,
             charged: 0,
@@ -120,13 +120,13 @@ impl Group {
     /// Every session starts anew. A row that does not decode gives an empty group, which its members rejoin.
     pub(super) fn load(rt: &Runtime, name: &GroupName, row: &StoredGroup) -> Self {
         let mut group = Self { exists: true, ..Self::new(name, Arc::default()) };
-        if let Ok(Header { payer, empty_since, used, kind, machine, initial }) =
+        if let Ok(Header { payer, empty_since, used, kind, machine, splits }) =
             Header::from_bytes(row.header.clone())
         {
             let row = StoredGroup { header: machine, members: row.members.clone() };
             group.machine = Machine::from_row(kind, row, rt.now).unwrap_or_default();
             (group.payer, group.empty_since, group.used) = (payer, empty_since, used);
-            group.initial = initial;
+            group.splits = splits;
         }
         if group.is_empty() != group.empty_since.is_some() {
             group.mark_changed(rt.wall);
@@ -168,7 +168,7 @@ impl Group {
     pub(super) fn mark_deleted(&mut self) {
         (self.exists, self.empty_since, self.machine) = (false, None, Machine::default());
         self.used = UsedTopics::default();
-        self.initial = InitialPartitions::default();
+        self.splits = Splits::default();
         self.changed += 1;
     }
 
@@ -185,7 +185,7 @@ impl Group {
             used: self.used.clone(),
             kind,
             machine,
-            initial: self.initial.clone(),
+            splits: self.splits.clone(),
         };
         let none = StoredGroup::default();
         let before =

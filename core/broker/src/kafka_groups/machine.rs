@@ -8,6 +8,7 @@ use types::{Instant, Rng, TopicName};
 use super::classic::Classic;
 use super::consumer::Consumer;
 use super::roster::Roster;
+use super::splits::Assigned;
 use super::watches::Watches;
 use crate::api::event::RequestId;
 use crate::api::kafka::Config;
@@ -38,7 +39,7 @@ pub(super) struct Effects {
     pub(super) must_store: bool,
     pub(super) wake_at: Option<Instant>,
     pub(super) changes: Vec<Change>,
-    pub(super) assigned: Vec<(TopicName, u32)>,
+    pub(super) assigned: Vec<Assigned>,
 }
 
 impl Step<'_> {
@@ -58,8 +59,10 @@ impl Step<'_> {
 
     /// Reports that the members share a topic as if it had this many partitions.
     pub(super) fn assign(&mut self, topic: &TopicName, partitions: u32) {
-        if self.topics.get(topic).is_none_or(|shape| shape.is_elastic) {
-            self.effects.assigned.push((topic.clone(), partitions));
+        let shape = self.topics.get(topic);
+        if shape.is_none_or(|shape| shape.is_elastic) {
+            let is_elastic = shape.is_some();
+            self.effects.assigned.push(Assigned { topic: topic.clone(), partitions, is_elastic });
             self.store();
         }
     }

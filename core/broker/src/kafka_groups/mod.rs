@@ -43,10 +43,10 @@ use crate::runtime::{CallResult, InternalEvent, ProposalError, VnodeResult};
 use access::Usage;
 pub(crate) use access::group_name;
 use group::Group;
-pub(crate) use group::initial_partitions;
+pub(crate) use group::splits_of;
 use leadership::Coordinated;
 use machine::{Effects, Machine, Step};
-pub(crate) use splits::InitialPartitions;
+pub(crate) use splits::Splits;
 
 /// Clients retry a refusal for lack of room, so it is logged only this often.
 const FULL_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -222,7 +222,7 @@ impl KafkaGroups {
             ctx.rt.timers.set_earliest(KafkaGroupsTimer::Group(name.clone()), at);
         }
         if must_store {
-            group.initial.update(group.machine.roster(), assigned);
+            group.splits.update(group.machine.roster(), assigned);
             group.mark_changed(ctx.rt.wall);
         }
         announcements.into_iter().for_each(|(id, reply)| group.hold(id, reply));
@@ -243,7 +243,7 @@ impl KafkaGroups {
             let bytes = group::OVERHEAD_BYTES
                 + group.used.bytes()
                 + group.machine.roster().bytes()
-                + group.initial.bytes();
+                + group.splits.bytes();
             self.charge(name, bytes);
         }
     }

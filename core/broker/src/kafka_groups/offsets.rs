@@ -78,6 +78,8 @@ struct Accepted {
     /// `None` for a deletion.
     ticket: Option<CommitTicket>,
     is_from_member: bool,
+    /// See [`OffsetChanges::partitions_seen`].
+    partitions_seen: u32,
 }
 
 #[derive(Debug)]
@@ -118,7 +120,9 @@ impl KafkaGroups {
             return Err(GroupError::CommitTooLarge);
         }
         let ticket = Some(self.begin_commit(ctx, session, group, by, name)?);
-        let call = Accepted { id, topic, partitions, ticket, is_from_member: by.generation >= 0 };
+        let partitions_seen = self.groups[group].splits.fewest_partitions(name);
+        let call =
+            Accepted { id, topic, partitions, ticket, is_from_member: by.generation >= 0, partitions_seen };
         self.send_changes(
             ctx,
             session,
@@ -144,12 +148,8 @@ impl KafkaGroups {
         if self.group(group).is_some_and(|group| group.is_subscribed(name)) {
             return Err(GroupError::Subscribed);
         }
-        // `auto.offset.reset` applies again only if all are deleted. Another partition may still lack a commit.
-        let is_whole_topic = (0..partitions).all(|partition| deleted.contains(&partition));
-        if is_whole_topic && self.groups.get_mut(group).is_some_and(|group| group.initial.forget(name)) {
-            self.update(ctx, group, |_, step| step.store());
-        }
-        let call = Accepted { id, topic, partitions, ticket: None, is_from_member: false };
+        let call =
+            Accepted { id, topic, partitions, ticket: None, is_from_member: false, partitions_seen: 0 };
         self.send_changes(ctx, session, group, call, deleted.into_iter().map(|at| (at, None)));
         Ok(())
     }
@@ -167,8 +167,12 @@ impl KafkaGroups {
         let coordinator_epoch =
             self.epoch(group).expect("requests wait until their coordinator topic is open");
         let offsets = offsets.filter(|(partition, _)| *partition < call.partitions).collect();
-        let changes =
-            OffsetChanges { order: CommitOrder { coordinator_epoch, sequence }, offsets, replaces: None };
+        let changes = OffsetChanges {
+            order: CommitOrder { coordinator_epoch, sequence },
+            offsets,
+            replaces: None,
+            partitions_seen: call.partitions_seen,
+        };
         let change = InFlight {
             coordinator: group.coordinator_topic(),
             epoch: coordinator_epoch,

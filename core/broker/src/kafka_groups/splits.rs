@@ -1,65 +1,81 @@
-//! Remembers how many partitions a topic had when a group began to read it.
+//! Remembers which splits have interrupted a running group.
 //!
-//! A split makes members look up their offsets again. Without one they apply `auto.offset.reset`, and `latest`
-//! would skip all that they have not read yet. The broker knows neither that setting nor where a member began, so
-//! OffsetFetch gives such a group the first retained offset.
+//! A split makes members look up their offsets again, in all their topics. Without one they apply
+//! `auto.offset.reset`, and `latest` would skip all that they have not read yet. The broker knows neither that
+//! setting nor where a member began, so OffsetFetch gives such a group the first retained offset: a *replay*.
 //!
-//! A count is stored with the assignment that used it, so it is durable before any member reads. It may be too
-//! low, which redelivers records.
+//! This state is stored with the assignment that changed it, so it is durable before any member reads. A topic
+//! is forgotten with its last subscriber, because a group that stops without a commit starts anew, as in Kafka.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use types::{Codec, TopicName};
 
 use super::roster::Roster;
 
-/// Estimated memory of one topic with the longest name.
+/// Estimated memory of one entry with the longest name.
 const TOPIC_BYTES: usize = 256;
-/// A group that takes up a new topic forgets those that it has left, if they are more than this.
-const FORMER_TOPICS_MAX: usize = 1024;
 
-/// By topic name. A recreated topic can only lower the counts.
 #[derive(Clone, Debug, Default, Codec)]
-pub(crate) struct InitialPartitions(BTreeMap<TopicName, Counts>);
-
-/// The fewest partitions in any assignment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
-struct Counts {
-    ever: u32,
-    /// Since the group last had no subscriber of the topic. `None` while it has none.
-    running: Option<u32>,
+pub(crate) struct Splits {
+    /// The subscribed topics that are not known to be fixed. A recreated topic can lower the counts.
+    assigned: BTreeMap<TopicName, Counts>,
+    /// The topics that had a subscriber when any topic split.
+    interrupted: BTreeSet<TopicName>,
 }
 
-impl InitialPartitions {
-    /// Whether a topic that now has `partitions` has split under the group.
-    ///
-    /// A group that stops without a commit starts anew, as in Kafka. One with a commit does not: that commit may
-    /// have arrived after a split, and so cover only the lower half.
-    pub(crate) fn has_split(&self, topic: &TopicName, partitions: u32, has_commit: bool) -> bool {
-        let initial = self.0.get(topic).and_then(|it| if has_commit { Some(it.ever) } else { it.running });
-        initial.is_some_and(|initial| initial < partitions)
+/// Partition counts. One that is too low only redelivers records.
+#[derive(Clone, Copy, Debug, Codec)]
+struct Counts {
+    fewest: u32,
+    /// What `interrupted` accounts for.
+    last: u32,
+}
+
+/// The members share a topic as if it had this many partitions.
+#[derive(Debug)]
+pub(super) struct Assigned {
+    pub(super) topic: TopicName,
+    pub(super) partitions: u32,
+    /// Otherwise the coordinator has not loaded the topic, which may be fixed.
+    pub(super) is_elastic: bool,
+}
+
+impl Splits {
+    pub(crate) fn has_interrupted(&self, topic: &TopicName) -> bool {
+        self.interrupted.contains(topic)
     }
 
-    /// Catches up with the group's subscriptions, and with the partition counts that it has `assigned`.
-    pub(super) fn update(&mut self, roster: &Roster, assigned: Vec<(TopicName, u32)>) {
-        let before = self.0.len();
-        for (topic, count) in assigned {
-            let counts = self.0.entry(topic).or_insert(Counts { ever: count, running: None });
-            counts.ever = counts.ever.min(count);
-            counts.running = Some(counts.running.map_or(count, |it| it.min(count)));
-        }
-        self.0.iter_mut().filter(|(topic, _)| !roster.has_topic(topic)).for_each(|(_, it)| it.running = None);
-        if self.0.len() > before.max(roster.topics().len() + FORMER_TOPICS_MAX) {
-            self.0.retain(|topic, _| roster.has_topic(topic));
-        }
+    /// The topics that may have split, each with the partition count that the coordinator knows. Members can
+    /// notice a split before it does.
+    pub(crate) fn known_counts(&self) -> impl Iterator<Item = (&TopicName, u32)> {
+        self.assigned.iter().map(|(topic, counts)| (topic, counts.last))
     }
 
-    /// Returns whether the topic was known.
-    pub(super) fn forget(&mut self, topic: &TopicName) -> bool {
-        self.0.remove(topic).is_some()
+    /// The fewest partitions with which the running members have read `topic`, or 0 if that is unknown.
+    pub(super) fn fewest_partitions(&self, topic: &TopicName) -> u32 {
+        self.assigned.get(topic).map_or(0, |counts| counts.fewest)
+    }
+
+    /// Catches up with the group's subscriptions and assignments.
+    pub(super) fn update(&mut self, roster: &Roster, assigned: Vec<Assigned>) {
+        let mut has_split = false;
+        for Assigned { topic, partitions, is_elastic } in assigned {
+            let counts =
+                self.assigned.entry(topic).or_insert(Counts { fewest: partitions, last: partitions });
+            counts.fewest = counts.fewest.min(partitions);
+            if is_elastic || partitions < counts.last {
+                has_split |= partitions > std::mem::replace(&mut counts.last, partitions);
+            }
+        }
+        if has_split {
+            self.interrupted.extend(roster.topics().cloned());
+        }
+        self.assigned.retain(|topic, _| roster.has_topic(topic));
+        self.interrupted.retain(|topic| roster.has_topic(topic));
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.0.len() * TOPIC_BYTES
+        (self.assigned.len() + self.interrupted.len()) * TOPIC_BYTES
     }
 }

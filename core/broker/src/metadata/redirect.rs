@@ -66,6 +66,7 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
         | Command::DeleteTopic { topic }
         | Command::RemoveRanges { topic, .. }
         | Command::TrimRanges { topic, .. }
+        | Command::BeginReplay { topic, .. }
         | Command::AlterTopic { topic, .. }
         | Command::PinTopic { topic, .. }
         | Command::UnpinTopic { topic }

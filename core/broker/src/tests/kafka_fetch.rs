@@ -95,6 +95,23 @@ fn delete_below(broker: &mut TestBroker, offset: u64) {
     broker.call(api::Request::DeleteRecords { topic, partitions: vec![(0, Some(offset))] });
 }
 
+#[test]
+fn only_a_replay_passes_expired_records() {
+    let mut broker = TestBroker::with_topic();
+    let write = |broker: &mut TestBroker| (0..4).for_each(|_| _ = broker.call(produce("t", &["k"])));
+    write(&mut broker);
+    let topic = types::TopicName::new(b"t").unwrap();
+    broker.call(api::Request::BeginReplay { topic, partitions: vec![(0, 1)] });
+    write(&mut broker);
+    delete_below(&mut broker, 6);
+    let (passed, refused) = (Ok((2, 8, 8)), Err(Error::OutOfRange));
+    assert_eq!(
+        [0, 1, 3, 4, 9].map(|it| broker.fetch_partition(it)),
+        [refused, passed, passed, refused, refused]
+    );
+    assert!(broker.log_events.iter().any(|it| format!("{it:?}").contains("offsets: 5, lost: 0")));
+}
+
 fn found_at(offset: Option<u64>) -> Reply {
     api::Reply::Offsets(vec![Ok(offset.map(|offset| api::Listed { offset, timestamp: Some(0) }))]).into()
 }

@@ -61,6 +61,8 @@ pub enum Command {
     } = 29,
     /// Raises the start offsets of ranges. None may exceed its range's committed end. Idempotent.
     TrimRanges { topic: TopicId, starts: Vec<(RangeSeq, types::Offset)> } = 60,
+    /// Lets a user's Kafka consumers pass these offsets of partitions once they have expired. Idempotent.
+    BeginReplay { topic: TopicId, user: std::sync::Arc<str>, partitions: Vec<(u32, super::Replay)> } = 59,
     /// Opens the next segment of a range.
     RegisterSegment(RegisterSegment) = 4,
     /// Registers the active segment's successor in advance.

@@ -21,6 +21,9 @@ pub struct TopicExtension {
     pub resets: super::Resets,
     /// Like the positions, these are in no partial state.
     pub(super) offset_deletions: super::kafka_offsets::OffsetDeletions,
+    pub(super) replays: super::replays::Replays,
+    /// The splits that were part of the creation, and so preceded every reader.
+    pub(super) initial_splits: u32,
     /// Present while the topic is pinned.
     pub pin: Option<Box<super::Pin>>,
     /// Outlasts the pin, as the records of Kafka producers do.

@@ -79,6 +79,8 @@ pub struct OffsetChanges {
     pub offsets: BTreeMap<u32, Option<CommittedOffset>>,
     /// [`Vnode::native_offsets`] after the first attempt was refused with [`Refusal::NativeOffsets`].
     pub replaces: Option<BTreeMap<u32, u64>>,
+    /// The fewest partitions that the topic may have had when the client began to read. 0 if that is unknown.
+    pub partitions_seen: u32,
 }
 
 impl OffsetChanges {
@@ -128,6 +130,8 @@ pub(super) struct KafkaOffsets {
     coordinator_epoch: u64,
     /// Whether only Kafka clients have ever written the row.
     expires: bool,
+    /// Whether a partition's first commit came after a split that its client may have read across.
+    is_partial: bool,
     /// The sum over `offsets`.
     bytes: u64,
     /// Disjoint, and keyed by the start of the span.
@@ -179,6 +183,15 @@ impl KafkaOffsets {
 }
 
 impl GroupPositions {
+    fn offset(&self, chain: Chain<'_>) -> Option<CommittedOffset> {
+        match self.kafka.as_ref().and_then(|kafka| kafka.last_overlapping(chain.span())) {
+            Some((_, sent, _)) => (*sent != CommittedOffset::none()).then(|| sent.clone()),
+            None => {
+                Some(CommittedOffset::new(chain.offset_of(&self.positions)?.try_into().unwrap_or(i64::MAX)))
+            }
+        }
+    }
+
     /// The order of the partition's last commit, if that came from a Kafka client.
     fn kafka_order(&self, chain: Chain<'_>) -> Option<CommitOrder> {
         self.kafka.as_ref()?.last_overlapping(chain.span()).map(|(.., order)| *order)
@@ -207,13 +220,7 @@ impl Vnode {
         group: &GroupName,
         partition: u32,
     ) -> Option<CommittedOffset> {
-        let (row, chain) = (self.tables.positions.get(topic, group)?, self.chain(topic, partition)?);
-        match row.kafka.as_ref().and_then(|kafka| kafka.last_overlapping(chain.span())) {
-            Some((_, sent, _)) => (*sent != CommittedOffset::none()).then(|| sent.clone()),
-            None => {
-                Some(CommittedOffset::new(chain.offset_of(&row.positions)?.try_into().unwrap_or(i64::MAX)))
-            }
-        }
+        self.tables.positions.get(topic, group)?.offset(self.chain(topic, partition)?)
     }
 
     /// A group's offsets in the partitions whose last commit or reset was native.
@@ -230,10 +237,12 @@ impl Vnode {
         self.tables.positions.get(topic, group).is_some_and(|row| row.kafka.is_some())
     }
 
-    /// Whether a group has a position for any keys of a topic.
+    /// Whether a commit may have covered only one half of the partition that its client had begun to read. The
+    /// partitions without an offset must then not be left to `auto.offset.reset`.
     #[must_use]
-    pub fn has_commit(&self, topic: TopicId, group: &GroupName) -> bool {
-        self.tables.positions.get(topic, group).is_some_and(|row| !row.positions.is_empty())
+    pub fn has_partial_commit(&self, topic: TopicId, group: &GroupName) -> bool {
+        let kafka = self.tables.positions.get(topic, group).and_then(|row| row.kafka.as_ref());
+        kafka.is_some_and(|kafka| kafka.is_partial)
     }
 
     /// The time of a group's last commit on a topic, if all of them came from Kafka clients.
@@ -257,8 +266,10 @@ impl Vnode {
         // The topic's row lists such a group until `ResetGroup` deletes it.
         let must_stay = self.has_been_reset(topic, &group);
         let tables = self.writable_tables(topic)?;
-        let deleted_at =
-            tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?.ext.offset_deletions.last(&group);
+        let row = tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
+        let deleted_at = row.ext.offset_deletions.last(&group);
+        let seen = changes.partitions_seen.max(row.ext.initial_splits.saturating_add(1));
+        let (has_split, mut is_partial) = (!row.is_fixed() && row.partition_count() > seen as usize, false);
         let (old, order) = (tables.positions.get(topic, &group), changes.order);
         let epoch = old.and_then(|row| row.kafka.as_ref()).map_or(0, |kafka| kafka.coordinator_epoch);
         if order.coordinator_epoch < epoch || Some(order) <= deleted_at {
@@ -270,6 +281,7 @@ impl Vnode {
             if old.map_or(Ok(false), |row| row.supersedes(&changes, partition, chain))? {
                 continue;
             }
+            is_partial |= has_split && offset.is_some() && old.is_none_or(|row| row.offset(chain).is_none());
             let offset = offset.clone().or_else(|| must_stay.then(CommittedOffset::none));
             let position =
                 chain.position_at(offset.as_ref().map_or(0, |it| it.offset.max(0).cast_unsigned()));
@@ -304,6 +316,8 @@ impl Vnode {
                 kafka.remove(span);
                 offset.into_iter().for_each(|offset| kafka.insert(span, offset, order));
             }
+            kafka.is_partial = (kafka.is_partial || is_partial)
+                && kafka.offsets.values().any(|(_, offset, _)| *offset != CommittedOffset::none());
         });
         Ok(())
     }

@@ -47,6 +47,7 @@ mod range_removal;
 mod read;
 mod recovery;
 mod refusal;
+mod replays;
 mod reply;
 mod reset;
 mod restore;
@@ -85,6 +86,7 @@ pub use position::{Commit, ExpireGroup, PositionUsage};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
 pub use refusal::Refusal;
+pub use replays::Replay;
 pub use reply::{Removed, Reply};
 pub use reset::Resets;
 pub use segment::{
@@ -265,6 +267,9 @@ impl Vnode {
                 self.writable_tables(topic)?.remove_ranges(topic, below)
             }
             Command::TrimRanges { topic, starts } => self.writable_tables(topic)?.trim_ranges(topic, &starts),
+            Command::BeginReplay { topic, user, partitions } => {
+                self.writable_tables(topic)?.begin_replay(topic, user, &partitions)
+            }
             Command::SummarizeSegment { segment, summary } => {
                 self.writable_tables(segment.range.topic)?.summarize_segment(segment, summary)
             }

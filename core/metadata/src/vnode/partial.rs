@@ -124,6 +124,7 @@ impl Vnode {
             | Command::DeleteTopic { topic }
             | Command::RemoveRanges { topic, .. }
             | Command::TrimRanges { topic, .. }
+            | Command::BeginReplay { topic, .. }
             | Command::AlterTopic { topic, .. }
             | Command::PinTopic { topic, .. }
             | Command::UnpinTopic { topic }

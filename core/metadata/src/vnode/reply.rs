@@ -29,6 +29,7 @@ pub enum Reply {
     },
     RangesRemoved,
     RangesTrimmed,
+    ReplayBegun,
     /// The segment is active.
     SegmentRegistered,
     SegmentPrepared,

@@ -219,7 +219,8 @@ impl Vnode {
             return self.create_fixed_topic(create, ranges, settings);
         }
         let reply = self.execute(Command::CreateTopic(create))?;
-        self.tables.topics.get_mut(topic).expect("created above").ext.settings = settings;
+        let ext = &mut self.tables.topics.get_mut(topic).expect("created above").ext;
+        (ext.settings, ext.initial_splits) = (settings, ranges as u32 - 1);
         // The oldest active range is always one of the widest.
         for range in (0..ranges - 1).map(|seq| RangeId { topic, seq: RangeSeq(seq) }) {
             self.execute(Command::SplitRange { range }).expect("the count was checked above");

@@ -50,7 +50,7 @@ pub(super) fn log(group: &GroupName, change: &Change) {
             tracing::warn!(
                 group,
                 topic = topic.as_str(),
-                "topic split under a kafka group, which reads its partitions without a commit from the start"
+                "a topic split under a kafka group, which reads this topic's partitions without a commit from the start"
             );
         }
         Change::Full => {

@@ -22,6 +22,9 @@ pub enum Request {
     ListOffsets { topic: TopicName, partitions: Vec<(u32, Target)> },
     /// Deletes each partition's records below an offset, or all of them, and lists the new start offsets.
     DeleteRecords { topic: TopicName, partitions: Vec<(u32, Option<u64>)> },
+    /// From each offset up to the partition's present end, the user's fetches will pass expired records instead
+    /// of being out of range. Lists those ends.
+    BeginReplay { topic: TopicName, partitions: Vec<(u32, u64)> },
 }
 
 impl Request {
@@ -36,6 +39,9 @@ impl Request {
             // These pass a read barrier of their own, which also shows new partitions.
             Self::ListOffsets { topic, .. } => {
                 Needs { leader: true, ..Needs::topic(topic, Access::Describe) }
+            }
+            Self::BeginReplay { topic, .. } => {
+                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Consume)) }
             }
             Self::DeleteRecords { topic, .. } => {
                 Needs { leader: true, ..Needs::topic(topic, Access::Manage) }

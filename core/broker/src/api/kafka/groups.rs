@@ -326,7 +326,7 @@ pub enum Change {
     Replaced {
         subject: String,
     },
-    /// The topic has split under the group, which gets the first retained offset where it has no commit.
+    /// A split has interrupted the group, which gets this topic's first retained offset where it has no commit.
     Rewound {
         topic: TopicName,
     },

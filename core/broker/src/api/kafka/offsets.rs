@@ -16,8 +16,8 @@ pub type Offsets = BTreeMap<u32, CommittedOffset>;
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Reads the selected offsets of a group, or all of them. Fails unless the answer includes every commit
-    /// that has been acknowledged. If a topic has split under the group, a selected partition without a commit
-    /// gets its first retained offset.
+    /// that has been acknowledged. If a split has interrupted the group, a selected partition without a commit
+    /// gets its first retained offset, and is listed in [`Fetched::replays`].
     Fetch { group: GroupName, topics: Option<Selection> },
     /// Lists the visible groups that have offsets and that this node would coordinate. Leaves out those whose
     /// topics' vnodes do not answer.
@@ -56,6 +56,8 @@ pub enum Reply {
 pub struct Fetched {
     /// A partition that is not listed has no offset, or does not exist.
     pub topics: BTreeMap<TopicName, Offsets>,
+    /// The offsets in `topics` that are no commits. Each needs a [`super::fetch::Request::BeginReplay`].
+    pub replays: BTreeMap<TopicName, BTreeMap<u32, u64>>,
     /// The topics that were left out because the session may not see them.
     pub hidden: BTreeSet<TopicName>,
     /// Whether the session has the grant to delete the group.

@@ -1,11 +1,12 @@
-//! ListOffsets and DeleteRecords for one topic. Both confirm its metadata, and then find each partition's end.
+//! ListOffsets, DeleteRecords and the start of a replay, for one topic. Each confirms its metadata, and then finds
+//! the partitions' ends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use metadata::vnode::{Command, Link, Vnode};
+use metadata::vnode::{Command, Link, Replay, Vnode};
 use types::topic_settings::CLEANUP_POLICY;
 use types::{Instant, Offset, RangeSeq, TopicId};
 use wire::Reason;
@@ -18,7 +19,7 @@ use crate::api::session::Session;
 use crate::context::Context;
 use crate::kafka::Deps;
 use crate::read::{Caller, Search};
-use crate::runtime::tags::read::{KafkaRead, ReadOutcome, ReadTag, TimeOffset, TrimProposal};
+use crate::runtime::tags::read::{KafkaRead, LookupProposal, ReadOutcome, ReadTag, TimeOffset};
 
 /// Partitions that are searched concurrently.
 const SEARCHES_MAX: usize = 16;
@@ -35,11 +36,17 @@ pub(super) struct Lookup {
     ticket: u64,
     deadline: Instant,
     targets: Vec<(u32, Target)>,
-    /// For a deletion, the offset that was given with each target.
-    deletions: Vec<Option<u64>>,
+    change: Option<Change>,
     /// One for each target that has been started.
     results: Vec<Outcome>,
     searches: BTreeMap<usize, Step>,
+}
+
+/// What is proposed once the ends are known, with the offset that was given for each target.
+#[derive(Debug)]
+pub(super) enum Change {
+    Delete(Vec<Option<u64>>),
+    Replay(Vec<u64>),
 }
 
 #[derive(Debug)]
@@ -63,20 +70,19 @@ impl Lookup {
             need_end.filter_map(|(it, _)| Some(vnode.chain(topic, *it)?.tail().range.seq)).collect();
         deps.reader.confirm_end(deps.ctx, topic, tails, ticket, ReadTag::Kafka(id, KafkaRead::End(0)));
         let (user, deadline) = (session.user.clone(), deps.ctx.rt.now.plus(TIMEOUT));
-        let (deletions, results, searches) = Default::default();
-        Self { id, user, topic, ticket, deadline, targets, deletions, results, searches }
+        let (change, results, searches) = Default::default();
+        Self { id, user, topic, ticket, deadline, targets, change, results, searches }
     }
 
-    pub(super) fn start_deletion(
+    pub(super) fn start_change<T>(
         deps: &mut Deps<'_>,
-        id: RequestId,
-        session: &Session,
+        (id, session): (RequestId, &Session),
         topic: TopicId,
-        partitions: Vec<(u32, Option<u64>)>,
+        partitions: Vec<(u32, T)>,
+        change: fn(Vec<T>) -> Change,
     ) -> Self {
-        let (targets, deletions) =
-            partitions.into_iter().map(|(it, below)| ((it, Target::End), below)).unzip();
-        Self { deletions, ..Self::start(deps, id, session, topic, targets) }
+        let (targets, offsets) = partitions.into_iter().map(|(it, at)| ((it, Target::End), at)).unzip();
+        Self { change: Some(change(offsets)), ..Self::start(deps, id, session, topic, targets) }
     }
 
     fn tag(&self, index: usize) -> ReadTag {
@@ -108,10 +114,10 @@ impl Lookup {
             let progress = self.begin(deps, cache, index);
             self.record(index, progress);
         }
-        if !self.searches.is_empty() || self.propose_trim(deps.ctx) {
+        if !self.searches.is_empty() || self.propose(deps.ctx) {
             return Poll::Pending;
         }
-        self.on_trimmed(deps.ctx, true);
+        self.reply(deps.ctx, true);
         Poll::Ready(())
     }
 
@@ -167,32 +173,50 @@ impl Lookup {
         progress
     }
 
-    /// Returns whether there are records to delete.
-    fn propose_trim(&mut self, ctx: &mut Context) -> bool {
-        let (vnode, mut starts) = (ctx.meta.state_for(self.topic), Vec::new());
-        for ((result, (partition, _)), below) in
-            self.results.iter_mut().zip(&self.targets).zip(&self.deletions)
-        {
-            let Ok(Some(Listed { offset: end, .. })) = *result else { continue };
-            match plan_trim(vnode, (self.topic, *partition), below.unwrap_or(end), end) {
-                Ok(planned) => starts.extend(planned),
-                Err(error) => *result = Err(error),
+    /// Returns whether anything has to change.
+    fn propose(&mut self, ctx: &mut Context) -> bool {
+        let (topic, user, vnode) = (self.topic, self.user.clone(), ctx.meta.state_for(self.topic));
+        let ends = self
+            .results
+            .iter_mut()
+            .zip(&self.targets)
+            .map(|(result, (partition, _))| Some((*partition, (*result).ok()??.offset, result)));
+        let command = match &self.change {
+            None => None,
+            Some(Change::Delete(offsets)) => {
+                let mut starts = Vec::new();
+                for (found, below) in ends.zip(offsets) {
+                    let Some((partition, end, result)) = found else { continue };
+                    match plan_trim(vnode, (topic, partition), below.unwrap_or(end), end) {
+                        Ok(planned) => starts.extend(planned),
+                        Err(error) => *result = Err(error),
+                    }
+                }
+                (!starts.is_empty()).then_some(Command::TrimRanges { topic, starts })
             }
-        }
-        if starts.is_empty() {
-            return false;
-        }
-        ctx.propose(&Command::TrimRanges { topic: self.topic, starts }, TrimProposal(self.id));
-        true
+            Some(Change::Replay(starts)) => {
+                let partitions = Vec::from_iter(ends.zip(starts).filter_map(|(found, &start)| {
+                    let (partition, end, _) = found?;
+                    let is_known = |chain| vnode.is_replayed(chain, &user, start..end);
+                    (start < end && !vnode.chain(topic, partition).is_some_and(is_known))
+                        .then_some((partition, Replay { start, end }))
+                }));
+                (!partitions.is_empty()).then_some(Command::BeginReplay { topic, user, partitions })
+            }
+        };
+        command.map(|command| ctx.propose(&command, LookupProposal(self.id))).is_some()
     }
 
-    /// Replies. The result of a deletion is the partition's start.
-    pub(super) fn on_trimmed(&mut self, ctx: &mut Context, succeeded: bool) {
+    /// The result of a deletion is the partition's start.
+    pub(super) fn reply(&mut self, ctx: &mut Context, succeeded: bool) {
         let vnode = ctx.meta.state_for(self.topic);
-        for (result, (partition, _)) in self.results.iter_mut().zip(&self.targets).take(self.deletions.len())
-        {
-            let chain = vnode.chain(self.topic, *partition).filter(|_| succeeded).ok_or(Error::Unavailable);
-            *result = result.and(chain).and_then(|chain| listed(start_of(vnode, chain)));
+        for (result, (partition, _)) in self.results.iter_mut().zip(&self.targets) {
+            if !succeeded {
+                *result = result.and(Err(Error::Unavailable));
+            } else if matches!(self.change, Some(Change::Delete(_))) {
+                let chain = vnode.chain(self.topic, *partition).ok_or(Error::Unavailable);
+                *result = result.and(chain).and_then(|chain| listed(start_of(vnode, chain)));
+            }
         }
         ctx.reply(self.id, Reply::Offsets(std::mem::take(&mut self.results)));
     }

@@ -11,7 +11,7 @@ use metadata::vnode::{Chain, Link, TopicState, Vnode};
 use types::{Offset, TopicId, TopicName};
 use wire::Reason;
 
-use self::lookup::Lookup;
+use self::lookup::{Change, Lookup};
 use self::request::ActiveFetch;
 use super::Deps;
 use crate::api::event::{RequestId, requests_of};
@@ -54,8 +54,16 @@ impl Fetches {
             },
             Request::ListOffsets { topic, partitions } => resolve(&deps.ctx.meta, &topic)
                 .map(|(topic, _)| Lookup::start(deps, id, session, topic, partitions)),
-            Request::DeleteRecords { topic, partitions } => resolve(&deps.ctx.meta, &topic)
-                .map(|(topic, _)| Lookup::start_deletion(deps, id, session, topic, partitions)),
+            Request::DeleteRecords { topic, partitions } => {
+                resolve(&deps.ctx.meta, &topic).map(|(topic, _)| {
+                    Lookup::start_change(deps, (id, session), topic, partitions, Change::Delete)
+                })
+            }
+            Request::BeginReplay { topic, partitions } => {
+                resolve(&deps.ctx.meta, &topic).map(|(topic, _)| {
+                    Lookup::start_change(deps, (id, session), topic, partitions, Change::Replay)
+                })
+            }
         };
         match lookup {
             Some(lookup) => _ = self.lookups.insert(id, Box::new(lookup)),
@@ -82,9 +90,9 @@ impl Fetches {
         self.advance_fetch(deps, id, |fetch, _| fetch.on_timer());
     }
 
-    pub(crate) fn on_trimmed(&mut self, ctx: &mut Context, id: RequestId, result: &VnodeResult) {
+    pub(crate) fn on_proposal(&mut self, ctx: &mut Context, id: RequestId, result: &VnodeResult) {
         if let Some(mut lookup) = self.lookups.remove(&id) {
-            lookup.on_trimmed(ctx, result.is_ok());
+            lookup.reply(ctx, result.is_ok());
         }
     }
 

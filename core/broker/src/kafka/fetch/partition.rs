@@ -19,7 +19,7 @@ use crate::api::maintenance_config::SkipOrigin;
 use crate::kafka::Deps;
 use crate::payload::{Frames, Projection};
 use crate::probe::probe;
-use crate::read::{Batches, Caller, Found};
+use crate::read::{Batches, Caller, Found, Gap};
 use crate::runtime::tags::read::{ReadError, ReadTag};
 use crate::skips::SkipTracker;
 
@@ -210,6 +210,7 @@ impl Partition {
             }
             let step = match place {
                 Ok(place) => self.read(deps, totals, skips, place, resumed.take()),
+                Err(State::Failed(Error::OutOfRange)) if self.pass_expired_replay(deps, skips) => continue,
                 Err(state) => break state,
             };
             if let ControlFlow::Break(state) = step {
@@ -243,6 +244,19 @@ impl Partition {
             projection,
             has_records: self.next < tail.partition_offset(readable),
         })
+    }
+
+    /// Moves to the first retained offset if retention has overtaken a replay. Returns whether it has.
+    fn pass_expired_replay(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> bool {
+        let (topic, next, start) = (self.asked.topic, self.next, self.bounds.start);
+        let vnode = deps.ctx.meta.state_for(topic);
+        let is_replayed = |chain: &_| vnode.is_replayed(*chain, self.caller.allowance.user(), next..next + 1);
+        let chain = vnode.chain(topic, self.asked.partition).filter(|it| next < start && is_replayed(it));
+        let Some(at) = chain.map(|chain| chain.position_at(next)) else { return false };
+        let gap = Gap::expired(at.next..Offset(at.next.0 + (start - next)));
+        skips.log_skip(deps.ctx, (topic, None), SkipOrigin::Cursor, at, gap);
+        self.next = start;
+        true
     }
 
     /// The size of the next read.

@@ -83,6 +83,10 @@ impl Allowance {
         }
     }
 
+    pub(crate) fn user(&self) -> &str {
+        &self.user
+    }
+
     /// Pays for `bytes` more.
     pub(crate) fn add(&mut self, bytes: usize) {
         self.memory.resize(self.memory.amount() + bytes);

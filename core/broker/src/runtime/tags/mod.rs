@@ -93,7 +93,7 @@ by_owner! {
         Ignore,
         Write(write::WriteProposal),
         Pin(write::PinProposal),
-        Trim(read::TrimProposal),
+        Lookup(read::LookupProposal),
         Groups(groups::GroupsProposal),
         KafkaGroups(kafka_groups::KafkaGroupsProposal),
         Maintenance(maintenance::MaintenanceProposal),

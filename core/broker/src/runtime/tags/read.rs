@@ -26,9 +26,9 @@ pub(crate) enum KafkaRead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FetchTimer(pub(crate) RequestId);
 
-/// The proposal of a Kafka DeleteRecords.
+/// The proposal of a Kafka DeleteRecords, or of the start of a replay.
 #[derive(Debug)]
-pub(crate) struct TrimProposal(pub(crate) RequestId);
+pub(crate) struct LookupProposal(pub(crate) RequestId);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NativeRead {

@@ -17,20 +17,36 @@ fn run(cluster: &mut Cluster, group: &str, op: GroupOp) -> GroupReply {
     reply
 }
 
-fn start_kip_848_group(cluster: &mut Cluster, group: &str) {
-    let (topics, rebalance_timeout_ms) = (Some([topic()].into()), Some(60_000));
+fn start_kip_848_group(cluster: &mut Cluster, group: &str) -> Heartbeat {
+    subscribe(cluster, group, &["t"])
+}
+
+/// Returns the new member's next heartbeat.
+fn subscribe(cluster: &mut Cluster, group: &str, topics: &[&str]) -> Heartbeat {
+    let topics = Some(topics.iter().map(|it| TopicName::new(it.as_bytes()).unwrap()).collect());
+    let rebalance_timeout_ms = Some(60_000);
     let beat = Heartbeat { topics, rebalance_timeout_ms, owned: Some([].into()), ..Heartbeat::default() };
     let GroupReply::Member(member) = run(cluster, group, GroupOp::ConsumerHeartbeat(beat)) else { panic!() };
     assert!(!member.assignment.unwrap().is_empty());
+    Heartbeat {
+        member: Identity { id: member.member, instance: None },
+        epoch: member.epoch,
+        ..Heartbeat::default()
+    }
 }
 
 /// What OffsetFetch answers for partitions 0 to 2.
 fn offsets_of(cluster: &mut Cluster, node: usize, group: &str) -> [i64; 3] {
-    let topics = Some([(topic(), (0..3).collect())].into());
+    offsets_in(cluster, node, group, "t")
+}
+
+fn offsets_in(cluster: &mut Cluster, node: usize, group: &str, topic: &str) -> [i64; 3] {
+    let topics = Some([(TopicName::new(topic.as_bytes()).unwrap(), (0..3).collect())].into());
     let reply =
         cluster.call(node, Request::from(offsets::Request::Fetch { group: group_name(group), topics }));
     let Some(offsets::Reply::Fetched(fetched)) = offsets::Request::reply(reply) else { panic!() };
-    [0, 1, 2].map(|partition| fetched.topics["t"].get(&partition).map_or(-1, |it| it.offset))
+    assert_eq!(fetched.topics.len(), 1);
+    [0, 1, 2].map(|partition| fetched.topics[topic].get(&partition).map_or(-1, |it| it.offset))
 }
 
 #[test]
@@ -80,4 +96,37 @@ fn stopped_group_starts_anew_unless_it_has_committed_one_half() {
     assert_eq!(offsets_of(&mut cluster, 0, "half"), [7, 0, -1]);
     run(&mut cluster, "half", GroupOp::DeleteOffsets { topic: topic(), partitions: [0, 1].into() });
     assert_eq!(offsets_of(&mut cluster, 0, "half"), [-1; 3]);
+}
+
+#[test]
+fn split_interrupts_the_other_topics_that_a_group_was_reading() {
+    let mut cluster = Cluster::with_nodes(1);
+    ["t", "other", "later"].into_iter().for_each(|name| _ = cluster.call(0, create(name)));
+    let mut beat = subscribe(&mut cluster, "g", &["t", "other"]);
+    let first = |it: &mut Cluster| ["other", "later"].map(|topic| offsets_in(it, 0, "g", topic)[0]);
+    assert_eq!(first(&mut cluster), [-1, -1]);
+    cluster.call(0, split(0));
+    assert_eq!(first(&mut cluster)[0], 0, "before the coordinator has noticed");
+    cluster.advance(Duration::from_secs(2));
+    run(&mut cluster, "g", GroupOp::ConsumerHeartbeat(beat.clone()));
+    beat.topics = Some(["t", "other", "later"].map(|it| TopicName::new(it.as_bytes()).unwrap()).into());
+    run(&mut cluster, "g", GroupOp::ConsumerHeartbeat(beat));
+    assert_eq!(first(&mut cluster), [0, -1]);
+}
+
+#[test]
+fn manual_assigner_that_first_commits_after_a_split_gets_the_other_half() {
+    let mut cluster = Cluster::with_nodes(1);
+    let (topic_name, settings) = (Some("t".into()), Default::default());
+    let create = wire::Request::CreateTopicWith { topic: topic_name, keyspace_bits: 0, ranges: 2, settings };
+    assert_eq!(cluster.call(0, Request::Wire(create)), Reply::DONE);
+    let commit = |cluster: &mut Cluster, group| {
+        let by = Committer { member: "".into(), instance: None, generation: -1, knows_member_epochs: false };
+        let offsets = [(0, CommittedOffset::new(7))].into();
+        run(cluster, group, GroupOp::Commit { by, topic: topic(), offsets });
+    };
+    commit(&mut cluster, "before");
+    cluster.call(0, split(1));
+    ["before", "after"].into_iter().for_each(|group| commit(&mut cluster, group));
+    assert_eq!(["before", "after"].map(|it| offsets_of(&mut cluster, 0, it)), [[7, -1, 7], [7, 0, 0]]);
 }

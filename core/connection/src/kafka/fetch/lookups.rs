@@ -122,6 +122,19 @@ pub(in crate::kafka) async fn delete_records(
     DeleteRecordsResponse::default().with_topics(topics.collect())
 }
 
+/// Returns whether a consumer may start at these offsets. A user who cannot consume only monitors the group.
+pub(in crate::kafka) async fn begin_replays(
+    cx: &Call,
+    replays: &BTreeMap<TopicName, BTreeMap<u32, u64>>,
+) -> bool {
+    let queries = replays.iter().map(|(topic, starts)| {
+        (topic.as_str(), starts.iter().map(|(partition, at)| (partition.cast_signed(), Ok(*at))).collect())
+    });
+    let results =
+        look_up(cx, queries.collect(), |topic, partitions| Request::BeginReplay { topic, partitions }).await;
+    results.values().all(|result| matches!(result, Ok(_) | Err(ErrorCode::TopicAuthorizationFailed)))
+}
+
 /// What is asked of each topic and partition, or why it cannot be.
 type Queries<'a, T> = BTreeMap<&'a str, BTreeMap<i32, Result<T, ErrorCode>>>;
 type Outcome = Result<Option<Listed>, ErrorCode>;

@@ -23,7 +23,7 @@ use self::encode::Body;
 use self::progress::{Key, Topic};
 use super::{Call, dispatch};
 
-pub(super) use lookups::{delete_records, list_offsets, offset_for_leader_epoch};
+pub(super) use lookups::{begin_replays, delete_records, list_offsets, offset_for_leader_epoch};
 pub(super) use progress::Progress;
 
 /// The first version of Fetch whose clients know `KAFKA_STORAGE_ERROR`.

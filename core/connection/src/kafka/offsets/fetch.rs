@@ -20,6 +20,7 @@ use types::{GroupName, Instant, TopicName};
 use wire::Reason;
 
 use crate::kafka::Call;
+use crate::kafka::fetch::begin_replays;
 use crate::kafka::groups::{ask, code, text};
 
 /// The groups of one request that are read at a time. Each may need every vnode.
@@ -153,7 +154,7 @@ pub(super) async fn read(
 ) -> Result<Fetched, GroupError> {
     let group = GroupName::new(group.as_bytes()).map_err(|_| GroupError::InvalidGroup)?;
     match cx.send(Request::Fetch { group, topics }).await {
-        Ok(Reply::Fetched(fetched)) => Ok(fetched),
+        Ok(Reply::Fetched(fetched)) if begin_replays(cx, &fetched.replays).await => Ok(fetched),
         Err(Reason::PermissionDenied) => Err(GroupError::Denied),
         _ => Err(GroupError::Unavailable),
     }

@@ -132,6 +132,11 @@ fn kafka_commands_match_golden_file() {
             now: WallTime(7),
         }),
         Command::StoreGroup(StoreGroup { topic, epoch: 4, group, header: Some("h".into()), members }),
+        Command::BeginReplay {
+            topic,
+            user: "ann".into(),
+            partitions: vec![(1, Replay { start: 2, end: 3 })],
+        },
     ];
     let lines = commands.map(|command| hex(&command.encode()));
     assert_eq!(lines.join("\n"), include_str!("../golden/commands-kafka.hex").trim());

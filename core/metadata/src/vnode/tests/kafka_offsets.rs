@@ -24,7 +24,10 @@ fn change_at(
 ) -> Result<(), Refusal> {
     let order = CommitOrder { coordinator_epoch: order.0, sequence: order.1 };
     let replaces = Some(vnode.native_offsets(TOPIC, &g()));
-    apply_changes(vnode, OffsetChanges { order, offsets: [(partition, to)].into(), replaces })
+    apply_changes(
+        vnode,
+        OffsetChanges { order, offsets: [(partition, to)].into(), replaces, partitions_seen: 0 },
+    )
 }
 
 fn apply_changes(vnode: &mut Vnode, changes: OffsetChanges) -> Result<(), Refusal> {
@@ -150,7 +153,12 @@ fn commit_applies_in_the_partitions_that_nothing_has_written_since() {
     split_at_ten(&mut vnode);
     run(&mut vnode, &commit("g", vec![span_position(0, 16, 2)]));
     let order = CommitOrder { coordinator_epoch: 1, sequence: 1 };
-    let mut changes = OffsetChanges { order, offsets: [(0, sent(3)), (1, sent(3))].into(), replaces: None };
+    let mut changes = OffsetChanges {
+        order,
+        offsets: [(0, sent(3)), (1, sent(3))].into(),
+        replaces: None,
+        partitions_seen: 0,
+    };
     assert_eq!(apply_changes(&mut vnode, changes.clone()), Err(Refusal::NativeOffsets));
     changes.replaces = Some(vnode.native_offsets(TOPIC, &g()));
     let mut overtaken = vnode.clone();
@@ -160,4 +168,31 @@ fn commit_applies_in_the_partitions_that_nothing_has_written_since() {
         assert_eq!(apply_changes(&mut vnode, changes.clone()), Ok(()));
         assert_eq!(offsets(&vnode), [sent(3), Some(CommittedOffset::new(7))]);
     }
+}
+
+#[test]
+fn replay_belongs_to_its_user_and_to_both_halves_of_a_later_split() {
+    let mut vnode = upgraded();
+    let begin = |vnode: &mut Vnode, user: &str, start, end| {
+        let partitions = vec![(0, Replay { start, end })];
+        run(vnode, &Command::BeginReplay { topic: TOPIC, user: user.into(), partitions });
+        assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).as_ref(), Ok(&*vnode));
+    };
+    let offsets = |vnode: &Vnode, user, partition| {
+        let chain = vnode.chain(TOPIC, partition).unwrap();
+        Vec::from_iter((0..10).filter(|at| vnode.is_replayed(chain, user, *at..at + 1)))
+    };
+    begin(&mut vnode, "ann", 1, 3);
+    begin(&mut vnode, "ann", 2, 4);
+    begin(&mut vnode, "bob", 1, 3);
+    begin(&mut vnode, "bob", 5, 6);
+    run(&mut vnode, &Command::SplitRange { range: ROOT });
+    for partition in [0, 1] {
+        assert_eq!(
+            ["ann", "bob", "eve"].map(|user| offsets(&vnode, user, partition)),
+            [&[1, 2, 3][..], &[5], &[]]
+        );
+    }
+    (0..15).for_each(|user| begin(&mut vnode, &user.to_string(), 0, 1));
+    assert_eq!(["ann", "bob"].map(|user| offsets(&vnode, user, 0).len()), [0, 1]);
 }

@@ -166,6 +166,7 @@ impl Model {
             | Command::ForceSplit { .. }
             | Command::ExpireSegment { .. }
             | Command::TrimRanges { .. }
+            | Command::BeginReplay { .. }
             | Command::SummarizeSegment { .. }
             | Command::OpenCoordinator(_)
             | Command::StoreGroup(_)

@@ -20,6 +20,7 @@ fn run(fixture: Fixture, client: &mut Command) {
         .with("MALACHI_KAFKA_GROUP_INITIAL_DELAY_MS", "0");
     let mut broker = fixture.start();
     broker.allow_log(" split under a ");
+    broker.allow_log("out of range because of retention");
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MALACHI_")) {
         client.env_remove(name);
     }
@@ -83,6 +84,12 @@ fn groups_follow_splits_and_merges_in_key_order() {
 #[ignore = "needs python"]
 fn groups_without_a_commit_skip_nothing_at_a_split() {
     python(Fixture::new(), "split_before_a_commit");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn split_skips_nothing_in_a_second_topic_whose_history_expires() {
+    python(Fixture::new(), "split_beside_another_topic");
 }
 
 #[test]

@@ -193,6 +193,34 @@ def split_before_a_commit():
     poll_until(running, lambda _: 'client_id="cooperative" topic="t" partition=0' in log.read_text())
 
 
+def split_beside_another_topic():
+    def on_assign(consumer, partitions):
+        # The consumer has its offset from the broker, but fetches nothing until the history is gone.
+        if len(partitions) == 3:
+            assigned.extend(consumer.committed([TopicPartition("other", 0)], DEADLINE_SECONDS))
+            for future in admin.delete_records([TopicPartition("other", 0, 1)]).values():
+                future.result()
+            consumer.assign([it for it in partitions if it.topic == "t"] + assigned)
+
+    admin, assigned = AdminClient(BROKER), []
+    malachi("topic create t")
+    malachi("topic create other --fixed")
+    malachi("produce other", "history\n")
+    latest = {"auto.offset.reset": "latest", "enable.auto.commit": False, "enable.partition.eof": True}
+    consumer = Consumer(BROKER | latest | {"group.id": "g", "fetch.wait.max.ms": 50})
+    consumer.subscribe(["t", "other"], on_assign=on_assign)
+    group = Group("g", {})
+    group.members.append(consumer)
+    poll_until([group], lambda it: len(it.ended) == 2)
+    consumer.pause([TopicPartition("other", 0)])
+    malachi("produce other", "unread\n")
+    malachi("range split t 0")
+    poll_until([group], lambda _: assigned)
+    consumer.resume([TopicPartition("other", 0)])
+    poll_until([group], lambda it: it.read)
+    equal([record.value() for record in group.read], [b"unread"])
+
+
 def administration():
     def login(user, mechanism, password=None):
         tls = {"security.protocol": "SASL_SSL", "ssl.ca.location": "ca.pem", "sasl.mechanism": mechanism}
@@ -262,7 +290,7 @@ class Group:
         for member in self.members:
             while (record := member.poll(0.005)) is not None:
                 if record.error() and record.error().code() == KafkaError._PARTITION_EOF:
-                    self.ended.add(record.partition())
+                    self.ended.add((record.topic(), record.partition()))
                     continue
                 assert not record.error(), f"{self.name}: {record.error()}"
                 self.read.append(record)

@@ -22,7 +22,7 @@ use crate::invariants::kafka::Commits;
 use crate::invariants::{Violation, ensure};
 
 /// The special timestamps of ListOffsets.
-const LATEST: i64 = -1;
+pub(super) const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const GAP_MARKER_VERSION: i16 = 11;
 
@@ -39,7 +39,7 @@ pub(super) enum Protocol {
 /// The consumers that read a topic together.
 #[derive(Default)]
 pub(super) struct Group {
-    progress: Progress,
+    pub(super) progress: Progress,
     pub(super) commits: Commits,
     /// The fewest partitions that a classic leader has assigned in each generation.
     pub(super) assigned: BTreeMap<i32, i32>,
@@ -47,7 +47,9 @@ pub(super) struct Group {
 
 #[derive(Debug, Default)]
 pub(super) struct Consumer {
+    /// The [`Group`] that tracks its topic, and the number in its `group.id`.
     pub(super) group: usize,
+    pub(super) group_name: usize,
     pub(super) topic: usize,
     pub(super) protocol: Protocol,
     pub(super) member: Member,
@@ -55,6 +57,10 @@ pub(super) struct Consumer {
     /// The next offset of each assigned partition, once it is known.
     pub(super) positions: BTreeMap<i32, Option<i64>>,
     pub(super) node: Option<NodeId>,
+    /// `auto.offset.reset=latest`. Only scenarios use it, because any rebalance may then skip records.
+    pub(super) resets_to_end: bool,
+    /// It keeps its membership and looks up its positions, but neither fetches nor commits.
+    pub(super) is_paused: bool,
     fetch_version: i16,
     stalled_until: u64,
 }
@@ -62,7 +68,7 @@ pub(super) struct Consumer {
 impl Consumer {
     pub(super) fn new(group: usize, topic: usize, protocol: Protocol, rng: &mut SmallRng) -> Self {
         let fetch_version = [4, 11, 12, 13][rng.random_range(0..4)];
-        Self { group, topic, protocol, fetch_version, ..Self::default() }
+        Self { group, group_name: group, topic, protocol, fetch_version, ..Self::default() }
     }
 
     pub(super) fn on_disconnect(&mut self) {
@@ -81,7 +87,8 @@ impl World {
 
     pub(super) fn run_kafka_consumer(&mut self, index: usize, any_node: NodeId) -> Checked {
         let (client, roll) = (Client::Consumer(index), self.records.rng.random_range(0..200));
-        let Consumer { group, topic, protocol, view, stalled_until, .. } = *self.consumer(index);
+        let Consumer { group, topic, protocol, view, stalled_until, resets_to_end, .. } =
+            *self.consumer(index);
         if self.requests_in_flight(client) > 0 || self.clock.now < stalled_until {
             return Ok(());
         }
@@ -118,10 +125,11 @@ impl World {
                     world.kafka().offsets.confirm_end(probe, found.offset)
                 })
             }
-            // Elsewhere, the record may have left the partition.
-            45..60 if topic == FIXED_TOPIC && !self.records.loss.is_enabled() => {
+            // Elsewhere, the record may have left the partition. Scenarios delete the history of `latest` consumers.
+            45..60 if topic == FIXED_TOPIC && !self.records.loss.is_enabled() && !resets_to_end => {
                 self.search_by_time(index, any_node, partition)
             }
+            _ if self.consumer(index).is_paused => Ok(()),
             _ => {
                 let node = self.consumer(index).node.take().filter(|_| roll < 150).unwrap_or(any_node);
                 self.fetch_partitions(index, node)
@@ -209,7 +217,8 @@ impl World {
     }
 
     fn skip_expired(&mut self, index: usize, node: NodeId, partition: i32) -> Checked {
-        self.list_offset(index, node, (partition, EARLIEST), move |world, start| {
+        let time = if self.consumer(index).resets_to_end { LATEST } else { EARLIEST };
+        self.list_offset(index, node, (partition, time), move |world, start| {
             let refused = world.consumer(index).positions.insert(partition, Some(start.offset)).flatten();
             ensure(refused < Some(start.offset), "KAFKA-END", || {
                 format!("consumer {index} was told that {refused:?} is out of range, but got {start:?}")
@@ -230,7 +239,7 @@ impl World {
         })
     }
 
-    fn list_offset(
+    pub(super) fn list_offset(
         &mut self,
         index: usize,
         node: NodeId,

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use kafka::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka::messages::join_group_response::JoinGroupResponseMember;
 use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka::messages::sync_group_request::SyncGroupRequestAssignment;
@@ -17,7 +18,7 @@ use kafka::{ErrorCode, StrBytes, consumer, string};
 use rand::Rng;
 use types::NodeId;
 
-use super::consumer::{Consumer, Protocol};
+use super::consumer::{Consumer, LATEST, Protocol};
 use super::{Checked, Client, name_of, unexpected};
 use crate::cluster::world::World;
 use crate::invariants::Violation;
@@ -55,11 +56,16 @@ impl Member {
 
 impl Consumer {
     fn group_id(&self) -> GroupId {
-        string(group_name(self.group)).into()
+        string(group_name(self.group_name)).into()
     }
 
     pub(super) fn commit(&self) -> Commit {
         Commit { id: self.member.id.clone(), generation: self.member.generation, offsets: self.offsets() }
+    }
+
+    /// What a consumer sends that assigns its own partitions.
+    pub(super) fn commit_without_membership(&self) -> Commit {
+        Commit { generation: -1, ..self.commit() }
     }
 
     fn assign(&mut self, generation: i32, partitions: &[i32]) {
@@ -120,7 +126,9 @@ impl World {
         Some(match roll {
             0..2 if !self.healing && member.generation > 0 => self.leave_group(index, node),
             2..20 if !self.healing => self.commit_offsets(index, node, member.former.clone()?),
-            20..70 if !positions.is_empty() => self.commit_offsets(index, node, consumer.commit()),
+            20..70 if !positions.is_empty() && !consumer.is_paused => {
+                self.commit_offsets(index, node, consumer.commit())
+            }
             _ if is_due && *protocol == Protocol::Consumer => self.consumer_heartbeat(index, node),
             _ if member.generation == 0 => self.join_group(index, node, any_node),
             _ if is_due => self.classic_heartbeat(index, node),
@@ -162,19 +170,37 @@ impl World {
             } else if joined.members.is_empty() || joined.skip_assignment {
                 return world.sync_group(index, node, generation, Vec::new());
             }
-            world.fetch_metadata((client, any_node), topic, move |world, view| {
-                let group = world.consumer(index).group;
+            world.assign_next_topic(index, (node, any_node), generation, (joined.members, Vec::new()))
+        })
+    }
+
+    /// Assigns the topic of the first member that is left, and syncs after the last. Each member reads one topic.
+    fn assign_next_topic(
+        &mut self,
+        index: usize,
+        (node, any_node): (NodeId, NodeId),
+        generation: i32,
+        (left, mut assignments): (Vec<JoinGroupResponseMember>, Vec<SyncGroupRequestAssignment>),
+    ) -> Checked {
+        let Some(subscription) = left.first().map(|member| member.metadata.clone()) else {
+            return self.sync_group(index, node, generation, assignments);
+        };
+        let topic = (0..).find(|it| consumer::subscription(&[&name_of(*it)]) == subscription).expect("ours");
+        self.fetch_metadata((Client::Consumer(index), any_node), topic, move |world, view| {
+            let Consumer { group, topic: own, .. } = *world.consumer(index);
+            if topic == own {
                 let fewest = world.kafka().groups[group].assigned.entry(generation).or_insert(i32::MAX);
                 *fewest = view.partitions.min(*fewest);
-                let count = joined.members.len() as i32;
-                let assignments = (0..).zip(joined.members).map(|(at, member)| {
-                    let share = (0..view.partitions).filter(|it| (it + generation) % count == at).collect();
-                    SyncGroupRequestAssignment::default()
-                        .with_member_id(member.member_id)
-                        .with_assignment(consumer::assignment(&[(&name_of(topic), share)]))
-                });
-                world.sync_group(index, node, generation, assignments.collect())
-            })
+            }
+            let (members, left): (Vec<_>, _) = left.into_iter().partition(|it| it.metadata == subscription);
+            let count = members.len() as i32;
+            assignments.extend((0..).zip(members).map(|(at, member)| {
+                let share = (0..view.partitions).filter(|it| (it + generation) % count == at).collect();
+                SyncGroupRequestAssignment::default()
+                    .with_member_id(member.member_id)
+                    .with_assignment(consumer::assignment(&[(&name_of(topic), share)]))
+            }));
+            world.assign_next_topic(index, (node, any_node), generation, (left, assignments))
         })
     }
 
@@ -333,14 +359,24 @@ impl World {
                 let number = found.metadata.as_ref().and_then(|number| number.parse().ok());
                 // After a split, a partition without a commit may get its first retained offset. The member
                 // starts there, so the delivery checks cover that.
-                let is_start = number.is_none() && world.consumer(index).topic != super::FIXED_TOPIC;
+                let Consumer { topic, group, group_name, .. } = *world.consumer(index);
+                let is_start = number.is_none() && (topic != super::FIXED_TOPIC || group != group_name);
                 world.commits_of(index).check_fetched(
                     number,
                     if is_start { -1 } else { offset },
                     acknowledged.get(&partition).copied(),
                 )?;
-                if let Some(position) = world.consumer(index).positions.get_mut(&partition) {
-                    position.get_or_insert(offset.max(0));
+                let start_at = move |world: &mut Self, offset: i64| {
+                    let position = world.consumer(index).positions.get_mut(&partition);
+                    position.into_iter().for_each(|it| _ = it.get_or_insert(offset));
+                    Ok(())
+                };
+                if offset < 0 && world.consumer(index).resets_to_end {
+                    world.list_offset(index, node, (partition, LATEST), move |it, end| {
+                        start_at(it, end.offset)
+                    })?;
+                } else {
+                    start_at(world, offset.max(0))?;
                 }
             }
             Ok(())

@@ -5,12 +5,14 @@
 
 use broker::test_hooks::TestHooks;
 use broker::{Event, Request, Volume};
+use kafka::messages::DeleteRecordsRequest;
+use kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use types::keyspace::KeyHash;
 use types::{GroupName, NodeId, VnodeId};
 
 use super::consumer::{Consumer, Group, Protocol};
 use super::member::group_name;
-use super::{Checked, Client, Producer};
+use super::{Checked, Client, FIXED_TOPIC, Producer, name_of, unexpected};
 use crate::cluster::client::Op;
 use crate::cluster::records::scenarios::three_node_world;
 use crate::cluster::records::topic_name;
@@ -43,6 +45,81 @@ pub fn split_under_group(seed: u64, options: Options) -> Outcome {
     run(seed, options, 3, |world, roles| {
         world.consume_all(roles.follower)?;
         world.split_partition(roles.topic_leader)
+    })
+}
+
+/// A topic splits under a `latest` group that has neither read nor committed. One member reads another topic,
+/// whose older records then expire.
+pub fn split_under_latest_group(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { topic_leader, follower, .. }| {
+        world.records.topics.push(topic_name(FIXED_TOPIC));
+        world.create_missing_topics()?;
+        let write_both = |world: &mut World| {
+            [FIXED_TOPIC, 0].into_iter().try_for_each(|topic| {
+                world.records.producers[0].topic = topic;
+                world.write_all_keys(topic_leader)
+            })
+        };
+        write_both(world)?;
+        let group = world.kafka().groups.len();
+        world.kafka().groups.push(Group::default());
+        (world.consumer(OTHER_MEMBER).topic, world.consumer(OTHER_MEMBER).group) = (FIXED_TOPIC, group);
+        let members = [MEMBER, OTHER_MEMBER];
+        members.into_iter().try_for_each(|member| world.pass_history(member, follower))?;
+        let await_positions = |world: &mut World, partitions: usize| {
+            world.run_consumers(&members, follower, "the positions", |world| {
+                world.consumer(MEMBER).offsets().len() == partitions
+                    && !world.consumer(OTHER_MEMBER).positions.is_empty()
+                    && world.consumer(OTHER_MEMBER).positions.values().all(Option::is_some)
+            })
+        };
+        await_positions(world, 1)?;
+        // A member that joined late has caused another rebalance, which is over once this one is.
+        let until = world.clock.now + 3 * SECOND;
+        world.run_consumers(&members, follower, "a stable group", |world| world.clock.now >= until)?;
+        await_positions(world, 1)?;
+        let history = world.consumer(OTHER_MEMBER).offsets();
+        write_both(world)?;
+        world.split_partition(topic_leader)?;
+        await_positions(world, 2)?;
+        let partitions = history.into_iter().map(|(partition, offset)| {
+            DeleteRecordsPartition::default().with_partition_index(partition).with_offset(offset)
+        });
+        let topic = DeleteRecordsTopic::default().with_name(name_of(FIXED_TOPIC));
+        let request =
+            DeleteRecordsRequest::default().with_topics(vec![topic.with_partitions(partitions.collect())]);
+        world.ask((Client::Consumer(READER), follower), 2, request, |_, response| {
+            let is_done = response.topics[0].partitions.iter().all(|it| it.error_code == 0);
+            if is_done { Ok(()) } else { unexpected(&response) }
+        })?;
+        world.await_responses()?;
+        members.into_iter().for_each(|member| world.consumer(member).is_paused = false);
+        Ok(())
+    })
+}
+
+/// A `latest` consumer that assigns its own partitions first commits after a split, and then finds the new one.
+pub fn split_under_assigner(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { topic_leader, coordinator, .. }| {
+        let add_partition = |world: &mut World, partition| {
+            world.consumer(MEMBER).positions.insert(partition, None);
+            world.repeat_until("the position", |world| {
+                world.fetch_offsets(MEMBER, coordinator)?;
+                world.await_responses().map(|()| world.consumer(MEMBER).offsets().contains_key(&partition))
+            })
+        };
+        world.kafka().consumers.truncate(OTHER_MEMBER);
+        world.pass_history(MEMBER, coordinator)?;
+        (world.consumer(MEMBER).protocol, world.consumer(MEMBER).is_paused) = (Protocol::None, false);
+        add_partition(world, 0)?;
+        world.write_all_keys(topic_leader)?;
+        world.split_partition(topic_leader)?;
+        world.repeat_until("a commit", |world| {
+            let commit = world.consumer(MEMBER).commit_without_membership();
+            world.commit_offsets(MEMBER, coordinator, commit)?;
+            world.await_responses().map(|()| world.summary.kafka_commits > 0)
+        })?;
+        add_partition(world, 1)
     })
 }
 
@@ -277,6 +354,20 @@ impl World {
         self.await_responses()
     }
 
+    /// Makes a consumer a paused `latest` one, whose group needs none of the records so far.
+    fn pass_history(&mut self, index: usize, via: NodeId) -> Checked {
+        let Consumer { group, topic, .. } = *self.consumer(index);
+        let reader = Consumer::new(group, topic, Protocol::None, &mut self.records.rng);
+        let member = std::mem::replace(self.consumer(index), reader);
+        self.run_consumers(&[index], via, "the history", |world| {
+            world.records.model.required(topic).is_subset(&world.records.kafka.groups[group].progress.seen)
+        })?;
+        self.await_responses()?;
+        *self.consumer(index) = member;
+        (self.consumer(index).resets_to_end, self.consumer(index).is_paused) = (true, true);
+        Ok(())
+    }
+
     fn take_partition(&mut self, member: usize, via: NodeId) -> Checked {
         self.run_consumers(&[member], via, "an assignment", |world| {
             !world.consumer(member).positions.is_empty()
@@ -310,11 +401,15 @@ impl World {
 
     /// Writes native records with the same keys each time, until they are acknowledged.
     fn write_all_keys(&mut self, via: NodeId) -> Checked {
-        let before = self.summary.records_acknowledged;
+        let (before, topic) = (self.summary.records_acknowledged, self.records.producers[0].topic);
         self.repeat_until("a write", |world| {
             let is_done = world.summary.records_acknowledged > before;
             if !is_done && world.records.producers[0].is_idle() {
-                world.produce_keys(via, 0, (0..8).map(|key| Some(format!("k{key}").into())).collect())?;
+                world.produce_keys(
+                    via,
+                    0,
+                    (0..8).map(|key| Some(format!("k{topic}-{key}").into())).collect(),
+                )?;
             }
             Ok(is_done)
         })
