@@ -323,6 +323,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: malachi_group_lost_records{job="malachi",instance="a",topic="t",group="g"}
+        values: _x9 990x60
+    alert_rule_test:
+      - { eval_time: 5m, alertname: MalachiConsumerLostRecords }
+      - eval_time: 11m
+        alertname: MalachiConsumerLostRecords
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, topic: t, group: g }
+            exp_annotations:
+              summary: Retention deleted records of t before g committed them
+              runbook: docs/operators/alerts.md#malachiconsumerlostrecords
+
+  - interval: 1m
+    input_series:
       - series: malachi_storage_flush_duration_seconds_bucket{job="malachi",instance="a",le="0.001024"}
         values: 0+100x9 900x60
       - series: malachi_storage_flush_duration_seconds_bucket{job="malachi",instance="a",le="1.048576"}

@@ -168,6 +168,13 @@ groups:
           summary: "{{ $labels.group }} will lose records of {{ $labels.topic }} within an hour"
           runbook: docs/operators/alerts.md#malachiconsumerabouttoloserecords
 
+      - alert: MalachiConsumerLostRecords
+        expr: max by (job, topic, group) (malachi_group_lost_records) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Retention deleted records of {{ $labels.topic }} before {{ $labels.group }} committed them"
+          runbook: docs/operators/alerts.md#malachiconsumerlostrecords
+
       - alert: MalachiSlowFlushes
         expr: histogram_quantile(0.99, rate(malachi_storage_flush_duration_seconds_bucket[5m])) > 0.5
         for: 10m

@@ -6,17 +6,19 @@ import { Facts, type Tone } from "./figures";
 import { Message, Notice } from "./notices";
 
 export function verdictTone(verdict: Schema<"Verdict">): Tone {
-  return verdict === "progressing" ? "good" : verdict === "waiting" ? "warn" : "bad";
+  if (verdict === "progressing") return "good";
+  return verdict === "waiting" || verdict === "falling_behind" ? "warn" : "bad";
 }
 
 /** The answer of `malachi explain`: whether something makes progress, why, and what to do next. */
 export function Verdict({ explanation, open }: { explanation: Schema<"Explanation">; open?: boolean }) {
   const { verdict, cause, detail, next, duration_ms, reported_by, facts } = explanation;
+  const title = cause === verdict ? humanize(verdict) : `${humanize(verdict)} · ${humanize(cause)}`;
   return (
     <Stack gap="xs">
       <Notice
         tone={cause === "degraded" ? "warn" : verdictTone(verdict)}
-        title={`${humanize(verdict)} · ${humanize(cause)}${duration_ms ? ` for ${formatDuration(duration_ms)}` : ""}`}
+        title={`${title}${duration_ms ? ` for ${formatDuration(duration_ms)}` : ""}`}
       >
         <Message>{detail}</Message>
         <Box mt={2}>

@@ -83,8 +83,8 @@ pub const ROUTES_MAX: usize = 1024;
 
 /// Consumer groups with committed positions, per topic.
 pub const GROUPS_PER_TOPIC_MAX: usize = 65_536;
-/// Consumer groups whose consumption rate one node tracks.
-pub const LAG_RATES_MAX: usize = 4096;
+/// Ranges whose progress one node tracks, summed over its consumer groups. Further groups are `unknown`.
+pub const LAG_TRACKED_RANGES_MAX: usize = 1 << 18;
 /// Maximum number of consumer groups that one node reports by name in its lag metrics.
 pub const LAG_GROUPS_NAMED_MAX: usize = 1000;
 /// Default number of consumer groups reported by name in lag metrics.
@@ -459,5 +459,4 @@ const _: () = assert!(
 const _: () = assert!(APPEND_GROUP_BATCHES <= PEER_BATCH_MESSAGES_MAX);
 const _: () = assert!(PEER_PING_MS < PEER_IDLE_TIMEOUT_MS, "a peer must be pinged before it times out");
 const _: () = assert!(MEMBER_GOSSIP_BYTES_MAX < MEMBER_PACKET_BYTES_MAX);
-const _: () =
-    assert!(LAG_GROUPS_NAMED_DEFAULT <= LAG_GROUPS_NAMED_MAX && LAG_GROUPS_NAMED_MAX <= LAG_RATES_MAX);
+const _: () = assert!(LAG_GROUPS_NAMED_DEFAULT <= LAG_GROUPS_NAMED_MAX);

@@ -358,6 +358,8 @@ operations! {
     121 "fetch_record" FetchRecord { topic: Str, id: Bytes } -> CompressedBatches;
     /// Returns the cursor before the record with this id. Other ranges start at that record's append time.
     122 "seek_record" SeekRecord { topic: Str, id: Bytes } -> Cursor;
+    /// Returns a consumer group's measured state and rates.
+    135 "group_progress" GroupProgress { topic: Str, group: Str } -> GroupProgress;
 
     aliases:
     /// A `ProduceIdempotent` that is appended only if a given earlier request is stored.

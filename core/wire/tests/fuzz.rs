@@ -140,6 +140,7 @@ fn request() -> impl Strategy<Value = Request> {
         }
         ApiKey::AckStream => Request::AckStream { stream: n, cursor: a, count: m },
         ApiKey::CloseStream => Request::CloseStream { stream: n },
+        ApiKey::GroupProgress => Request::GroupProgress { topic: a, group: b },
         ApiKey::GroupLag => Request::GroupLag { topic: a, group: b, from_range: x, max: n },
         ApiKey::UnlockUser => Request::UnlockUser { username: a, address: b },
         ApiKey::ListUsersPage => Request::ListUsersPage { after: a, max: n },
@@ -272,6 +273,7 @@ fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
         page.prop_map(Payload::Batches).prop_map(ok(ApiKey::FetchBatches)),
         bytes(40).prop_map(Payload::Cursor).prop_map(ok(ApiKey::SeekTime)),
         groups::names().prop_map(Payload::Groups).prop_map(ok(ApiKey::ListGroups)),
+        groups::progress().prop_map(Payload::GroupProgress).prop_map(ok(ApiKey::GroupProgress)),
         groups::kafka().prop_map(Payload::KafkaGroup).prop_map(ok(ApiKey::DescribeKafkaGroup)),
         groups::info().prop_map(Payload::Group).prop_map(ok(ApiKey::DescribeGroup)),
     ]

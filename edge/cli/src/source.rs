@@ -23,6 +23,10 @@ impl views::Source for Remote<'_> {
         self.0.describe_kafka_group(topic, group).await
     }
 
+    async fn group_progress(&mut self, topic: &str, group: &[u8]) -> Option<client::GroupProgress> {
+        self.0.group_progress(topic, group).await.ok()?
+    }
+
     async fn segments(
         &mut self,
         topic: &str,

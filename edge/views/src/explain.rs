@@ -13,9 +13,40 @@ use crate::{Source, lossy, wire_name};
 const SEGMENTS_CHECKED_MAX: u32 = 256;
 const SEGMENTS_REPORTED_MAX: usize = 16;
 
-wire_enum! {
-    /// `waiting` resolves by itself, and `stalled` needs an operator or a client to act.
-    Verdict: Progressing, Waiting, Stalled
+/// `waiting` resolves by itself, and `stalled` needs an operator or a client to act. Only consumer groups can be
+/// `falling_behind` or have `lost_records`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    Progressing,
+    Waiting,
+    FallingBehind,
+    Stalled,
+    LostRecords,
+}
+
+impl Verdict {
+    /// The wire has only the three verdicts that release 0.2 decodes, so the others travel as cause codes.
+    pub fn of(explanation: &response::Explanation) -> Self {
+        match (&explanation.cause[..], explanation.verdict) {
+            (b"falling_behind", _) => Self::FallingBehind,
+            (b"lost_records", _) => Self::LostRecords,
+            (_, response::Verdict::Progressing) => Self::Progressing,
+            (_, response::Verdict::Waiting) => Self::Waiting,
+            (_, response::Verdict::Stalled) => Self::Stalled,
+        }
+    }
+
+    /// The name in JSON and in tables.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Progressing => "progressing",
+            Self::Waiting => "waiting",
+            Self::FallingBehind => "falling_behind",
+            Self::Stalled => "stalled",
+            Self::LostRecords => "lost_records",
+        }
+    }
 }
 
 /// Whether a range, node or consumer group makes progress, and if not, why.
@@ -46,7 +77,7 @@ impl Explanation {
     pub fn new(explanation: &response::Explanation, names: &NodeNames) -> Self {
         let facts = explanation.facts.iter().filter(|(name, _)| name != crate::checkup::FACT);
         Self {
-            verdict: explanation.verdict.into(),
+            verdict: Verdict::of(explanation),
             cause: lossy(&explanation.cause),
             detail: lossy(&explanation.text),
             duration_ms: explanation.since_ms,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use utoipa::ToSchema;
 use wire::request::Subject;
-use wire::response::{self, GroupInfo, GroupLag, MemberInfo};
+use wire::response::{self, GroupInfo, GroupLag, GroupProgress, MemberInfo};
 
 use crate::explain::facts;
 use crate::{Source, lossy, wire_name};
@@ -17,6 +17,55 @@ use crate::{Source, lossy, wire_name};
 const ENCODED: &str = "base64~";
 /// The largest integer that JavaScript reads exactly. Estimates are capped at it.
 const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
+
+wire_enum! {
+    /// Whether a consumer group keeps up, by its measured progress. `unknown` until its coordinator has measured it.
+    GroupState: CaughtUp, Progressing, Unknown, FallingBehind, Stalled, LostRecords
+}
+
+/// A consumer group's measured state and rates.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Progress {
+    pub state: GroupState,
+    /// The recent write rate of the topic; null until it is known.
+    #[schema(required)]
+    pub appended_records_per_s: Option<f64>,
+    /// The recent commit rate; null until it is known.
+    #[schema(required)]
+    pub committed_records_per_s: Option<f64>,
+    /// Estimated time until the lag is zero; null unless the group progresses and its lag shrinks.
+    #[schema(required)]
+    pub catch_up_ms: Option<u64>,
+    /// Estimated time until retention deletes uncommitted records; null if no loss is expected.
+    #[schema(required)]
+    pub retention_headroom_ms: Option<u64>,
+    /// Records that retention deleted before the group committed them. They count until an hour after the group has
+    /// moved past them, or until it is reset.
+    pub lost_records: u64,
+    /// Ids of the first 64 ranges in which the group is stalled or falling behind.
+    pub troubled_ranges: Vec<u64>,
+}
+
+impl Progress {
+    /// Without the coordinator's `measured` progress, the state is unknown and `lag` supplies what it can.
+    pub fn new(measured: Option<&GroupProgress>, lag: Option<&GroupLag>) -> Self {
+        let fallback = GroupProgress {
+            commit_rate: lag.and_then(|lag| lag.commit_rate),
+            retention_headroom_ms: lag.and_then(|lag| lag.retention_headroom_ms),
+            ..GroupProgress::default()
+        };
+        let measured = measured.unwrap_or(&fallback);
+        Self {
+            state: measured.state.into(),
+            appended_records_per_s: measured.append_rate.map(per_second),
+            committed_records_per_s: measured.commit_rate.map(per_second),
+            catch_up_ms: measured.catch_up_ms.map(capped),
+            retention_headroom_ms: measured.retention_headroom_ms.map(capped),
+            lost_records: capped(measured.lost_records),
+            troubled_ranges: measured.ranges.clone(),
+        }
+    }
+}
 
 /// A consumer group's members and lag.
 #[derive(Debug, Serialize, ToSchema)]
@@ -34,12 +83,8 @@ pub struct Group {
     /// The lag in time: the age of the oldest uncommitted record. Null if there is none, or it was not read.
     #[schema(required)]
     pub oldest_age_ms: Option<u64>,
-    /// The recent commit rate; null until it is known.
-    #[schema(required)]
-    pub committed_records_per_s: Option<f64>,
-    /// Estimated time until retention deletes uncommitted records; null if no loss is expected.
-    #[schema(required)]
-    pub retention_headroom_ms: Option<u64>,
+    #[serde(flatten)]
+    pub progress: Progress,
     /// Sorted by name.
     pub members: Vec<Member>,
     /// Members without a range, because the group has more members than the topic has ranges.
@@ -162,8 +207,7 @@ impl Group {
             lag: lag.records,
             lag_exact: lag.exact,
             oldest_age_ms: lag.oldest_ms,
-            committed_records_per_s: lag.commit_rate.map(per_second),
-            retention_headroom_ms: lag.retention_headroom_ms.map(capped),
+            progress: Progress::new(source.group_progress(topic, group).await.as_ref(), Some(lag)),
             members: info.members.iter().map(member).collect(),
             // A new coordinator has assigned nothing yet.
             idle_members: if assigned == 0 { 0 } else { info.members.len().saturating_sub(assigned) },
@@ -197,14 +241,18 @@ pub struct GroupSummary {
     pub lag_exact: bool,
     #[schema(required)]
     pub oldest_age_ms: Option<u64>,
-    #[schema(required)]
-    pub committed_records_per_s: Option<f64>,
-    #[schema(required)]
-    pub retention_headroom_ms: Option<u64>,
+    #[serde(flatten)]
+    pub progress: Progress,
 }
 
 impl GroupSummary {
-    pub fn new(topic: &str, group: &[u8], info: Option<&GroupInfo>, lag: Option<&GroupLag>) -> Self {
+    pub fn new(
+        topic: &str,
+        group: &[u8],
+        info: Option<&GroupInfo>,
+        lag: Option<&GroupLag>,
+        progress: Option<&GroupProgress>,
+    ) -> Self {
         Self {
             topic: topic.to_owned(),
             group: lossy(group),
@@ -213,8 +261,7 @@ impl GroupSummary {
             lag: lag.map(|lag| lag.records),
             lag_exact: lag.is_some_and(|lag| lag.exact),
             oldest_age_ms: lag.and_then(|lag| lag.oldest_ms),
-            committed_records_per_s: lag.and_then(|lag| lag.commit_rate).map(per_second),
-            retention_headroom_ms: lag.and_then(|lag| lag.retention_headroom_ms).map(capped),
+            progress: Progress::new(progress, lag),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The queries behind the views that combine several responses.
 
 use wire::request::{Depth, Subject};
-use wire::response::{ClusterStatus, Explanation, KafkaGroup, RingPage, SegmentPage};
+use wire::response::{ClusterStatus, Explanation, GroupProgress, KafkaGroup, RingPage, SegmentPage};
 
 /// A way to query a broker: the CLI's connection, or the caller of an HTTP request.
 pub trait Source: Send {
@@ -21,6 +21,13 @@ pub trait Source: Send {
         topic: &str,
         group: &[u8],
     ) -> impl Future<Output = Result<Option<KafkaGroup>, Self::Error>> + Send;
+
+    /// `None` if the coordinator did not answer, or is too old to measure it.
+    fn group_progress(
+        &mut self,
+        topic: &str,
+        group: &[u8],
+    ) -> impl Future<Output = Option<GroupProgress>> + Send;
 
     /// At most `max` segments, starting at the range and segment number `from`.
     fn segments(

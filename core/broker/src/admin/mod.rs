@@ -11,6 +11,7 @@ mod cluster_wide;
 mod explain;
 mod flags;
 mod group_offsets;
+mod group_progress;
 mod inspect;
 mod kafka;
 pub(crate) mod kafka_needs;
@@ -307,6 +308,10 @@ impl Admin {
                 groups::kafka::query_kafka_group(ctx, key, KafkaQuery::Describe(id));
                 PENDING
             }
+            R::GroupProgress { topic, group } => {
+                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                group_progress::start(ctx, id, key)
+            }
             R::GroupLag { topic, group, from_range, max } => {
                 let key = inspect::describable_group(ctx, session, &topic, &group)?;
                 deps.delegate(|groups, deps| {
@@ -389,8 +394,8 @@ impl Admin {
                 deps.ctx.rt.timers.set_earliest(AdminTimer::Summaries, at);
             }
             InternalEvent::MetadataAdvanced => violations::Violations::wake(deps.ctx),
-            InternalEvent::LagMeasured { requester, key, report, past_end } => {
-                self.explainer.on_lag_measured(deps, requester, key, report, *past_end)
+            InternalEvent::LagMeasured { requester, key, report } => {
+                self.explainer.on_lag_measured(deps, requester, key, report)
             }
             _ => {}
         }
@@ -400,6 +405,8 @@ impl Admin {
     pub(crate) fn on_forward(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, forward: Forward) {
         let body = if forward.body.first() == Some(&leader::TAG) {
             return leader::answer(deps, node, call, &forward.body);
+        } else if forward.body.first() == Some(&group_progress::TAG) {
+            return group_progress::answer(deps, node, call, forward.body);
         } else if forward.body.first() == Some(&census::TAG) {
             return self.census.answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&kafka::native_members::TAG) {
@@ -418,6 +425,7 @@ impl Admin {
     pub(crate) fn on_call(&mut self, deps: &mut Deps<'_>, tag: AdminCall, result: CallResult) {
         match tag {
             AdminCall::Leader(id, request) => leader::on_call(deps, id, &request, result),
+            AdminCall::GroupProgress(id) => group_progress::on_call(deps.ctx, id, result),
             AdminCall::NativeMembers(id) => self.native_members.on_call(deps.ctx, id, result),
         }
     }

@@ -62,6 +62,7 @@ fn required_role(request: &R) -> Option<Role> {
         R::ListGroups { .. }
         | R::DescribeGroup { .. }
         | R::DescribeKafkaGroup { .. }
+        | R::GroupProgress { .. }
         | R::GroupLag { .. } => None,
         R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => None,
         // Verification reads whole replicas, which is too much load to allow a viewer.
@@ -158,6 +159,7 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
             R::DescribeTopic { topic, .. } | R::ListGroups { topic, .. } => sees_topic(topic),
             R::DescribeGroup { topic, group }
             | R::DescribeKafkaGroup { topic, group }
+            | R::GroupProgress { topic, group }
             | R::GroupLag { topic, group, .. } => sees_topic(topic) && sees_group(group),
             R::DeleteGroup { topic, group, .. } => manages(topic, group),
             R::ResetGroup(to) => manages(&to.topic, &to.group) && sees_group(&to.source_group),
@@ -236,6 +238,7 @@ pub(super) fn reported_metadata<'a>(meta: &Catalog, request: &'a Request) -> Opt
         | R::SeekTime { topic, at_ms: 0 }
         | R::DescribeGroup { topic, .. }
         | R::GroupLag { topic, .. }
+        | R::GroupProgress { topic, .. }
         | R::ListGroups { topic, .. } => {
             resolve_topic(meta, topic).ok().map(|_| Freshness::Topic(topic.as_deref()))
         }
@@ -411,6 +414,7 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::DescribeSetup { topic }
             | R::ListGroups { topic, .. }
             | R::DescribeKafkaGroup { topic, .. }
+            | R::GroupProgress { topic, .. }
             | R::GroupLag { topic, .. },
         ) => Need::State(topic),
         Request::Wire(

@@ -89,6 +89,8 @@ pub struct LagConfig {
     pub interval: Duration,
     /// Number of most-lagging groups reported by name. The rest are aggregated.
     pub groups_max: usize,
+    /// How long a range may have unread records and no commit before its group is stalled.
+    pub stall_after: Duration,
 }
 
 /// Why a range that exceeds a threshold is not split.
@@ -265,7 +267,11 @@ impl Default for RetentionConfig {
 
 impl Default for LagConfig {
     fn default() -> Self {
-        Self { interval: Duration::from_secs(15), groups_max: limits::LAG_GROUPS_NAMED_DEFAULT }
+        Self {
+            interval: Duration::from_secs(15),
+            groups_max: limits::LAG_GROUPS_NAMED_DEFAULT,
+            stall_after: Duration::from_secs(25),
+        }
     }
 }
 

@@ -208,7 +208,7 @@ impl Groups {
         match operation {
             GroupOperation::Lag { from_range, page_size } => {
                 let requester = LagRequester::Client { id, from_range, page_size };
-                self.lags.measure_lag(deps, key, requester, commit_rate)?;
+                self.lags.measure_lag(deps, &self.members.coordinator, key, requester, commit_rate)?;
             }
             _ if creates && exists => return Err(Reason::AlreadyExists),
             _ if !creates && !exists => return Err(Reason::NoSuchGroup),
@@ -270,7 +270,7 @@ impl Groups {
             return MembersReply::NotCoordinator { hint };
         }
         let (generation, members) = self.members.coordinator.describe(ctx.rt.now, key);
-        MembersReply::Members { generation, members, commit_rate: self.lags.commit_rate_of(ctx, key) }
+        MembersReply::Members { generation, members, commit_rate: self.lags.commit_rate_of(key) }
     }
 }
 

@@ -118,9 +118,7 @@ pub(crate) enum InternalEvent {
     LagMeasured {
         requester: tags::groups::LagRequester,
         key: peer::message::group::GroupKey,
-        report: Box<(wire::response::GroupLag, tags::groups::KafkaAnswer)>,
-        /// A committed position that is beyond the end of its range.
-        past_end: Option<types::cursor::SpanPosition>,
+        report: Box<(tags::groups::LagReport, tags::groups::KafkaAnswer)>,
     },
 
     // From `control`.

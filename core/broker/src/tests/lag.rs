@@ -17,19 +17,24 @@ impl TestBroker {
         lag
     }
 
-    fn explain_group(&mut self, group: &'static str) -> Explanation {
+    pub(super) fn explain_group(&mut self, group: &'static str) -> Explanation {
         let subject = Subject::Group { topic: name("t"), group: name(group) };
         let reply = self.call(wire::Request::Explain(subject));
         let Reply::Ok(Payload::Explanation(explanation)) = reply else { panic!("{reply:?}") };
         *explanation
     }
 
-    fn advance_both_clocks(&mut self, ms: u64) {
+    pub(super) fn advance_both_clocks(&mut self, ms: u64) {
         self.wall = WallTime(self.wall.0 + ms);
         self.advance(Duration::from_millis(ms));
     }
 
-    fn fetch_and_commit(&mut self, group: &'static str, member: Option<&'static str>, max: u32) -> usize {
+    pub(super) fn fetch_and_commit(
+        &mut self,
+        group: &'static str,
+        member: Option<&'static str>,
+        max: u32,
+    ) -> usize {
         let member = member.and_then(name);
         let page = self.fetch_page(Fetch { group: name(group), member, max, ..fetch("t") });
         assert_eq!(self.call(commit("t", group, &page.cursor)), Reply::DONE);
@@ -37,12 +42,12 @@ impl TestBroker {
     }
 }
 
-fn facts<'a>(explanation: &'a Explanation, key: &str) -> Vec<std::borrow::Cow<'a, str>> {
+pub(super) fn facts<'a>(explanation: &'a Explanation, key: &str) -> Vec<std::borrow::Cow<'a, str>> {
     let facts = explanation.facts.iter().filter(|(name, _)| name == key.as_bytes());
     facts.map(|(_, value)| String::from_utf8_lossy(value)).collect()
 }
 
-fn produce_numbered(broker: &mut TestBroker, numbers: std::ops::Range<usize>) {
+pub(super) fn produce_numbered(broker: &mut TestBroker, numbers: std::ops::Range<usize>) {
     let keys: Vec<(String, String)> = numbers.map(|n| (format!("k{n}"), n.to_string())).collect();
     for chunk in keys.chunks(7) {
         let records: Vec<(&str, &str)> = chunk.iter().map(|(key, value)| (&**key, &**value)).collect();

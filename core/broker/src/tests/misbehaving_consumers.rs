@@ -74,7 +74,11 @@ fn a_stream_that_never_acknowledges_gets_its_window_and_no_more() {
 fn member_that_never_commits_gets_the_same_records_again() {
     let mut broker = broker_with_six_records();
     let first = broker.fetch_page(as_member("m"));
-    assert_eq!(broker.fetch_page(as_member("m")), first);
+    assert_eq!(broker.group_cause(), "measuring");
+    for _ in 0..3 {
+        broker.advance(Duration::from_secs(10));
+        assert_eq!(broker.fetch_page(as_member("m")), first);
+    }
     assert_eq!((broker.group_cause().as_str(), broker.lag()), ("not_committing", 6));
 }
 
@@ -105,6 +109,7 @@ fn an_acknowledgement_without_reading_counts_as_read() {
 fn silent_member_loses_its_assignment_after_the_session_timeout() {
     let mut broker = broker_with_six_records();
     broker.fetch_page(as_member("m"));
+    assert_eq!(broker.group_cause(), "measuring");
     broker.advance(Duration::from_secs(29));
     assert_eq!(broker.group_cause(), "members_idle");
     broker.advance(Duration::from_secs(12));
@@ -143,7 +148,7 @@ fn commit_of_a_reassigned_range_is_ignored() {
         Reply::DONE,
         "the stale commit succeeds but has no effect"
     );
-    assert_eq!((broker.lag(), broker.group_cause().as_str()), (4, "reading"));
+    assert_eq!((broker.lag(), broker.group_cause().as_str()), (4, "measuring"));
     assert_eq!(broker.fetch_page(as_member("other")).values, ["2", "3", "4", "5"]);
 }
 
@@ -154,7 +159,7 @@ fn commit_after_a_split_and_merge_keeps_its_position() {
     assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     assert_eq!(broker.call(merge(1, 2)), Reply::Ok(Payload::Merged(3)));
     assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
-    assert_eq!((broker.lag(), broker.group_cause().as_str()), (2, "reading"));
+    assert_eq!((broker.lag(), broker.group_cause().as_str()), (2, "measuring"));
     assert_eq!(broker.fetch_page(as_member("m")).values, ["4", "5"]);
 }
 

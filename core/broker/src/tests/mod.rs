@@ -11,6 +11,7 @@ mod corruption;
 mod disk;
 mod fetch;
 mod flush_interval;
+mod group_states;
 mod groups;
 mod idempotence;
 mod kafka_access;

@@ -46,6 +46,7 @@ impl Tables {
                 && [TopicState::Active, TopicState::Sealed].contains(&topic.state)
         };
         self.positions.usage().offset_bytes > 0
+            || self.positions.iter().any(|(.., row)| row.expired != Default::default())
             || self.topics.iter().any(|(_, topic)| !is_plain(topic))
             || self.ranges.iter().any(|(_, range)| range.start > types::Offset::ZERO)
             || self.segments.iter().any(|(_, segment)| segment.summary().is_some())

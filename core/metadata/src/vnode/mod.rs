@@ -31,6 +31,7 @@
 mod chain;
 mod command;
 mod coordinator;
+mod expired;
 mod extension;
 mod forced;
 mod kafka_offsets;

@@ -18,6 +18,7 @@ use imbl::{OrdMap, OrdSet};
 use types::codec::{self, Codec, Reader, Writer};
 use types::{GroupName, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
 
+use super::expired::Expired;
 use super::kafka_offsets::{KafkaOffsets, OffsetChanges};
 use super::overlay::overlay;
 use super::tables::Tables;
@@ -66,10 +67,13 @@ pub(super) struct GroupPositions {
     /// At least one, in canonical form.
     pub(super) positions: Vec<SpanPosition>,
     pub(super) kafka: Option<Box<KafkaOffsets>>,
+    pub(super) expired: Expired,
 }
 
 /// Announces Kafka's offsets, before the positions. Older builds refuse it as an impossible number of those.
 const KAFKA_MARKER: u32 = u32::MAX;
+/// Likewise announces a count of deleted records.
+const EXPIRED_MARKER: u32 = u32::MAX - 1;
 
 impl Codec for GroupPositions {
     const BYTES_MIN: usize = <(WallTime, Vec<SpanPosition>)>::BYTES_MIN;
@@ -80,6 +84,10 @@ impl Codec for GroupPositions {
             KAFKA_MARKER.encode_to(out);
             kafka.encode_to(out);
         }
+        if self.expired != Expired::default() {
+            EXPIRED_MARKER.encode_to(out);
+            self.expired.encode_to(out);
+        }
         self.positions.encode_to(out);
     }
 
@@ -87,7 +95,9 @@ impl Codec for GroupPositions {
         let committed_at = reader.read()?;
         let is_marked = reader.rest().starts_with(&KAFKA_MARKER.to_be_bytes());
         let kafka = is_marked.then(|| reader.u32().and_then(|_| reader.read())).transpose()?;
-        Ok(Self { committed_at, kafka, positions: reader.read()? })
+        let is_marked = reader.rest().starts_with(&EXPIRED_MARKER.to_be_bytes());
+        let expired = is_marked.then(|| reader.u32().and_then(|_| reader.read())).transpose()?;
+        Ok(Self { committed_at, kafka, expired: expired.unwrap_or_default(), positions: reader.read()? })
     }
 }
 

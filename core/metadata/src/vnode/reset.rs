@@ -67,15 +67,15 @@ impl Vnode {
         self.resets(topic).is_some_and(|table| table.reset.contains_key(group))
     }
 
-    pub(super) fn commit_unless_reset(&mut self, mut commit: Commit) -> Result<(), Refusal> {
+    pub(super) fn commit_unless_reset(&mut self, commit: Commit) -> Result<(), Refusal> {
         let is_reset = |group| commit.reset_epoch < self.last_reset(commit.topic, &group);
         if self.resets(commit.topic).is_some() && GroupName::new(&commit.group).is_ok_and(is_reset) {
             return Err(Refusal::GroupReset);
         }
-        if let Some(changes) = commit.kafka.take() {
-            return self.commit_offsets(&commit, *changes);
-        }
-        self.writable_tables(commit.topic)?.commit(commit)
+        self.count_expired(commit, |vnode, mut commit| match commit.kafka.take() {
+            Some(changes) => vnode.commit_offsets(&commit, *changes),
+            None => vnode.writable_tables(commit.topic)?.commit(commit),
+        })
     }
 
     pub(super) fn reset_group(&mut self, to: Commit) -> Result<Reply, Refusal> {
@@ -87,7 +87,14 @@ impl Vnode {
         } else if !is_partial {
             tables.commit(to)?;
         }
-        tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.ext.resets.record(group, is_deletion);
+        tables
+            .topics
+            .get_mut(topic)
+            .ok_or(Refusal::NoSuchTopic)?
+            .ext
+            .resets
+            .record(group.clone(), is_deletion);
+        self.forget_expired(topic, &group);
         Ok(Reply::GroupReset)
     }
 }

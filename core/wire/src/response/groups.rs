@@ -107,3 +107,66 @@ pub struct RangeLag {
     /// See [`GroupLag::retention_headroom_ms`].
     pub retention_headroom_ms: Option<u64>,
 }
+
+/// What the coordinator has measured of a consumer group's progress. Rates are in thousandths of a record per
+/// second, over the last 10 to 30 s, and `None` until they are known.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct GroupProgress {
+    pub state: GroupState,
+    /// See [`GroupLag::records`].
+    pub lag: u64,
+    /// See [`GroupLag::exact`].
+    pub lag_exact: bool,
+    pub append_rate: Option<u64>,
+    pub commit_rate: Option<u64>,
+    /// Estimated milliseconds until the lag is zero. `None` unless the group progresses and its lag shrinks.
+    pub catch_up_ms: Option<u64>,
+    /// See [`GroupLag::retention_headroom_ms`].
+    pub retention_headroom_ms: Option<u64>,
+    /// For how many milliseconds a stalled range has had unread records and no commit, at least.
+    pub stalled_ms: Option<u64>,
+    /// Records that were deleted before the group committed them. They count until an hour after the group has
+    /// moved past them, or until it is reset.
+    pub lost_records: u64,
+    /// The first 64 of the ranges that are stalled or falling behind.
+    pub ranges: Vec<u64>,
+}
+
+/// Whether a consumer group keeps up with its topic, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Codec)]
+pub enum GroupState {
+    /// It has committed every record.
+    CaughtUp = 0,
+    /// It commits in every range with lag, and at least as fast as records arrive.
+    Progressing = 1,
+    /// The coordinator has not measured for long enough, or cannot learn the end of a range.
+    #[default]
+    Unknown = 2,
+    /// It commits, but its lag keeps growing or retention will overtake it.
+    FallingBehind = 3,
+    /// A range has unread records, and the group has stopped committing there.
+    Stalled = 4,
+    /// Records were deleted before it committed them.
+    LostRecords = 5,
+}
+
+impl GroupState {
+    /// The name used in CLI and JSON output.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::CaughtUp => "caught_up",
+            Self::Progressing => "progressing",
+            Self::Unknown => "unknown",
+            Self::FallingBehind => "falling_behind",
+            Self::Stalled => "stalled",
+            Self::LostRecords => "lost_records",
+        }
+    }
+
+    /// Whether an operator should look at the group.
+    #[must_use]
+    pub fn is_trouble(self) -> bool {
+        self > Self::Unknown
+    }
+}

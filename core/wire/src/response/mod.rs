@@ -30,7 +30,9 @@ pub use batches::{Batch, BatchPage};
 pub use cluster::{
     ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, Resharding, RingPage, RingStep, VnodeInfo,
 };
-pub use groups::{GroupInfo, GroupLag, GroupNames, KafkaGroup, KafkaMember, MemberInfo, RangeLag};
+pub use groups::{
+    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, KafkaGroup, KafkaMember, MemberInfo, RangeLag,
+};
 pub use hello::Hello;
 pub use inspect::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
 pub use login::LoginRefusal;
@@ -123,6 +125,7 @@ pub enum Payload {
     KafkaGroup(Option<Box<KafkaGroup>>),
     /// A consumer group's lag per range.
     GroupLag(GroupLag),
+    GroupProgress(Box<GroupProgress>),
     /// The number of client addresses whose lockout or failed-login count was cleared.
     Unlocked(u32),
     /// One page of users, with their roles.

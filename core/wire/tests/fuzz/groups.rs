@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use wire::response::{
-    Assignment, Batch, BatchPage, GroupInfo, GroupLag, GroupNames, KafkaGroup, KafkaMember, MemberInfo,
-    Notices, RangeLag,
+    Assignment, Batch, BatchPage, GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, KafkaGroup,
+    KafkaMember, MemberInfo, Notices, RangeLag,
 };
 
 use super::{batch, bytes};
@@ -28,6 +28,23 @@ pub(crate) fn kafka() -> impl Strategy<Value = Option<Box<KafkaGroup>>> {
         let members = vec![KafkaMember { id, partitions, ..KafkaMember::default() }];
         Box::new(KafkaGroup { generation, members, ..KafkaGroup::default() })
     }))
+}
+
+pub(crate) fn progress() -> impl Strategy<Value = Box<GroupProgress>> {
+    let states = [GroupState::CaughtUp, GroupState::Unknown, GroupState::LostRecords];
+    any::<(u8, u64, [Option<u64>; 2], Vec<u64>)>().prop_map(
+        move |(state, lag, [append_rate, stalled_ms], ranges)| {
+            let state = states[usize::from(state) % states.len()];
+            Box::new(GroupProgress {
+                state,
+                lag,
+                append_rate,
+                stalled_ms,
+                ranges,
+                ..GroupProgress::default()
+            })
+        },
+    )
 }
 
 pub(crate) fn lag() -> impl Strategy<Value = GroupLag> {

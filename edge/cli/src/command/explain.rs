@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use client::{ClusterStatus, Explanation};
 use views::cluster::NodeNames;
-use views::explain::explain_range;
+use views::explain::{Verdict, explain_range};
 
 use super::cluster::find_node;
 use crate::connect::{self, ConnectArgs};
@@ -95,7 +95,7 @@ fn show(explanation: &Explanation, status: &ClusterStatus, as_json: bool) -> any
     let field = |name: &str, text: &str| {
         print::line(&format_args!("{name}{}{}", print::separator(), print::printable(text)))
     };
-    field("verdict", explanation.verdict.name())?;
+    field("verdict", Verdict::of(explanation).name())?;
     field("cause", &print::lossy(&explanation.cause))?;
     field("detail", &print::lossy(&explanation.text))?;
     if let Some(since) = explanation.since_ms {

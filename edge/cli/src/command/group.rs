@@ -149,14 +149,23 @@ async fn list(args: List) -> anyhow::Result<()> {
         }
     }
     let mut measured = stream::iter(&groups)
-        .map(|(topic, name)| async move { (topic, name, measure(client, topic, name).await) })
+        .map(|(topic, name)| async move {
+            (
+                topic,
+                name,
+                measure(client, topic, name).await,
+                client.group_progress(topic, name).await.ok().flatten(),
+            )
+        })
         .buffered(QUERIES_IN_FLIGHT);
-    while let Some((topic, name, result)) = measured.next().await {
+    while let Some((topic, name, result, state)) = measured.next().await {
         match result {
-            Ok((info, lag)) => rows.push(GroupSummary::new(topic, name, Some(&info), Some(&lag))),
+            Ok((info, lag)) => {
+                rows.push(GroupSummary::new(topic, name, Some(&info), Some(&lag), state.as_ref()))
+            }
             Err(error) if is_hidden(&error) => {}
             Err(error) => {
-                rows.push(GroupSummary::new(topic, name, None, None));
+                rows.push(GroupSummary::new(topic, name, None, None, None));
                 outcome = outcome.and(Err(anyhow::Error::from(error).context("some lag is unknown")));
             }
         }
@@ -173,7 +182,7 @@ fn is_hidden(error: &Error) -> bool {
 }
 
 fn print_list(rows: Vec<GroupSummary>) -> std::io::Result<()> {
-    let mut table = Table::new(&["TOPIC", "GROUP", "MEMBERS", "LAG", "OLDEST UNREAD"]);
+    let mut table = Table::new(&["TOPIC", "GROUP", "MEMBERS", "LAG", "OLDEST UNREAD", "STATE"]);
     for row in rows {
         // An old name that cannot be printed or typed is listed by its id, which the other subcommands accept.
         let is_printable = name_of(&row.id) == print::printable(&row.group);
@@ -183,6 +192,7 @@ fn print_list(rows: Vec<GroupSummary>) -> std::io::Result<()> {
             or_dash(row.members.map(|count| count.to_string())),
             or_dash(row.lag.map(|lag| lag_cell(lag, row.lag_exact))),
             or_dash(row.oldest_age_ms.map(units::duration_cell)),
+            row.progress.state.name().to_owned(),
         ]);
     }
     table.print("(no groups)")
@@ -222,11 +232,16 @@ async fn describe(args: GroupArgs) -> anyhow::Result<()> {
 
 fn print_group(group: &Group) -> anyhow::Result<()> {
     let mut table = Table::new(&["FIELD", "VALUE"]);
+    let progress = &group.progress;
     let fields = [
+        ("state", Some(progress.state.name().to_owned())),
         ("lag", Some(lag_cell(group.lag, group.lag_exact))),
         ("oldest_age_ms", group.oldest_age_ms.map(|age| age.to_string())),
-        ("committed_records_per_s", group.committed_records_per_s.map(|rate| rate.to_string())),
-        ("retention_headroom_ms", group.retention_headroom_ms.map(|headroom| headroom.to_string())),
+        ("appended_records_per_s", progress.appended_records_per_s.map(|rate| rate.to_string())),
+        ("committed_records_per_s", progress.committed_records_per_s.map(|rate| rate.to_string())),
+        ("catch_up_ms", progress.catch_up_ms.map(|left| left.to_string())),
+        ("lost_records", (progress.lost_records > 0).then(|| progress.lost_records.to_string())),
+        ("retention_headroom_ms", progress.retention_headroom_ms.map(|headroom| headroom.to_string())),
         ("generation", Some(group.generation.to_string())),
         ("kafka_state", group.kafka.as_ref().map(|kafka| kafka.state.clone())),
         ("kafka_protocol", group.kafka.as_ref().map(|kafka| or_dash(Some(kafka.protocol.clone())))),

@@ -78,11 +78,11 @@ fn groups_are_listed_and_described() {
     assert_ok(&run(&fake, &["produce", "t"], Some(b"a\nb\nc\n")));
     run_ok(&fake, &["consume", "t", "--group", "workers", "--limit", "2"]);
     run_ok(&fake, &["consume", "t", "--group", "audit"]);
-    assert!(run_ok(&fake, &["group", "list", "t"]).ends_with("\nt\tworkers\t1\t1\t1500\n"));
+    assert!(run_ok(&fake, &["group", "list", "t"]).ends_with("\nt\tworkers\t1\t1\t1500\tunknown\n"));
     let described = run_ok(&fake, &["group", "describe", "t", "workers"]);
     assert_eq!(
         described,
-        "lag\t1\noldest_age_ms\t1500\ncommitted_records_per_s\t2.5\nretention_headroom_ms\t60000\ngeneration\t1\nm1\t1\t5\t-\n0\t1\t1500\t-\n1\t1\t1500\t-\n"
+        "state\tunknown\nlag\t1\noldest_age_ms\t1500\ncommitted_records_per_s\t2.5\nretention_headroom_ms\t60000\ngeneration\t1\nm1\t1\t5\t-\n0\t1\t1500\t-\n1\t1\t1500\t-\n"
     );
     let json = run_ok(&fake, &["group", "describe", "t", "workers", "--json"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
-    Grant, GroupInfo, GroupLag, GroupNames, KafkaGroup, RangeInfo, TopicInfo, TopicSummaries, TopicSummary,
-    UserDetails, UserDetailsPage, UserPage, UserV2,
+    Grant, GroupInfo, GroupLag, GroupNames, GroupProgress, KafkaGroup, RangeInfo, TopicInfo, TopicSummaries,
+    TopicSummary, UserDetails, UserDetailsPage, UserPage, UserV2,
 };
 use wire::{Payload, Reason, Request, Str};
 
@@ -242,6 +242,16 @@ impl Client {
     pub async fn describe_kafka_group(&self, topic: &str, group: &[u8]) -> Result<Option<KafkaGroup>, Error> {
         match self.call(Request::DescribeKafkaGroup { topic: text(topic), group: string(group) }).await {
             Ok(Payload::KafkaGroup(group)) => Ok(group.map(|group| *group)),
+            Ok(_) => Err(unexpected_payload()),
+            Err(Error::Refused(wire::Reason::UnknownApiKey)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns a consumer group's measured state and rates, or `None` if the broker is older than release 0.3.
+    pub async fn group_progress(&self, topic: &str, group: &[u8]) -> Result<Option<GroupProgress>, Error> {
+        match self.call(Request::GroupProgress { topic: text(topic), group: string(group) }).await {
+            Ok(Payload::GroupProgress(progress)) => Ok(Some(*progress)),
             Ok(_) => Err(unexpected_payload()),
             Err(Error::Refused(wire::Reason::UnknownApiKey)) => Ok(None),
             Err(error) => Err(error),

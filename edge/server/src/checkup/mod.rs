@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use broker::cluster_clock::Reading;
-use broker::{Action, Node, Reply};
+use broker::{Action, LaggingGroup, Node, Reply};
 use peer::Message;
 use peer::message::ForwardReply;
 use types::Codec;
 use types::NodeId;
-use views::checkup::{FACT, Finding, NodeReport, Status};
+use views::checkup::{Check, FACT, Finding, NodeReport, Status};
 use wire::Payload;
-use wire::response::Explanation;
+use wire::response::{Explanation, GroupState};
 
 use crate::config::Config;
 use crate::driver::Disks;
@@ -99,6 +99,7 @@ impl Checkup {
             measured.extend(host::space(name, volume.space()));
             measured.extend(host::fsync(name, volume.fsync_times(), volume.problem()));
         }
+        measured.extend(node.group_lags().groups.iter().flat_map(retention_of_group));
         let mut report = self.fixed.clone();
         let overridden = node.overridden_settings();
         report.shared_settings = settings::shared(&self.configured, &overridden);
@@ -108,4 +109,15 @@ impl Checkup {
         report.findings.extend(measured);
         report
     }
+}
+
+/// Warns of a consumer group that retention has overtaken, or will although the group is running.
+fn retention_of_group(LaggingGroup { topic, group, progress, .. }: &LaggingGroup) -> Vec<Finding> {
+    let detail = match (progress.state, progress.retention_headroom_ms) {
+        (GroupState::LostRecords, _) => format!("has lost {} record(s)", progress.lost_records),
+        (GroupState::FallingBehind, Some(left)) => format!("will lose records in about {} s", left / 1000),
+        _ => return Vec::new(),
+    };
+    let fix = "extend the topic's retention, and run `malachi explain group`";
+    Check::single("retention", Status::Warn, format!("group {group} of topic {topic} {detail}"), fix)
 }

@@ -65,6 +65,7 @@ pub(super) fn maintenance(values: &Values) -> Maintenance {
         lag: LagConfig {
             interval: values.millis("LAG_INTERVAL_MS"),
             groups_max: values.count("LAG_METRICS_MAX_GROUPS"),
+            stall_after: values.millis("LAG_STALL_MS"),
         },
     }
 }

@@ -55,6 +55,7 @@ fn page() -> String {
     add(FLUSHES.0, FLUSHES.1, &[]);
     lag::PER_GROUP.iter().for_each(|(name, help, _)| add(name, help, &lag::LABELS));
     lag::AGGREGATES.iter().for_each(|(name, help, _)| add(name, help, &[]));
+    add(lag::STATES.0, lag::STATES.1, &["state"]);
     topics::COUNTERS.iter().for_each(|(name, help, _)| add(name, help, &["topic"]));
     topics::GAUGES.iter().for_each(|(name, help, _)| add(name, help, &["topic"]));
     all.sort();

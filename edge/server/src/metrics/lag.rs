@@ -6,6 +6,7 @@
 
 use broker::{GroupLags, LaggingGroup};
 use prometheus::proto::{MetricFamily, MetricType};
+use wire::response::GroupState;
 
 use super::family::{family, gauge};
 
@@ -18,11 +19,11 @@ type AggregateSeries = (&'static str, &'static str, fn(&GroupLags) -> f64);
 /// Labels of the per-group series.
 pub(super) const LABELS: [&str; 2] = ["topic", "group"];
 
-pub(super) const PER_GROUP: [Series; 4] = [
+pub(super) const PER_GROUP: [Series; 6] = [
     (
         "malachi_group_lag_records",
         "Records after the consumer group's committed position; exported by the topic's vnode leader for \
-         the groups with the highest lag",
+         the groups in trouble or with the highest lag",
         |group| Some(float(group.lag.records)),
     ),
     (
@@ -41,7 +42,18 @@ pub(super) const PER_GROUP: [Series; 4] = [
         "malachi_group_retention_headroom_seconds",
         "Estimated time until retention deletes records that the consumer group has not committed; \
          absent if no loss is projected",
-        |group| group.lag.retention_headroom_ms.map(seconds),
+        |group| group.progress.retention_headroom_ms.map(seconds),
+    ),
+    (
+        "malachi_group_stalled_seconds",
+        "Time for which a range has had unread records and no commit; absent unless the consumer group is stalled",
+        |group| group.progress.stalled_ms.map(seconds),
+    ),
+    (
+        "malachi_group_lost_records",
+        "Records that retention deleted before the consumer group committed them; absent from an hour after it \
+         has moved past them",
+        |group| Some(group.progress.lost_records).filter(|lost| *lost > 0).map(float),
     ),
 ];
 
@@ -59,6 +71,9 @@ pub(super) const AGGREGATES: [AggregateSeries; 2] = [
     ),
 ];
 
+pub(super) const STATES: (&str, &str) =
+    ("malachi_group_states", "Consumer groups in each measured state, in the vnodes this node leads");
+
 /// Builds all lag metric families, omitting empty ones.
 pub(super) fn families(lags: &GroupLags) -> Vec<MetricFamily> {
     let per_group = PER_GROUP.iter().map(|(name, help, value)| {
@@ -70,7 +85,10 @@ pub(super) fn families(lags: &GroupLags) -> Vec<MetricFamily> {
     let aggregates = AGGREGATES
         .iter()
         .map(|(name, help, value)| family(name, help, MetricType::GAUGE, vec![gauge(&[], value(lags))]));
-    per_group.chain(aggregates).filter(|family| !family.get_metric().is_empty()).collect()
+    let count =
+        |(state, count): (&GroupState, &usize)| gauge(&[("state", state.name())], float(*count as u64));
+    let states = family(STATES.0, STATES.1, MetricType::GAUGE, lags.states.iter().map(count).collect());
+    per_group.chain(aggregates).chain([states]).filter(|family| !family.get_metric().is_empty()).collect()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
@@ -86,12 +104,14 @@ fn seconds(ms: u64) -> f64 {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use prometheus::{Encoder, TextEncoder};
-    use wire::response::GroupLag;
+    use wire::response::{GroupLag, GroupProgress};
 
     use super::*;
 
     fn group(name: &str, lag: GroupLag) -> LaggingGroup {
-        LaggingGroup { topic: "orders".to_owned(), group: name.to_owned(), lag }
+        let GroupLag { retention_headroom_ms, records: lost_records, .. } = lag;
+        let progress = GroupProgress { retention_headroom_ms, lost_records, ..GroupProgress::default() };
+        LaggingGroup { topic: "orders".to_owned(), group: name.to_owned(), lag, progress }
     }
 
     #[test]
@@ -106,6 +126,7 @@ mod tests {
         let lags = GroupLags {
             groups: vec![group("bill\"ing", lag), group("idle", GroupLag::default())],
             others: (3, 12),
+            states: [(GroupState::Stalled, 5)].into(),
         };
         let mut text = Vec::new();
         TextEncoder::new().encode(&families(&lags), &mut text).unwrap();
@@ -120,8 +141,10 @@ mod tests {
                 r#"malachi_group_lag_seconds{topic="orders",group="idle"} 0"#,
                 r#"malachi_group_records_per_second{topic="orders",group="bill\"ing"} 2.5"#,
                 r#"malachi_group_retention_headroom_seconds{topic="orders",group="bill\"ing"} 60"#,
+                r#"malachi_group_lost_records{topic="orders",group="bill\"ing"} 7"#,
                 "malachi_group_lag_other_groups 3",
                 "malachi_group_lag_other_records 12",
+                r#"malachi_group_states{state="stalled"} 5"#,
             ]
         );
     }

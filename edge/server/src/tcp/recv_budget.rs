@@ -114,6 +114,7 @@ impl RecvBudget {
                 wire::Request::SeekTime { .. }
                 | wire::Request::SeekRecord { .. }
                 | wire::Request::GroupLag { .. }
+                | wire::Request::GroupProgress { .. }
                 | wire::Request::DescribeGroup { .. },
             ) => self.user.node.request_bytes / limits::LAG_QUERIES_MAX,
             _ => return self.pending.is_none(),

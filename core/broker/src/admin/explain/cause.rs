@@ -56,6 +56,19 @@ impl Cause {
         Self { next_step, ..self }
     }
 
+    /// Reports the same cause as one that does not resolve by itself.
+    pub(super) fn lasting(self) -> Self {
+        Self { verdict: Verdict::Stalled, ..self }
+    }
+
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
+    pub(super) fn next_step(&self) -> &str {
+        &self.next_step
+    }
+
     /// Reports `outer` instead, if set, and keeps this cause's code as the fact `local_state`.
     pub(super) fn outranked_by(self, outer: Option<Self>, facts: &mut Facts) -> Self {
         let Some(outer) = outer else { return self };

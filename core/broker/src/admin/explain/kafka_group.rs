@@ -2,7 +2,7 @@
 
 use wire::response::{KafkaGroup, KafkaMember};
 
-use super::cause::{Cause, Facts};
+use super::cause::Facts;
 use super::group::NAMED_MAX;
 use crate::runtime::tags::groups::KafkaAnswer;
 
@@ -25,27 +25,15 @@ pub(super) fn has_members(kafka: &KafkaAnswer) -> bool {
     matches!(kafka, Ok(Some(group)) if !group.members.is_empty())
 }
 
-pub(super) fn cause(kafka: &KafkaAnswer, has_native_members: bool) -> Option<Cause> {
-    match kafka {
-        Err(_) if !has_native_members => {
-            let text = "the group has no native members, and its Kafka coordinator did not answer";
-            Some(Cause::waiting("coordinator_unreachable", text, "retry, or run `malachi cluster status`"))
-        }
-        _ if !has_members(kafka) => None,
-        _ if has_native_members => {
-            let text = "the group has both native and Kafka members, so every record is read twice and they \
-                 overwrite each other's commits";
-            Some(Cause::stalled(
-                "mixed_protocols",
-                text,
-                "stop the consumers of one protocol, or rename their group",
-            ))
-        }
-        Ok(Some(group)) if group.state != "Stable" => {
-            let text = format!("the Kafka group is rebalancing ({})", group.state);
-            let next = "if this lasts, look for a consumer that keeps restarting or has stopped polling";
-            Some(Cause::waiting("rebalancing", text, next))
-        }
-        _ => None,
-    }
+/// Kafka's name for the group's state, if its members are between two assignments.
+pub(super) fn rebalance_state(kafka: &KafkaAnswer) -> Option<&str> {
+    let group = kafka.as_ref().ok()?.as_ref()?;
+    (!group.members.is_empty() && group.state != "Stable").then_some(&group.state)
+}
+
+/// The Kafka members that read any of `ranges`.
+pub(super) fn owners(kafka: &KafkaAnswer, ranges: &[u64]) -> Vec<String> {
+    let members = kafka.iter().flatten().flat_map(|group| &group.members);
+    let owners = members.filter(|member| ranges.iter().any(|range| member.ranges.contains(range)));
+    owners.map(|it| types::name::escape(format!("{} at {}", it.id, it.host).as_bytes())).collect()
 }

@@ -13,6 +13,7 @@ mod closing;
 mod faults;
 mod gaps;
 mod group;
+mod group_cause;
 mod kafka_group;
 mod node;
 mod range;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use types::{Codec, NodeId, RangeId, RangeSeq, VnodeId};
 use wire::request::Subject;
-use wire::response::{Explanation, GroupLag};
+use wire::response::Explanation;
 use wire::{Payload, Reason, Str};
 
 use super::census::Tally;
@@ -35,7 +36,7 @@ use crate::api::event::{CallId, ConnectionId, RequestId};
 use crate::groups::GroupKey;
 use crate::metadata::{Catalog, group_name};
 use crate::runtime::tags::admin::AdminRpc;
-use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
+use crate::runtime::tags::groups::{KafkaAnswer, LagReport, LagRequester};
 use view::View;
 
 pub(crate) use view::Observations;
@@ -124,10 +125,9 @@ impl Explainer {
         deps: &mut Deps<'_>,
         requester: &LagRequester,
         key: &GroupKey,
-        (lag, kafka): &(GroupLag, KafkaAnswer),
-        past_end: Option<types::cursor::SpanPosition>,
+        (measured, kafka): &(LagReport, KafkaAnswer),
     ) {
-        let report = group::explain_group(&self.view(deps), key, (lag, kafka), past_end);
+        let report = group::explain_group(&self.view(deps), key, measured, kafka);
         match *requester {
             LagRequester::Explain(id) => deps.ctx.reply(id, Payload::Explanation(Box::new(report))),
             LagRequester::ExplainForPeer(node, call) => {
@@ -175,7 +175,12 @@ impl Explainer {
             Subject::Group { topic, group } => {
                 let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
                 let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, &key);
-                Ok(group::explain_group(&self.view(deps), &key, (&lag, &Ok(None)), None))
+                Ok(group::explain_group(
+                    &self.view(deps),
+                    &key,
+                    &LagReport { lag, ..LagReport::default() },
+                    &Ok(None),
+                ))
             }
         }
     }

@@ -89,13 +89,8 @@ impl Groups {
                 );
             }
             KafkaQuery::Operation(id) => self.ask_native_coordinator(ctx, id, kafka),
-            KafkaQuery::Explain { requester, lag, past_end } => {
-                ctx.emit(InternalEvent::LagMeasured {
-                    requester,
-                    key,
-                    report: Box::new((lag, kafka)),
-                    past_end,
-                });
+            KafkaQuery::Explain { requester, report } => {
+                ctx.emit(InternalEvent::LagMeasured { requester, key, report: Box::new((*report, kafka)) });
             }
             KafkaQuery::Expiry => self.expiry.on_answer(ctx, &self.members.coordinator, &key, kafka),
         }

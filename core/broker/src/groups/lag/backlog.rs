@@ -19,6 +19,7 @@ use types::cursor::SpanPosition;
 use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
 
+use super::progress::scale;
 use crate::native::positions;
 use crate::write::Gaps;
 
@@ -33,6 +34,9 @@ pub(super) struct SpanStart {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RangeBacklog {
     pub(super) range: RangeSeq,
+    span: KeySpan,
+    /// The lowest position, which may be below the stored offsets.
+    pub(super) position: Offset,
     /// Sorted by span.
     pub(super) starts: Vec<SpanStart>,
     /// Offsets that are unread for only some keys. May be empty.
@@ -54,6 +58,14 @@ impl RangeBacklog {
         self.full.end.since(self.full.start) - self.gaps.1
     }
 
+    /// The number of unread records if keys are spread evenly.
+    pub(super) fn estimate(&self) -> u64 {
+        let share = |start: &SpanStart| {
+            scale(self.partial.end.0.saturating_sub(start.from.0), start.span.size(), self.span.size())
+        };
+        (self.starts.iter().map(share).sum::<u64>() + self.full_records()).min(self.upper_bound())
+    }
+
     /// Whether the upper bound is the exact count.
     pub(super) fn is_exact(&self) -> bool {
         self.partial.is_empty()
@@ -65,6 +77,7 @@ impl RangeBacklog {
     }
 
     fn new(range: RangeSeq, span: KeySpan, mut starts: Vec<SpanStart>, stored: Range<Offset>) -> Self {
+        let position = starts.iter().map(|slice| slice.from).min().unwrap_or(stored.end);
         for slice in &mut starts {
             // Expired records are not part of the backlog.
             slice.from = slice.from.max(stored.start).min(stored.end);
@@ -77,7 +90,8 @@ impl RangeBacklog {
         } else {
             stored.end
         };
-        Self { range, starts, partial: partial_start..full_start, full: full_start..stored.end, gaps: (0, 0) }
+        let (partial, full) = (partial_start..full_start, full_start..stored.end);
+        Self { range, span, position, starts, partial, full, gaps: (0, 0) }
     }
 }
 
@@ -111,31 +125,6 @@ pub(crate) fn backlog(
         Some(RangeBacklog { gaps: (gaps(&backlog.partial), gaps(&backlog.full)), ..backlog })
     };
     starts.into_iter().filter_map(range_backlog).collect()
-}
-
-/// Estimates the number of records consumed since the start of the topic, prorating each range by key span.
-/// It increases monotonically across splits and merges, and does not depend on new appends.
-pub(super) fn progress(vnode: &Vnode, topic: TopicId, committed: &[SpanPosition]) -> u64 {
-    let prorate = |records: Offset, keys: u64, total_keys: u64| {
-        let prorated = u128::from(records.0) * u128::from(keys) / u128::from(total_keys.max(1));
-        u64::try_from(prorated).unwrap_or(u64::MAX)
-    };
-    // A removal must not look like a rewind, nor like progress of a group that it leaves behind.
-    let is_past_removed = committed.iter().any(|at| vnode.range(RangeId { topic, seq: at.range }).is_some());
-    let mut consumed = vnode.topic(topic).filter(|_| is_past_removed).map_or(0, |row| row.removed_offsets());
-    let mut walk = Walk::default();
-    walk.extend(committed.iter().copied());
-    while let Some(position) = walk.pop_newest() {
-        let id = RangeId { topic, seq: position.range };
-        let Some(range) = vnode.range(id) else { continue };
-        consumed = consumed.saturating_add(prorate(position.next, position.span.size(), range.span.size()));
-        for &seq in &range.parents {
-            let Some(parent) = vnode.range(RangeId { topic, seq }) else { continue };
-            let end = SpanPosition { range: seq, span: parent.span, next: parent.sealed_end };
-            walk.push_part(end, position.span);
-        }
-    }
-    consumed
 }
 
 #[cfg(test)]

@@ -3,36 +3,43 @@
 //! It gets high watermarks from remote primaries, reads the records that it needs, one read at a time, and
 //! reports the result. Where a step fails, it reports an upper bound.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use peer::Message;
+use peer::message::ForwardReply;
 use peer::message::group::GroupKey;
 use storage::format::batch::Batch;
 use storage::store;
 use types::cursor::SpanPosition;
-use types::{NodeId, Offset, RangeId, SegmentId, WallTime, limits};
+use types::{Codec, Instant, NodeId, Offset, RangeId, RangeSeq, SegmentId, WallTime, limits};
 use wire::response::{GroupLag, RangeLag};
 use wire::{Payload, Reason};
 
 use super::backlog::RangeBacklog;
 use super::count::{KeyLayout, count_unread};
-use super::retention_headroom::{Consumer, RetentionLimits, retention_headroom_ms};
+use super::progress::{Movement, Observation, RangeObservation, Rates, Unread, scale};
+use super::retention_headroom::{
+    Consumer, RetentionLimits, retention_headroom_ms, sealed_record_bytes, time_to_outgrow_ms,
+};
 use super::{LagTracker, backlog_of};
 use crate::api::reply::Reply;
 use crate::context::Context;
 use crate::groups::Deps;
 use crate::groups::bounds_check::is_past_end;
+use crate::groups::coordinator::Coordinator;
 use crate::groups::kafka::query_kafka_group;
 use crate::metadata::{Catalog, retention_rules};
-use crate::read::Reader;
+use crate::native::positions;
 use crate::read::high_watermark::locate::Location;
 use crate::runtime::ReplicaResponse;
-use crate::runtime::tags::groups::{GroupsIo, GroupsTimer, KafkaQuery, LagRequester};
+use crate::runtime::tags::groups::{Assessment, GroupsIo, GroupsTimer, KafkaQuery, LagReport, LagRequester};
 use crate::runtime::tags::read::{GroupsRead, ReadTag};
-use crate::write::Writer;
 
 /// Shorter than the RPC timeout of a peer that requested the measurement.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Reads for each group of a survey. They settle the few records that a split leaves before an idle position.
+const SURVEY_READS_MAX: usize = 4;
 
 /// A measurement in progress.
 #[derive(Debug)]
@@ -51,6 +58,12 @@ pub(crate) struct Measurement {
     /// Whether the deadline passed before all primaries replied.
     timed_out: bool,
     rows: Vec<RangeRow>,
+    /// What was true when the rows were made.
+    seen: Observation,
+    has_native_members: bool,
+    /// For the ranges whose owners hold records, since when they have finished none.
+    held_since: BTreeMap<RangeSeq, Instant>,
+    record_bytes: Option<u64>,
     current_row: usize,
     reads_left: usize,
     /// Replicas on which the current read has failed.
@@ -64,7 +77,6 @@ struct RangeRow {
     /// Exclusive end of the counted part of `backlog.partial`.
     scanned_to: Offset,
     counted: u64,
-    exact: bool,
     oldest: Option<WallTime>,
     abandoned: bool,
 }
@@ -82,7 +94,7 @@ enum NextRead {
 impl RangeRow {
     fn new(backlog: RangeBacklog) -> Self {
         let scanned_to = backlog.partial.start;
-        Self { backlog, scanned_to, counted: 0, exact: true, oldest: None, abandoned: false }
+        Self { backlog, scanned_to, counted: 0, oldest: None, abandoned: false }
     }
 
     fn next(&self) -> NextRead {
@@ -99,10 +111,6 @@ impl RangeRow {
 
     /// Stops reading this range and counts the remainder as unread.
     fn abandon(&mut self) {
-        let left = self.backlog.partial.end.since(self.scanned_to.min(self.backlog.partial.end));
-        self.counted += left;
-        self.exact &= left == 0;
-        self.scanned_to = self.backlog.partial.end;
         self.abandoned = true;
     }
 
@@ -112,7 +120,15 @@ impl RangeRow {
     }
 
     fn is_exact(&self) -> bool {
-        self.exact && self.scanned_to >= self.backlog.partial.end
+        self.scanned_to >= self.backlog.partial.end
+    }
+
+    fn unread(&self) -> Unread {
+        match self.counted > 0 || self.backlog.full_records() > 0 {
+            true => Unread::Yes,
+            false if self.is_exact() => Unread::No,
+            false => Unread::Maybe,
+        }
     }
 
     fn count_batches(&mut self, batches: &[Batch], layout: KeyLayout) {
@@ -133,27 +149,36 @@ impl LagTracker {
     pub(crate) fn measure_lag(
         &mut self,
         deps: &mut Deps<'_>,
+        coordinator: &Coordinator,
         key: GroupKey,
         requester: LagRequester,
         commit_rate: Option<u64>,
     ) -> Result<(), Reason> {
-        if self.measurements.len() >= limits::LAG_QUERIES_MAX && requester != LagRequester::Sweep {
+        let is_query = |requester| !matches!(requester, LagRequester::Survey | LagRequester::Sweep);
+        let queries = || self.measurements.values().filter(|it| is_query(it.requester)).count();
+        if is_query(requester) && queries() >= limits::LAG_QUERIES_MAX {
             return Err(Reason::Overloaded);
         }
         self.next_id += 1;
         let number = self.next_id;
+        // The groups of a survey share their high watermarks.
+        let shared_round = self.sweep.watermark_round.filter(|_| requester == LagRequester::Survey);
         let measurement = Measurement {
+            seen: Observation::default(),
+            has_native_members: coordinator.has_members(&key),
+            held_since: BTreeMap::new(),
+            record_bytes: self.tracked.get(&key).and_then(|tracked| tracked.record_bytes),
             positions: super::positions_of(deps.ctx, &key).to_vec(),
             key,
             requester,
             commit_rate,
-            watermark_round: deps.reader.next_ticket(),
+            watermark_round: shared_round.unwrap_or_else(|| deps.reader.next_ticket()),
             pending_watermarks: 0,
             unknown_watermarks: BTreeSet::new(),
             timed_out: false,
             rows: Vec::new(),
             current_row: 0,
-            reads_left: limits::LAG_READS_MAX,
+            reads_left: if shared_round.is_some() { SURVEY_READS_MAX } else { limits::LAG_READS_MAX },
             tried: Vec::new(),
         };
         deps.ctx.rt.after(MEASUREMENT_TIMEOUT, GroupsTimer::Measurement(number));
@@ -179,7 +204,7 @@ impl LagTracker {
             }
         }
         if measurement.pending_watermarks == 0 {
-            measurement.rows = rows_of(deps.ctx, deps.writer, deps.reader, &measurement);
+            measurement.observe(deps);
             if let LagRequester::Client { from_range, .. } = measurement.requester {
                 // Spend the read budget on the requested page first.
                 let page_start = measurement.rows.partition_point(|row| row.backlog.range.0 < from_range);
@@ -218,6 +243,14 @@ impl LagTracker {
                 measurement.current_row += 1;
                 continue;
             };
+            // A survey wants no age, but one batch tells it the size of the records.
+            if next == NextRead::AppendTime(offset)
+                && measurement.requester == LagRequester::Survey
+                && measurement.record_bytes.is_some()
+            {
+                row.abandon();
+                continue;
+            }
             if next == NextRead::AppendTime(offset) && row.backlog.partial.is_empty() {
                 row.oldest = self.append_times.get(&(range, offset)).copied();
                 if row.oldest.is_some() {
@@ -259,6 +292,9 @@ impl LagTracker {
             store::Reply::Read(batches) => batches,
             _ => Vec::new(),
         };
+        let bytes: u64 = batches.iter().map(|batch| batch.header.frame_len()).sum();
+        let records = batches.iter().map(|batch| u64::from(batch.header.record_count)).sum();
+        measurement.record_bytes = bytes.checked_div(records).or(measurement.record_bytes);
         let before = row.scanned_to;
         match (row.next(), batches.first(), layout) {
             (NextRead::Count(_), Some(_), Some(layout)) => row.count_batches(&batches, layout),
@@ -282,26 +318,13 @@ impl LagTracker {
         self.continue_lag_reads(deps, number, measurement);
     }
 
-    fn finish_lag_measurement(&mut self, deps: &mut Deps<'_>, number: u64, measurement: Measurement) {
+    fn finish_lag_measurement(&mut self, deps: &mut Deps<'_>, number: u64, mut measurement: Measurement) {
         let (past_end, ctx) = (position_past_end(deps, &measurement), &mut *deps.ctx);
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
-        let Measurement { key, requester, commit_rate, unknown_watermarks, timed_out, mut rows, .. } =
-            measurement;
-        rows.sort_unstable_by_key(|row| row.backlog.range);
-        let records = rows.iter().map(RangeRow::records).sum();
-        let oldest = rows.iter().filter_map(|row| row.oldest).min();
-        let commit_rate = commit_rate.or_else(|| self.commit_rate_of(ctx, &key));
-        let ranges: Vec<RangeLag> =
-            rows.iter().map(|row| range_lag(ctx, &key, row, records, commit_rate)).collect();
-        let mut lag = GroupLag {
-            records,
-            exact: !timed_out && unknown_watermarks.is_empty() && rows.iter().all(RangeRow::is_exact),
-            oldest_ms: oldest.map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
-            commit_rate,
-            retention_headroom_ms: ranges.iter().filter_map(|range| range.retention_headroom_ms).min(),
-            ranges,
-            more: false,
-        };
+        measurement.rows.sort_unstable_by_key(|row| row.backlog.range);
+        measurement.settle_unread(ctx);
+        let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
+        let Measurement { key, requester, .. } = measurement;
         match requester {
             LagRequester::Client { id, from_range, page_size } => {
                 lag.ranges.retain(|range| range.range >= from_range);
@@ -310,18 +333,49 @@ impl LagTracker {
                 ctx.reply(id, Reply::Ok(Payload::GroupLag(lag)));
             }
             LagRequester::Explain(_) | LagRequester::ExplainForPeer(..) => {
-                query_kafka_group(ctx, key, KafkaQuery::Explain { requester, lag, past_end });
+                let report = Box::new(LagReport { lag, assessment, past_end });
+                query_kafka_group(ctx, key, KafkaQuery::Explain { requester, report });
             }
-            LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag),
+            LagRequester::Progress(node, call) => {
+                let reply = ForwardReply::Response(assessment.progress.to_bytes());
+                ctx.rt.respond(node, call, Message::ForwardReply(reply));
+            }
+            LagRequester::Survey => self.on_group_surveyed(ctx, key, &assessment.progress),
+            LagRequester::Sweep => self.on_sweep_lag_measured(ctx, &key, lag, assessment.progress),
         }
+    }
+
+    /// Adds a measurement to the group's history, if this node is its coordinator.
+    fn assess(
+        &mut self,
+        ctx: &Context,
+        measurement: &Measurement,
+        past_end: Option<SpanPosition>,
+    ) -> (GroupLag, Assessment) {
+        let Measurement { key, seen, .. } = measurement;
+        let is_coordinator = super::coordinates(ctx, key.topic);
+        let mut tracked = is_coordinator.then(|| self.tracked.admit(ctx, key, seen)).flatten();
+        let movement = match &mut tracked {
+            Some(tracked) => tracked.observe(seen),
+            None => Movement { commit_rate: measurement.commit_rate, ..Movement::default() },
+        };
+        let lag = measurement.lag(ctx, &movement);
+        let (past_end, stall_after) = (past_end.map(|at| at.range), ctx.rt.config.lag.stall_after);
+        let assessment = Assessment::new(seen, &movement, &lag, past_end, stall_after);
+        if let Some(tracked) = tracked {
+            (tracked.latest, tracked.record_bytes) = (assessment.clone(), measurement.record_bytes);
+        }
+        // A measurement that another has overtaken reports the later one's result.
+        let latest = self.tracked.get(key).filter(|_| is_coordinator);
+        (lag, latest.map_or(assessment, |tracked| tracked.latest.clone()))
     }
 
     /// Finishes a measurement with its partial result.
     pub(crate) fn on_measurement_timeout(&mut self, deps: &mut Deps<'_>, number: u64) {
         let mut measurement = self.measurements.remove(&number).expect("its timer ends with it");
         if measurement.pending_watermarks > 0 {
-            measurement.rows = rows_of(deps.ctx, deps.writer, deps.reader, &measurement);
             measurement.timed_out = true;
+            measurement.observe(deps);
         }
         self.finish_lag_measurement(deps, number, measurement);
     }
@@ -346,34 +400,101 @@ fn key_layout(meta: &Catalog, range: RangeId) -> Option<KeyLayout> {
     Some(KeyLayout { span, keyspace: topic.keyspace, hash: topic.key_hash })
 }
 
-fn range_lag(
-    ctx: &Context,
-    key: &GroupKey,
-    row: &RangeRow,
-    total: u64,
-    commit_rate: Option<u64>,
-) -> RangeLag {
-    let id = RangeId { topic: key.topic, seq: row.backlog.range };
-    let records = row.records();
-    // Assume that the group's commit rate is split across ranges in proportion to their backlog.
-    let prorate = |commit_rate: u64| u128::from(commit_rate) * u128::from(records) / u128::from(total.max(1));
-    let commit_rate = commit_rate.map(|commit_rate| u64::try_from(prorate(commit_rate)).unwrap_or(u64::MAX));
-    let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
-    let bounds = retention_rules::retention_bounds(&ctx.meta, &ctx.rt.config, key.topic);
-    let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.bytes_max };
-    let headroom =
-        || retention_headroom_ms(ctx.meta.state_for(key.topic), id, consumer, retention, ctx.rt.wall);
-    RangeLag {
-        range: row.backlog.range.0,
-        records,
-        exact: row.is_exact(),
-        oldest_ms: row.oldest.map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
-        retention_headroom_ms: (records > 0).then(headroom).flatten(),
+impl Measurement {
+    /// Makes the rows from the current positions and ends.
+    fn observe(&mut self, deps: &Deps<'_>) {
+        let (ctx, GroupKey { topic, group }) = (&*deps.ctx, &self.key);
+        let (vnode, round) = (ctx.meta.state_for(*topic), self.watermark_round);
+        let positions = ctx.positions.committed(&ctx.meta, &self.key).unwrap_or(&self.positions);
+        let backlog = backlog_of(ctx, deps.writer, deps.reader, *topic, positions);
+        let end_of = |id: RangeId| {
+            let is_known = vnode.active_segment(id).is_none()
+                || !deps.reader.is_watermark_stale(ctx, id, round)
+                    && deps.reader.high_watermark(ctx, deps.writer, id).is_some();
+            is_known.then(|| deps.reader.bounds(ctx, deps.writer, id).committed.0)
+        };
+        let removed = vnode.topic(*topic).map(|row| row.removed_offsets());
+        let add = |sum: u64, (id, _)| Some(sum.saturating_add(end_of(id)?));
+        let committed_at = ctx.positions.committed_at(&ctx.meta, &self.key);
+        self.seen = Observation {
+            at: ctx.rt.now,
+            since_commit: committed_at.map(|at| Duration::from_millis(ctx.rt.wall.0.saturating_sub(at.0))),
+            appended: removed.and_then(|removed| vnode.ranges_of(*topic).try_fold(removed, add)),
+            lost_records: vnode.lost_records(*topic, group, ctx.rt.wall),
+            ranges: BTreeMap::new(),
+        };
+        self.rows = backlog.into_iter().map(RangeRow::new).collect();
     }
-}
 
-fn rows_of(ctx: &Context, writer: &Writer, reader: &Reader, measurement: &Measurement) -> Vec<RangeRow> {
-    let key = &measurement.key;
-    let positions = ctx.positions.committed(&ctx.meta, key).unwrap_or(&measurement.positions);
-    backlog_of(ctx, writer, reader, key.topic, positions).into_iter().map(RangeRow::new).collect()
+    /// Completes the observation with what the reads have found. Parents must precede their children.
+    fn settle_unread(&mut self, ctx: &Context) {
+        let (vnode, GroupKey { topic, group }) = (ctx.meta.state_for(self.key.topic), &self.key);
+        let may_start_at_end =
+            vnode.has_kafka_commit(*topic, group) || self.positions.is_empty() && !self.has_native_members;
+        // The ranges whose children the group cannot have reached.
+        let mut unfinished = BTreeSet::new();
+        for row in &self.rows {
+            let RangeBacklog { range: seq, position, .. } = row.backlog;
+            let Some(range) = vnode.range(RangeId { topic: *topic, seq }) else { continue };
+            let has_no_position = positions::overlapping(&self.positions, range.span).is_empty();
+            let is_queued = range.parents.iter().any(|parent| unfinished.contains(parent));
+            let unread = match row.unread() {
+                Unread::Yes if may_start_at_end && has_no_position => Unread::IfAppended,
+                Unread::Yes if is_queued => Unread::Maybe,
+                unread => unread,
+            };
+            unfinished.extend((is_queued || unread == Unread::Yes).then_some(seq));
+            let (end, lag, held_since) =
+                (row.backlog.full.end, row.backlog.estimate(), self.held_since.get(&seq).copied());
+            self.seen.ranges.insert(seq, RangeObservation { position, end, lag, unread, held_since });
+        }
+    }
+
+    fn lag(&self, ctx: &Context, movement: &Movement) -> GroupLag {
+        let records = self.rows.iter().map(RangeRow::records).sum();
+        let range_lag = |row: &RangeRow| {
+            // Assume that the group's commit rate is split across ranges in proportion to their backlog.
+            let share = movement.commit_rate.map(|rate| scale(rate, row.records(), records));
+            let trend = movement.troubled.get(&row.backlog.range).copied();
+            RangeLag {
+                range: row.backlog.range.0,
+                records: row.records(),
+                exact: row.is_exact(),
+                oldest_ms: row.oldest.map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
+                retention_headroom_ms: (row.records() > 0)
+                    .then(|| self.headroom(ctx, row, share, trend))
+                    .flatten(),
+            }
+        };
+        let ranges: Vec<RangeLag> = self.rows.iter().map(range_lag).collect();
+        GroupLag {
+            records,
+            exact: !self.timed_out && self.unknown_watermarks.is_empty() && ranges.iter().all(|it| it.exact),
+            oldest_ms: ranges.iter().filter_map(|range| range.oldest_ms).max(),
+            commit_rate: movement.commit_rate,
+            retention_headroom_ms: ranges.iter().filter_map(|range| range.retention_headroom_ms).min(),
+            ranges,
+            more: false,
+        }
+    }
+
+    /// `trend` has the rates of a range that is stalled or falling behind.
+    fn headroom(
+        &self,
+        ctx: &Context,
+        row: &RangeRow,
+        share: Option<u64>,
+        trend: Option<Rates>,
+    ) -> Option<u64> {
+        let (id, topic) = (RangeId { topic: self.key.topic, seq: row.backlog.range }, self.key.topic);
+        let commit_rate = trend.map(|rates| rates.commit).or(share);
+        let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
+        let bounds = retention_rules::retention_bounds(&ctx.meta, &ctx.rt.config, topic);
+        let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.bytes_max };
+        let vnode = ctx.meta.state_for(topic);
+        retention_headroom_ms(vnode, id, consumer, retention, ctx.rt.wall).or_else(|| {
+            let record_bytes = sealed_record_bytes(vnode, id).or(self.record_bytes);
+            time_to_outgrow_ms(row.records(), trend?, retention, record_bytes)
+        })
+    }
 }

@@ -1,8 +1,8 @@
 //! Consumer lag: how many records a group has not read, how old they are, and when retention will delete
 //! them.
 //!
-//! `measurement` measures one group, and `sweep` periodically measures the groups coordinated by this node
-//! for metrics. This module only reports: it never changes a position or deletes data.
+//! `measurement` measures one group, and `sweep` periodically measures all groups coordinated by this node. From
+//! successive measurements, `progress` derives the state that `explain`, lists and metrics report. This module only reports: it never changes a position or deletes data.
 //!
 //! - A measurement first gets current high watermarks from remote primaries. It then reads each range's first
 //!   unread record for its append time, and counts unread records wherever the group has read only some of
@@ -11,10 +11,11 @@
 //!   is reported as an upper bound.
 //! - Only a bounded number of groups is reported by name.
 
+mod assessment;
 mod backlog;
-mod commit_rate;
 mod count;
 mod measurement;
+mod progress;
 mod retention_headroom;
 mod sweep;
 
@@ -25,7 +26,7 @@ use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
 use types::{Offset, RangeId, TopicId, WallTime, limits};
 use wire::Reason;
-use wire::response::GroupLag;
+use wire::response::{GroupLag, GroupProgress};
 
 use super::members::positions_of;
 use super::{Deps, Groups};
@@ -42,7 +43,7 @@ pub(crate) struct LagTracker {
     next_id: u64,
     /// Cached append times of groups' first unread records.
     append_times: BTreeMap<(RangeId, Offset), WallTime>,
-    commit_rates: commit_rate::CommitRates,
+    tracked: assessment::TrackedGroups,
     sweep: sweep::Sweep,
     published: Arc<GroupLags>,
 }
@@ -57,13 +58,12 @@ impl LagTracker {
 
     pub(crate) fn remove_topic(&mut self, topic: TopicId) {
         self.append_times.retain(|(range, _), _| range.topic != topic);
-        self.commit_rates.retain(|key| key.topic != topic);
+        self.tracked.retain(|key, _| key.topic != topic);
     }
 
     /// The commit rate of a locally coordinated group, in thousandths of a record per second.
-    pub(super) fn commit_rate_of(&self, ctx: &Context, key: &GroupKey) -> Option<u64> {
-        let progress = committed_record_count(ctx, key);
-        self.commit_rates.rate(key, ctx.rt.now, progress)
+    pub(super) fn commit_rate_of(&self, key: &GroupKey) -> Option<u64> {
+        self.tracked.get(key)?.latest.progress.commit_rate
     }
 }
 
@@ -77,7 +77,12 @@ impl Groups {
         key: &GroupKey,
     ) -> GroupLag {
         let (records, exact) = estimate_lag(ctx, writer, reader, key.topic, positions_of(ctx, key));
-        GroupLag { records, exact, commit_rate: self.lags.commit_rate_of(ctx, key), ..GroupLag::default() }
+        GroupLag { records, exact, commit_rate: self.lags.commit_rate_of(key), ..GroupLag::default() }
+    }
+
+    /// The last measured progress of a group that this node coordinates. It is about one sweep old at most.
+    pub(crate) fn group_progress(&self, key: &GroupKey) -> Option<&GroupProgress> {
+        self.lags.tracked.get(key).map(|tracked| &tracked.latest.progress)
     }
 
     /// The most lagging groups coordinated by this node, as of the last sweep.
@@ -104,7 +109,7 @@ impl Groups {
         key: GroupKey,
         requester: LagRequester,
     ) -> Result<(), Reason> {
-        self.lags.measure_lag(deps, key, requester, None)
+        self.lags.measure_lag(deps, &self.members.coordinator, key, requester, None)
     }
 
     #[cfg(test)]
@@ -127,9 +132,9 @@ pub(super) fn estimate_lag(
     (records, backlog.iter().all(backlog::RangeBacklog::is_exact))
 }
 
-fn committed_record_count(ctx: &Context, key: &GroupKey) -> u64 {
-    let vnode = ctx.meta.state_for(key.topic);
-    backlog::progress(vnode, key.topic, positions_of(ctx, key))
+/// Whether this node is the coordinator of the topic's groups.
+fn coordinates(ctx: &Context, topic: TopicId) -> bool {
+    ctx.meta.owner_of(topic).is_some_and(|vnode| ctx.raft.leads(vnode)) && ctx.meta.holds_positions(topic)
 }
 
 fn backlog_of(

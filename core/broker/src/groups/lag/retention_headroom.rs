@@ -1,10 +1,13 @@
 //! Forecasts when retention will delete records that a consumer has not read.
 //!
 //! For each unread segment, compares the time at which the age or size limit will delete it with the time at
-//! which the consumer will finish it. Assumes that the recent write and commit rates continue.
+//! which the consumer will finish it. A consumer that is slower than the producers can also lose records that are not
+//! written yet. Assumes that the recent write and commit rates continue.
 
 use metadata::vnode::{Segment, SegmentState, Vnode};
 use types::{Offset, RangeId, WallTime};
+
+use super::progress::{Rates, scale};
 
 /// Number of recent sealed segments used to estimate a range's growth rate.
 const GROWTH_SAMPLE_SEGMENTS: usize = 8;
@@ -51,6 +54,26 @@ pub(super) fn retention_headroom_ms(
     forecast(sample(segment_at, sealed, bytes, consumer, share as u64), growth, consumer, retention, now)
 }
 
+/// Milliseconds until a lag that grows at these `rates` is more than retention keeps.
+pub(super) fn time_to_outgrow_ms(
+    lag: u64,
+    rates: Rates,
+    retention: RetentionLimits,
+    record_bytes: Option<u64>,
+) -> Option<u64> {
+    let growth = rates.append.checked_sub(rates.commit).filter(|growth| *growth > 0)?;
+    let by_age = retention.age_max.map(|age| scale(age, rates.append, 1_000_000));
+    let by_size = retention.bytes_max.zip(record_bytes).map(|(limit, each)| limit / each.max(1));
+    let kept = by_age.into_iter().chain(by_size).min()?;
+    Some(scale(kept.saturating_sub(lag), 1_000_000, growth))
+}
+
+/// The stored size of a record in the range's newest sealed segment.
+pub(super) fn sealed_record_bytes(vnode: &Vnode, range: RangeId) -> Option<u64> {
+    let mut recent = vnode.segments_of(range).rev().take(GROWTH_SAMPLE_SEGMENTS);
+    recent.find_map(|(_, segment)| segment.sealed_bytes().checked_div(segment.end()?.since(segment.start)))
+}
+
 /// Pairs each segment with the size of itself and all newer ones.
 fn with_sizes<'a>(
     segments: impl Iterator<Item = &'a Segment>,
@@ -69,9 +92,6 @@ fn sample<'a>(
     consumer: Consumer,
     count: u64,
 ) -> impl Iterator<Item = (&'a Segment, u64)> {
-    let scale = |value: u64, part: u64, whole: u64| {
-        u64::try_from(u128::from(value) * u128::from(part) / u128::from(whole.max(1))).unwrap_or(u64::MAX)
-    };
     let (unread, records) = (consumer.end.0.saturating_sub(consumer.next.0), sealed.end.since(sealed.start));
     (0..count).filter_map(move |n| {
         let segment = segment_at(Offset(consumer.next.0 + scale(unread, n, count)))?;

@@ -1,40 +1,43 @@
-//! Periodically finds the most lagging consumer groups, for metrics.
+//! Periodically measures every consumer group that this node coordinates.
 //!
-//! Scans the groups of the vnodes that this node leads, a few per step. The groups with the largest backlog
-//! are measured and reported by name, and the rest are summed. The cost is independent of the scrape rate,
-//! and the memory use of the number of groups.
+//! A *survey* scans the groups of the vnodes that this node leads, a few per step, and keeps their progress current.
+//! Those in trouble or with the largest backlog are then measured in full and reported by name, and the rest are
+//! summed. The cost is independent of how often metrics and lists are read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use peer::message::group::GroupKey;
-use types::{GroupName, TopicId, VnodeId};
-use wire::response::GroupLag;
+use types::{GroupName, Instant, TopicId, VnodeId};
+use wire::response::{GroupLag, GroupProgress, GroupState};
 
-use super::backlog::RangeBacklog;
-use super::{LagTracker, backlog_of, committed_record_count, estimate_lag};
+use super::{LagTracker, coordinates};
 use crate::context::Context;
 use crate::groups::Deps;
 use crate::groups::coordinator::Coordinator;
-use crate::read::Reader;
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::groups::{GroupsTimer, LagRequester};
-use crate::write::Writer;
 
 /// Maximum number of groups scanned per step.
 const GROUPS_PER_STEP: usize = 64;
 /// A step also ends once it has covered this many ranges. It always scans at least one group.
 const RANGES_PER_STEP: usize = 2_000;
+/// A forecast looks at segments, of which this many cost as much as a range.
+const SEGMENTS_PER_RANGE: usize = 8;
+/// How long a group that no survey finds is tracked, for those who ask about it repeatedly.
+const UNLISTED_TTL: Duration = Duration::from_secs(300);
 const STEP_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The result of the last sweep.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupLags {
-    /// The groups with the most unread records, in descending order, up to the configured limit.
+    /// The groups in trouble and then those with the most unread records, up to the configured limit.
     pub groups: Vec<LaggingGroup>,
     /// The number of other groups, and an upper bound on their total lag.
     pub others: (usize, u64),
+    /// The number of groups in each state, named or not.
+    pub states: BTreeMap<GroupState, usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +47,7 @@ pub struct LaggingGroup {
     pub group: String,
     /// Totals only, without per-range detail.
     pub lag: GroupLag,
+    pub progress: GroupProgress,
 }
 
 #[derive(Debug, Default)]
@@ -51,36 +55,50 @@ pub(super) struct Sweep {
     scan: Scan<(VnodeId, (TopicId, GroupName))>,
     /// Whether the scan has finished, and the top groups are being measured one by one.
     is_measuring: bool,
-    top: BTreeSet<(u64, GroupKey)>,
-    others: (usize, u64),
-    results: Vec<LaggingGroup>,
-}
-
-impl Sweep {
-    fn add(&mut self, key: GroupKey, records: u64, named_max: usize) {
-        self.top.insert((records, key));
-        if self.top.len() > named_max
-            && let Some((smallest, _)) = self.top.pop_first()
-        {
-            self.others = (self.others.0 + 1, self.others.1.saturating_add(smallest));
-        }
-    }
+    started_at: Instant,
+    /// The ticket for the high watermarks of the survey's current step.
+    pub(super) watermark_round: Option<u64>,
+    /// The survey's measurements in progress.
+    pending: usize,
+    top: BTreeSet<(Option<GroupState>, u64, GroupKey)>,
+    results: GroupLags,
 }
 
 impl LagTracker {
     pub(crate) fn tick_lag_sweep(&mut self, deps: &mut Deps<'_>, coordinator: &Coordinator) {
-        if !deps.ctx.rt.is_serving() {
+        if !deps.ctx.rt.is_serving() || self.sweep.pending > 0 {
             return;
         }
         if self.sweep.is_measuring {
-            return self.measure_next_lagging_group(deps);
+            return self.measure_next_lagging_group(deps, coordinator);
         }
-        deps.ctx.rt.after(STEP_INTERVAL, GroupsTimer::LagSweep);
-        let meta = &deps.ctx.meta;
+        let mut keys = self.next_groups(deps.ctx);
+        if self.sweep.is_measuring {
+            // The scan misses groups that have members but have never committed.
+            let has_no_commit =
+                |key: &GroupKey| deps.ctx.positions.committed(&deps.ctx.meta, key) == Some(&[]);
+            keys.extend(coordinator.with_members().filter(has_no_commit).take(GROUPS_PER_STEP));
+        }
+        // Ends that are older than the positions would understate the lag, so each step gets its own.
+        (self.sweep.watermark_round, self.sweep.pending) = (Some(deps.reader.next_ticket()), keys.len());
+        if keys.is_empty() {
+            deps.ctx.rt.after(STEP_INTERVAL, GroupsTimer::LagSweep);
+        }
+        for key in keys {
+            self.measure_lag(deps, coordinator, key, LagRequester::Survey, None)
+                .expect("only queries are limited");
+        }
+    }
+
+    /// The groups of the survey's next step.
+    fn next_groups(&mut self, ctx: &Context) -> Vec<GroupKey> {
+        if self.sweep.watermark_round.is_none() {
+            self.sweep.started_at = ctx.rt.now;
+        }
         let groups_after = |after| {
-            meta.rows_after(
+            ctx.meta.rows_after(
                 after,
-                |vnode| deps.ctx.raft.leads(vnode),
+                |vnode| ctx.raft.leads(vnode),
                 |state, after| {
                     // One more than a step can visit, so that it never runs on into the next vnode too early.
                     let groups = state.groups_after(after.as_ref()).take(GROUPS_PER_STEP + 1);
@@ -88,77 +106,61 @@ impl LagTracker {
                 },
             )
         };
-        let (mut scan, mut budget) = (std::mem::take(&mut self.sweep.scan), RANGES_PER_STEP);
-        let is_done = scan.step(&mut budget, groups_after, |(_, (topic, group)), ()| {
-            let backlog = backlog_of(
-                deps.ctx,
-                deps.writer,
-                deps.reader,
-                topic,
-                meta.state_for(topic).positions(topic, &group),
-            );
-            let (key, records) =
-                (GroupKey { topic, group }, backlog.iter().map(RangeBacklog::upper_bound).sum());
-            if coordinator.has_members(&key) {
-                self.sample_commit_rate(deps.ctx, &key);
-            }
-            self.sweep.add(key, records, deps.ctx.rt.config.lag.groups_max);
-            Visit::Cost(backlog.len().max(RANGES_PER_STEP.div_ceil(GROUPS_PER_STEP)))
-        });
-        self.sweep.scan = scan;
-        if is_done {
-            self.finish_lag_scan(deps.ctx, deps.writer, deps.reader, coordinator);
+        let (mut keys, mut budget) = (Vec::new(), RANGES_PER_STEP);
+        self.sweep.is_measuring =
+            self.sweep.scan.step(&mut budget, groups_after, |(_, (topic, group)), ()| {
+                let state = ctx.meta.state_for(topic);
+                let cost = state.ranges_of(topic).count() + state.topic_totals(topic).0 / SEGMENTS_PER_RANGE;
+                keys.push(GroupKey { topic, group });
+                Visit::Cost(cost.max(RANGES_PER_STEP.div_ceil(GROUPS_PER_STEP)))
+            });
+        keys
+    }
+
+    pub(super) fn on_group_surveyed(&mut self, ctx: &mut Context, key: GroupKey, progress: &GroupProgress) {
+        let Sweep { top, results, pending, .. } = &mut self.sweep;
+        *results.states.entry(progress.state).or_default() += 1;
+        top.insert((Some(progress.state).filter(|state| state.is_trouble()), progress.lag, key));
+        if top.len() > ctx.rt.config.lag.groups_max
+            && let Some((_, smallest, _)) = top.pop_first()
+        {
+            results.others = (results.others.0 + 1, results.others.1.saturating_add(smallest));
+        }
+        *pending -= 1;
+        if *pending == 0 {
+            ctx.rt.after(STEP_INTERVAL, GroupsTimer::LagSweep);
         }
     }
 
-    fn sample_commit_rate(&mut self, ctx: &Context, key: &GroupKey) {
-        let progress = committed_record_count(ctx, key);
-        self.commit_rates.sample(key, ctx.rt.now, progress);
-    }
-
-    /// Ends the scan and prepares to measure the top groups one by one.
-    fn finish_lag_scan(
-        &mut self,
-        ctx: &Context,
-        writer: &Writer,
-        reader: &Reader,
-        coordinator: &Coordinator,
-    ) {
-        // The scan misses groups that have members but have never committed.
-        let has_no_commit = |key: &GroupKey| ctx.positions.committed(&ctx.meta, key) == Some(&[]);
-        let uncommitted: Vec<GroupKey> =
-            coordinator.with_members().filter(has_no_commit).take(GROUPS_PER_STEP).collect();
-        for key in uncommitted {
-            let (records, _) = estimate_lag(ctx, writer, reader, key.topic, &[]);
-            self.sweep.add(key, records, ctx.rt.config.lag.groups_max);
-        }
-        let top: BTreeSet<GroupKey> = self.sweep.top.iter().map(|(_, key)| key.clone()).collect();
-        self.commit_rates.retain(|key| top.contains(key) || coordinator.has_members(key));
-        top.iter().for_each(|key| self.sample_commit_rate(ctx, key));
-        self.sweep.is_measuring = true;
-    }
-
-    fn measure_next_lagging_group(&mut self, deps: &mut Deps<'_>) {
-        while let Some((_, key)) = self.sweep.top.pop_last() {
+    fn measure_next_lagging_group(&mut self, deps: &mut Deps<'_>, coordinator: &Coordinator) {
+        while let Some((.., key)) = self.sweep.top.pop_last() {
             if deps.ctx.meta.state_for(key.topic).topic(key.topic).is_none()
                 || !deps.ctx.meta.holds_positions(key.topic)
             {
                 continue;
             }
-            if self.measure_lag(deps, key, LagRequester::Sweep, None).is_ok() {
+            if self.measure_lag(deps, coordinator, key, LagRequester::Sweep, None).is_ok() {
                 return;
             }
         }
-        let Sweep { results, others, .. } = std::mem::take(&mut self.sweep);
-        self.published = Arc::new(GroupLags { groups: results, others });
+        let Sweep { results, started_at, .. } = std::mem::take(&mut self.sweep);
+        self.tracked
+            .retain(|key, at| coordinates(deps.ctx, key.topic) && at.plus(UNLISTED_TTL) >= started_at);
+        self.published = Arc::new(results);
         deps.ctx.rt.after(deps.ctx.rt.config.lag.interval, GroupsTimer::LagSweep);
     }
 
-    pub(super) fn on_sweep_lag_measured(&mut self, ctx: &mut Context, key: &GroupKey, lag: GroupLag) {
+    pub(super) fn on_sweep_lag_measured(
+        &mut self,
+        ctx: &mut Context,
+        key: &GroupKey,
+        lag: GroupLag,
+        progress: GroupProgress,
+    ) {
         let group = types::name::escape(key.group.as_bytes());
         let lag = GroupLag { ranges: Vec::new(), ..lag };
         let topic = ctx.meta.topic_display_name(key.topic);
-        self.sweep.results.push(LaggingGroup { topic, group, lag });
+        self.sweep.results.groups.push(LaggingGroup { topic, group, lag, progress });
         ctx.rt.timers.set(GroupsTimer::LagSweep, ctx.rt.now);
     }
 }

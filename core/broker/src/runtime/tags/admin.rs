@@ -32,6 +32,7 @@ pub(crate) enum AdminCall {
     /// A request that only the leader of the cluster Raft group accepts.
     Leader(RequestId, Box<wire::Request>),
     NativeMembers(RequestId),
+    GroupProgress(RequestId),
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@ use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
 use types::{Instant, MemberName, NodeId, Offset, SegmentId, TopicId, VnodeId};
 use wire::Reason;
-use wire::response::{GroupLag, KafkaGroup};
+use wire::response::{GroupLag, GroupProgress, GroupState, KafkaGroup};
 
 use crate::api::event::{CallId, ConnectionId, RequestId};
 
@@ -49,8 +49,27 @@ pub(crate) enum GroupsCall {
 pub(crate) enum KafkaQuery {
     Describe(RequestId),
     Operation(RequestId),
-    Explain { requester: LagRequester, lag: GroupLag, past_end: Option<SpanPosition> },
+    Explain { requester: LagRequester, report: Box<LagReport> },
     Expiry,
+}
+
+/// The result of a lag measurement.
+#[derive(Debug, Default)]
+pub(crate) struct LagReport {
+    pub(crate) lag: GroupLag,
+    pub(crate) assessment: Assessment,
+    /// A committed position that is beyond the end of its range.
+    pub(crate) past_end: Option<SpanPosition>,
+}
+
+/// A group's progress, and what `explain` needs beside it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Assessment {
+    pub(crate) progress: GroupProgress,
+    /// The state that the group would have without its loss.
+    pub(crate) movement: GroupState,
+    /// Whether all unread records are in ranges where a Kafka consumer may have started at the end.
+    pub(crate) awaits_first_commit: bool,
 }
 
 /// `None` if the coordinator has no such group.
@@ -86,6 +105,9 @@ pub(crate) enum LagRequester {
     },
     Explain(RequestId),
     ExplainForPeer(NodeId, CallId),
-    /// The periodic sweep for metrics.
+    Progress(NodeId, CallId),
+    /// The periodic sweep over all groups, which reads little.
+    Survey,
+    /// The sweep's full measurement of the groups that the metrics name.
     Sweep,
 }

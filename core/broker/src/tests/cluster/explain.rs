@@ -341,6 +341,8 @@ fn group_without_active_consumers_is_explained() {
     assert_eq!(cluster.call(0, commit("t", "g", &cursor)), Reply::DONE);
     assert_eq!(text(&cluster.explain(0, explain_group("g")).cause), "caught_up");
     assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
+    assert_eq!(text(&cluster.explain(0, explain_group("g")).cause), "measuring");
+    cluster.advance(Duration::from_secs(25));
     let explanation = cluster.explain(0, explain_group("g"));
     assert_eq!(
         (explanation.verdict, text(&explanation.cause)),
@@ -349,7 +351,7 @@ fn group_without_active_consumers_is_explained() {
     );
     let reads = Fetch { group: name("g"), member: name("m"), ..fetch("t") };
     assert!(matches!(cluster.call(0, Request::Fetch(reads)), Reply::Fetched(_)));
-    assert_eq!(text(&cluster.explain(0, explain_group("g")).cause), "reading");
+    assert_eq!(text(&cluster.explain(0, explain_group("g")).cause), "not_committing");
     cluster.advance(Duration::from_secs(6));
     let explanation = cluster.explain(0, explain_group("g"));
     assert_eq!(

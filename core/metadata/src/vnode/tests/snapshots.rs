@@ -144,8 +144,11 @@ fn non_contiguous_segments_are_rejected() {
 fn non_canonical_or_out_of_range_positions_are_rejected() {
     let set = |message, positions: Vec<SpanPosition>| {
         assert_inconsistent(message, |vnode| {
-            let committed =
-                crate::vnode::position::GroupPositions { positions, committed_at: WallTime(1), kafka: None };
+            let committed = crate::vnode::position::GroupPositions {
+                positions,
+                committed_at: WallTime(1),
+                ..Default::default()
+            };
             vnode.tables.positions.set(TOPIC, GroupName::new(b"g").unwrap(), committed);
         });
     };

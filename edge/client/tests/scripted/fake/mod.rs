@@ -331,6 +331,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::DescribeUsers { .. }
         | Request::Backup(_)
         | Request::DescribeKafkaGroup { .. }
+        | Request::GroupProgress { .. }
         | Request::DescribeLayout { .. }
         | Request::FetchRecord { .. }
         | Request::SeekRecord { .. }

@@ -9,7 +9,7 @@ use types::limits::LIST_ITEMS_MAX;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::group::{GroupSummary, name_of};
-use views::{Page, wire_name};
+use views::{Page, Source, wire_name};
 use wire::{Reason, Request};
 
 use super::params::{Paging, Prefix, TopicPath};
@@ -121,7 +121,8 @@ impl Rows {
             let request =
                 Request::GroupLag { topic: wire_name(topic), group: wire_name(name), from_range: 0, max: 1 };
             let lag = ask!(self.caller, request, GroupLag).ok();
-            self.items.push(GroupSummary::new(topic, name, info.as_ref(), lag.as_ref()));
+            let progress = self.caller.group_progress(topic, name).await;
+            self.items.push(GroupSummary::new(topic, name, info.as_ref(), lag.as_ref(), progress.as_ref()));
         }
         Ok(page.more)
     }

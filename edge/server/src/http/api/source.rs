@@ -5,7 +5,7 @@ use views::cluster::NodeNames;
 use views::{Source, wire_name};
 use wire::Request;
 use wire::request::{Depth, Subject};
-use wire::response::{ClusterStatus, Explanation, KafkaGroup, RingPage, SegmentPage};
+use wire::response::{ClusterStatus, Explanation, GroupProgress, KafkaGroup, RingPage, SegmentPage};
 
 use super::{ApiError, Caller};
 
@@ -59,6 +59,11 @@ impl Source for Caller {
     async fn kafka_group(&mut self, topic: &str, group: &[u8]) -> Result<Option<KafkaGroup>, ApiError> {
         let request = Request::DescribeKafkaGroup { topic: wire_name(topic), group: wire_name(group) };
         Ok(ask!(self, request, KafkaGroup)?.map(|group| *group))
+    }
+
+    async fn group_progress(&mut self, topic: &str, group: &[u8]) -> Option<GroupProgress> {
+        let request = Request::GroupProgress { topic: wire_name(topic), group: wire_name(group) };
+        ask!(self, request, GroupProgress).ok().map(|progress| *progress)
     }
 
     async fn segments(

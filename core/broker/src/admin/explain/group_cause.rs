@@ -1,0 +1,282 @@
+//! The verdict and cause of `explain group`.
+//!
+//! The verdict is the group's measured state. Members, streams and protocols only tell why a group is stalled or
+//! cannot be judged yet. The exceptions are faults that no rate shows, such as records that are read twice.
+
+use std::time::Duration;
+
+use types::RangeId;
+use types::cursor::SpanPosition;
+use wire::response::{GroupProgress, GroupState};
+
+use super::cause::{Cause, Facts, join_names};
+use super::gaps::cause_of_stopped_reads;
+use super::kafka_group;
+use super::view::View;
+use crate::groups::{GroupKey, MemberStatus, StreamInfo};
+use crate::runtime::tags::groups::{KafkaAnswer, LagReport};
+
+/// A member that has not fetched for this long is busy or hung.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
+const NO_ACTION: &str = "no action needed";
+
+/// All that the coordinator knows of a group.
+pub(super) struct Evidence<'a> {
+    pub(super) view: &'a View<'a>,
+    pub(super) key: &'a GroupKey,
+    pub(super) measured: &'a LagReport,
+    pub(super) members: &'a [MemberStatus],
+    pub(super) streams: &'a [StreamInfo],
+    pub(super) kafka: &'a KafkaAnswer,
+}
+
+impl Evidence<'_> {
+    pub(super) fn cause(&self, facts: &mut Facts) -> Cause {
+        if let Some(cause) = self.cause_of_no_coordinator() {
+            return cause;
+        }
+        let cause = self.fault().unwrap_or_else(|| match self.measured.assessment.movement {
+            GroupState::CaughtUp => self.rebalance(facts).unwrap_or_else(|| {
+                Cause::progressing("caught_up", "the group has committed all available records", NO_ACTION)
+            }),
+            GroupState::Progressing => self.progressing(),
+            GroupState::FallingBehind => self.falling_behind(),
+            GroupState::Stalled | GroupState::LostRecords => {
+                let cause = self.obstacle(facts).map_or_else(|| self.consumer_stall(), Cause::lasting);
+                cause.since(self.progress().stalled_ms.map(Duration::from_millis))
+            }
+            GroupState::Unknown => self.obstacle(facts).unwrap_or_else(|| self.unmeasured()),
+        });
+        let loss = self.loss(&cause);
+        cause.outranked_by(loss, facts)
+    }
+
+    fn progress(&self) -> &GroupProgress {
+        &self.measured.assessment.progress
+    }
+
+    fn has_members(&self) -> bool {
+        !self.members.is_empty() || kafka_group::has_members(self.kafka)
+    }
+
+    fn positions(&self) -> &[SpanPosition] {
+        self.view.ctx.meta.state_for(self.key.topic).positions(self.key.topic, &self.key.group)
+    }
+
+    /// Only a coordinator with a quorum knows the members and can commit.
+    fn cause_of_no_coordinator(&self) -> Option<Cause> {
+        let (view, topic) = (self.view, self.key.topic);
+        let leaderless = || Some(view.leaderless_cause(view.leaderless_vnode(topic)?));
+        let elsewhere = || {
+            let vnode = view.ctx.meta.owner_of(topic).filter(|vnode| !view.ctx.raft.leads(*vnode))?;
+            let local = view.local_name();
+            let text =
+                format!("{local} has no report from the group's coordinator, the leader of vnode {vnode}");
+            let next = format!("retry, or ask one of {}", view.node_names(view.ctx.meta.placement(vnode)));
+            Some(Cause::waiting("coordinator_unreachable", text, next))
+        };
+        view.vnode_quorum_cause(topic).or_else(leaderless).or_else(elsewhere).or_else(|| {
+            let text = "the topic is moving to another vnode";
+            (!view.ctx.meta.holds_positions(topic))
+                .then(|| Cause::waiting("coordinator_unreachable", text, "retry"))
+        })
+    }
+
+    /// What is wrong whatever the rates are.
+    fn fault(&self) -> Option<Cause> {
+        let id = |at: &SpanPosition| RangeId { topic: self.key.topic, seq: at.range };
+        if let Some(gap) =
+            self.positions().iter().find_map(|at| cause_of_stopped_reads(self.view, id(at), at.next))
+        {
+            Some(gap)
+        } else if let Some(SpanPosition { range, next, .. }) = self.measured.past_end {
+            let text = format!(
+                "the committed offset {} is beyond the end of range {}, so the group skips the records below it",
+                next.0, range.0
+            );
+            let next =
+                "move the group back to the time of its last processed record with `malachi group reset`";
+            Some(Cause::stalled("position_beyond_end", text, next))
+        } else if !self.members.is_empty() && kafka_group::has_members(self.kafka) {
+            let text = "the group has both native and Kafka members, so every record is read twice and they \
+                 overwrite each other's commits";
+            let next = "stop the consumers of one protocol, or rename their group";
+            Some(Cause::stalled("mixed_protocols", text, next))
+        } else if !self.has_members() && self.positions().is_empty() && self.kafka.is_ok() {
+            let local = self.view.local_name();
+            let text = format!("the group has no active consumers known to {local} and has never committed");
+            let next = "check the group name, or query the broker that its consumers are connected to";
+            Some(Cause::stalled("unknown_group", text, next))
+        } else {
+            None
+        }
+    }
+
+    fn loss(&self, present: &Cause) -> Option<Cause> {
+        let lost = Some(self.progress().lost_records).filter(|lost| *lost > 0)?;
+        let text = format!(
+            "retention deleted {lost} record(s) before the group committed them; apart from that, {}",
+            present.text()
+        );
+        let mut next =
+            "extend the topic's retention; the loss is reported until an hour after the group has moved \
+             past it, or until `malachi group reset`"
+                .to_owned();
+        if !present.is_progressing() {
+            next = format!("{next}. Also: {}", present.next_step());
+        }
+        Some(Cause::stalled("lost_records", text, next))
+    }
+
+    /// As in "commits 20 records/s while 40 arrive".
+    fn rates(&self) -> String {
+        let GroupProgress { commit_rate, append_rate, .. } = *self.progress();
+        let [out, into] = [commit_rate, append_rate].map(|rate| per_second(rate.unwrap_or(0)));
+        format!("commits {out} records/s while {into} arrive")
+    }
+
+    fn ranges(&self) -> String {
+        let ranges = &self.progress().ranges;
+        let plural = if ranges.len() == 1 { "" } else { "s" };
+        format!("range{plural} {}", join_names(&ranges.iter().map(u64::to_string).collect::<Vec<_>>()))
+    }
+
+    fn forecast(&self) -> String {
+        let left = self.progress().retention_headroom_ms.map(time);
+        left.map(|left| format!("; retention will delete unread records in about {left}")).unwrap_or_default()
+    }
+
+    fn progressing(&self) -> Cause {
+        let GroupProgress { lag, catch_up_ms, .. } = *self.progress();
+        let outlook = match catch_up_ms.map(time) {
+            Some(left) => format!("will catch up with its lag of {lag} in about {left}"),
+            None => format!("keeps pace with a lag of {lag}"),
+        };
+        Cause::progressing("reading", format!("the group {}, and {outlook}", self.rates()), NO_ACTION)
+    }
+
+    /// Release 0.2 knows no other verdict for this. The cause code tells later clients to show it as its own.
+    fn falling_behind(&self) -> Cause {
+        let place =
+            if self.progress().ranges.is_empty() { String::new() } else { format!(" in {}", self.ranges()) };
+        let text = format!("the group {}, and is falling behind{place}{}", self.rates(), self.forecast());
+        let next = "speed up the consumers or add some, with `malachi group split` if they outnumber the ranges; \
+             a longer retention buys time";
+        Cause::waiting("falling_behind", text, next)
+    }
+
+    fn rebalance(&self, facts: &mut Facts) -> Option<Cause> {
+        let view = self.view;
+        if let Some(left) = view.groups.coordinator().rebalance_delay_remaining(view.ctx.rt.now, self.key) {
+            let local = view.local_name();
+            let text = format!(
+                "{local} has just become the group's coordinator and is waiting for members to rejoin"
+            );
+            let next = "members keep their current assignments until ranges are reassigned within a second";
+            facts.push(("rebalance_in_ms", left.as_millis().to_string()));
+            return Some(Cause::waiting("rebalancing", text, next));
+        }
+        let text = format!("the Kafka group is rebalancing ({})", kafka_group::rebalance_state(self.kafka)?);
+        let next = "if this lasts, look for a consumer that keeps restarting or has stopped polling";
+        Some(Cause::waiting("rebalancing", text, next))
+    }
+
+    /// What keeps even healthy consumers from committing, or the coordinator from measuring.
+    fn obstacle(&self, facts: &mut Facts) -> Option<Cause> {
+        let (view, topic) = (self.view, self.key.topic);
+        let is_cut_off = |id: &RangeId| view.active_primary(*id).is_some_and(|node| !view.is_up(node));
+        let cut_off = view.ctx.meta.state_for(topic).ranges_of(topic).map(|(id, _)| id).find(is_cut_off);
+        if let Some(cause) = self.rebalance(facts) {
+            Some(cause)
+        } else if self.kafka.is_err() && self.members.is_empty() {
+            let text = "the group has no native members, and its Kafka coordinator did not answer";
+            Some(Cause::waiting("coordinator_unreachable", text, "retry, or run `malachi cluster status`"))
+        } else if let Some(range) = cut_off {
+            let text = format!("the primary of range {} is unreachable, so the lag is unknown", range.seq.0);
+            Some(Cause::waiting("unreadable", text, "run `malachi explain range` on that range"))
+        } else {
+            let text =
+                format!("range {} is temporarily unreadable", view.reader.unreadable(topic).next()?.seq.0);
+            let next = "reads are retried automatically; run `malachi explain range` to find the cause";
+            Some(Cause::waiting("unreadable", text, next))
+        }
+    }
+
+    fn unmeasured(&self) -> Cause {
+        if self.measured.assessment.awaits_first_commit {
+            let text = "the Kafka consumers have not committed in some partitions, where the lag counts from the \
+                 oldest record";
+            let next = "with `auto.offset.reset=latest`, expect this until a record arrives; otherwise check \
+                 whether they are hung, or have `enable.auto.commit` off";
+            return Cause::waiting("no_commit_yet", text, next);
+        }
+        let text = format!(
+            "the group has a lag of {}{}, and {} has not measured for long enough to tell whether it keeps up",
+            self.measured.lag.records,
+            if self.has_members() { "" } else { " and no members" },
+            self.view.local_name()
+        );
+        let wait = time(self.view.ctx.rt.config.lag.stall_after.as_millis() as u64);
+        Cause::waiting("measuring", text, format!("ask again; this takes up to {wait}"))
+    }
+
+    /// Why the consumers do not commit in the stalled ranges.
+    fn consumer_stall(&self) -> Cause {
+        let stalled = &self.progress().ranges;
+        let owns = |member: &&MemberStatus| member.ranges.iter().any(|range| stalled.contains(&range.0));
+        let owners: Vec<&MemberStatus> = self.members.iter().filter(owns).collect();
+        let mut names: Vec<String> =
+            owners.iter().map(|it| types::name::escape(it.name.as_bytes())).collect();
+        names.extend(kafka_group::owners(self.kafka, stalled));
+        let names = join_names(&names);
+        let is_idle = |member: &&MemberStatus| {
+            member.waiting == 0
+                && (member.waiting_at.is_none() || member.waiting_for.is_none())
+                && member.idle >= IDLE_AFTER
+        };
+        let is_starved = |member: &&MemberStatus| {
+            self.streams
+                .iter()
+                .any(|stream| stream.is_starved && stream.member.as_ref() == Some(&member.name))
+        };
+        let all_starved = !self.streams.is_empty() && self.streams.iter().all(|stream| stream.is_starved);
+        let unblock = "if a record blocks it, `malachi group skip` moves past that record; `malachi group evict` \
+             gives a hung member's ranges to the others";
+        let (code, why, next) = if all_starved || !owners.is_empty() && owners.iter().all(is_starved) {
+            let who = if names.is_empty() { "its consumer" } else { &names };
+            ("no_credit", format!("{who} has reached the limit of unacknowledged records"), unblock)
+        } else if !self.has_members() {
+            let next = "start a consumer; if one without a member name runs or keeps crashing, `malachi group \
+                 skip` shows the record that it is at";
+            ("no_members", "it has no members".to_owned(), next)
+        } else if names.is_empty() {
+            let next = "check that every member is running and subscribes to the topic";
+            ("not_committing", "no member is assigned there".to_owned(), next)
+        } else if owners.is_empty() {
+            let next = "check whether that Kafka consumer is hung or paused, or has `enable.auto.commit` off; \
+                 `malachi group skip` shows the record that it is at";
+            ("not_committing", format!("{names} is assigned there"), next)
+        } else if owners.iter().all(is_idle) {
+            ("members_idle", format!("{names} has stopped fetching"), unblock)
+        } else {
+            ("not_committing", format!("{names} reads but does not commit"), unblock)
+        };
+        let text = format!("the group has unread records in {} and commits none: {why}", self.ranges());
+        Cause::stalled(code, text + &self.forecast(), next)
+    }
+}
+
+/// A rate in thousandths per second, with about three digits.
+fn per_second(rate: u64) -> String {
+    match rate {
+        0 | 10_000.. => (rate.saturating_add(500) / 1000).to_string(),
+        _ => format!("{}.{:02}", rate / 1000, rate % 1000 / 10),
+    }
+}
+
+/// Milliseconds in the largest unit of which they make two.
+fn time(ms: u64) -> String {
+    let units = [(86_400_000, "days"), (3_600_000, "h"), (60_000, "min")];
+    let (unit, name) = units.into_iter().find(|(unit, _)| ms >= 2 * unit).unwrap_or((1000, "s"));
+    format!("{} {name}", ms.saturating_add(unit / 2) / unit)
+}

@@ -1,0 +1,125 @@
+//! Turns a measurement of a group into its reported progress, and keeps that for every coordinated group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use peer::message::group::GroupKey;
+use types::{Instant, RangeSeq, ResetEpoch, limits};
+use wire::response::{GroupLag, GroupProgress, GroupState};
+
+use super::progress::{History, Movement, Observation, Unread, scale};
+use crate::context::Context;
+use crate::runtime::tags::groups::Assessment;
+
+/// Ranges that a [`GroupProgress`] names.
+const RANGES_NAMED_MAX: usize = 64;
+/// What a group costs beyond its ranges, in the unit of [`limits::LAG_TRACKED_RANGES_MAX`].
+const GROUP_COST: usize = 4;
+
+/// The groups that this node coordinates.
+#[derive(Debug, Default)]
+pub(super) struct TrackedGroups {
+    groups: BTreeMap<GroupKey, Tracked>,
+    cost: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Tracked {
+    history: History,
+    reset: ResetEpoch,
+    cost: usize,
+    pub(super) latest: Assessment,
+    /// The stored size of a record in the last batch that was read.
+    pub(super) record_bytes: Option<u64>,
+}
+
+impl TrackedGroups {
+    pub(super) fn get(&self, key: &GroupKey) -> Option<&Tracked> {
+        self.groups.get(key)
+    }
+
+    /// The group's entry, with room for `seen`. `None` if the limit is reached or `seen` was overtaken.
+    pub(super) fn admit(
+        &mut self,
+        ctx: &Context,
+        key: &GroupKey,
+        seen: &Observation,
+    ) -> Option<&mut Tracked> {
+        let (reset, cost) = (ctx.meta.last_reset(key), GROUP_COST + seen.ranges.len());
+        let old = self.groups.get(key);
+        if old.is_some_and(|old| old.history.observed_at() > Some(seen.at)) {
+            return None;
+        }
+        let old = self.groups.remove(key);
+        self.cost -= old.as_ref().map_or(0, |old| old.cost);
+        if self.cost + cost > limits::LAG_TRACKED_RANGES_MAX {
+            return None;
+        }
+        self.cost += cost;
+        let new = || {
+            let history = History::new(ctx.rt.config.lag.stall_after);
+            Tracked { history, reset, cost, latest: Assessment::default(), record_bytes: None }
+        };
+        let tracked = old.filter(|old| old.reset == reset).unwrap_or_else(new);
+        Some(self.groups.entry(key.clone()).or_insert(Tracked { cost, ..tracked }))
+    }
+
+    /// Keeps the groups for which `keeps` is true, given the time of their last observation.
+    pub(super) fn retain(&mut self, keeps: impl Fn(&GroupKey, Instant) -> bool) {
+        self.groups.retain(|key, tracked| tracked.history.observed_at().is_some_and(|at| keeps(key, at)));
+        self.cost = self.groups.values().map(|tracked| tracked.cost).sum();
+    }
+}
+
+impl Tracked {
+    pub(super) fn observe(&mut self, seen: &Observation) -> Movement {
+        self.history.observe(seen)
+    }
+}
+
+impl Assessment {
+    /// `lag` has the forecasts for this `movement`. A position beyond the end makes no progress, whatever the lag.
+    pub(super) fn new(
+        seen: &Observation,
+        movement: &Movement,
+        lag: &GroupLag,
+        past_end: Option<RangeSeq>,
+        stall_after: Duration,
+    ) -> Self {
+        let mut ranges: BTreeSet<u64> = movement.troubled.keys().map(|range| range.0).collect();
+        let time_to_read = |rate: u64| (rate > 0).then(|| scale(lag.records, 1_000_000, rate));
+        let is_far_behind = movement
+            .commit_rate
+            .and_then(time_to_read)
+            .is_some_and(|ms| u128::from(ms) > stall_after.as_millis());
+        let state = match (movement.state, past_end) {
+            (_, Some(range)) => {
+                ranges = [range.0].into();
+                GroupState::Stalled
+            }
+            // Retention is faster than the group drains its backlog.
+            (GroupState::Progressing, _) if is_far_behind && lag.retention_headroom_ms.is_some() => {
+                ranges.extend(lag.ranges.iter().filter_map(|it| it.retention_headroom_ms.map(|_| it.range)));
+                GroupState::FallingBehind
+            }
+            (state, _) => state,
+        };
+        let surplus =
+            movement.commit_rate.zip(movement.append_rate).and_then(|(out, into)| out.checked_sub(into));
+        let is_healthy = matches!(state, GroupState::Progressing | GroupState::CaughtUp);
+        let progress = GroupProgress {
+            state: if seen.lost_records > 0 { GroupState::LostRecords } else { state },
+            lag: lag.records,
+            lag_exact: lag.exact,
+            append_rate: movement.append_rate,
+            commit_rate: movement.commit_rate,
+            catch_up_ms: surplus.filter(|_| state == GroupState::Progressing).and_then(time_to_read),
+            retention_headroom_ms: lag.retention_headroom_ms.filter(|_| !is_healthy),
+            stalled_ms: movement.stalled_for.map(|time| time.as_millis() as u64),
+            lost_records: seen.lost_records,
+            ranges: ranges.into_iter().take(RANGES_NAMED_MAX).collect(),
+        };
+        let has = |unread| seen.ranges.values().any(|range| range.unread == unread);
+        Self { progress, movement: state, awaits_first_commit: has(Unread::IfAppended) && !has(Unread::Yes) }
+    }
+}

@@ -1,0 +1,102 @@
+//! Steady workloads, observed at several intervals and phases.
+
+use GroupState::{CaughtUp, FallingBehind, Progressing, Stalled, Unknown};
+
+use super::*;
+
+/// A range's end and committed offset at a second.
+type Curve<'a> = &'a dyn Fn(u64) -> (u64, u64);
+
+/// The group's state every `interval` seconds.
+fn states(curves: &[Curve<'_>], seconds: std::ops::Range<u64>, interval: usize) -> Vec<(u64, Movement)> {
+    let mut history = History::new(Duration::from_secs(25));
+    let committed = |second| curves.iter().map(|curve| curve(second).1).sum::<u64>();
+    let observe = |second: u64| {
+        let range = |(seq, curve): (u64, &Curve<'_>)| {
+            let (end, position) = curve(second);
+            let unread = if position < end { Unread::Yes } else { Unread::No };
+            let (lag, position, end) = (end - position, Offset(position), Offset(end));
+            (RangeSeq(seq), RangeObservation { position, end, lag, unread, held_since: None })
+        };
+        let last_commit = (1..=second).rfind(|at| committed(*at) != committed(at - 1));
+        let seen = Observation {
+            at: Instant(second * 1_000_000),
+            since_commit: last_commit.map(|at| Duration::from_secs(second - at)),
+            appended: Some(curves.iter().map(|curve| curve(second).0).sum()),
+            lost_records: 0,
+            ranges: (0..).zip(curves).map(range).collect(),
+        };
+        (second, history.observe(&seen))
+    };
+    seconds.step_by(interval).map(observe).collect()
+}
+
+/// Requires one of `expected` from second `from` until second 1,500.
+#[track_caller]
+fn settles(curves: &[Curve<'_>], from: u64, expected: &[GroupState]) {
+    for (first, interval) in [(1, 15), (8, 15), (1, 1), (3, 7)] {
+        for (second, movement) in states(curves, first..1500, interval) {
+            let is_right = second < from || expected.contains(&movement.state);
+            assert!(is_right, "at {second} s, observed every {interval} s from {first} s: {movement:?}");
+        }
+    }
+}
+
+#[test]
+fn one_observation_decides_nothing() {
+    assert_eq!(states(&[&|t| (5000, t)], 100..101, 1)[0].1.state, Unknown);
+    assert_eq!(states(&[&|_| (5000, 10)], 100..101, 1)[0].1.state, Unknown);
+}
+
+#[test]
+fn group_that_keeps_up_progresses_however_rarely_it_commits() {
+    for period in [1, 5, 12, 14, 16, 20, 28, 30, 45, 60, 120, 300] {
+        let healthy = [Progressing, CaughtUp];
+        let every = |phase: u64| move |t: u64| ((t + phase) / period * period).saturating_sub(phase);
+        settles(&[&|t| (40 * t, 40 * every(0)(t))], 3 * period + 30, &healthy);
+        let (busy, quiet) = (|t| (90 * t, 90 * every(0)(t)), |t| (10 * t, 10 * every(period / 2)(t)));
+        settles(&[&busy, &quiet], 3 * period + 30, &healthy);
+    }
+}
+
+#[test]
+fn group_that_commits_less_than_arrives_falls_behind() {
+    settles(&[&|t| (40 * t, 20 * t)], 45, &[FallingBehind]);
+    settles(&[&|t| (40 * t, t / 5 * 100)], 45, &[FallingBehind]);
+    settles(&[&|t| (40 * t, t / 60 * 1200)], 400, &[FallingBehind]);
+    settles(&[&|t| (10_000 + 40 * t, 38 * t)], 45, &[FallingBehind]);
+    let early = states(&[&|t| (40 * t, 20 * t)], 15..45, 15);
+    assert!(early.iter().all(|(_, it)| it.state == Unknown), "{early:?}");
+}
+
+#[test]
+fn one_range_decides_beside_busier_ones() {
+    let healthy = |t: u64| (9000 * t, 9000 * t);
+    settles(&[&healthy, &|t| (40 * t, 20 * t)], 60, &[FallingBehind]);
+    settles(&[&healthy, &|t| (40 * t, 40 * t.min(100))], 145, &[Stalled]);
+}
+
+#[test]
+fn backlog_is_drained_range_by_range() {
+    let in_turn = |turn: u64| {
+        move |t: u64| {
+            (100_000 + t, (t + 160 - 40 * turn) / 160 * 4000 + ((t + 160 - 40 * turn) % 160).min(40) * 100)
+        }
+    };
+    settles(&[&in_turn(0), &in_turn(1), &in_turn(2), &in_turn(3)], 200, &[Progressing]);
+}
+
+#[test]
+fn burst_is_not_falling_behind() {
+    let burst = |t: u64| if t < 100 { (0, 0) } else { (50_000, (t - 100) * 20) };
+    settles(&[&burst], 0, &[CaughtUp, Unknown, Progressing]);
+    settles(&[&burst], 135, &[Progressing]);
+}
+
+#[test]
+fn outage_neither_dilutes_the_rate_nor_hides_the_next_one() {
+    let curve = |t: u64| (100_000, 20 * (t.clamp(600, 800) - 600));
+    settles(&[&curve], 845, &[Stalled]);
+    let (_, resumed) = states(&[&curve], 0..631, 15).pop().expect("observed");
+    assert_eq!((resumed.state, resumed.commit_rate), (Progressing, Some(20_000)));
+}
