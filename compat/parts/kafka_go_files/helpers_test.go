@@ -111,6 +111,16 @@ func awaitMembers(count int) {
 	})
 }
 
+func assignedPartitions() (count int) {
+	reply := must(client.DescribeGroups(ctx, &kafka.DescribeGroupsRequest{GroupIDs: []string{group}}))
+	for _, member := range reply.Groups[0].Members {
+		for _, assigned := range member.MemberAssignments.Topics {
+			count += len(assigned.Partitions)
+		}
+	}
+	return count
+}
+
 func committed() int64 {
 	request := kafka.OffsetFetchRequest{GroupID: group, Topics: map[string][]int{topic: {0}}}
 	reply := must(client.OffsetFetch(ctx, &request))

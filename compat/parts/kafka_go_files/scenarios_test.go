@@ -177,10 +177,10 @@ func TestGroupFollowsSplitAndMerge(t *testing.T) {
 		equal(t, byKey(read(member, 100)), byKey(numbers(from, from+100)))
 	}
 	writeAndRead(0, "zstd")
-	member.Stats() // Resets the counters.
 	malachi("", "range", "split", topic, "0")
-	// Reader repeats the records that it holds during any rebalance.
-	eventually(func() bool { return member.Stats().Rebalances > 0 })
+	// Reader repeats the records that it holds during any rebalance. Its own counter of rebalances will not do,
+	// because that includes the fetch error of the split.
+	eventually(func() bool { return assignedPartitions() == 2 })
 	writeAndRead(100, "lz4")
 	malachi("", "range", "merge", topic, "1", "2")
 	writeAndRead(200, "none")
