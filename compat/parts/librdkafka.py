@@ -31,6 +31,9 @@ EDITS = {
     b"topic_name(__FILE__": b"topic_name(__FUNCTION__",
     # A busy Kafka takes over 5 s to list a new topic, which would keep the test out of its list.
     b"test_clock() + ((int64_t)tmout * 1000);": b"test_clock() + 60 * 1000 * 1000;",
+    # librdkafka hangs if it destroys an unclosed consumer whose assignment has just arrived, also with its own mock
+    # broker. Either way the member leaves its group.
+    b"if (i & 1)\n      consumers[i]->close();": b"consumers[i]->close();",
 }
 # Files whose subtests run one by one, so that one exception does not hide the others.
 SPLIT = ("0045", "0081", "0113", "0135", "0137")
@@ -233,6 +236,7 @@ def run_together(run: Run, tests: list[Test]) -> Iterator[tuple[str, bool]]:
 PART = Part(
     title="librdkafka 2.16.0",
     about="Its own suite, with both group protocols, one replica and a longer wait for new topics. "
+    "One test closes its consumers before it destroys them. "
     "The tests of share groups are left out, as are those that need no broker. "
     "Those that need TLS, OIDC, reauthentication or RapidJSON skip themselves.",
     install=install,
