@@ -26,6 +26,7 @@ export const VIEWS: Record<string, View> = {
   groups: { path: "/groups" },
   group: { path: "/groups/detail?topic=orders&group=fulfilment" },
   "group-reset": { path: "/groups/detail?topic=orders&group=billing", click: "Reset position" },
+  "group-skip": { path: "/groups/detail?topic=orders&group=billing", click: "Skip record" },
   "cluster-nodes": { path: "/cluster" },
   "cluster-node": { path: "/cluster?node=n2@127.0.0.1" },
   "cluster-drain": { path: "/cluster", click: "Drain" },

@@ -58,6 +58,11 @@ export function topicPath(topic: string, tab = ""): string {
   return `/topics/${encodeURIComponent(topic)}/${tab}`;
 }
 
+/** Opens the record over the topic's list of records. */
+export function recordPath(topic: string, record: string): string {
+  return `${topicPath(topic, "records")}?${new URLSearchParams({ record })}`;
+}
+
 /** A group name can be any text, including "..", which no path segment can hold. */
 export function groupPath(topic: string, group: string): string {
   return `/groups/detail?${new URLSearchParams({ topic, group })}`;

@@ -358,6 +358,18 @@ operations! {
     121 "fetch_record" FetchRecord { topic: Str, id: Bytes } -> CompressedBatches;
     /// Returns the cursor before the record with this id. Other ranges start at that record's append time.
     122 "seek_record" SeekRecord { topic: Str, id: Bytes } -> Cursor;
+    /// Returns the next uncommitted records of a consumer group, for one page of the topic's current ranges.
+    130 "next_records" NextRecords {
+        topic: Str,
+        group: Str,
+        /// Selects the current ranges that share keys with any of these. Empty selects all.
+        #[codec(len = ..=crate::response::NextRecords::RANGES_MAX)]
+        ranges: Vec<u64>,
+        /// First range number, inclusive.
+        from_range: u64,
+    } -> NextRecords;
+    /// Moves a consumer group past one of its next uncommitted records.
+    131 "skip_record" SkipRecord { topic: Str, group: Str, id: Str } -> Skipped;
     /// Returns a consumer group's measured state and rates.
     135 "group_progress" GroupProgress { topic: Str, group: Str } -> GroupProgress;
 
@@ -422,6 +434,9 @@ mod tests {
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
         let expected = (0..=16).chain(31..=38).chain(40..=79).chain([84, 85, 90]).chain(95..=97);
-        assert_eq!(actual, expected.chain(110..=118).chain(120..=122).collect::<Vec<_>>());
+        assert_eq!(
+            actual,
+            expected.chain(110..=118).chain(120..=122).chain([130, 131, 135]).collect::<Vec<_>>()
+        );
     }
 }

@@ -202,7 +202,8 @@ reasons! {
         "Check that the nodes in `MALACHI_SEED_NODES` are running, then retry.",
     /// The topic has no such group.
     NoSuchGroup = "no_such_group", Retry::AfterChange, Effect::None, closes: false =>
-        "See `malachi group list TOPIC`.",
+        "See `malachi group list TOPIC`. If its consumers stop before their first commit, use `malachi group \
+         create`.",
     /// The node is unknown or was removed.
     NoSuchNode = "no_such_node", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi cluster status` for the list of nodes.",
@@ -231,6 +232,9 @@ reasons! {
     /// This node does not hold the cluster Raft leader's lease for changing metadata shards.
     NotLeaseHolder = "not_lease_holder", Retry::Soon, Effect::None, closes: false =>
         "Retry, or connect to the leader shown by `malachi cluster status`.",
+    /// The record was not skipped, because the consumer group has uncommitted records before it.
+    NotNextRecord = "not_next_record", Retry::AfterChange, Effect::None, closes: false =>
+        "List the records that can be skipped with `malachi group skip TOPIC GROUP`.",
     /// This node no longer coordinates the member's consumer group.
     NotOwner = "not_owner", Retry::Soon, Effect::None, closes: false =>
         "Retry shortly, to reach the new group coordinator.",

@@ -126,6 +126,10 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::ListGroups => Request::ListGroups { topic: a, after: b, max: n },
         ApiKey::DescribeGroup => Request::DescribeGroup { topic: a, group: b },
         ApiKey::DescribeKafkaGroup => Request::DescribeKafkaGroup { topic: a, group: b },
+        ApiKey::NextRecords => {
+            Request::NextRecords { topic: a, group: b, ranges: vec![x], from_range: n.into() }
+        }
+        ApiKey::SkipRecord => Request::SkipRecord { topic: a, group: b, id: c },
         ApiKey::ClusterTime => Request::ClusterTime,
         ApiKey::DescribeLayout => Request::DescribeLayout { topic: a },
         ApiKey::FetchSpan => {
@@ -275,6 +279,7 @@ fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
         groups::names().prop_map(Payload::Groups).prop_map(ok(ApiKey::ListGroups)),
         groups::progress().prop_map(Payload::GroupProgress).prop_map(ok(ApiKey::GroupProgress)),
         groups::kafka().prop_map(Payload::KafkaGroup).prop_map(ok(ApiKey::DescribeKafkaGroup)),
+        groups::next().prop_map(Payload::NextRecords).prop_map(ok(ApiKey::NextRecords)),
         groups::info().prop_map(Payload::Group).prop_map(ok(ApiKey::DescribeGroup)),
     ]
 }

@@ -38,7 +38,7 @@ pub enum Event {
     },
     /// The consumer skipped records that no longer exist.
     Lost(Loss),
-    /// An operator moved the group. The next records come from the new position.
+    /// An operator reset the group, or skipped a record of this member. The next records come from the new position.
     GroupReset,
     /// The topic does not exist yet. Reading starts when it is created.
     WaitingForTopic,

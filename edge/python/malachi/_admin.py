@@ -12,7 +12,7 @@ from . import _native
 from ._arguments import U64_MAX, Position, integer, position
 from ._waiting import Wait, complete
 from .errors import AlreadyExistsError, MalachiError
-from .results import AclEntry, Cluster, Group, Topic, User
+from .results import AclEntry, Cluster, Group, NextRecords, Topic, User
 
 Age: TypeAlias = timedelta | Literal["off"] | None
 Size: TypeAlias = int | Literal["off"] | None
@@ -130,6 +130,20 @@ class Admin:
         """
         call = self._native().reset_group(topic, group, position("to", to), force, dry_run)
         return int(await self._result(call, topic=topic, group=group))
+
+    async def next_records(self, topic: str, group: str) -> NextRecords:
+        """Returns the next uncommitted record of each range in which a group lags, largest lag first."""
+        call = self._native().next_records(topic, group)
+        return cast(NextRecords, await self._result(call, topic=topic, group=group))
+
+    async def skip_record(self, topic: str, group: str, id: str) -> bool:
+        """Moves a group past one of its `next_records`. Returns `False` if it had already passed that one.
+
+        Fails with `not_next_record` if uncommitted records come first, and with `group_active` while the
+        group has Kafka members. Other members may be running.
+        """
+        call = self._native().skip_record(topic, group, id)
+        return bool(await self._result(call, topic=topic, group=group))
 
     async def delete_group(self, topic: str, group: str) -> None:
         """Deletes a group's position. Fails with `group_active` while it has members."""

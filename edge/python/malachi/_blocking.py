@@ -204,6 +204,8 @@ class Admin(_Wrapper[aio.Admin]):
     list_groups = _blocking(aio.Admin.list_groups)
     describe_group = _blocking(aio.Admin.describe_group)
     reset_group = _blocking(aio.Admin.reset_group)
+    next_records = _blocking(aio.Admin.next_records)
+    skip_record = _blocking(aio.Admin.skip_record)
     delete_group = _blocking(aio.Admin.delete_group)
     create_user = _blocking(aio.Admin.create_user)
     change_password = _blocking(aio.Admin.change_password)

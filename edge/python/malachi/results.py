@@ -60,6 +60,33 @@ class Group(TypedDict):
     ranges: list[RangeLag]
 
 
+class RecordPreview(TypedDict):
+    """The first 256 bytes of a record's key and value as text, and their whole sizes."""
+
+    key: str | None
+    value: str
+    key_bytes: int
+    value_bytes: int
+
+
+class NextRecord(TypedDict):
+    """A range's first uncommitted record. `preview` needs permission to consume the topic."""
+
+    id: str
+    range: int
+    lag: int
+    member: str | None
+    append_time: int
+    preview: RecordPreview | None
+
+
+class NextRecords(TypedDict):
+    """The records that a group reads next. Those of `unknown_ranges` could not be read."""
+
+    records: list[NextRecord]
+    unknown_ranges: list[int]
+
+
 class Node(TypedDict):
     """A broker. `client` is its advertised `host:port`."""
 

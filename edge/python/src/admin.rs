@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use views::access::{AclEntry, User};
 use views::cluster::Cluster;
 use views::group::Group;
+use views::next_records::NextRecords;
 use views::topic::{Range, Topic, TopicWithRanges};
 
 use crate::call::Call;
@@ -95,11 +96,20 @@ impl Admin {
     }
 
     fn describe_group(&self, topic: String, group: String) -> Result<Call> {
+        self.run(|client| async move { describe_group(client, &topic, group.as_bytes()).await })
+    }
+
+    fn next_records(&self, topic: String, group: String) -> Result<Call> {
         self.run(|client| async move {
-            let info = client.describe_group(&topic, group.as_bytes()).await?;
-            let lag = client.group_lag(&topic, group.as_bytes()).await?;
-            Ok(Group::gather(&mut Remote(client), &topic, group.as_bytes(), &info, &lag).await)
+            let found = client.next_records(&topic, group.as_bytes()).await?;
+            Ok(NextRecords::new(&describe_group(client, &topic, group.as_bytes()).await?, found, usize::MAX))
         })
+    }
+
+    fn skip_record(&self, topic: String, group: String, id: String) -> Result<Call> {
+        self.run(
+            |client| async move { Ok(client.skip_record(&topic, group.as_bytes(), &id).await?.is_some()) },
+        )
     }
 
     fn reset_group(
@@ -168,6 +178,11 @@ impl Admin {
     }
 }
 
+async fn describe_group(client: Client, topic: &str, group: &[u8]) -> Result<Group> {
+    let (info, lag) = (client.describe_group(topic, group).await?, client.group_lag(topic, group).await?);
+    Ok(Group::gather(&mut Remote(client), topic, group, &info, &lag).await)
+}
+
 fn text(name: &bytes::Bytes) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
@@ -191,6 +206,10 @@ impl views::Source for Remote {
 
     async fn kafka_group(&mut self, topic: &str, group: &[u8]) -> Result<Option<client::KafkaGroup>, Error> {
         self.0.describe_kafka_group(topic, group).await
+    }
+
+    async fn group_progress(&mut self, topic: &str, group: &[u8]) -> Option<client::GroupProgress> {
+        self.0.group_progress(topic, group).await.ok()?
     }
 
     async fn segments(

@@ -62,6 +62,9 @@ def test_groups(client, topic):
     assert admin.reset_group(topic, "g", "earliest") == 5
     assert admin.reset_group(topic, "g", "latest", dry_run=True) == 0
     assert admin.describe_group(topic, "g")["lag"] == 5
+    [record] = check_keys(admin.next_records(topic, "g"), results.NextRecords)["records"]
+    assert [admin.skip_record(topic, "g", record["id"]) for _ in range(2)] == [True, False]
+    assert admin.describe_group(topic, "g")["lag"] == 4
     assert admin.list_groups(topic) == ["g"]
     admin.delete_group(topic, "g")
     with pytest.raises(malachi.NotFoundError, match='group "g"'):

@@ -52,6 +52,7 @@ pub(crate) enum Kind {
     PolicyDeleted,
     PolicyBound,
     GroupReset,
+    RecordSkipped,
     GroupDeleted,
     NodeDrained,
     NodeUndrained,
@@ -67,7 +68,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 41] = [
+    pub(crate) const ALL: [Self; 42] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -97,6 +98,7 @@ impl Kind {
         Self::PolicyDeleted,
         Self::PolicyBound,
         Self::GroupReset,
+        Self::RecordSkipped,
         Self::GroupDeleted,
         Self::NodeDrained,
         Self::NodeUndrained,
@@ -143,6 +145,7 @@ impl Kind {
             Self::PolicyDeleted => "policy_deleted",
             Self::PolicyBound => "policy_bound",
             Self::GroupReset => "group_moved",
+            Self::RecordSkipped => "record_skipped",
             Self::GroupDeleted => "group_deleted",
             Self::NodeDrained => "node_drained",
             Self::NodeUndrained => "node_undrained",
@@ -275,6 +278,9 @@ impl Change {
             Wire::ResetGroup(reset) if !reset.dry_run => {
                 Self::named(Kind::GroupReset, &reset.topic).with("group", text(&reset.group))
             }
+            Wire::SkipRecord { topic, group, id } => {
+                Self::named(Kind::RecordSkipped, topic).with("group", text(group)).with("record", text(id))
+            }
             Wire::DeleteGroup { topic, group, .. } => {
                 Self::named(Kind::GroupDeleted, topic).with("group", text(group))
             }
@@ -359,7 +365,9 @@ impl Change {
     /// Writes the audit record for a request that the core replied to.
     pub(crate) fn log_reply(&self, actor: &str, client: IpAddr, action: &str, reply: &Reply) {
         let cleared = if let Reply::Ok(Payload::Unlocked(count)) = reply { Some(*count) } else { None };
-        self.event(actor, client, action, failure_reason(reply)).with("cleared_ips", cleared).emit();
+        let passed = matches!(reply, Reply::Ok(Payload::Skipped(None))).then_some(true);
+        let event = self.event(actor, client, action, failure_reason(reply));
+        event.with("cleared_ips", cleared).with("already_passed", passed).emit();
     }
 
     /// Writes the audit record for a request that was refused before it reached the core.

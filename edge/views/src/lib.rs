@@ -40,6 +40,7 @@ pub mod cluster;
 pub mod explain;
 pub mod group;
 pub mod history;
+pub mod next_records;
 mod page;
 pub mod policy;
 pub mod quantity;

@@ -22,6 +22,9 @@ use utoipa::ToSchema;
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JsonRecord {
+    /// Names the record for as long as its topic keeps it. Set by HTTP reads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// Absent if the record has no key, which differs from an empty key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,

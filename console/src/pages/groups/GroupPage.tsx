@@ -23,6 +23,7 @@ import { formatDuration, formatRate, plural } from "@/lib/format";
 import { topicPath, useUrlState } from "@/lib/url";
 import { DeleteGroup, ResetGroup, type GroupPath } from "./dialogs";
 import { formatLag, headroom, lagColumns, timeLag } from "./lag";
+import { NextRecords } from "./NextRecords";
 
 type Group = Schema<"Group"> & { history: { at: number; records: number; ms: number | null }[] };
 
@@ -175,6 +176,7 @@ export function GroupPage() {
       <Panel title="Diagnosis" query={explanation}>
         {(data) => <Verdict explanation={data} />}
       </Panel>
+      <NextRecords path={path} disabledReason={button.disabledReason} />
       {group && (
         <SimpleGrid cols={{ base: 1, md: 2 }}>
           <Panel title="Records behind" description="Sampled while this page is open">
@@ -220,7 +222,7 @@ export function GroupPage() {
           <DataTable
             label="Lag by range"
             columns={rangeColumns(group)}
-            rows={group.ranges}
+            rows={group.ranges.toSorted((a, b) => b.lag - a.lag)}
             rowId={({ range }) => String(range)}
             pageSize={10}
           />

@@ -1,11 +1,16 @@
-import { Button, Checkbox, CloseButton, Group, Textarea, TextInput } from "@mantine/core";
+import { Anchor, Button, Checkbox, CloseButton, Group, Textarea, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
+import { notifications } from "@mantine/notifications";
 import { useMutation } from "@tanstack/react-query";
 import { Plus } from "lucide-react";
 import { api, unwrap } from "@/api/client";
 import { Confirm } from "@/components";
+import { PREFIX } from "@/lib/deployment";
+import { recordPath } from "@/lib/url";
 import { formatJson } from "./content";
 import classes from "./records.module.css";
+
+const LINK_SHOWN_MS = 15_000;
 
 interface Props {
   topic: string;
@@ -32,8 +37,17 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
         }),
       );
     },
-    onSuccess: onStored,
-    meta: { success: "The record is stored." },
+    onSuccess({ ids }) {
+      // Notifications are outside the router, where a `Link` cannot be.
+      const link = ids?.[0] && (
+        <Anchor inherit underline="always" href={PREFIX + recordPath(topic, ids[0])}>
+          Open {ids[0]}
+        </Anchor>
+      );
+      const message = <>The record is stored. {link}</>;
+      notifications.show({ message, autoClose: LINK_SHOWN_MS, withCloseButton: false, withBorder: true });
+      onStored();
+    },
   });
   const isBrokenJson = /^\s*[{[]/.test(value) && !formatJson(value);
 

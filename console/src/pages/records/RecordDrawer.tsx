@@ -1,8 +1,12 @@
 import { Button, CopyButton, Drawer, Group, Stack, Text } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
 import { memo, type ReactNode } from "react";
-import { Facts } from "@/components";
+import { useHref, useParams } from "react-router";
+import { api, unwrap } from "@/api/client";
+import { Facts, Link, Loaded } from "@/components";
 import { saveFile } from "@/lib/download";
 import { formatBytes, formatTime } from "@/lib/format";
+import { recordPath, useUrlState } from "@/lib/url";
 import {
   bytesOf,
   formatJson,
@@ -29,9 +33,30 @@ export function formatExactTime(ms: number | null | undefined): string {
 }
 
 export function RecordDrawer({ record, onClose }: { record?: LogRecord; onClose: () => void }) {
+  return <Frame onClose={onClose}>{record && <Details record={record} />}</Frame>;
+}
+
+/** The record that the URL names, if any. */
+export function LinkedRecord({ topic }: { topic: string }) {
+  const [id, setId] = useUrlState("record");
+  const query = useQuery({
+    queryKey: ["record", topic, id],
+    queryFn: ({ signal }) =>
+      unwrap(api.GET("/api/v1/topics/{topic}/records/{id}", { params: { path: { topic, id } }, signal })),
+    enabled: id !== "",
+    meta: { manual: true },
+  });
+  return (
+    <Frame onClose={() => setId(null)}>
+      {id && <Loaded query={query}>{(record) => <Details record={record} />}</Loaded>}
+    </Frame>
+  );
+}
+
+function Frame({ onClose, children }: { onClose: () => void; children: ReactNode }) {
   return (
     <Drawer
-      opened={record !== undefined}
+      opened={Boolean(children)}
       onClose={onClose}
       title="Record"
       position="right"
@@ -39,13 +64,17 @@ export function RecordDrawer({ record, onClose }: { record?: LogRecord; onClose:
       padding="lg"
       closeButtonProps={{ "aria-label": "Close" }}
     >
-      {record && <Details record={record} />}
+      {children}
     </Drawer>
   );
 }
 
 const Details = memo(function Details({ record }: { record: LogRecord }) {
   const [, setView] = useView();
+  const { topic = "" } = useParams();
+  const id = record.id ?? "";
+  const path = recordPath(topic, id);
+  const url = location.origin + useHref(path);
   const [key, value, headers] = [keyOf(record), valueOf(record), headersOf(record)];
   const isCut = value.data.length > VALUE_CHARACTERS;
   const json = value.isBinary || isCut ? null : formatJson(value.data);
@@ -61,6 +90,18 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
           ["Range", record.range],
         ]}
       />
+      <Section
+        title="Id"
+        actions={
+          <>
+            <Copy value={id}>Copy id</Copy>
+            <Copy value={url}>Copy link</Copy>
+            <Action onClick={() => setView({ mode: "oldest", from_id: id })}>Read from here</Action>
+          </>
+        }
+      >
+        <Link to={path}>{id}</Link>
+      </Section>
       {key && (
         <Section title="Key" actions={<Action onClick={showKey}>All records with this key</Action>}>
           {field(key)}
@@ -83,16 +124,9 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
         note={`${json ? "JSON" : value.isBinary ? "binary" : "text"}, ${formatBytes(sizeOf(value))}${isCut ? ", only the start is shown" : ""}`}
         actions={
           <>
-            {/* Browsers offer the clipboard only over HTTPS and on localhost. */}
-            {isSecureContext && (
-              <CopyButton value={record.value_base64 ?? value.data}>
-                {({ copied, copy }) => (
-                  <Action onClick={copy}>
-                    {copied ? "Copied" : value.isBinary ? "Copy as base64" : "Copy"}
-                  </Action>
-                )}
-              </CopyButton>
-            )}
+            <Copy value={record.value_base64 ?? value.data}>
+              {value.isBinary ? "Copy as base64" : "Copy"}
+            </Copy>
             <Action onClick={() => download(value)}>Download</Action>
           </>
         }
@@ -130,6 +164,16 @@ function Section(props: { title: string; note?: ReactNode; actions?: ReactNode; 
 
 function Action(props: { onClick: () => void; children: ReactNode }) {
   return <Button size="xs" variant="default" {...props} />;
+}
+
+/** Browsers offer the clipboard only over HTTPS and on localhost. */
+function Copy({ value, children }: { value: string; children: string }) {
+  if (!isSecureContext) return null;
+  return (
+    <CopyButton value={value}>
+      {({ copied, copy }) => <Action onClick={copy}>{copied ? "Copied" : children}</Action>}
+    </CopyButton>
+  );
 }
 
 function download(value: Content) {

@@ -7,6 +7,7 @@ import { api, unwrap } from "@/api/client";
 import { ActionButton, Empty, Panel } from "@/components";
 import { LiveTail } from "./LiveTail";
 import { ProduceDialog } from "./ProduceDialog";
+import { LinkedRecord } from "./RecordDrawer";
 import { Scan } from "./Scan";
 import { Toolbar } from "./Toolbar";
 import { useView } from "./view";
@@ -14,7 +15,7 @@ import { useView } from "./view";
 export function RecordsPage() {
   const { topic = "" } = useParams();
   const [view, setView] = useView();
-  const { mode, from, ...filter } = view;
+  const { mode, from, from_id, ...filter } = view;
   // Every navigation starts a new read, even one to the same URL.
   const { key } = useLocation();
   const [isProducing, setProducing] = useState(false);
@@ -47,8 +48,9 @@ export function RecordsPage() {
       ) : mode === "live" ? (
         <LiveTail key={key} topic={topic} filter={filter} onRestart={() => setView(view)} />
       ) : (
-        <Scan key={key} topic={topic} query={{ order: mode, from, ...filter }} />
+        <Scan key={key} topic={topic} query={{ order: mode, from, from_id, ...filter }} />
       )}
+      <LinkedRecord topic={topic} />
       {isProducing && (
         <ProduceDialog
           topic={topic}

@@ -67,6 +67,7 @@ export function Scan(props: Props) {
   const filtered = isFiltered(props.query);
   const summary = [
     page > 1 && `Page ${page}`,
+    props.query.from_id && `From record ${props.query.from_id}`,
     plural(results.rows.length, filtered ? "matching record" : "record"),
     filtered && describeScan(results),
     !results.more && `reached the ${isNewest ? "start" : "end"} of the topic`,

@@ -38,7 +38,9 @@ export function Toolbar({ view, onChange, children }: Props) {
           bd="1px solid var(--mantine-color-default-border)"
           data={[...MODES]}
           value={view.mode}
-          onChange={(mode) => onChange({ ...draft, from: view.from, mode: mode as View["mode"] })}
+          onChange={(mode) =>
+            onChange({ ...draft, from: view.from, from_id: undefined, mode: mode as View["mode"] })
+          }
         />
         {view.mode !== "live" && (
           <TextInput

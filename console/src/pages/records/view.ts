@@ -20,6 +20,8 @@ export interface View extends Filter {
   mode: (typeof MODES)[number]["value"];
   /** An RFC 3339 time. Unused by the live tail. */
   from?: string;
+  /** The id of the record to start at, instead of `from`. Only for oldest first. */
+  from_id?: string;
 }
 
 export function useView(): [View, (view: View) => void] {
@@ -30,6 +32,7 @@ export function useView(): [View, (view: View) => void] {
     {
       mode,
       from: get("from"),
+      from_id: mode === "oldest" && !get("from") ? get("from_id") : undefined,
       key: get("key"),
       key_base64: get("key_base64"),
       contains: get("contains"),

@@ -166,6 +166,21 @@ pub(super) fn describable_group(
         .ok_or(Reason::PermissionDenied)
 }
 
+pub(super) fn skippable_record(
+    ctx: &mut Context,
+    session: &Session,
+    (topic, group): (&Str, &Str),
+    record: &Str,
+) -> Result<(GroupKey, crate::groups::SkipTask), Reason> {
+    let [topic_name, group_name, record] = [topic, group, record].map(|it| it.as_deref().unwrap_or_default());
+    if !auth::can_manage_group(ctx, session, topic_name, group_name) {
+        return Err(Reason::PermissionDenied);
+    }
+    let key = group_key(resolve_topic(&ctx.meta, topic)?, group)?;
+    let record = types::RecordId::parse(record, key.topic).map_err(|_| Reason::InvalidRecordId)?;
+    Ok((key, crate::groups::SkipTask::Skip { record, attempt: 1 }))
+}
+
 pub(super) fn accessible_topic(ctx: &mut Context, session: &Session, topic: &Str) -> Result<TopicId, Reason> {
     if !auth::can_access_topic(ctx, session, topic.as_deref().unwrap_or_default()) {
         return Err(Reason::PermissionDenied);

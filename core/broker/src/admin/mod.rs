@@ -318,6 +318,15 @@ impl Admin {
                     groups.query_group_lag(deps, id, key, from_range, page::size(max))
                 })
             }
+            R::NextRecords { topic, group, ranges, from_range } => {
+                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                let task = groups::SkipTask::List { ranges, from_range };
+                deps.delegate(|groups, deps| groups.find_next(deps, id, session, key, task))
+            }
+            R::SkipRecord { topic, group, id: record } => {
+                let (key, task) = inspect::skippable_record(ctx, session, (&topic, &group), &record)?;
+                deps.delegate(|groups, deps| groups.find_next(deps, id, session, key, task))
+            }
             R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => {
                 deps.delegate(|groups, deps| groups.on_request(deps, id, session, Request::Wire(request)))
             }

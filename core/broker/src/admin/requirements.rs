@@ -65,6 +65,7 @@ fn required_role(request: &R) -> Option<Role> {
         | R::GroupProgress { .. }
         | R::GroupLag { .. } => None,
         R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => None,
+        R::NextRecords { .. } | R::SkipRecord { .. } => None,
         // Verification reads whole replicas, which is too much load to allow a viewer.
         R::ListSegments { depth: Depth::Verify, .. }
         | R::SealTopic { .. }
@@ -160,8 +161,9 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
             R::DescribeGroup { topic, group }
             | R::DescribeKafkaGroup { topic, group }
             | R::GroupProgress { topic, group }
+            | R::NextRecords { topic, group, .. }
             | R::GroupLag { topic, group, .. } => sees_topic(topic) && sees_group(group),
-            R::DeleteGroup { topic, group, .. } => manages(topic, group),
+            R::DeleteGroup { topic, group, .. } | R::SkipRecord { topic, group, .. } => manages(topic, group),
             R::ResetGroup(to) => manages(&to.topic, &to.group) && sees_group(&to.source_group),
             R::CreateGroup(ResetGroup { topic, group, source_group, .. }) => {
                 (consumes(topic, group) || manages(topic, group)) && sees_group(source_group)
@@ -265,6 +267,8 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
     match request {
         R::DescribeGroup { topic, group }
         | R::DeleteGroup { topic, group, .. }
+        | R::NextRecords { topic, group, .. }
+        | R::SkipRecord { topic, group, .. }
         | R::ResetGroup(ResetGroup { topic, group, .. })
         | R::CreateGroup(ResetGroup { topic, group, .. }) => {
             let key = group_key(resolve_topic(&ctx.meta, topic).ok()?, group).ok()?;
@@ -438,6 +442,8 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::FetchRecord { topic, .. }
             | R::SeekRecord { topic, .. }
             | R::DeleteGroup { topic, .. }
+            | R::NextRecords { topic, .. }
+            | R::SkipRecord { topic, .. }
             | R::DescribeGroup { topic, .. }
             | R::ResetGroup(ResetGroup { topic, .. })
             | R::CreateGroup(ResetGroup { topic, .. }),

@@ -28,6 +28,7 @@ mod offset_reset;
 mod position_queries;
 mod remote_members;
 mod reset_guard;
+mod skip;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -47,6 +48,7 @@ use self::offset_reset::{GroupOperation, ResetMode};
 use self::position_queries::{Resume, request_positions, stored_positions};
 use self::remote_members::Waiter;
 use self::reset_guard::ReaderProbes;
+use self::skip::Skips;
 use self::stream::Streams;
 use crate::api::action::Action;
 use crate::api::config::Config;
@@ -69,6 +71,7 @@ pub(crate) use crate::native::consume::Deps;
 pub(crate) use coordinator::MemberStatus;
 pub(crate) use members::has_positions;
 pub(crate) use peer::message::group::GroupKey;
+pub(crate) use skip::Task as SkipTask;
 pub(crate) use stream::StreamInfo;
 
 /// Owns all consumer group state. `streams` calls `commits`, and both call `members`. What flows the other
@@ -80,6 +83,7 @@ pub(crate) struct Groups {
     streams: Streams,
     lags: LagTracker,
     probes: ReaderProbes,
+    skips: Skips,
     /// Operations that wait for the coordinators to list the members.
     operations: BTreeMap<RequestId, (GroupKey, GroupOperation, KafkaAnswer)>,
     expiry: kafka::Expiry,
@@ -104,6 +108,7 @@ impl Groups {
             streams: Streams::default(),
             lags: LagTracker::default(),
             probes: ReaderProbes::default(),
+            skips: Skips::default(),
             operations: BTreeMap::new(),
             expiry: kafka::Expiry::default(),
             deferred: Deferred::new(Barrier::DeferredGroups),
@@ -268,6 +273,11 @@ impl Groups {
                 let key = GroupKey { topic: *topic, group: group.clone() };
                 self.members.coordinator.fence_deleted_group(&deps.ctx.meta, &key);
             }
+            // The new generation makes every node check its streams against the skip.
+            E::RecordSkipped { topic, group } => {
+                let key = GroupKey { topic: *topic, group: group.clone() };
+                self.members.coordinator.announce_skip(&self.members.local.env(deps.ctx), &key);
+            }
             E::MetadataAdvanced => self.catch_up(deps.ctx),
             _ => return,
         }
@@ -282,6 +292,7 @@ impl Groups {
         let polls = self.members.fetches.forget(deps, connection);
         fetch::end_waits(deps.ctx, &mut self.members, &polls);
         self.deferred.forget(connection);
+        self.skips.forget(deps, connection);
         self.commits.forget_held(deps.ctx, connection);
         self.members.proxy.positions.forget(connection);
         self.members.proxy.on_connection_closed(connection);
@@ -391,7 +402,7 @@ impl Groups {
         self.settle(deps);
     }
 
-    /// Completes a reset or a deletion.
+    /// Completes a reset, a skip or a deletion.
     pub(crate) fn on_proposal(
         &mut self,
         deps: &mut Deps<'_>,
@@ -400,6 +411,7 @@ impl Groups {
     ) {
         match self.commits.is_committing(id) {
             true => self.on_commit(deps, id, result.map(drop)),
+            false if self.skips.is_proposed(id) => self.on_skip_applied(deps, id, result),
             false => offset_reset::on_group_deleted(deps.ctx, id, result),
         }
     }
@@ -489,6 +501,7 @@ impl Groups {
         match (tag, outcome) {
             (GroupsRead::Fetch(id), _) => fetch::on_read(deps, &mut self.members, id, outcome),
             (GroupsRead::Stream(id), _) => self.streams.on_read(deps, &mut self.members, id, outcome),
+            (GroupsRead::Next(id), _) => self.skips.resume(deps, id),
             (GroupsRead::Commit(id), ReadOutcome::Refreshed(refresh)) => {
                 self.commits.bounds.on_end_refreshed(id, refresh, deps.ctx.rt.now);
             }

@@ -26,6 +26,7 @@ use super::kafka::{add_members, query_kafka_group, serves_kafka};
 use super::lag::estimate_lag;
 use super::members::positions_of;
 use super::position_queries::Resume;
+use super::skip::Task;
 use super::{Deps, Groups};
 use crate::api::event::RequestId;
 use crate::api::reply::Reply;
@@ -56,6 +57,8 @@ pub(super) enum GroupOperation {
         page_size: usize,
     },
     Describe,
+    /// Lists the next uncommitted records, or skips one.
+    Next(Session, Task),
 }
 
 /// The state that a group must be in for its positions to be set.
@@ -142,7 +145,13 @@ impl Groups {
         self.start_report(deps, id, key, GroupOperation::Describe);
     }
 
-    fn start_report(&mut self, deps: &mut Deps<'_>, id: RequestId, key: GroupKey, operation: GroupOperation) {
+    pub(super) fn start_report(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        key: GroupKey,
+        operation: GroupOperation,
+    ) {
         if deps.ctx.meta.holds_positions(key.topic) {
             return self.start_group_operation(deps, id, key, operation);
         }
@@ -200,7 +209,8 @@ impl Groups {
         let committed = deps.ctx.positions.committed(&deps.ctx.meta, &key).ok_or(Reason::Unavailable)?;
         let exists = !members.is_empty() || !committed.is_empty();
         // An outage of the other coordinator's vnode must not hide a group that is known to exist.
-        let is_optional = exists && matches!(operation, GroupOperation::Describe);
+        let is_optional = exists
+            && matches!(operation, GroupOperation::Describe | GroupOperation::Next(_, Task::List { .. }));
         let kafka = if is_optional { kafka.unwrap_or_default() } else { kafka? };
         let kafka = kafka.filter(|group| !group.members.is_empty());
         let exists = exists || kafka.is_some();
@@ -217,8 +227,18 @@ impl Groups {
             {
                 return Err(Reason::GroupActive);
             }
-            GroupOperation::Delete | GroupOperation::Reset { .. } if kafka.is_some() => {
+            GroupOperation::Delete
+            | GroupOperation::Reset { .. }
+            | GroupOperation::Next(_, Task::Skip { .. })
+                if kafka.is_some() =>
+            {
                 return Err(Reason::GroupActive);
+            }
+            GroupOperation::Next(session, task) => {
+                if matches!(task, Task::Skip { .. }) {
+                    self.commits.admit_group(deps.ctx, &session.user, &key)?;
+                }
+                self.skips.start(deps, id, session, key, task)?;
             }
             GroupOperation::Describe => {
                 let mut info = info(deps.ctx, deps.writer, deps.reader, &key, (generation, members));

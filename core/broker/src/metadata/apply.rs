@@ -419,6 +419,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::ResetGroup(to) if to.positions.is_empty() => {
             InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }
         }
+        Command::SkipRecord(skip) => InternalEvent::RecordSkipped { topic: skip.topic, group: skip.group },
         Command::ExpireGroup(expire) => {
             InternalEvent::GroupDeleted { topic: expire.topic, group: GroupName::new(&expire.group).ok()? }
         }

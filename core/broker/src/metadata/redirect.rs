@@ -86,6 +86,7 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
             Some(segment.range.topic)
         }
         Command::ResetGroup(to) => Some(to.topic),
+        Command::SkipRecord(skip) => Some(skip.topic),
         Command::StoreGroup(store) => Some(store.topic),
         Command::ExpireGroup(expire) => Some(expire.topic),
         Command::CreateTopic(_)

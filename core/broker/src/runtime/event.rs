@@ -70,6 +70,10 @@ pub(crate) enum InternalEvent {
         topic: TopicId,
         group: GroupName,
     },
+    RecordSkipped {
+        topic: TopicId,
+        group: GroupName,
+    },
     /// A vnode took over or gave up a part of the ring.
     OwnershipChanged,
     /// A snapshot replaced a vnode's state. The entries that it covers had no events.

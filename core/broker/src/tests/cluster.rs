@@ -51,6 +51,7 @@ mod rolling_restart;
 mod scattered_damage;
 mod settings;
 mod sick_nodes;
+mod skip;
 mod stale_views;
 mod streams;
 mod topic_limits;

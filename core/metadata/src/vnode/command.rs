@@ -88,6 +88,8 @@ pub enum Command {
     } = 32,
     /// Sets a consumer group's positions, or deletes it if there are none. Earlier reads can no longer commit.
     ResetGroup(Commit) = 33,
+    /// Moves a consumer group past one record, unless it has moved since the proposer found that record.
+    SkipRecord(super::SkipRecord) = 120,
     /// Deletes the positions of an idle consumer group.
     ExpireGroup(ExpireGroup) = 12,
     /// Raises the epoch of a coordinator topic, which it creates if necessary.

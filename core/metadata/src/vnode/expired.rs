@@ -122,7 +122,7 @@ impl Vnode {
 }
 
 /// The parts of sorted `positions` that lie in `span`.
-fn within(positions: &[SpanPosition], span: KeySpan) -> impl Iterator<Item = SpanPosition> {
+pub(super) fn within(positions: &[SpanPosition], span: KeySpan) -> impl Iterator<Item = SpanPosition> {
     let first = positions.partition_point(|at| at.span.end() <= span.start());
     let overlapping = positions[first..].iter().take_while(move |at| at.span.start() < span.end());
     overlapping.map(move |at| SpanPosition { span: if at.span.covers(span) { span } else { at.span }, ..*at })

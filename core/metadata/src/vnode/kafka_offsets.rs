@@ -20,6 +20,7 @@ use types::{GroupName, KeySpan, TopicId, WallTime, limits};
 use super::overlay::{overlay, without};
 use super::position::GroupPositions;
 use super::reset::DELETED_GROUPS_MAX;
+use super::skip::undoes;
 use super::{Chain, Commit, Refusal, SpanPosition, Vnode};
 
 /// Estimated memory of one stored offset without its metadata, and of an empty table of them.
@@ -265,6 +266,7 @@ impl Vnode {
             (commit.topic, GroupName::new(&commit.group).map_err(|_| Refusal::InvalidGroup)?);
         // The topic's row lists such a group until `ResetGroup` deletes it.
         let must_stay = self.has_been_reset(topic, &group);
+        let skips: Vec<_> = self.skips_since(topic, &group, commit.reset_epoch).map(|(_, to)| to).collect();
         let tables = self.writable_tables(topic)?;
         let row = tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
         let deleted_at = row.ext.offset_deletions.last(&group);
@@ -285,6 +287,9 @@ impl Vnode {
             let offset = offset.clone().or_else(|| must_stay.then(CommittedOffset::none));
             let position =
                 chain.position_at(offset.as_ref().map_or(0, |it| it.offset.max(0).cast_unsigned()));
+            if skips.iter().any(|to| undoes(position, *to)) {
+                continue;
+            }
             (if offset.is_some() { &mut set } else { &mut deleted }).push(position);
             sent.push((chain.span(), offset));
         }

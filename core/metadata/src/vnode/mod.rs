@@ -56,6 +56,7 @@ mod rows;
 mod segment;
 mod segment_table;
 mod settings;
+mod skip;
 mod snapshot;
 mod split_merge;
 mod summary;
@@ -96,6 +97,7 @@ pub use segment::{
 };
 pub use segment_table::RemovedSegments;
 pub use settings::{Alteration, ExpiryBasis, Settings};
+pub use skip::SkipRecord;
 pub use snapshot::Error as SnapshotError;
 pub use summary::Summary;
 pub use topic::{CreateTopic, Topic, TopicState};
@@ -288,6 +290,7 @@ impl Vnode {
                 self.writable_tables(segment.range.topic)?.delete_segment(segment)
             }
             Command::ResetGroup(to) => self.reset_group(to),
+            Command::SkipRecord(skip) => self.skip_record(skip),
             Command::CommitPositions { commits } | Command::CommitWithEpochs { commits } => {
                 let commit = |commit: Commit| self.commit_unless_reset(commit);
                 Ok(Reply::PositionsCommitted(commits.into_iter().map(commit).collect()))

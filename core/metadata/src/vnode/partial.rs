@@ -105,6 +105,7 @@ impl Vnode {
         }
         let topic = match Command::read(entry)? {
             Command::ResetGroup(to) => to.topic,
+            Command::SkipRecord(skip) => skip.topic,
             Command::OpenCoordinator(open) => return Some(Audience::Topic(open.id, open.name)),
             Command::StoreGroup(store) => store.topic,
             Command::CommitPositions { .. } | Command::CommitWithEpochs { .. } | Command::ExpireGroup(_) => {

@@ -158,6 +158,9 @@ pub enum Refusal {
     /// The consumer group was reset or deleted after the commit's read had started.
     #[error("group_reset")]
     GroupReset = 60,
+    /// The consumer group has committed other positions than a skip expects.
+    #[error("position_moved")]
+    PositionMoved = 120,
     /// A newer coordinator has stored offsets of the group, or a later request has deleted some.
     #[error("stale_commit")]
     StaleCommit = 90,

@@ -51,6 +51,7 @@ pub enum Reply {
     PositionsCommitted(Vec<Result<(), Refusal>>),
     GroupExpired,
     GroupReset,
+    RecordSkipped,
     CoordinatorOpened {
         topic: types::TopicId,
         epoch: u64,

@@ -10,10 +10,12 @@ use std::sync::Arc;
 use types::codec::{self, Codec, Format, Reader, Writer};
 use types::{GroupName, ResetEpoch, TopicId, WallTime};
 
-use super::{Commit, ExpireGroup, Refusal, Reply, Vnode};
+use super::{Commit, ExpireGroup, Refusal, Reply, SpanPosition, Vnode};
 
 /// Deleted consumer groups that one topic remembers.
 pub(super) const DELETED_GROUPS_MAX: usize = 1024;
+/// Skips that one topic remembers. A late commit can undo an older one, which only repeats its record.
+const SKIPS_MAX: usize = 1024;
 
 /// The last reset of each of a topic's consumer groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,20 +29,33 @@ struct Table {
     /// Only groups that exist, which bounds its size.
     reset: BTreeMap<GroupName, ResetEpoch>,
     deleted: BTreeMap<GroupName, ResetEpoch>,
+    /// The position after each skipped record, oldest first.
+    skips: Vec<(ResetEpoch, GroupName, SpanPosition)>,
 }
 
 impl Resets {
     fn record(&mut self, group: GroupName, is_deletion: bool) {
-        let Table { epoch, reset, deleted } = Arc::make_mut(self.0.get_or_insert_default());
+        let Table { epoch, reset, deleted, skips } = Arc::make_mut(self.0.get_or_insert_default());
         epoch.0 = epoch.0.saturating_add(1);
         reset.remove(&group);
         deleted.remove(&group);
+        skips.retain(|(_, other, _)| *other != group);
         if is_deletion && deleted.len() >= DELETED_GROUPS_MAX {
             let oldest = deleted.values().min().copied();
             deleted.retain(|_, at| Some(*at) != oldest);
         }
         let table = if is_deletion { deleted } else { reset };
         table.insert(group, *epoch);
+    }
+
+    pub(super) fn record_skip(&mut self, group: GroupName, to: SpanPosition) {
+        let Table { epoch, skips, .. } = Arc::make_mut(self.0.get_or_insert_default());
+        epoch.0 = epoch.0.saturating_add(1);
+        skips.retain(|(_, other, earlier)| *other != group || !to.span.covers(earlier.span));
+        if skips.len() >= SKIPS_MAX {
+            skips.remove(0);
+        }
+        skips.push((*epoch, group, to));
     }
 }
 
@@ -58,6 +73,18 @@ impl Vnode {
         last.copied().unwrap_or_default()
     }
 
+    /// The epoch that each of the group's skips after `epoch` began, and the position after its record.
+    pub fn skips_since(
+        &self,
+        topic: TopicId,
+        group: &GroupName,
+        epoch: ResetEpoch,
+    ) -> impl Iterator<Item = (ResetEpoch, SpanPosition)> {
+        let newest_first = self.resets(topic).into_iter().flat_map(|table| table.skips.iter().rev());
+        let later = newest_first.take_while(move |(at, ..)| *at > epoch);
+        later.filter(move |(_, other, _)| other == group).map(|(at, _, to)| (*at, *to))
+    }
+
     fn resets(&self, topic: TopicId) -> Option<&Table> {
         self.topic(topic)?.ext.resets.0.as_deref()
     }
@@ -67,10 +94,14 @@ impl Vnode {
         self.resets(topic).is_some_and(|table| table.reset.contains_key(group))
     }
 
-    pub(super) fn commit_unless_reset(&mut self, commit: Commit) -> Result<(), Refusal> {
-        let is_reset = |group| commit.reset_epoch < self.last_reset(commit.topic, &group);
-        if self.resets(commit.topic).is_some() && GroupName::new(&commit.group).is_ok_and(is_reset) {
-            return Err(Refusal::GroupReset);
+    pub(super) fn commit_unless_reset(&mut self, mut commit: Commit) -> Result<(), Refusal> {
+        if self.resets(commit.topic).is_some()
+            && let Ok(group) = GroupName::new(&commit.group)
+        {
+            if commit.reset_epoch < self.last_reset(commit.topic, &group) {
+                return Err(Refusal::GroupReset);
+            }
+            self.keep_skips((commit.topic, &group), commit.reset_epoch, &mut commit.positions);
         }
         self.count_expired(commit, |vnode, mut commit| match commit.kafka.take() {
             Some(changes) => vnode.commit_offsets(&commit, *changes),

@@ -170,3 +170,48 @@ impl GroupState {
         self > Self::Unknown
     }
 }
+
+/// The records that a consumer group reads next from its committed positions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct NextRecords {
+    /// One for each lagging range. After a merge, one for each parent that is not consumed.
+    pub records: Vec<NextRecord>,
+    /// The ranges whose records are unavailable, or took too long to find.
+    pub unknown: Vec<u64>,
+    /// The `from_range` of the next page, if there is one.
+    pub next_range: Option<u64>,
+}
+
+impl NextRecords {
+    /// The most ranges that a request may name, and that a page covers.
+    pub const RANGES_MAX: usize = 128;
+}
+
+/// The first uncommitted record of some keys.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct NextRecord {
+    pub id: types::RecordId,
+    /// The current range of the record's key. After a split or merge, an ancestor may store the record.
+    pub range: u64,
+    /// In Unix milliseconds.
+    pub append_time: u64,
+    /// The expired or lost records between the committed position and this one. A skip passes them too.
+    pub missing: u64,
+    /// `None` unless the user may consume the topic.
+    pub preview: Option<Preview>,
+}
+
+/// The first [`Preview::BYTES_MAX`] bytes of a record's key and of its value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Preview {
+    pub key: Option<Bytes>,
+    pub value: Bytes,
+    /// The length of the whole key.
+    pub key_bytes: u64,
+    /// The length of the whole value.
+    pub value_bytes: u64,
+}
+
+impl Preview {
+    pub const BYTES_MAX: usize = 256;
+}

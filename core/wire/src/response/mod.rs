@@ -31,7 +31,8 @@ pub use cluster::{
     ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, Resharding, RingPage, RingStep, VnodeInfo,
 };
 pub use groups::{
-    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, KafkaGroup, KafkaMember, MemberInfo, RangeLag,
+    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, KafkaGroup, KafkaMember, MemberInfo,
+    NextRecord, NextRecords, Preview, RangeLag,
 };
 pub use hello::Hello;
 pub use inspect::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
@@ -126,6 +127,9 @@ pub enum Payload {
     /// A consumer group's lag per range.
     GroupLag(GroupLag),
     GroupProgress(Box<GroupProgress>),
+    NextRecords(NextRecords),
+    /// The record that a consumer group has skipped. `None` if the group had already passed it.
+    Skipped(Option<Box<NextRecord>>),
     /// The number of client addresses whose lockout or failed-login count was cleared.
     Unlocked(u32),
     /// One page of users, with their roles.

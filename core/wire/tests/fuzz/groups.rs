@@ -88,3 +88,19 @@ pub(crate) fn compressed_page() -> impl Strategy<Value = BatchPage> {
         },
     )
 }
+
+pub(crate) fn next() -> impl Strategy<Value = wire::response::NextRecords> {
+    use wire::response::{NextRecord, NextRecords, Preview};
+    any::<([u64; 4], Option<Vec<u8>>, Option<u64>)>().prop_map(
+        |([range, offset, time, missing], value, next_range)| {
+            let id = types::RecordId {
+                topic: types::TopicId(1),
+                range: types::RangeSeq(range),
+                offset: types::Offset(offset >> 2),
+            };
+            let preview = value.map(|value| Preview { value: value.into(), ..Preview::default() });
+            let records = vec![NextRecord { id, range, append_time: time, missing, preview }];
+            NextRecords { records, unknown: vec![range], next_range }
+        },
+    )
+}

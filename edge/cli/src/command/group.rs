@@ -34,6 +34,10 @@ pub(crate) enum Command {
     /// Move a consumer group's committed position to the start, the end, a time or another group's position
     #[command(alias = "seek")]
     Reset(Reset),
+    /// List each range's next uncommitted record, or move a consumer group past one of them
+    ///
+    /// A skip drops no other record, and works while native members run. Repeating it changes nothing.
+    Skip(super::group_skip::Args),
     /// Split the topic until it has a range for every member of the group
     Split(GroupArgs),
     /// Delete a consumer group and its committed position; its consumers must be stopped
@@ -57,14 +61,14 @@ pub(crate) struct List {
 #[derive(Debug, clap::Args)]
 pub(crate) struct GroupArgs {
     /// Topic name
-    topic: String,
+    pub(super) topic: String,
     /// Consumer group name
-    group: String,
+    pub(super) group: String,
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
     #[command(flatten)]
-    connect: ConnectArgs,
+    pub(super) connect: ConnectArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -120,6 +124,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Describe(args) => describe(args).await,
         Command::Create(args) => create(args).await,
         Command::Reset(args) => reset(args).await,
+        Command::Skip(args) => super::group_skip::run(args).await,
         Command::Split(args) => split(args).await,
         Command::Delete(args) => delete(args).await,
     }?;
@@ -198,7 +203,11 @@ fn print_list(rows: Vec<GroupSummary>) -> std::io::Result<()> {
     table.print("(no groups)")
 }
 
-async fn measure(client: &Client, topic: &str, group: &[u8]) -> Result<(GroupInfo, GroupLag), Error> {
+pub(super) async fn measure(
+    client: &Client,
+    topic: &str,
+    group: &[u8],
+) -> Result<(GroupInfo, GroupLag), Error> {
     Ok((client.describe_group(topic, group).await?, client.group_lag(topic, group).await?))
 }
 
@@ -206,7 +215,7 @@ fn lag_cell(records: u64, is_exact: bool) -> String {
     format!("{}{records}", if is_exact { "" } else { "at most " })
 }
 
-fn or_dash(cell: Option<String>) -> String {
+pub(super) fn or_dash(cell: Option<String>) -> String {
     cell.filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned())
 }
 

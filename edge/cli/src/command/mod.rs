@@ -15,6 +15,7 @@ mod doctor;
 mod explain;
 mod flag;
 mod group;
+mod group_skip;
 #[cfg(feature = "server")]
 mod health;
 mod loadtest;

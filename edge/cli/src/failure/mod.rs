@@ -159,7 +159,8 @@ impl Invocation {
             _ => id,
         };
         let read_only = path.iter().any(|word| READ_ONLY.contains(word))
-            || (matches!(path[..], ["consume" | "subscribe"]) && value("group").is_none());
+            || (matches!(path[..], ["consume" | "subscribe"]) && value("group").is_none())
+            || (path == ["group", "skip"] && value("record").is_none());
         Self {
             operation: path.join(" "),
             target: TARGET_ARGS.iter().filter_map(|&id| Some((kind(id), value(id)?))).collect(),

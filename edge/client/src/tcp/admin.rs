@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
-    Grant, GroupInfo, GroupLag, GroupNames, GroupProgress, KafkaGroup, RangeInfo, TopicInfo, TopicSummaries,
-    TopicSummary, UserDetails, UserDetailsPage, UserPage, UserV2,
+    Grant, GroupInfo, GroupLag, GroupNames, GroupProgress, KafkaGroup, NextRecord, NextRecords, RangeInfo,
+    TopicInfo, TopicSummaries, TopicSummary, UserDetails, UserDetailsPage, UserPage, UserV2,
 };
 use wire::{Payload, Reason, Request, Str};
 
@@ -312,6 +312,45 @@ impl Client {
             return Err(unexpected_payload());
         };
         Ok((lag_before, lag_after))
+    }
+
+    /// Returns the next uncommitted record of each range in which a consumer group lags.
+    pub async fn next_records(&self, topic: &str, group: &[u8]) -> Result<NextRecords, Error> {
+        let (mut all, mut from) = (NextRecords::default(), Some(0));
+        while let Some(from_range) = from {
+            let request = Request::NextRecords {
+                topic: text(topic),
+                group: string(group),
+                ranges: Vec::new(),
+                from_range,
+            };
+            let Payload::NextRecords(page) = self.call(request).await? else {
+                return Err(unexpected_payload());
+            };
+            from = page.next_range;
+            if from.is_some_and(|next| next <= from_range) {
+                return Err(pagination_stalled());
+            }
+            all.records.extend(page.records);
+            all.unknown.extend(page.unknown);
+        }
+        Ok(all)
+    }
+
+    /// Moves a consumer group past one of its [`next_records`](Self::next_records), also while native members
+    /// run. Returns the record, or `None` if the group had already passed it, so a retry is harmless.
+    ///
+    /// Fails with `not_next_record` if uncommitted records come first, and with `group_active` while the group
+    /// has Kafka members.
+    pub async fn skip_record(
+        &self,
+        topic: &str,
+        group: &[u8],
+        id: &str,
+    ) -> Result<Option<NextRecord>, Error> {
+        let request = Request::SkipRecord { topic: text(topic), group: string(group), id: text(id) };
+        let Payload::Skipped(record) = self.call(request).await? else { return Err(unexpected_payload()) };
+        Ok(record.map(|record| *record))
     }
 
     /// Deletes a consumer group and its committed position. Fails with `group_active` if the group has

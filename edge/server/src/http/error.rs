@@ -131,6 +131,7 @@ fn next_step(reason: Reason) -> &'static str {
             "Use a name of 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -` and only known settings. \
              Set `retention.read_max_age_ms` only with `retention.unread_max_age_ms`."
         }
+        Reason::NotNextRecord => "Choose one of the group's next records.",
         Reason::PermissionDenied => {
             "Ask an administrator for a higher role or for an ACL entry on the topic and the consumer group."
         }
@@ -175,7 +176,9 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::CannotSplit | R::NotBuddies | R::Sealed | R::TooManyRanges => ("range", StatusCode::CONFLICT),
         R::InvalidGroup => ("group", StatusCode::BAD_REQUEST),
         R::NoSuchGroup => ("group", StatusCode::NOT_FOUND),
-        R::GroupActive | R::GroupReset | R::TooManyGroups => ("group", StatusCode::CONFLICT),
+        R::GroupActive | R::GroupReset | R::NotNextRecord | R::TooManyGroups => {
+            ("group", StatusCode::CONFLICT)
+        }
         R::InvalidCursor | R::InvalidRecordId | R::PositionBeyondEnd => ("records", StatusCode::BAD_REQUEST),
         R::NoSuchRecord => ("records", StatusCode::NOT_FOUND),
         R::DataLoss | R::RecordExpired | R::NoSuchStream | R::StreamClosed => ("records", StatusCode::GONE),

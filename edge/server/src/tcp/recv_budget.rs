@@ -115,6 +115,8 @@ impl RecvBudget {
                 | wire::Request::SeekRecord { .. }
                 | wire::Request::GroupLag { .. }
                 | wire::Request::GroupProgress { .. }
+                | wire::Request::NextRecords { .. }
+                | wire::Request::SkipRecord { .. }
                 | wire::Request::DescribeGroup { .. },
             ) => self.user.node.request_bytes / limits::LAG_QUERIES_MAX,
             _ => return self.pending.is_none(),

@@ -62,6 +62,11 @@ impl Coordinator {
         self.rebalance_group(env, &key);
     }
 
+    /// Starts a new generation with the same assignment, if this node coordinates the group.
+    pub(crate) fn announce_skip(&mut self, env: &Env<'_>, key: &GroupKey) {
+        self.rebalance_group(env, key);
+    }
+
     /// Keeps an evicted member's late commit from bringing the group back.
     pub(crate) fn fence_deleted_group(&mut self, meta: &Catalog, key: &GroupKey) {
         if self.coordinates(meta, key) && !self.has_members(key) {

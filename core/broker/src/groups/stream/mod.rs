@@ -403,7 +403,9 @@ impl Streams {
             let share = members.member_assignment(&deps.ctx.meta, key, &old.member);
             // A new coordinator does not have its predecessor's fences.
             let is_outdated = *reset_epoch < deps.ctx.meta.last_reset(key);
-            let is_reset = is_outdated || is_fenced(old.generation, share.standing.reset_after);
+            let is_reset = is_outdated
+                || is_fenced(old.generation, share.standing.reset_after)
+                || super::skip::must_restart(deps.ctx, key, positions, reset_epoch);
             if is_reset {
                 probe!("groups: a stream restarts after a reset");
                 members.local.attach(key, &old.member, id.connection);

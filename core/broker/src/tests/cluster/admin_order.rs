@@ -57,6 +57,8 @@ fn topic_requests() -> Vec<Request> {
         R::ListGroups { topic: t(), after: None, max: 0 },
         R::DescribeGroup { topic: t(), group: g() },
         R::GroupLag { topic: t(), group: g(), from_range: 0, max: 0 },
+        R::NextRecords { topic: t(), group: g(), ranges: Vec::new(), from_range: 0 },
+        R::SkipRecord { topic: t(), group: g(), id: None },
         R::CreateGroup(reset.clone()),
         R::ResetGroup(reset),
         R::DeleteGroup { topic: t(), group: g(), force: false },

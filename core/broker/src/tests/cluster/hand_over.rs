@@ -10,19 +10,19 @@ use super::remote_positions::{OUTSIDER, cluster_with_outsider};
 use super::*;
 
 /// A member's stream, and what it has been told.
-struct Subscriber {
-    node: usize,
-    stream: RequestId,
+pub(super) struct Subscriber {
+    pub(super) node: usize,
+    pub(super) stream: RequestId,
     assignment: Assignment,
-    records: u32,
+    pub(super) records: u32,
     /// The cursor of the last records.
     cursor: Option<Bytes>,
     at_end: bool,
-    resets: u32,
+    pub(super) resets: u32,
 }
 
 impl Subscriber {
-    fn open(cluster: &mut Cluster, node: usize, name: &'static str) -> Self {
+    pub(super) fn open(cluster: &mut Cluster, node: usize, name: &'static str) -> Self {
         let request = Subscribe {
             consumer: member("g", name),
             window: 1000,
@@ -45,7 +45,7 @@ impl Subscriber {
     }
 
     /// Takes pushes for a second.
-    fn read(&mut self, cluster: &mut Cluster) -> &Self {
+    pub(super) fn read(&mut self, cluster: &mut Cluster) -> &Self {
         for _ in 0..10 {
             cluster.advance(Duration::from_millis(100));
             let broker = &mut cluster.nodes[self.node];
@@ -66,13 +66,13 @@ impl Subscriber {
         self
     }
 
-    fn ack(&self, cluster: &mut Cluster) {
+    pub(super) fn ack(&self, cluster: &mut Cluster) {
         let ack = Request::AckStream { stream: self.stream.number, cursor: self.cursor.clone(), count: 0 };
         assert_eq!(cluster.call(self.node, ack), Reply::Acked);
     }
 }
 
-fn describe(cluster: &mut Cluster, node: usize) -> wire::response::GroupInfo {
+pub(super) fn describe(cluster: &mut Cluster, node: usize) -> wire::response::GroupInfo {
     match cluster.call(node, wire::Request::DescribeGroup { topic: name("t"), group: name("g") }) {
         Reply::Ok(Payload::Group(info)) => info,
         reply => panic!("{reply:?}"),
@@ -95,7 +95,7 @@ fn rewind(cluster: &mut Cluster, node: usize, force: bool) -> Reply {
 
 /// Runs `test` on a topic of 40 records, once with each node as the first of two, and with a non-member
 /// of the vnode on either side.
-fn on_every_node(test: impl Fn(&mut Cluster, usize, usize)) {
+pub(super) fn on_every_node(test: impl Fn(&mut Cluster, usize, usize)) {
     for node in 0..3 {
         let mut cluster = cluster_with_four_ranges(InMemory);
         produce_numbered(&mut cluster, 0, 0..40);

@@ -199,7 +199,14 @@ fn only_its_current_members_change_an_active_groups_offsets() {
     assert_eq!(client.delete_offset("g", "u"), (0, Some(0)));
     client.commit("other", "t", 0);
     let delete = Native::DeleteGroup { topic: name("t"), group: name("g"), force: true };
-    for request in [delete, Native::ResetGroup(copy_of("other", "g"))] {
+    let Reply::Ok(Payload::Layout(layout)) =
+        client.broker.native(Native::DescribeLayout { topic: name("t") })
+    else {
+        panic!("no layout")
+    };
+    let record = types::RecordId { topic: layout.topic, range: types::RangeSeq(0), offset: types::Offset(0) };
+    let skip = Native::SkipRecord { topic: name("t"), group: name("g"), id: name(&record.to_string()) };
+    for request in [delete, Native::ResetGroup(copy_of("other", "g")), skip] {
         assert_eq!(client.broker.native(request), Reply::Failed(Reason::GroupActive));
     }
     assert_eq!([client.offsets("g", "t"), client.offsets("g", "u")], [[0, 1], [-1, 0]]);

@@ -171,6 +171,26 @@ fn commit_applies_in_the_partitions_that_nothing_has_written_since() {
 }
 
 #[test]
+fn commit_that_was_accepted_before_a_skip_does_not_undo_it() {
+    let mut vnode = upgraded();
+    change(&mut vnode, 0, sent(4));
+    let skip = crate::vnode::SkipRecord::new(
+        (TOPIC, g()),
+        vnode.positions(TOPIC, &g()),
+        span_position(0, 16, 5),
+        WallTime(3),
+    );
+    run(&mut vnode, &Command::SkipRecord(skip));
+    let (order, replaces) =
+        (CommitOrder { coordinator_epoch: 2, sequence: 0 }, Some(vnode.native_offsets(TOPIC, &g())));
+    let kafka =
+        Some(Box::new(OffsetChanges { order, offsets: [(0, sent(4))].into(), replaces, partitions_seen: 0 }));
+    let commits = vec![Commit { kafka, ..Commit::new(TOPIC, "g".into(), Vec::new(), WallTime(3)) }];
+    run(&mut vnode, &Command::CommitWithEpochs { commits });
+    assert_eq!(offsets(&vnode), [Some(CommittedOffset::new(5)), None]);
+}
+
+#[test]
 fn replay_belongs_to_its_user_and_to_both_halves_of_a_later_split() {
     let mut vnode = upgraded();
     let begin = |vnode: &mut Vnode, user: &str, start, end| {

@@ -102,7 +102,7 @@ impl Model {
                 Reply::ReplicasSet
             }
             Command::DeleteSegment { segment } => self.delete_segment(*segment)?,
-            Command::ResetGroup(_) => unreachable!("no step resets a group"),
+            Command::ResetGroup(_) | Command::SkipRecord(_) => unreachable!("no step resets a group"),
             Command::CommitPositions { commits } | Command::CommitWithEpochs { commits } => {
                 Reply::PositionsCommitted(commits.iter().map(|commit| self.commit(commit)).collect())
             }

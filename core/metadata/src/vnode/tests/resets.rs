@@ -53,3 +53,32 @@ fn only_the_oldest_deleted_groups_are_forgotten() {
     }
     assert_eq!(["kept", "0", "1"].map(|group| accepts(&mut vnode, group, 0)), [false, true, false]);
 }
+
+#[test]
+fn skip_needs_the_expected_position_and_only_a_later_read_can_undo_it() {
+    let mut vnode = upgraded();
+    let group = types::GroupName::new(b"g").unwrap();
+    assert!(accepts(&mut vnode, "g", 0));
+    let skip = |from| {
+        let (from, to) = ([span_position(0, 16, from)], span_position(0, 8, 10));
+        Command::SkipRecord(crate::vnode::SkipRecord::new((TOPIC, group.clone()), &from, to, WallTime(3)))
+    };
+    assert_eq!(run(&mut vnode, &skip(8)), Reply::Refused(Refusal::PositionMoved));
+    let mut partial = vnode.restricted_to([TOPIC]);
+    for state in [&mut vnode, &mut partial] {
+        assert_eq!(run(state, &skip(9)), Reply::RecordSkipped);
+    }
+    assert_eq!(partial, vnode.restricted_to([TOPIC]));
+    assert_eq!(run(&mut vnode, &skip(9)), Reply::Refused(Refusal::PositionMoved));
+
+    let mut vnode = Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap();
+    let halves = |low, high| vec![span_position(0, 8, low), span_position(8, 16, high)];
+    let whole = |next| vec![span_position(0, 16, next)];
+    for (epoch, next, expected) in
+        [(0, 7, halves(10, 7)), (0, 12, whole(12)), (0, 9, halves(12, 9)), (1, 2, whole(2))]
+    {
+        let commits = vec![Commit { reset_epoch: types::ResetEpoch(epoch), ..to("g", Some(next)) }];
+        run(&mut vnode, &Command::CommitWithEpochs { commits });
+        assert_eq!(vnode.positions(TOPIC, &group), expected);
+    }
+}

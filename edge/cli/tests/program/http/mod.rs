@@ -7,6 +7,8 @@ mod console;
 mod dashboard;
 mod metrics;
 mod prometheus;
+mod record_ids;
 mod records;
+mod skip;
 mod topics;
 mod traces;

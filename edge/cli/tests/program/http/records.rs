@@ -9,20 +9,20 @@ use serde_json::{Value, json};
 use super::client::{Event, Http, Response, enable_console, with_console};
 use crate::process::{Broker, Fixture, node, wait_for};
 
-const RECORDS: &str = "/api/v1/topics/t/records";
-const ORDERS: [&str; 3] = ["log", "oldest", "newest"];
-const FORBIDDEN: &str = "403 errors.auth.insufficient_permissions";
+pub(super) const RECORDS: &str = "/api/v1/topics/t/records";
+pub(super) const ORDERS: [&str; 3] = ["log", "oldest", "newest"];
+pub(super) const FORBIDDEN: &str = "403 errors.auth.insufficient_permissions";
 const KEYS: usize = 17;
 
 /// A broker with the topic `t`.
-struct Rig {
+pub(super) struct Rig {
     broker: Broker,
-    fixture: Fixture,
-    admin: Http,
+    pub(super) fixture: Fixture,
+    pub(super) admin: Http,
 }
 
 impl Rig {
-    fn start(fixture: Fixture) -> Self {
+    pub(super) fn start(fixture: Fixture) -> Self {
         let (fixture, api) = with_console(fixture);
         let rig = Self { broker: fixture.start(), fixture, admin: api.login("admin", "admin123") };
         rig.cli("topic create t");
@@ -30,7 +30,7 @@ impl Rig {
     }
 
     #[track_caller]
-    fn cli(&self, line: &str) {
+    pub(super) fn cli(&self, line: &str) {
         let mut command = self.fixture.command(&line.split(' ').collect::<Vec<_>>());
         let output = command.env("MALACHI_PORT", self.fixture.port.to_string()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -50,12 +50,12 @@ impl Rig {
     }
 }
 
-fn produce(api: &Http, numbers: Range<usize>) -> Response {
+pub(super) fn produce(api: &Http, numbers: Range<usize>) -> Response {
     let record = |n| json!({ "key": format!("k{}", n % KEYS), "value": format!("{n} is the number") });
     api.post(RECORDS, json!({ "records": numbers.map(record).collect::<Value>() }))
 }
 
-fn get(api: &Http, query: &str) -> Response {
+pub(super) fn get(api: &Http, query: &str) -> Response {
     api.get(&format!("{RECORDS}?{query}"))
 }
 
@@ -77,16 +77,16 @@ fn read_across(nodes: &[&Http], query: &str) -> Vec<Value> {
     pages
 }
 
-fn read(api: &Http, query: &str) -> Vec<Value> {
+pub(super) fn read(api: &Http, query: &str) -> Vec<Value> {
     read_across(&[api], query)
 }
 
-fn records(pages: &[Value]) -> impl Iterator<Item = &Value> {
+pub(super) fn records(pages: &[Value]) -> impl Iterator<Item = &Value> {
     pages.iter().flat_map(|page| page["records"].as_array().unwrap())
 }
 
 /// The number that each value starts with.
-fn numbers(pages: &[Value]) -> Vec<usize> {
+pub(super) fn numbers(pages: &[Value]) -> Vec<usize> {
     records(pages)
         .map(|it| it["value"].as_str().unwrap().split(' ').next().unwrap().parse().unwrap())
         .collect()
@@ -123,7 +123,7 @@ fn records_round_trip_and_bad_requests_change_nothing() {
         { "value": "", "timestamp": 1 },
     ]);
     let post = |records: Value| rig.admin.post(RECORDS, json!({ "records": records }));
-    assert_eq!(post(sent.clone()).ok(), json!({ "stored": 3 }));
+    assert_eq!(post(sent.clone()).ok()["stored"], 3);
     for bad in [json!([]), json!([{ "value": "good" }, { "value_base64": "?" }]), json!([{ "valu": "" }])] {
         assert_eq!(post(bad).error(), "400 errors.request.invalid_request");
     }
@@ -131,7 +131,10 @@ fn records_round_trip_and_bad_requests_change_nothing() {
 
     let stored = |query| -> Value {
         let strip = |mut record: Value| {
-            record.as_object_mut().unwrap().retain(|name, _| name != "append_time" && name != "range");
+            record
+                .as_object_mut()
+                .unwrap()
+                .retain(|name, _| !["id", "append_time", "range"].contains(&&**name));
             record
         };
         records(&read(&rig.admin, query)).cloned().map(strip).collect()

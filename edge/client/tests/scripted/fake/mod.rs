@@ -343,6 +343,8 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::FetchSpan(_)
         | Request::FinalizeUpgrade
         | Request::ResetGroup(_)
+        | Request::NextRecords { .. }
+        | Request::SkipRecord { .. }
         | Request::GetPolicy { .. }
         | Request::DeleteGroup { .. } => Response::Error(Reason::UnknownApiKey),
         Request::ClusterStatus { .. }

@@ -1,4 +1,4 @@
-//! Creates, describes, explains, resets and deletes one consumer group.
+//! Creates, describes, explains, resets and deletes one consumer group, and skips its next records.
 
 use serde::Deserialize;
 use types::limits::LIST_ITEMS_MAX;
@@ -7,13 +7,14 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::explain::Explanation;
 use views::group::{Group, GroupDeleted, GroupReset, name_of, nearest};
+use views::next_records::{NextRecords, RecordSkipped};
 use views::{Source, wire_name};
 use wire::request::Subject;
 use wire::response::GroupLag;
 use wire::{Payload, Reason, Request};
 
 use super::source::{ask, node_names};
-use super::{ApiError, Caller, Json, Path, Shared};
+use super::{ApiError, Caller, Json, Path, Query, Shared};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
@@ -21,6 +22,8 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(explain_group))
         .routes(routes!(create_group))
         .routes(routes!(reset_group))
+        .routes(routes!(next_records))
+        .routes(routes!(skip_record))
         .routes(routes!(delete_group))
 }
 
@@ -44,18 +47,21 @@ async fn describe_group(
     mut caller: Caller,
     Path(GroupPath { topic, group }): Path<GroupPath>,
 ) -> Result<Json<Group>, ApiError> {
-    let name = name_of(&group);
+    describe(&mut caller, &topic, &name_of(&group)).await.map(Json)
+}
+
+async fn describe(caller: &mut Caller, topic: &str, name: &[u8]) -> Result<Group, ApiError> {
     let info =
-        ask!(caller, Request::DescribeGroup { topic: wire_name(&topic), group: wire_name(&name) }, Group);
-    let info = name_missing(&mut caller, &topic, &[&name], info).await?;
-    let mut lag = measure_lag(&mut caller, &topic, &name, 0).await?;
+        ask!(caller, Request::DescribeGroup { topic: wire_name(topic), group: wire_name(name) }, Group);
+    let info = name_missing(caller, topic, &[name], info).await?;
+    let mut lag = measure_lag(caller, topic, name, 0).await?;
     while lag.more {
         let from_range = lag.ranges.last().map_or(u64::MAX, |last| last.range + 1);
-        let page = measure_lag(&mut caller, &topic, &name, from_range).await?;
+        let page = measure_lag(caller, topic, name, from_range).await?;
         lag.more = page.more && !page.ranges.is_empty();
         lag.ranges.extend(page.ranges);
     }
-    Ok(Json(Group::gather(&mut caller, &topic, &name, &info, &lag).await))
+    Ok(Group::gather(caller, topic, name, &info, &lag).await)
 }
 
 /// Makes a `no_such_group` error say which of `names` is missing, and suggest the nearest name.
@@ -206,6 +212,75 @@ async fn set_position(
             Ok(Json(GroupReset { topic, group, lag_before, lag_after, dry_run }))
         }
         _ => Err(ApiError::unexpected_reply()),
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct NextRecordsQuery {
+    /// Maximum number of records. Defaults to 20.
+    #[param(minimum = 1, maximum = 100)]
+    limit: Option<usize>,
+}
+
+/// List the next uncommitted records of the ranges with the largest lag
+#[utoipa::path(
+    get, path = "/api/v1/topics/{topic}/groups/{group}/next-records", tag = "groups",
+    params(GroupPath, NextRecordsQuery),
+    responses((status = 200, description = "The records that can be skipped", body = NextRecords)),
+)]
+async fn next_records(
+    mut caller: Caller,
+    Path(GroupPath { topic, group }): Path<GroupPath>,
+    Query(query): Query<NextRecordsQuery>,
+) -> Result<Json<NextRecords>, ApiError> {
+    let limit = Some(query.limit.unwrap_or(20)).filter(|limit| (1..=100).contains(limit));
+    let limit = limit.ok_or_else(|| ApiError::invalid("limit must be from 1 to 100"))?;
+    let name = name_of(&group);
+    let group = describe(&mut caller, &topic, &name).await?;
+    let (topic, ranges) = (wire_name(topic), NextRecords::worst_ranges(&group, limit));
+    let found = match ranges.is_empty() {
+        true => wire::response::NextRecords::default(),
+        false => ask!(
+            caller,
+            Request::NextRecords { topic, group: Some(name), ranges, from_range: 0 },
+            NextRecords
+        )?,
+    };
+    Ok(Json(NextRecords::new(&group, found, limit)))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct SkipRecord {
+    /// The id of one of the group's next records.
+    id: String,
+}
+
+/// Move a consumer group past one record
+///
+/// No other record is dropped, and native members may be running. Repeating the request changes nothing.
+#[utoipa::path(
+    post, path = "/api/v1/topics/{topic}/groups/{group}/skip", tag = "groups",
+    params(GroupPath),
+    request_body = SkipRecord,
+    responses((status = 200, description = "The group is past the record", body = RecordSkipped)),
+)]
+async fn skip_record(
+    mut caller: Caller,
+    Path(GroupPath { topic, group }): Path<GroupPath>,
+    Json(SkipRecord { id }): Json<SkipRecord>,
+) -> Result<Json<RecordSkipped>, ApiError> {
+    let name = name_of(&group);
+    let request =
+        Request::SkipRecord { topic: wire_name(&topic), group: wire_name(&name), id: wire_name(id) };
+    match ask!(caller, request, Skipped) {
+        Err(error) if error.is(Reason::GroupActive) => Err(error.with_message(
+            "The group has Kafka consumers, which keep their own position. Stop them, skip the record, and start \
+             them again.",
+        )),
+        result => Ok(Json(name_missing(&mut caller, &topic, &[&name], result).await?.map(|it| *it).into())),
     }
 }
 

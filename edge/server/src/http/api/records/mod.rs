@@ -3,6 +3,7 @@
 //! A read keeps no state between requests: its cursor has everything, so any node can serve the next page.
 //! [`query`] finds the start, [`in_log_order`] or [`in_time_order`] fetches, and [`page`] bounds the work.
 
+mod by_id;
 mod encoding;
 mod frontier;
 mod in_log_order;
@@ -15,16 +16,20 @@ mod topic;
 use axum::Extension;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use broker::{Dispatch, Reply};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use types::cursor::Cursor;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::record::NewRecord;
 use wire::request::{Commit, Produce};
-use wire::{Effect, Payload, Reason};
+use wire::{ApiKey, Effect, Payload, Reason};
 
 use self::page::RecordPage;
 use self::query::{Read, RecordQuery};
+use self::topic::Topic;
 use super::{ApiError, Caller, Json, Path, Query, RecordCaller, Shared};
 use crate::http::budget::ConnectionBudget;
 use crate::http::extract;
@@ -35,6 +40,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(search_records))
         .routes(routes!(commit_cursor))
         .routes(routes!(record_access))
+        .routes(routes!(by_id::read_record))
         .routes(routes!(tail::tail_records))
 }
 
@@ -49,6 +55,9 @@ struct ProduceRecords {
 struct RecordsStored {
     /// The number of records in the request.
     stored: u32,
+    /// The id of each record, in the request's order. Null if a node of release 0.2 stored some of them.
+    #[schema(required)]
+    ids: Option<Vec<String>>,
 }
 
 /// Produce records
@@ -89,8 +98,16 @@ async fn produce_records(
     if frame.len() - wire::frame::PREFIX_BYTES > caller.shared.config.connections.frame_bytes_max {
         return Err(Reason::FrameTooLarge.into());
     }
-    match caller.request(request).await.map_err(with_outcome)? {
-        Payload::Stored(stored) => Ok(Json(RecordsStored { stored })),
+    let Dispatch::Core(broker::Request::Produce(produce)) = Dispatch::from_wire(request)? else {
+        return Err(ApiError::unexpected_reply());
+    };
+    let (encoded, produce) = (produce.records.clone(), broker::Produce { wants_ids: true, ..produce });
+    match caller.send(ApiKey::Produce, broker::Request::Produce(produce)).await.map_err(with_outcome)? {
+        Reply::Ok(Payload::Stored(stored)) => Ok(Json(RecordsStored { stored, ids: None })),
+        Reply::Ok(Payload::StoredAt(at)) => {
+            let ids = at.ids(&encoded).map(|ids| ids.iter().map(ToString::to_string).collect());
+            Ok(Json(RecordsStored { stored: at.count, ids }))
+        }
         _ => Err(ApiError::unexpected_reply()),
     }
 }
@@ -151,8 +168,11 @@ async fn search_records(
 struct CommitCursor {
     /// The consumer group. The first commit creates it.
     group: String,
-    /// The cursor of a page in log order.
-    cursor: String,
+    /// The cursor of a page in log order. Required unless there is an `id`.
+    cursor: Option<String>,
+    /// Commits only this record and the earlier ones in its current range, and never moves the group back. With
+    /// the `cursor` of the record's page, it fails if the group was reset since that page was read.
+    id: Option<String>,
 }
 
 /// Commit a consumer group's position
@@ -173,8 +193,24 @@ async fn commit_cursor(
     if body.group.is_empty() {
         return Err(Reason::InvalidGroup.into());
     }
-    let [topic, group, cursor] = [topic, body.group, body.cursor].map(|text| Some(text.into()));
-    caller.request(wire::Request::Commit(Commit { topic, group, cursor })).await?;
+    let (name, group) = (Bytes::from(topic.clone()), Bytes::from(body.group));
+    let cursor = match (body.id, body.cursor) {
+        (None, None) => return Err(ApiError::invalid("give a cursor or an id")),
+        (None, Some(cursor)) => Some(cursor.into()),
+        (Some(id), page) => {
+            let page = page
+                .map(|page| Cursor::decode(page.as_bytes()))
+                .transpose()
+                .map_err(|_| Reason::InvalidCursor)?;
+            let mut topic = Topic::open(caller, topic).await?;
+            let after = by_id::cursor_after(&mut topic, group.clone(), id).await?;
+            caller = topic.caller;
+            after.map(|it| {
+                Cursor { reset_epoch: page.map_or(it.reset_epoch, |page| page.reset_epoch), ..it }.encode()
+            })
+        }
+    };
+    caller.request(wire::Request::Commit(Commit { topic: Some(name), group: Some(group), cursor })).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -9,7 +9,7 @@ use broker::budget::Charge;
 use bytes::Bytes;
 use memchr::memmem::Finder;
 use serde::Serialize;
-use types::RangeSeq;
+use types::RecordId;
 use types::codec::Reader;
 use types::record::Record;
 use utoipa::ToSchema;
@@ -48,40 +48,56 @@ pub(super) struct RecordPage {
 }
 
 impl RecordPage {
-    /// A JSON response that stays charged until it is sent.
     pub(super) fn respond(self, connection: &ConnectionBudget) -> Response {
-        let body = serde_json::to_vec(&self).expect("strings, numbers and lists always serialize");
-        let body = connection.track(body.into(), self.memory.account());
-        ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+        respond(&self, &self.memory, connection)
     }
+}
+
+/// A JSON response that stays charged to the account of `memory` until it is sent.
+pub(super) fn respond(json: &impl Serialize, memory: &Charge, connection: &ConnectionBudget) -> Response {
+    let body = serde_json::to_vec(json).expect("strings, numbers and lists always serialize");
+    let body = connection.track(body.into(), memory.account());
+    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 /// A decoded record. It shares the buffer of its batch.
 pub(super) struct Stored {
     pub(super) record: Record,
     pub(super) append_time: u64,
-    range: RangeSeq,
+    pub(super) id: RecordId,
 }
 
 impl Stored {
     /// Decompresses and decodes a reply's records, in delivery order.
     pub(super) fn decode_all(fetched: &Fetched) -> Result<Vec<Self>, Reason> {
         let mut records = Vec::with_capacity(fetched.count as usize);
+        let mut ids = fetched.runs().into_iter().flat_map(wire::response::Run::ids);
         for slice in &fetched.slices {
             let mut reader = Reader::new(slice.batch.decompressed().map_err(|_| Reason::Storage)?);
             for _ in 0..slice.batch.count {
                 let record = Record::decode(&mut reader).map_err(|_| Reason::Storage)?;
-                records.push(Self { record, append_time: slice.batch.append_time.0, range: slice.range });
+                let id = ids.next().ok_or(Reason::InternalError)?;
+                records.push(Self { record, append_time: slice.batch.append_time.0, id });
             }
         }
         Ok(records)
     }
 
+    pub(super) fn decode_one(fetched: &Fetched) -> Result<Self, Reason> {
+        Self::decode_all(fetched)?.pop().ok_or(Reason::NoSuchRecord)
+    }
+
+    pub(super) fn to_json(&self) -> JsonRecord {
+        let (append_time, range) = (Some(self.append_time), Some(self.id.range.0));
+        JsonRecord { id: Some(self.id.to_string()), append_time, range, ..JsonRecord::from(&self.record) }
+    }
+
     /// Copies the record, so that a small match does not keep a large batch in memory.
     pub(super) fn to_match(&self) -> Match {
-        let (append_time, range) = (Some(self.append_time), Some(self.range.0));
-        let json = JsonRecord { append_time, range, ..JsonRecord::from(&self.record) };
-        Match { json, bytes: self.record.encoded_len() + size_of::<Match>() }
+        Match {
+            json: self.to_json(),
+            bytes: self.record.encoded_len() + RecordId::TEXT_BYTES_MAX + size_of::<Match>(),
+        }
     }
 }
 

@@ -36,6 +36,9 @@ pub(super) struct RecordQuery {
     /// before it and defaults to `latest`. The other orders read what is at or after it and default to
     /// `earliest`.
     pub(super) from: Option<String>,
+    /// Starts at the record with this id instead of `from`, and at its append time in other ranges. `newest` reads
+    /// what is before the record.
+    pub(super) from_id: Option<String>,
     /// The cursor of the previous page. Takes precedence over `from` and over the group's position.
     pub(super) cursor: Option<String>,
     /// Starts at this consumer group's committed position. Needs `order=log`, and excludes `from` and `key`.
@@ -75,6 +78,7 @@ pub(super) enum RecordOrder {
 pub(super) struct Read {
     order: RecordOrder,
     from: u64,
+    from_id: Option<String>,
     cursor: Option<Bytes>,
     group: Option<Bytes>,
     filter: Filter,
@@ -110,6 +114,9 @@ impl TryFrom<RecordQuery> for Read {
                 "field must have 1 to {FIELD_BYTES_MAX} bytes and at most {FIELD_NAMES_MAX} names"
             )));
         }
+        if query.from_id.is_some() && (query.from.is_some() || query.group.is_some()) {
+            return Err(ApiError::invalid("from_id cannot be combined with from or group"));
+        }
         if let Some(group) = &query.group {
             GroupName::new(group.as_bytes()).map_err(|_| Reason::InvalidGroup)?;
             if key.is_some() || query.from.is_some() {
@@ -128,6 +135,7 @@ impl TryFrom<RecordQuery> for Read {
         Ok(Self {
             order,
             from,
+            from_id: query.from_id,
             cursor: query.cursor.map(Bytes::from),
             group: query.group.map(Bytes::from),
             filter: Filter::new(key, query.contains.as_deref(), query.field.map(|path| (path, query.equals))),
@@ -174,7 +182,7 @@ impl Read {
                 Some(token.clone())
             }
             None if self.group.is_some() => None,
-            None => Some(topic.seek(self.from).await?.encode()),
+            None => Some(self.seek(topic).await?.encode()),
         };
         Ok(Start { cursor, group: self.group.clone(), span: self.key_slot(&layout) })
     }
@@ -184,8 +192,8 @@ impl Read {
         // Seek before the snapshot, so that the layout has every range that the seek found.
         let start = match &self.cursor {
             Some(token) => Some(frontier::decode(token, is_newest_first).map_err(|_| invalid_cursor())?),
-            None if self.from == LATEST => None,
-            None => Some((topic.seek(self.from).await?, Vec::new())),
+            None if self.from == LATEST && self.from_id.is_none() => None,
+            None => Some((self.seek(topic).await?, Vec::new())),
         };
         let (latest, layout) = topic.snapshot().await?;
         let (mut cursor, mut times) = start.unwrap_or((latest, Vec::new()));
@@ -213,6 +221,13 @@ impl Read {
         }
         let frontier = Frontier::new(&layout, is_newest_first, self.select(&layout, &cursor, &times)?);
         in_time_order::read(topic, frontier, page).await
+    }
+
+    async fn seek(&self, topic: &mut Topic) -> Result<Cursor, ApiError> {
+        match &self.from_id {
+            Some(id) => topic.seek_record(id.clone()).await,
+            None => topic.seek(self.from).await,
+        }
     }
 
     fn key_slot(&self, layout: &Layout) -> Option<KeySpan> {

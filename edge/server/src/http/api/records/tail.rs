@@ -32,6 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct TailQuery {
     /// `latest` (the default), `earliest`, or an append time in Unix milliseconds or RFC 3339.
     from: Option<String>,
+    /// Starts at the record with this id, instead of `from`.
+    from_id: Option<String>,
     /// The cursor of an event, or of a page in log order. Takes precedence over `from`.
     cursor: Option<String>,
     /// Sends only the records with this key.
@@ -73,12 +75,13 @@ pub(super) async fn tail_records(
     Query(query): Query<TailQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let TailQuery { from, cursor, key, key_base64, contains, field, equals, limit } = query;
+    let TailQuery { from, from_id, cursor, key, key_base64, contains, field, equals, limit } = query;
     let last_id = headers.get("last-event-id").filter(|id| !id.is_empty());
     let cursor = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()).or(cursor);
-    let from = from.or_else(|| Some("latest".to_owned()));
+    let from = from.or_else(|| from_id.is_none().then(|| "latest".to_owned()));
     let read = Read::try_from(RecordQuery {
         from,
+        from_id,
         cursor,
         key,
         key_base64,

@@ -44,8 +44,16 @@ impl Topic {
 
     /// The position of the first records appended at or after `at_ms`.
     pub(super) async fn seek(&mut self, at_ms: u64) -> Result<Cursor, ApiError> {
-        let request = Request::Wire(wire::Request::SeekTime { topic: self.name.clone(), at_ms });
-        match self.caller.send(ApiKey::SeekTime, request).await? {
+        self.request_cursor(wire::Request::SeekTime { topic: self.name.clone(), at_ms }).await
+    }
+
+    /// The position before the record `id`, and at its append time in other ranges.
+    pub(super) async fn seek_record(&mut self, id: String) -> Result<Cursor, ApiError> {
+        self.request_cursor(wire::Request::SeekRecord { topic: self.name.clone(), id: id.into() }).await
+    }
+
+    async fn request_cursor(&mut self, request: wire::Request) -> Result<Cursor, ApiError> {
+        match self.caller.send(request.api_key(), Request::Wire(request)).await? {
             Reply::Ok(Payload::Cursor(token)) => {
                 Cursor::decode(&token).map_err(|_| ApiError::unexpected_reply())
             }
@@ -91,7 +99,16 @@ impl Topic {
     }
 
     pub(super) async fn fetch(&mut self, fetch: Fetch) -> Result<Fetched, ApiError> {
-        match self.caller.send(ApiKey::Fetch, Request::Fetch(fetch)).await? {
+        self.request_records(ApiKey::Fetch, Request::Fetch(fetch)).await
+    }
+
+    pub(super) async fn fetch_record(&mut self, id: String) -> Result<Fetched, ApiError> {
+        let request = wire::Request::FetchRecord { topic: self.name.clone(), id: id.into() };
+        self.request_records(ApiKey::FetchRecord, Request::Wire(request)).await
+    }
+
+    async fn request_records(&mut self, operation: ApiKey, request: Request) -> Result<Fetched, ApiError> {
+        match self.caller.send(operation, request).await? {
             Reply::Fetched(fetched) => Ok(fetched),
             _ => Err(ApiError::unexpected_reply()),
         }

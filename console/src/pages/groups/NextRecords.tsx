@@ -1,0 +1,169 @@
+import { Text } from "@mantine/core";
+import { useMutation, useQuery } from "@tanstack/react-query";
+import { notifications } from "@mantine/notifications";
+import type { ColumnDef } from "@tanstack/react-table";
+import { useState } from "react";
+import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
+import { ActionButton, Confirm, DataTable, Facts, Link, Notice, numberColumn, Panel } from "@/components";
+import { formatBytes, formatTime, plural } from "@/lib/format";
+import { recordPath } from "@/lib/url";
+import { printable } from "../records/content";
+import classes from "../records/records.module.css";
+import type { GroupPath } from "./dialogs";
+
+type NextRecord = Schema<"BlockingRecord">;
+
+/** The broker reads one record for each row, so the panel's cost does not grow with the number of ranges. */
+const ROWS = 10;
+const PREVIEW_BYTES = 256;
+
+const shown = (data: string, max: number) => printable({ data, isBinary: false }, max);
+
+function contentColumn(header: string, field: "key" | "value", max: number): ColumnDef<NextRecord> {
+  return {
+    header,
+    cell({ row }) {
+      const { preview } = row.original;
+      const data = preview?.[field];
+      if (data) return <span className={classes.content}>{shown(data, max)}</span>;
+      return (
+        <Text span inherit c="dimmed" fs="italic">
+          {!preview ? "hidden" : data === null ? "none" : "empty"}
+        </Text>
+      );
+    },
+  };
+}
+
+interface Props {
+  path: GroupPath;
+  /** Why no record can be skipped now. */
+  disabledReason?: string | false;
+}
+
+/** The first uncommitted record of the ranges with the largest lag. */
+export function NextRecords({ path, disabledReason }: Props) {
+  const [skipping, setSkipping] = useState<NextRecord>();
+  const query = useQuery({
+    queryKey: ["next-records", path],
+    queryFn: ({ signal }) =>
+      unwrap(
+        api.GET("/api/v1/topics/{topic}/groups/{group}/next-records", {
+          params: { path, query: { limit: ROWS } },
+          signal,
+        }),
+      ),
+    refetchInterval: POLL_MS,
+  });
+  const columns: ColumnDef<NextRecord>[] = [
+    {
+      header: "Record",
+      cell: ({ row }) => <Link to={recordPath(path.topic, row.original.id)}>{row.original.id}</Link>,
+    },
+    numberColumn("Range", (record) => record.range, String),
+    numberColumn("Lag", (record) => record.lag),
+    { header: "Member", cell: ({ row }) => row.original.member ?? "–" },
+    { header: "Appended", cell: ({ row }) => formatTime(row.original.append_time) },
+    contentColumn("Key", "key", 16),
+    contentColumn("Value", "value", 28),
+    {
+      header: "Action",
+      cell: ({ row }) => (
+        <ActionButton
+          needs="operator"
+          size="compact-xs"
+          variant="default"
+          aria-label={`Skip record ${row.original.id}`}
+          disabledReason={disabledReason}
+          onClick={() => setSkipping(row.original)}
+        >
+          Skip
+        </ActionButton>
+      ),
+    },
+  ];
+  return (
+    <>
+      <Panel
+        title="Next uncommitted records"
+        description={
+          query.data?.more
+            ? "Only the ranges with the largest lag. “malachi group skip” lists all."
+            : "One for each lagging range, largest lag first"
+        }
+        flush
+        query={query}
+      >
+        {({ records, unknown_ranges: unknown }) => (
+          <>
+            <div className={classes.notices}>
+              {unknown.length > 0 && (
+                <Notice tone="warn">
+                  The next record of {plural(unknown.length, "range")} could not be found, such as range{" "}
+                  {unknown[0]}.
+                </Notice>
+              )}
+              {records.length + unknown.length === 0 && (
+                <Text size="sm" c="dimmed">
+                  The group has committed every record.
+                </Text>
+              )}
+            </div>
+            {records.length > 0 && (
+              <DataTable
+                label="Next uncommitted records"
+                columns={columns}
+                rows={records}
+                rowId={({ id }) => id}
+              />
+            )}
+          </>
+        )}
+      </Panel>
+      {skipping && <SkipRecord path={path} record={skipping} onClose={() => setSkipping(undefined)} />}
+    </>
+  );
+}
+
+function SkipRecord({ path, record, onClose }: { path: GroupPath; record: NextRecord; onClose: () => void }) {
+  const { id, preview, missing_before: missing } = record;
+  const skip = useMutation({
+    mutationFn: () =>
+      unwrap(api.POST("/api/v1/topics/{topic}/groups/{group}/skip", { params: { path }, body: { id } })),
+    onSuccess({ skipped }) {
+      const message = skipped ? "Record skipped" : "The group had already passed this record.";
+      notifications.show({ message, withCloseButton: false, withBorder: true });
+    },
+  });
+  return (
+    <Confirm
+      title={`Skip record ${id}`}
+      confirmLabel="Skip"
+      destructive
+      mutation={skip}
+      onConfirm={skip.mutate}
+      onClose={onClose}
+    >
+      The group will not process this record. It stays in the topic, and no other record is skipped. The
+      member that reads its range starts again from its last commit.
+      <Facts
+        items={[
+          ["Appended", formatTime(record.append_time)],
+          ["Key", preview ? shown(preview.key ?? "–", PREVIEW_BYTES) : "Hidden"],
+          ["Size of the value", preview ? formatBytes(preview.value_bytes) : "Hidden"],
+        ]}
+      />
+      {preview?.value && (
+        <div className={classes.block}>
+          {shown(preview.value, PREVIEW_BYTES)}
+          {preview.value_bytes > PREVIEW_BYTES && "…"}
+        </div>
+      )}
+      {missing > 0 && (
+        <Notice tone="warn">
+          The group also passes {plural(missing, "record")} that expired or were lost.
+        </Notice>
+      )}
+    </Confirm>
+  );
+}

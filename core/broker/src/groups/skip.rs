@@ -1,0 +1,298 @@
+//! Lists the records that a consumer group reads next, and moves the group past one of them.
+//!
+//! Members share current ranges, so each of those has its own next record, even while an ancestor stores it.
+//! Any node finds the record and proposes the skip. The vnode refuses it if the position has moved meanwhile,
+//! and afterwards keeps late commits from undoing it.
+//!
+//! Invariants:
+//! - A skip passes no other record that can be read.
+//! - Only the member that reads the record's keys restarts.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::task::{Poll, ready};
+
+use metadata::vnode::{Command, Refusal, SkipRecord};
+use peer::message::group::GroupKey;
+use types::cursor::SpanPosition;
+use types::{KeySpan, RangeId, RangeSeq, RecordId, ResetEpoch, limits};
+use wire::response::{NextRecord, NextRecords};
+use wire::{Payload, Reason};
+
+use super::commit::{Error, stores_resets};
+use super::members::positions_of;
+use super::offset_reset::GroupOperation;
+use super::{Deps, Groups};
+use crate::api::event::{ConnectionId, RequestId, requests_of};
+use crate::api::session::Session;
+use crate::auth;
+use crate::context::Context;
+use crate::native::next_records::{Next, Search};
+use crate::native::positions;
+use crate::read::Caller;
+use crate::runtime::tags::groups::GroupsProposal;
+use crate::runtime::tags::read::{GroupsRead, ReadTag};
+use crate::runtime::{ProposalError, VnodeResult};
+
+/// How much of other keys' records a list reads. A skip has no limit, or such a range could never be skipped.
+const LIST_FILTERED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bounds a page in which merges have left many positions.
+const LIST_RECORDS_MAX: usize = 4 * NextRecords::RANGES_MAX;
+const READ_BYTES: usize = 64 * 1024;
+/// How often a skip starts while concurrent commits move its position.
+const ATTEMPTS_MAX: u8 = 4;
+
+/// What a request asks for.
+#[derive(Clone, Debug)]
+pub(crate) enum Task {
+    List { ranges: Vec<u64>, from_range: u64 },
+    Skip { record: RecordId, attempt: u8 },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Skips {
+    reading: BTreeMap<RequestId, Job>,
+    proposed: BTreeMap<RequestId, (Job, NextRecord)>,
+}
+
+#[derive(Debug)]
+struct Job {
+    session: Session,
+    key: GroupKey,
+    task: Task,
+    /// The group's positions when the job started.
+    committed: Vec<SpanPosition>,
+    caller: Caller,
+    allowed_bytes: usize,
+    /// A skip first reads the record, whose key tells the range, and then searches that range.
+    searches: VecDeque<Search>,
+    slot: Option<KeySpan>,
+    page: NextRecords,
+}
+
+enum Outcome {
+    Listed,
+    Passed,
+    IsNext(Next),
+}
+
+impl Groups {
+    /// Runs `task` for a session that is permitted to.
+    pub(crate) fn find_next(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        key: GroupKey,
+        task: Task,
+    ) {
+        self.start_report(deps, id, key, GroupOperation::Next(session.clone(), task));
+    }
+
+    pub(super) fn on_skip_applied(&mut self, deps: &mut Deps<'_>, id: RequestId, result: VnodeResult) {
+        let (job, mut skipped) = self.skips.proposed.remove(&id).expect("the caller has found the skip");
+        match (result, &job.task) {
+            (Ok(_), _) => {
+                skipped.preview.take_if(|_| !job.may_read(deps.ctx));
+                deps.ctx.reply(id, Ok(Payload::Skipped(Some(Box::new(skipped)))));
+            }
+            (Err(ProposalError::Refused(Refusal::PositionMoved)), &Task::Skip { record, attempt }) => {
+                if attempt >= ATTEMPTS_MAX {
+                    return deps.ctx.reply(id, Err(Reason::Unavailable));
+                }
+                self.find_next(deps, id, &job.session, job.key, Task::Skip { record, attempt: attempt + 1 });
+            }
+            (Err(error), _) => deps.ctx.reply(id, Err(Error::Meta(error.into()).reason())),
+        }
+    }
+}
+
+impl Skips {
+    /// Starts a task for a group that exists, and whose positions this node knows.
+    pub(super) fn start(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: Session,
+        key: GroupKey,
+        task: Task,
+    ) -> Result<(), Reason> {
+        if self.reading.len() + self.proposed.len() >= limits::LAG_QUERIES_MAX {
+            return Err(Reason::Overloaded);
+        }
+        let mut caller = Caller::new(ReadTag::Groups(GroupsRead::Next(id)), session.user.clone(), READ_BYTES);
+        (caller.ticket, caller.waits, caller.window_bytes) = (deps.reader.next_ticket(), false, READ_BYTES);
+        let mut job = Job {
+            committed: positions_of(deps.ctx, &key).to_vec(),
+            session,
+            key,
+            task,
+            caller,
+            allowed_bytes: usize::MAX,
+            searches: VecDeque::new(),
+            slot: None,
+            page: NextRecords::default(),
+        };
+        job.plan(deps.ctx)?;
+        self.reading.insert(id, job);
+        self.resume(deps, id);
+        Ok(())
+    }
+
+    /// Goes on reading, and then replies or proposes the skip.
+    pub(super) fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId) {
+        let Some(Poll::Ready(outcome)) = self.reading.get_mut(&id).map(|job| job.read(deps)) else { return };
+        let (mut job, ctx) = (self.reading.remove(&id).expect("it has just been read"), &mut *deps.ctx);
+        match outcome {
+            Err(reason) => ctx.reply(id, Err(reason)),
+            Ok(Outcome::Passed) => ctx.reply(id, Ok(Payload::Skipped(None))),
+            Ok(Outcome::Listed) => {
+                if !job.may_read(ctx) {
+                    job.page.records.iter_mut().for_each(|record| record.preview = None);
+                }
+                ctx.reply(id, Ok(Payload::NextRecords(job.page)));
+            }
+            Ok(Outcome::IsNext(Next { record, after, .. })) => {
+                let skip = SkipRecord::new(
+                    (job.key.topic, job.key.group.clone()),
+                    &job.committed,
+                    after,
+                    ctx.rt.wall,
+                );
+                ctx.propose(&Command::SkipRecord(skip), GroupsProposal(id));
+                self.proposed.insert(id, (job, record));
+            }
+        }
+    }
+
+    pub(super) fn is_proposed(&self, id: RequestId) -> bool {
+        self.proposed.contains_key(&id)
+    }
+
+    /// Stops reading for a closed connection.
+    pub(super) fn forget(&mut self, deps: &mut Deps<'_>, connection: ConnectionId) {
+        for id in self.reading.range(requests_of(connection)).map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.reading.remove(&id);
+            deps.reader.cancel(deps.ctx, ReadTag::Groups(GroupsRead::Next(id)));
+            // The audit log needs the outcome of a skip.
+            deps.ctx.reply(id, Err(Reason::Unavailable));
+        }
+    }
+}
+
+impl Job {
+    fn plan(&mut self, ctx: &Context) -> Result<(), Reason> {
+        let (vnode, topic) = (ctx.meta.state_for(self.key.topic), self.key.topic);
+        let span_of = |seq| Some(vnode.range(RangeId { topic, seq })?.span);
+        match &self.task {
+            Task::Skip { .. } if !stores_resets(&ctx.meta, topic) => return Err(Reason::UpgradePending),
+            Task::Skip { record, .. } => {
+                let is_removed = vnode.is_range_removed(RangeId { topic, seq: record.range });
+                let span = span_of(record.range).ok_or(if is_removed {
+                    Reason::RecordExpired
+                } else {
+                    Reason::NoSuchRecord
+                })?;
+                self.searches.push_back(Search::for_record(*record, span));
+            }
+            Task::List { ranges, from_range } => {
+                let spans: Vec<_> = ranges.iter().filter_map(|seq| span_of(RangeSeq(*seq))).collect();
+                let leaves = vnode.leaf_ranges_of(topic).filter(|(id, range)| {
+                    id.seq.0 >= *from_range
+                        && (ranges.is_empty() || spans.iter().any(|it| overlap(*it, range.span)))
+                });
+                let mut leaves: Vec<_> = leaves.map(|(id, range)| (id, range.span)).collect();
+                leaves.sort_unstable();
+                self.page.next_range = leaves.get(NextRecords::RANGES_MAX).map(|(id, _)| id.seq.0);
+                leaves.truncate(NextRecords::RANGES_MAX);
+                self.searches =
+                    leaves.into_iter().map(|(id, span)| Search::new(id, self.start_of(ctx, span))).collect();
+                self.allowed_bytes = LIST_FILTERED_BYTES_MAX;
+            }
+        }
+        Ok(())
+    }
+
+    /// Where a member starts to read the keys of `span`.
+    fn start_of(&self, ctx: &Context, span: KeySpan) -> Vec<SpanPosition> {
+        let (vnode, topic) = (ctx.meta.state_for(self.key.topic), self.key.topic);
+        positions::leave_removed(
+            vnode,
+            topic,
+            &positions::resolve_in((vnode, topic), &self.committed, &[], &[span]),
+        )
+    }
+
+    fn read(&mut self, deps: &mut Deps<'_>) -> Poll<Result<Outcome, Reason>> {
+        while let Some(search) = self.searches.front_mut() {
+            ready!(search.run(deps, &mut self.caller, &mut self.allowed_bytes));
+            let Search { range, found, failed, .. } = self.searches.pop_front().expect("it has just run");
+            let Task::Skip { record, .. } = self.task else {
+                let room = LIST_RECORDS_MAX - self.page.records.len();
+                self.page.unknown.extend((failed.is_some() || found.len() > room).then_some(range.0));
+                self.page.records.extend(found.into_iter().take(room).map(|next| next.record));
+                continue;
+            };
+            let found = found.into_iter().find(|next| next.record.id == record);
+            if let Some(outcome) = self.judge(deps.ctx, record, found, failed).transpose() {
+                return Poll::Ready(outcome);
+            }
+        }
+        Poll::Ready(Ok(Outcome::Listed))
+    }
+
+    /// Takes the result of one of a skip's two searches. Returns `None` if the second is still to run.
+    fn judge(
+        &mut self,
+        ctx: &Context,
+        record: RecordId,
+        found: Option<Next>,
+        failed: Option<Reason>,
+    ) -> Result<Option<Outcome>, Reason> {
+        if self.slot.is_some() {
+            return found
+                .map(|next| Some(Outcome::IsNext(next)))
+                .ok_or(failed.unwrap_or(Reason::NotNextRecord));
+        }
+        let absent =
+            failed.filter(|reason| *reason != Reason::PositionBeyondEnd).unwrap_or(Reason::NoSuchRecord);
+        let slot = *self.slot.insert(found.ok_or(absent)?.slot);
+        // A child range has a higher number than its parents.
+        if self.start_of(ctx, slot).iter().any(|at| (at.range, at.next) > (record.range, record.offset)) {
+            return Ok(Some(Outcome::Passed));
+        }
+        let mut leaves = ctx.meta.state_for(record.topic).leaf_ranges_of(record.topic);
+        let (id, leaf) = leaves.find(|(_, range)| range.span.covers(slot)).ok_or(Reason::Unavailable)?;
+        self.searches.push_back(Search::new(id, self.start_of(ctx, leaf.span)));
+        Ok(None)
+    }
+
+    fn may_read(&self, ctx: &Context) -> bool {
+        ctx.meta
+            .topic_name(self.key.topic)
+            .is_some_and(|name| auth::can_consume(ctx, &self.session, &name, None))
+    }
+}
+
+/// Whether a member's stream at `positions` may have pushed a record that was skipped since `epoch`. Its client
+/// must then discard what it has read ahead. Otherwise this raises `epoch`, so that no skip is checked again.
+pub(super) fn must_restart(
+    ctx: &Context,
+    key: &GroupKey,
+    positions: &[SpanPosition],
+    epoch: &mut ResetEpoch,
+) -> bool {
+    let vnode = ctx.meta.state_for(key.topic);
+    // A restart needs committed positions that include the skip.
+    let known = ctx.positions.committed_epoch(&ctx.meta, key).min(vnode.reset_epoch(key.topic));
+    let is_affected = vnode
+        .skips_since(key.topic, &key.group, *epoch)
+        .any(|(at, to)| at <= known && !positions::overlapping(positions, to.span).is_empty());
+    if !is_affected {
+        *epoch = known.max(*epoch);
+    }
+    is_affected
+}
+
+fn overlap(a: KeySpan, b: KeySpan) -> bool {
+    a.covers(b) || b.covers(a)
+}
