@@ -103,6 +103,7 @@ def test_a_forked_child_gets_an_error_and_can_connect_again(broker, client, topi
                 sys.exit()
             assert os.wait()[1] == 0 and consumer.poll().value == b"1"
             producer.send("2")
+            consumer.commit()
     """
     with python(broker, topic, code) as process:
         assert finish(process) == ("forked\n" * 3, 0)

@@ -84,7 +84,7 @@ pub(crate) struct Args {
     /// Print the result as JSON. For JSON input, use --format json
     #[arg(long)]
     json: bool,
-    /// Print one line for each record, in the order of the input: its id once it is acknowledged, or else -
+    /// Print one line for each record, in the order of the input: its id once it is acknowledged, or else a dash
     #[arg(long, conflicts_with = "json")]
     print_ids: bool,
     #[command(flatten)]

@@ -29,6 +29,12 @@ pub(crate) struct Origin {
     pub(super) previous: Bytes,
 }
 
+impl Origin {
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.cursor.len() + size_of_val(&self.runs[..])
+    }
+}
+
 /// The place after the first `done` records of a page.
 #[derive(Clone, Debug)]
 pub(crate) struct Checkpoint {

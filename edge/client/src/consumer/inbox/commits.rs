@@ -11,9 +11,9 @@ use crate::Error;
 
 /// Assignments with an uncommitted cursor. Forgetting the oldest one can only repeat records.
 const ASSIGNMENTS_MAX: usize = 256;
-/// How many of the latest pages can be searched for a record id: at least, and at most while uncommitted.
+/// A record id is searched for in this many of the latest pages, and in uncommitted ones up to this much memory.
 const PAGES_MIN: usize = 16;
-const PAGES_MAX: usize = 4096;
+const PAGES_BYTES_MAX: usize = 1024 * 1024;
 
 /// A caller that waits for a commit.
 pub trait Waiter: Send + std::fmt::Debug {
@@ -30,6 +30,7 @@ pub(super) struct Commits {
     /// Processed, and not yet committed.
     due: VecDeque<Checkpoint>,
     pages: VecDeque<Arc<Origin>>,
+    pages_bytes: usize,
     last_returned: u64,
     /// The application has asked for what follows this one, or has had it committed.
     last_finished: u64,
@@ -43,10 +44,11 @@ impl Commits {
     pub(super) fn on_returned(&mut self, checkpoint: Checkpoint) {
         if self.pages.back().is_none_or(|last| !Arc::ptr_eq(last, &checkpoint.origin)) {
             self.pages.push_back(Arc::clone(&checkpoint.origin));
-            while self.pages.len() > PAGES_MAX
-                || self.pages.get(PAGES_MIN).is_some_and(|page| page.number <= self.last_committed)
+            self.pages_bytes += checkpoint.origin.memory_bytes();
+            while let Some(later) = self.pages.get(PAGES_MIN)
+                && (later.number <= self.last_committed || self.pages_bytes > PAGES_BYTES_MAX)
             {
-                self.pages.pop_front();
+                self.pages_bytes -= self.pages.pop_front().map_or(0, |page| page.memory_bytes());
             }
         }
         self.last_returned = checkpoint.number();

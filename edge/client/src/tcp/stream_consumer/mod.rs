@@ -222,7 +222,7 @@ impl StreamConsumer {
     }
 
     /// Like [`commit_record`](Self::commit_record), given the record's id. Fails with [`Error::InvalidUsage`]
-    /// if this consumer has not returned the record, or has committed it long ago.
+    /// if this consumer has not returned the record, or if it is thousands of events old or was committed long ago.
     pub fn commit_id(&self, id: &str) -> impl Future<Output = Result<(), Error>> + use<> {
         let found = self.readers.iter().find_map(|reader| reader.shared.inbox().find(id));
         let unknown = Error::InvalidUsage("this consumer has not recently returned a record with that id");
