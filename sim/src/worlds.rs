@@ -54,6 +54,8 @@ pub const SCENARIOS: &[World] = &[
     World("bad-path", records::gray::bad_path),
     World("slow-node", records::gray::slow_node),
     World("equally-slow-nodes", records::gray::equally_slow_nodes),
+    World("steady-groups", records::verdicts::steady_groups),
+    World("steady-fault", records::verdicts::steady_fault),
     World("changing-constraints", records::constraints::run),
     World("replica-of-unknown-topic", records::scenarios::replica_of_unknown_topic),
     World("kafka-split-under-group", records::kafka::scenarios::split_under_group),

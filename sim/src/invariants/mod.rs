@@ -10,6 +10,7 @@ pub(crate) mod recovery;
 pub(crate) mod repair;
 pub(crate) mod resources;
 pub(crate) mod segments;
+pub(crate) mod verdicts;
 
 use std::fmt;
 

@@ -14,6 +14,7 @@ fn every_scenario_passes() {
     for World(name, _) in SCENARIOS {
         match *name {
             "hour-long-outage" => run(name, 0..3),
+            "steady-groups" => run(name, 0..4),
             "lagging-and-deleted-replicas" => run(name, 0..20),
             _ => run(name, 0..6),
         };

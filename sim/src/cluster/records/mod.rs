@@ -37,6 +37,7 @@ mod segment_history;
 mod sick_node;
 pub(super) mod sockets;
 pub(super) mod targeted_faults;
+pub mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -143,6 +144,7 @@ pub(super) struct Records {
     armed_fault: Option<fault_sweep::ArmedFault>,
     pending: BTreeMap<(NodeId, RequestId), PendingRequest>,
     history: SegmentHistory,
+    verdicts: verdicts::Verdicts,
     /// Replicas damaged by fault injection and not yet seen repaired.
     damaged: BTreeSet<(NodeId, SegmentId)>,
     /// The subset of `damaged` that a repair had just verified and may still rely on.
@@ -185,6 +187,7 @@ impl Default for Records {
             armed_fault: None,
             pending: BTreeMap::new(),
             history: SegmentHistory::default(),
+            verdicts: verdicts::Verdicts::default(),
             damaged: BTreeSet::new(),
             damaged_after_verify: BTreeSet::new(),
             returned: Vec::new(),
@@ -284,6 +287,7 @@ impl Records {
         config.store.prealloc_file_bytes = 3000;
         config.store.prealloc_chunk_bytes = 1000;
         self.loss.configure(config);
+        self.verdicts.configure(config);
         self.kafka.configure(config);
         self.configure_auto_split(&mut config.auto_split);
     }
@@ -454,7 +458,7 @@ impl World {
         request: RequestId,
         reply: &Reply,
     ) -> Option<Result<(), Violation>> {
-        if self.take_abandoned(id, request) {
+        if self.records.verdicts.take_reply(request, reply) || self.take_abandoned(id, request) {
             return Some(Ok(()));
         }
         let pending = self.records.pending.remove(&(id, request))?;

@@ -27,7 +27,7 @@ const STEP: u64 = SECOND / 2;
 const KEYS_MAX: u32 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+pub(super) enum Fault {
     Eio,
     Hang,
     StuckCore,
@@ -96,7 +96,7 @@ impl World {
         Ok(true)
     }
 
-    fn make_sick(&mut self, id: NodeId, fault: Fault, volumes: &[Volume], until: u64) {
+    pub(super) fn make_sick(&mut self, id: NodeId, fault: Fault, volumes: &[Volume], until: u64) {
         match fault {
             Fault::Eio => {
                 self.summary.dead_volumes += 1;

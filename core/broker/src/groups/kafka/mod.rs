@@ -81,7 +81,9 @@ impl Groups {
                 .map_err(|_| Reason::Unavailable),
             _ => Err(Reason::Unavailable),
         };
+        self.lags.on_kafka_group(&key, &kafka);
         match query {
+            KafkaQuery::Owners => {}
             KafkaQuery::Describe(id) => {
                 ctx.reply(
                     id,

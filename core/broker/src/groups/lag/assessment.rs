@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use peer::message::group::GroupKey;
 use types::{Instant, RangeSeq, ResetEpoch, limits};
-use wire::response::{GroupLag, GroupProgress, GroupState};
+use wire::response::{GroupLag, GroupProgress, GroupState, KafkaMember};
 
-use super::progress::{History, Movement, Observation, Unread, scale};
+use super::progress::{History, Movement, Observation, Owner, Unread, scale};
 use crate::context::Context;
 use crate::runtime::tags::groups::Assessment;
 
@@ -31,6 +31,8 @@ pub(super) struct Tracked {
     pub(super) latest: Assessment,
     /// The stored size of a record in the last batch that was read.
     pub(super) record_bytes: Option<u64>,
+    /// What the Kafka coordinator last said of its members' ranges.
+    pub(super) kafka_owners: BTreeMap<RangeSeq, Owner>,
 }
 
 impl TrackedGroups {
@@ -58,10 +60,25 @@ impl TrackedGroups {
         self.cost += cost;
         let new = || {
             let history = History::new(ctx.rt.config.lag.stall_after);
-            Tracked { history, reset, cost, latest: Assessment::default(), record_bytes: None }
+            Tracked {
+                history,
+                reset,
+                cost,
+                latest: Assessment::default(),
+                record_bytes: None,
+                kafka_owners: BTreeMap::new(),
+            }
         };
         let tracked = old.filter(|old| old.reset == reset).unwrap_or_else(new);
         Some(self.groups.entry(key.clone()).or_insert(Tracked { cost, ..tracked }))
+    }
+
+    pub(super) fn set_kafka_owners(&mut self, key: &GroupKey, members: &[KafkaMember]) {
+        let Some(tracked) = self.groups.get_mut(key) else { return };
+        let ranges = members.iter().enumerate().flat_map(|(index, member)| {
+            member.ranges.iter().map(move |range| (RangeSeq(*range), Owner { index, blocked_for: None }))
+        });
+        tracked.kafka_owners = ranges.collect();
     }
 
     /// Keeps the groups for which `keeps` is true, given the time of their last observation.
@@ -74,6 +91,10 @@ impl TrackedGroups {
 impl Tracked {
     pub(super) fn observe(&mut self, seen: &Observation) -> Movement {
         self.history.observe(seen)
+    }
+
+    pub(super) fn needs_owners(&self) -> bool {
+        self.history.needs_owners()
     }
 }
 

@@ -12,13 +12,13 @@ use peer::message::group::GroupKey;
 use storage::format::batch::Batch;
 use storage::store;
 use types::cursor::SpanPosition;
-use types::{Codec, Instant, NodeId, Offset, RangeId, RangeSeq, SegmentId, WallTime, limits};
+use types::{Codec, NodeId, Offset, RangeId, RangeSeq, SegmentId, WallTime, limits};
 use wire::response::{GroupLag, RangeLag};
 use wire::{Payload, Reason};
 
 use super::backlog::RangeBacklog;
 use super::count::{KeyLayout, count_unread};
-use super::progress::{Movement, Observation, RangeObservation, Rates, Unread, scale};
+use super::progress::{Movement, Observation, Owner, RangeObservation, Rates, Unread, scale};
 use super::retention_headroom::{
     Consumer, RetentionLimits, retention_headroom_ms, sealed_record_bytes, time_to_outgrow_ms,
 };
@@ -61,8 +61,7 @@ pub(crate) struct Measurement {
     /// What was true when the rows were made.
     seen: Observation,
     has_native_members: bool,
-    /// For the ranges whose owners hold records, since when they have finished none.
-    held_since: BTreeMap<RangeSeq, Instant>,
+    owners: BTreeMap<RangeSeq, Owner>,
     record_bytes: Option<u64>,
     current_row: usize,
     reads_left: usize,
@@ -166,7 +165,7 @@ impl LagTracker {
         let measurement = Measurement {
             seen: Observation::default(),
             has_native_members: coordinator.has_members(&key),
-            held_since: BTreeMap::new(),
+            owners: self.owners(deps.ctx, coordinator, &key),
             record_bytes: self.tracked.get(&key).and_then(|tracked| tracked.record_bytes),
             positions: super::positions_of(deps.ctx, &key).to_vec(),
             key,
@@ -184,6 +183,18 @@ impl LagTracker {
         deps.ctx.rt.after(MEASUREMENT_TIMEOUT, GroupsTimer::Measurement(number));
         self.refresh_lag_watermarks(deps, number, measurement);
         Ok(())
+    }
+
+    fn owners(&self, ctx: &Context, coordinator: &Coordinator, key: &GroupKey) -> BTreeMap<RangeSeq, Owner> {
+        let members = coordinator.member_statuses(ctx.rt.now, key);
+        if members.is_empty() {
+            return self.tracked.get(key).map(|tracked| tracked.kafka_owners.clone()).unwrap_or_default();
+        }
+        let ranges = members.iter().enumerate().flat_map(|(index, member)| {
+            let blocked_for = None;
+            member.ranges.iter().map(move |range| (*range, Owner { index, blocked_for }))
+        });
+        ranges.collect()
     }
 
     /// Requests the remote high watermarks that predate this measurement, or starts reading if there are
@@ -325,6 +336,12 @@ impl LagTracker {
         measurement.settle_unread(ctx);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
         let Measurement { key, requester, .. } = measurement;
+        if requester == LagRequester::Survey
+            && ctx.meta.state_for(key.topic).has_kafka_commit(key.topic, &key.group)
+            && self.tracked.get(&key).is_some_and(|tracked| tracked.needs_owners())
+        {
+            query_kafka_group(ctx, key.clone(), KafkaQuery::Owners);
+        }
         match requester {
             LagRequester::Client { id, from_range, page_size } => {
                 lag.ranges.retain(|range| range.range >= from_range);
@@ -444,9 +461,9 @@ impl Measurement {
                 unread => unread,
             };
             unfinished.extend((is_queued || unread == Unread::Yes).then_some(seq));
-            let (end, lag, held_since) =
-                (row.backlog.full.end, row.backlog.estimate(), self.held_since.get(&seq).copied());
-            self.seen.ranges.insert(seq, RangeObservation { position, end, lag, unread, held_since });
+            let (end, lag, owner) =
+                (row.backlog.full.end, row.backlog.estimate(), self.owners.get(&seq).copied());
+            self.seen.ranges.insert(seq, RangeObservation { position, end, lag, unread, owner });
         }
     }
 

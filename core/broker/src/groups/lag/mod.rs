@@ -32,7 +32,7 @@ use super::members::positions_of;
 use super::{Deps, Groups};
 use crate::context::Context;
 use crate::read::Reader;
-use crate::runtime::tags::groups::LagRequester;
+use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
 use crate::write::Writer;
 
 pub use sweep::{GroupLags, LaggingGroup};
@@ -59,6 +59,13 @@ impl LagTracker {
     pub(crate) fn remove_topic(&mut self, topic: TopicId) {
         self.append_times.retain(|(range, _), _| range.topic != topic);
         self.tracked.retain(|key, _| key.topic != topic);
+    }
+
+    /// Notes which Kafka member reads which ranges.
+    pub(super) fn on_kafka_group(&mut self, key: &GroupKey, answer: &KafkaAnswer) {
+        if let Ok(group) = answer {
+            self.tracked.set_kafka_owners(key, group.as_ref().map_or(&[], |group| &group.members));
+        }
     }
 
     /// The commit rate of a locally coordinated group, in thousandths of a record per second.

@@ -49,8 +49,13 @@ pub(crate) enum GroupsCall {
 pub(crate) enum KafkaQuery {
     Describe(RequestId),
     Operation(RequestId),
-    Explain { requester: LagRequester, report: Box<LagReport> },
+    Explain {
+        requester: LagRequester,
+        report: Box<LagReport>,
+    },
     Expiry,
+    /// The lag sweep wants to know which ranges share a member.
+    Owners,
 }
 
 /// The result of a lag measurement.

@@ -15,6 +15,7 @@ mod member;
 mod port;
 mod producer;
 pub mod scenarios;
+mod scripted_member;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

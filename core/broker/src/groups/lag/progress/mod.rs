@@ -1,10 +1,11 @@
 //! Derives a consumer group's state from successive observations of its positions and of its ranges' ends.
 //!
-//! This is the only place that decides whether a group progresses. It looks at no cause: members, protocols and
-//! connections do not matter, so it treats native, unnamed and Kafka consumers alike.
+//! This is the only place that decides whether a group progresses. It needs no members or connections, and so treats
+//! native, unnamed and Kafka consumers alike.
 //!
 //! - A range is *stalled* once it has had unread records and no commit for the *tolerance*. That is the
 //!   configured time, or three times the longest recent pause that did end in a commit.
+//! - A range is only waiting for its turn while its consumer works through a backlog in another.
 //! - Commits are timed by when they were made, not by when they were seen. Otherwise the commit rate of a group
 //!   that commits rarely would swing between zero and a multiple of the truth.
 //! - A group is *falling behind* only if its lag grew in two successive windows, so one burst is not enough.
@@ -40,8 +41,17 @@ pub(super) struct RangeObservation {
     /// An estimate that needs no reads, and so is comparable between measurements.
     pub(super) lag: u64,
     pub(super) unread: Unread,
-    /// Since when the range's owner has held records without finishing one.
-    pub(super) held_since: Option<Instant>,
+    /// `None` if any consumer of the group may be the one that reads the range.
+    pub(super) owner: Option<Owner>,
+}
+
+/// The member that a range is assigned to.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Owner {
+    /// Tells the members of one observation apart.
+    pub(super) index: usize,
+    /// For how long it has finished no record, if it reports that it is blocked.
+    pub(super) blocked_for: Option<Duration>,
 }
 
 /// Whether a range has records that the group should be reading now.
@@ -93,6 +103,8 @@ pub(super) struct History {
 struct RangeHistory {
     position: Offset,
     end: Offset,
+    /// Since when it has had unread records and no commit. The second leaves out the wait for its turn.
+    unread_since: Option<Instant>,
     waiting_since: Option<Instant>,
 }
 
@@ -176,19 +188,52 @@ impl History {
         if seen.ranges.values().all(|range| range.unread == Unread::No) {
             self.committed_at = Some(now);
         }
+        let busy = self.busy_owners(seen, &before, commit_time);
         for (seq, range) in &seen.ranges {
             let old = before.get(seq);
-            let since = old.and_then(|old| if has_passed(seq, old) { None } else { old.waiting_since });
-            let was_waiting = old.is_some_and(|old| old.waiting_since.is_some());
-            let waiting_since = match range.unread {
-                Unread::Yes => since.or(Some(if was_waiting { commit_time } else { now })),
+            let unmoved = old.filter(|old| !has_passed(seq, old));
+            let since = unmoved.and_then(|old| old.unread_since);
+            let was_unread = old.is_some_and(|old| old.unread_since.is_some());
+            let unread_since = match range.unread {
+                Unread::Yes => since.or(Some(if was_unread { commit_time } else { now })),
                 Unread::IfAppended => since.or(old.filter(|old| range.end > old.end).map(|_| now)),
                 // An end that is unknown for a moment must not restart the clock.
                 Unread::No | Unread::Maybe => since.filter(|_| seen.appended.is_none()),
             };
-            let end = old.map_or(range.end, |old| old.end.max(range.end));
-            self.ranges.insert(*seq, RangeHistory { position: range.position, end, waiting_since });
+            let is_owner_busy = match range.owner {
+                Some(owner) => busy.contains(&Some(owner.index)) || busy.contains(&None),
+                None => !busy.is_empty(),
+            };
+            let waiting_since = unread_since.map(|since| match is_owner_busy {
+                true if now.since(since) < TOLERANCE_MAX => since.max(commit_time),
+                _ => unmoved.and_then(|old| old.waiting_since).unwrap_or(since),
+            });
+            let (position, end) = (range.position, old.map_or(range.end, |old| old.end.max(range.end)));
+            self.ranges.insert(*seq, RangeHistory { position, end, unread_since, waiting_since });
         }
+    }
+
+    /// The owners that have just committed in a range without reaching what it held well before.
+    fn busy_owners(
+        &self,
+        seen: &Observation,
+        before: &BTreeMap<RangeSeq, RangeHistory>,
+        commit_time: Instant,
+    ) -> BTreeSet<Option<usize>> {
+        let earlier = self.samples.iter().rfind(|it| commit_time.since(it.at) >= self.stall_after / 5);
+        let is_busy = |(seq, range): &(&RangeSeq, &RangeObservation)| {
+            before.get(seq).is_some_and(|old| range.position > old.position)
+                && earlier.and_then(|it| it.counts(**seq)).is_some_and(|then| range.position.0 < then.end)
+        };
+        seen.ranges.iter().filter(is_busy).map(|(_, range)| range.owner.map(|owner| owner.index)).collect()
+    }
+
+    /// Whether the verdict may come to depend on which ranges share a consumer.
+    pub(super) fn needs_owners(&self) -> bool {
+        let is_passed_over = |range: &RangeHistory| {
+            range.unread_since.zip(self.advanced_at).is_some_and(|(since, advanced)| since < advanced)
+        };
+        self.ranges.values().any(is_passed_over)
     }
 
     fn sample(&mut self, seen: &Observation) {
@@ -231,12 +276,15 @@ impl History {
             commit_rate: recent.map(|window| window.total().commit),
             ..Movement::default()
         };
+        let blocked_for = |seq: &RangeSeq| seen.ranges[seq].owner.and_then(|owner| owner.blocked_for);
         let waits = self.ranges.iter().filter_map(|(seq, range)| {
-            let since = range.waiting_since?;
-            Some((*seq, now.since(seen.ranges[seq].held_since.map_or(since, |held| held.min(since)))))
+            Some((*seq, now.since(range.waiting_since?).max(blocked_for(seq).unwrap_or_default())))
         });
-        let (stalled, waiting): (BTreeMap<RangeSeq, Duration>, BTreeMap<RangeSeq, Duration>) =
-            waits.partition(|(_, wait)| *wait >= tolerance);
+        // A member's own report needs no confirmation, unless the group is known to make long pauses.
+        let (stalled, waiting): (BTreeMap<RangeSeq, Duration>, BTreeMap<RangeSeq, Duration>) = waits
+            .partition(|(seq, wait)| {
+                *wait >= tolerance || blocked_for(seq).is_some() && tolerance == self.stall_after
+            });
         let is_advancing = self.advanced_at.is_some_and(|at| now.since(at) < tolerance);
         if !is_advancing && (!stalled.is_empty() || recent.is_some()) {
             movement.commit_rate = Some(0);

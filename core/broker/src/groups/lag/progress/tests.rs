@@ -7,7 +7,7 @@ use super::*;
 /// A range's end and committed offset at a second.
 type Curve<'a> = &'a dyn Fn(u64) -> (u64, u64);
 
-/// The group's state every `interval` seconds.
+/// The group's state every `interval` seconds. Each consumer has two ranges.
 fn states(curves: &[Curve<'_>], seconds: std::ops::Range<u64>, interval: usize) -> Vec<(u64, Movement)> {
     let mut history = History::new(Duration::from_secs(25));
     let committed = |second| curves.iter().map(|curve| curve(second).1).sum::<u64>();
@@ -15,8 +15,9 @@ fn states(curves: &[Curve<'_>], seconds: std::ops::Range<u64>, interval: usize) 
         let range = |(seq, curve): (u64, &Curve<'_>)| {
             let (end, position) = curve(second);
             let unread = if position < end { Unread::Yes } else { Unread::No };
+            let owner = Some(Owner { index: seq as usize / 2, blocked_for: None });
             let (lag, position, end) = (end - position, Offset(position), Offset(end));
-            (RangeSeq(seq), RangeObservation { position, end, lag, unread, held_since: None })
+            (RangeSeq(seq), RangeObservation { position, end, lag, unread, owner })
         };
         let last_commit = (1..=second).rfind(|at| committed(*at) != committed(at - 1));
         let seen = Observation {
@@ -77,13 +78,11 @@ fn one_range_decides_beside_busier_ones() {
 }
 
 #[test]
-fn backlog_is_drained_range_by_range() {
-    let in_turn = |turn: u64| {
-        move |t: u64| {
-            (100_000 + t, (t + 160 - 40 * turn) / 160 * 4000 + ((t + 160 - 40 * turn) % 160).min(40) * 100)
-        }
-    };
-    settles(&[&in_turn(0), &in_turn(1), &in_turn(2), &in_turn(3)], 200, &[Progressing]);
+fn range_waits_for_its_turn_only_behind_its_own_consumer() {
+    let first = |t: u64| (100_000 + t, t / 800 * 4000 + (t % 800).min(400) * 10);
+    let second = |t: u64| (100_000 + t, t / 800 * 4000 + (t % 800).saturating_sub(400) * 10);
+    settles(&[&first, &second], 30, &[Progressing]);
+    settles(&[&first, &second, &|_| (100, 10)], 45, &[Stalled]);
 }
 
 #[test]
