@@ -26,6 +26,7 @@ use crate::api::event::{ConnectionId, RequestId, requests_of};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::native::next_records::{Next, Search};
 use crate::native::positions;
 use crate::read::Caller;
@@ -132,7 +133,7 @@ impl Skips {
             slot: None,
             page: NextRecords::default(),
         };
-        job.plan(deps.ctx)?;
+        job.plan(&deps.ctx.meta)?;
         self.reading.insert(id, job);
         self.resume(deps, id);
         Ok(())
@@ -180,11 +181,11 @@ impl Skips {
 }
 
 impl Job {
-    fn plan(&mut self, ctx: &Context) -> Result<(), Reason> {
-        let (vnode, topic) = (ctx.meta.state_for(self.key.topic), self.key.topic);
+    fn plan(&mut self, meta: &Catalog) -> Result<(), Reason> {
+        let (vnode, topic) = (meta.state_for(self.key.topic), self.key.topic);
         let span_of = |seq| Some(vnode.range(RangeId { topic, seq })?.span);
         match &self.task {
-            Task::Skip { .. } if !stores_resets(&ctx.meta, topic) => return Err(Reason::UpgradePending),
+            Task::Skip { .. } if !stores_resets(meta, topic) => return Err(Reason::UpgradePending),
             Task::Skip { record, .. } => {
                 let is_removed = vnode.is_range_removed(RangeId { topic, seq: record.range });
                 let span = span_of(record.range).ok_or(if is_removed {
@@ -205,7 +206,7 @@ impl Job {
                 self.page.next_range = leaves.get(NextRecords::RANGES_MAX).map(|(id, _)| id.seq.0);
                 leaves.truncate(NextRecords::RANGES_MAX);
                 self.searches =
-                    leaves.into_iter().map(|(id, span)| Search::new(id, self.start_of(ctx, span))).collect();
+                    leaves.into_iter().map(|(id, span)| Search::new(id, self.start_of(meta, span))).collect();
                 self.allowed_bytes = LIST_FILTERED_BYTES_MAX;
             }
         }
@@ -213,8 +214,8 @@ impl Job {
     }
 
     /// Where a member starts to read the keys of `span`.
-    fn start_of(&self, ctx: &Context, span: KeySpan) -> Vec<SpanPosition> {
-        let (vnode, topic) = (ctx.meta.state_for(self.key.topic), self.key.topic);
+    fn start_of(&self, meta: &Catalog, span: KeySpan) -> Vec<SpanPosition> {
+        let (vnode, topic) = (meta.state_for(self.key.topic), self.key.topic);
         positions::leave_removed(
             vnode,
             topic,
@@ -233,7 +234,7 @@ impl Job {
                 continue;
             };
             let found = found.into_iter().find(|next| next.record.id == record);
-            if let Some(outcome) = self.judge(deps.ctx, record, found, failed).transpose() {
+            if let Some(outcome) = self.judge(&deps.ctx.meta, record, found, failed).transpose() {
                 return Poll::Ready(outcome);
             }
         }
@@ -243,7 +244,7 @@ impl Job {
     /// Takes the result of one of a skip's two searches. Returns `None` if the second is still to run.
     fn judge(
         &mut self,
-        ctx: &Context,
+        meta: &Catalog,
         record: RecordId,
         found: Option<Next>,
         failed: Option<Reason>,
@@ -257,12 +258,12 @@ impl Job {
             failed.filter(|reason| *reason != Reason::PositionBeyondEnd).unwrap_or(Reason::NoSuchRecord);
         let slot = *self.slot.insert(found.ok_or(absent)?.slot);
         // A child range has a higher number than its parents.
-        if self.start_of(ctx, slot).iter().any(|at| (at.range, at.next) > (record.range, record.offset)) {
+        if self.start_of(meta, slot).iter().any(|at| (at.range, at.next) > (record.range, record.offset)) {
             return Ok(Some(Outcome::Passed));
         }
-        let mut leaves = ctx.meta.state_for(record.topic).leaf_ranges_of(record.topic);
+        let mut leaves = meta.state_for(record.topic).leaf_ranges_of(record.topic);
         let (id, leaf) = leaves.find(|(_, range)| range.span.covers(slot)).ok_or(Reason::Unavailable)?;
-        self.searches.push_back(Search::new(id, self.start_of(ctx, leaf.span)));
+        self.searches.push_back(Search::new(id, self.start_of(meta, leaf.span)));
         Ok(None)
     }
 
