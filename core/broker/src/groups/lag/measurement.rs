@@ -333,7 +333,7 @@ impl LagTracker {
         let (past_end, ctx) = (position_past_end(deps, &measurement), &mut *deps.ctx);
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
         measurement.rows.sort_unstable_by_key(|row| row.backlog.range);
-        measurement.settle_unread(ctx);
+        measurement.settle_unread(&ctx.meta);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
         let Measurement { key, requester, .. } = measurement;
         if requester == LagRequester::Survey
@@ -444,8 +444,8 @@ impl Measurement {
     }
 
     /// Completes the observation with what the reads have found. Parents must precede their children.
-    fn settle_unread(&mut self, ctx: &Context) {
-        let (vnode, GroupKey { topic, group }) = (ctx.meta.state_for(self.key.topic), &self.key);
+    fn settle_unread(&mut self, meta: &Catalog) {
+        let (vnode, GroupKey { topic, group }) = (meta.state_for(self.key.topic), &self.key);
         let may_start_at_end =
             vnode.has_kafka_commit(*topic, group) || self.positions.is_empty() && !self.has_native_members;
         // The ranges whose children the group cannot have reached.
