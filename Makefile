@@ -39,6 +39,7 @@ make bench          Run a benchmark, built with the dist profile:
                       NAME=restart   recovery time after a kill: SEGMENTS=n
                       NAME=scale     many ranges, topics and connections: SCALE=divisor
                       NAME=ranges    many ranges against few: ROUNDS=n ONLY=name BASELINE=binary
+                      NAME=console   page loads with many topics and groups: SCALE=divisor ROUNDS=n BINARY=path
                       NAME=costs     the cost of idle topics, groups and connections: SCALE=divisor ONLY=name
 endef
 

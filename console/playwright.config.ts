@@ -24,5 +24,6 @@ export default defineConfig({
   projects: [
     { name: "full", testMatch: "*.spec.ts" },
     { name: "screenshots", testMatch: "screenshots.ts" },
+    { name: "benchmark", testMatch: "benchmark.ts", timeout: 0 },
   ],
 });

@@ -43,7 +43,7 @@ test("the overview still explains a cluster that has lost its quorum", async ({ 
   await cluster.kill(2);
   await cluster.kill(3);
   await page.goto("/");
-  await expect(page.getByText(/^n\d@127.0.0.1 is down$/)).toHaveCount(2);
+  await expect(page.getByText("n2@127.0.0.1 and n3@127.0.0.1 are down")).toBeVisible();
   await expect(page.getByText(/Raft groups? without a leader/)).toBeVisible();
   await expect(page.getByRole("heading", { name: /cluster is unavailable/ })).toBeVisible();
 });

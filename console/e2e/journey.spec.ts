@@ -39,9 +39,6 @@ test("an operator's day on three nodes", { tag: "@short" }, async ({ page, clust
   await test.step("reset a group", async () => {
     const lag = async () => (await cluster.api("GET", "/topics/payments/groups/fraud-detection")).lag;
     await follow("Consumer groups");
-    // On a starved machine, a page of groups ends after its first row.
-    await page.getByLabel("Filter by topic prefix").fill("payments");
-    await page.waitForURL(/prefix=payments/);
     await follow("fraud-detection");
     await button(page, "Reset position").click();
     await expect(dialog).toContainText(/the lag goes from 0 to [1-9]/);

@@ -27,7 +27,7 @@ test("a fixed topic is created, grown and configured", async ({ page, cluster })
   await confirm(page, "Save");
   await expect(page.getByRole("region", { name: "Topic settings" })).toContainText("retention.ms86400000");
 
-  await page.goto("/topics?prefix=kafka.fixed");
+  await page.goto("/topics?search=kafka.fixed");
   await expect(page.getByRole("cell", { name: "Fixed", exact: true })).toBeVisible();
   await cluster.api("DELETE", "/topics/kafka.fixed");
 });

@@ -7,7 +7,7 @@ import { expect, setTheme, test } from "./support/test";
 import { open, VIEWS } from "./support/views";
 
 /** How long the pages that draw rates stay open first. */
-const SAMPLING_MS: Record<string, number> = { "topic-keyspace": 7_000, group: 12_000, overview: 10_000 };
+const SAMPLING_MS: Record<string, number> = { "topic-keyspace": 7_000, overview: 10_000 };
 
 let producing = true;
 let producer: Promise<void>;

@@ -7,7 +7,7 @@ test("the keyboard reaches sections, filters and topics", async ({ page }) => {
   await page.keyboard.type("gt");
   await expect(page.getByRole("link", { name: "payments" })).toBeVisible();
   await page.keyboard.type("/go");
-  await expect(page).toHaveURL("/topics?prefix=go");
+  await expect(page).toHaveURL("/topics?search=go");
   await page.keyboard.press("Control+k");
   await expect(page.getByRole("textbox", { name: "Go to" })).toBeFocused();
   await page.keyboard.type("inv");

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::harness::{self, skip_reason};
-use crate::shell::{Result, command, output, run, variable};
+use crate::shell::{Result, cargo, command, output, run, variable};
 use crate::target_dir;
 
 const BUNDLE: &str = "console/dist/index.html";
@@ -64,16 +64,36 @@ pub(crate) fn in_browser(script: &str) -> Result {
     npm_run(script)
 }
 
+/// Times the console's pages against `BINARY`, or else against a `dist` build.
+pub(crate) fn benchmark() -> Result {
+    build()?;
+    let binary = match variable("BINARY") {
+        Some(binary) => binary,
+        None => {
+            run(&mut cargo("build --profile dist --locked -p malachi-cli"))?;
+            format!("{}/dist/malachi", target_dir()?)
+        }
+    };
+    // `BINARY` may embed an older bundle, or none.
+    let binary = std::path::absolute(binary)?;
+    run(script("benchmark")?.env("MALACHI_BIN", binary).env("MALACHI_CONSOLE_DIR", "dist"))
+}
+
 fn has_node() -> Result<bool> {
     Ok(command("sh", "-ec").arg(crate::capabilities::NODE).output()?.status.success())
 }
 
-/// Runs a script of `package.json`, after installing the locked packages if necessary.
-fn npm_run(script: &str) -> Result {
+/// Runs a script of `package.json` against the debug build.
+fn npm_run(name: &str) -> Result {
+    run(script(name)?.env("MALACHI_BIN", format!("{}/debug/malachi", target_dir()?)))
+}
+
+/// The command for a script of `package.json`. Installs the locked packages if necessary.
+fn script(name: &str) -> Result<Command> {
     if !is_up_to_date("console/node_modules/.package-lock.json", "console/package-lock.json")? {
         run(&mut npm("ci --include=dev"))?;
     }
-    run(npm("run --silent").arg(script).env("MALACHI_BIN", format!("{}/debug/malachi", target_dir()?)))
+    Ok(npm(&format!("run --silent {name}")))
 }
 
 fn npm(arguments: &str) -> Command {

@@ -59,6 +59,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["audit"] => audit(),
         ["fuzz-http"] => fuzz_http(),
         ["kafka-schema", jar] => run(command("python3", "xtask/kafka_schema.py").arg(jar)),
+        ["bench", "console"] => console::benchmark(),
         ["bench", name, arguments @ ..] => bench(name, arguments),
         _ => Err("unknown task; see `make help`".into()),
     }

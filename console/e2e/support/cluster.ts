@@ -24,6 +24,9 @@ export class Cluster {
   private ports: number[] = [];
   private token?: string;
 
+  /** `overrides` are settings of every node. */
+  constructor(private readonly overrides: NodeJS.ProcessEnv = {}) {}
+
   async start() {
     process.once("exit", () => this.children.forEach((child) => child.kill("SIGKILL")));
     this.ports = await freePorts(NODES.length * LISTENERS.length);
@@ -144,6 +147,7 @@ export class Cluster {
       // Unset, the tests run against the bundle that is embedded in the binary.
       MALACHI_CONSOLE_DIR: process.env.MALACHI_CONSOLE_DIR && resolve(process.env.MALACHI_CONSOLE_DIR),
       MALACHI_DASHBOARD_AUTH_RATE_LIMIT: "1000",
+      ...this.overrides,
     };
   }
 }

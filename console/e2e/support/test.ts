@@ -13,7 +13,7 @@ export { expect };
 export const test = base.extend<object, { cluster: Cluster }>({
   cluster: [
     async ({}, use) => {
-      const cluster = new Cluster();
+      const cluster = new Cluster({ MALACHI_LAG_INTERVAL_MS: "2000", MALACHI_LAG_STALL_MS: "5000" });
       try {
         await cluster.start();
         await seed(cluster);

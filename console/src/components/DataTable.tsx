@@ -10,13 +10,15 @@ import {
 import { ArrowDown, ArrowUp } from "lucide-react";
 import { useState, type ReactNode } from "react";
 import { formatCount, humanize } from "@/lib/format";
-import type { Paging } from "@/lib/url";
+import type { Paging, Sorting } from "@/lib/url";
 import classes from "./components.module.css";
 
 declare module "@tanstack/react-table" {
   interface ColumnMeta<TData extends RowData, TValue> {
     /** Aligns the column to the right. */
     numeric?: boolean;
+    /** The API's `sort` for this column, in a list that the broker sorts. */
+    sort?: string;
   }
 }
 
@@ -29,9 +31,11 @@ interface Props<Row> {
   rowId?: (row: Row) => string;
   /** Sorts and pages `rows` in the browser. For a list that the broker pages, add a `Pager` instead. */
   pageSize?: number;
+  /** Leaves sorting to the broker, by the columns that have a `meta.sort`. */
+  sorting?: Sorting;
 }
 
-export function DataTable<Row>({ label, columns, rows, rowId, pageSize }: Props<Row>) {
+export function DataTable<Row>({ label, columns, rows, rowId, pageSize, sorting }: Props<Row>) {
   const table = useReactTable({
     columns,
     data: rows,
@@ -59,7 +63,7 @@ export function DataTable<Row>({ label, columns, rows, rowId, pageSize }: Props<
           <Table.Thead>
             <Table.Tr>
               {table.getFlatHeaders().map((header) => (
-                <Heading key={header.id} header={header} />
+                <Heading key={header.id} header={header} sorting={sorting} />
               ))}
             </Table.Tr>
           </Table.Thead>
@@ -103,17 +107,21 @@ function render<Context>(template: string | ((context: Context) => ReactNode) | 
   return typeof template === "function" ? template(context) : template;
 }
 
-function Heading<Row>({ header }: { header: Header<Row, unknown> }) {
+function Heading<Row>({ header, sorting }: { header: Header<Row, unknown>; sorting?: Sorting }) {
   const { column } = header;
   const title = render(column.columnDef.header, header.getContext());
-  const sorted = column.getIsSorted();
+  const sort = column.columnDef.meta?.sort;
+  const [sorted, toggle] =
+    sorting && sort
+      ? [sorting.sort === sort && sorting.order, () => sorting.toggle(sort)]
+      : [column.getIsSorted(), column.getCanSort() && column.getToggleSortingHandler()];
   return (
     <Table.Th
       data-numeric={column.columnDef.meta?.numeric}
       aria-sort={sorted ? `${sorted}ending` : undefined}
     >
-      {column.getCanSort() ? (
-        <UnstyledButton fz="inherit" onClick={column.getToggleSortingHandler()}>
+      {toggle ? (
+        <UnstyledButton fz="inherit" onClick={toggle}>
           {title} {sorted === "asc" && <ArrowUp size={11} />}
           {sorted === "desc" && <ArrowDown size={11} />}
         </UnstyledButton>
@@ -137,6 +145,11 @@ export function Pager({ paging, next }: { paging: Paging; next: string | null | 
       </Button>
     </Group>
   );
+}
+
+/** Makes a column sort the broker's whole list. */
+export function sortedBy<Row>(sort: string, column: ColumnDef<Row>): ColumnDef<Row> {
+  return { ...column, meta: { ...column.meta, sort } };
 }
 
 /** A right-aligned column that sorts by its number. */

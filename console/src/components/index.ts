@@ -1,7 +1,8 @@
 export { ActionButton } from "./ActionButton";
 export { Confirm } from "./Confirm";
-export { DataTable, numberColumn, Pager } from "./DataTable";
+export { DataTable, numberColumn, Pager, sortedBy } from "./DataTable";
 export { Facts, Stat, Stats, Status, type Tone } from "./figures";
+export { Incomplete, listNames } from "./listing";
 export { Empty, ErrorNotice, Message, Notice } from "./notices";
 export { Link, Page, TabLinks } from "./Page";
 export { Loaded, Panel } from "./Panel";

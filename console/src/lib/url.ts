@@ -53,6 +53,25 @@ export function usePaging(limit = 25, name = "after"): Paging {
   };
 }
 
+export interface Sorting<Sort extends string = string> {
+  sort: Sort;
+  order: "asc" | "desc";
+  /** Sorts by another column, or reverses the order of the current one. */
+  toggle: (sort: string) => void;
+}
+
+/** The order of a list that the broker sorts. A column starts with what is first or worst. */
+export function useSorting<Sort extends string>(sorts: readonly Sort[]): Sorting<Sort | "name"> {
+  const [value, setValue] = useUrlState("sort", "name");
+  const sort = sorts.find((sort) => [sort, `-${sort}`].includes(value)) ?? "name";
+  const reversed = value === `-${sort}`;
+  return {
+    sort,
+    order: ["name", "headroom"].includes(sort) === reversed ? "desc" : "asc",
+    toggle: (next) => setValue(next === sort && !reversed ? `-${next}` : next),
+  };
+}
+
 /** A name is never the last segment: the broker takes a last segment with a dot for a file. */
 export function topicPath(topic: string, tab = ""): string {
   return `/topics/${encodeURIComponent(topic)}/${tab}`;

@@ -2,28 +2,33 @@ import { Kbd } from "@mantine/core";
 import { useDebouncedValue } from "@mantine/hooks";
 import { Spotlight, type SpotlightActionData } from "@mantine/spotlight";
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
-import { KeyRound, Layers, Search, Server, type LucideIcon } from "lucide-react";
+import { KeyRound, Layers, Search, Server, Users, type LucideIcon } from "lucide-react";
 import { useState } from "react";
 import { useNavigate } from "react-router";
 import { api, unwrap } from "@/api/client";
-import { nodePath, topicPath } from "@/lib/url";
+import { groupPath, nodePath, topicPath } from "@/lib/url";
 import { ACCESS_TABS } from "@/pages/access/routes";
 import { useCluster } from "@/pages/cluster/queries";
 import { CLUSTER_TABS } from "@/pages/cluster/routes";
 import { SECTIONS } from "./navigation";
 
-/** The command palette: jumps to a page, a topic or a node. */
+/** The command palette: jumps to a page, a topic, a consumer group or a node. */
 export function Palette() {
   const navigate = useNavigate();
   const [text, setText] = useState("");
-  const [prefix] = useDebouncedValue(text.trim(), 100);
+  const [search] = useDebouncedValue(text.trim(), 100);
   const nodes = useCluster().data?.nodes ?? [];
+  const params = { query: { search, limit: 6, partial: true } };
+  const options = { enabled: search !== "", placeholderData: keepPreviousData };
   const topics = useQuery({
-    queryKey: ["palette", prefix],
-    queryFn: ({ signal }) =>
-      unwrap(api.GET("/api/v1/topics", { params: { query: { prefix, limit: 8 } }, signal })),
-    enabled: prefix !== "",
-    placeholderData: keepPreviousData,
+    queryKey: ["palette", "topics", search],
+    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/topics", { params, signal })),
+    ...options,
+  });
+  const groups = useQuery({
+    queryKey: ["palette", "groups", search],
+    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/groups", { params, signal })),
+    ...options,
   });
 
   const link = (label: string, to: string, Icon: LucideIcon): SpotlightActionData => ({
@@ -46,12 +51,20 @@ export function Palette() {
       group: "Topics",
       actions: topics.data?.items.map(({ topic }) => link(topic, topicPath(topic), Layers)) ?? [],
     },
+    {
+      group: "Consumer groups",
+      actions:
+        groups.data?.items.map(({ topic, group, id }) => ({
+          ...link(group, groupPath(topic, id), Users),
+          description: topic,
+        })) ?? [],
+    },
     { group: "Nodes", actions: nodes.map(({ id, name }) => link(name, nodePath(id), Server)) },
   ];
   return (
     <Spotlight
       actions={actions}
-      limit={12}
+      limit={14}
       query={text}
       onQueryChange={setText}
       tagsToIgnore={[]}
@@ -59,12 +72,10 @@ export function Palette() {
       title="Go to"
       styles={{ header: { display: "none" } }}
       overlayProps={{ backgroundOpacity: 0.45 }}
-      nothingFound={
-        topics.isFetching ? "Searching…" : "Nothing found. Topics match by the start of their name."
-      }
+      nothingFound={topics.isFetching || groups.isFetching ? "Searching…" : "Nothing found."}
       searchProps={{
         "aria-label": "Go to",
-        placeholder: "Go to a topic, node or page",
+        placeholder: "Go to a topic, group, node or page",
         leftSection: <Search size={18} />,
         onKeyDown({ key, currentTarget }) {
           // Spotlight selects nothing among results that arrive after the last keystroke.

@@ -114,16 +114,18 @@ function Account() {
             Role: {roleOf(session)}
           </Text>
         </Box>
-        <Tooltip label="Change your password">
-          <ActionIcon
-            variant="subtle"
-            color="gray"
-            aria-label="Change your password"
-            onClick={passwordDialog.open}
-          >
-            <KeyRound size={16} />
-          </ActionIcon>
-        </Tooltip>
+        {session.has_password && (
+          <Tooltip label="Change your password">
+            <ActionIcon
+              variant="subtle"
+              color="gray"
+              aria-label="Change your password"
+              onClick={passwordDialog.open}
+            >
+              <KeyRound size={16} />
+            </ActionIcon>
+          </Tooltip>
+        )}
         <Tooltip label="Log out">
           <ActionIcon variant="subtle" color="gray" aria-label="Log out" onClick={() => logout.mutate()}>
             <LogOut size={16} />

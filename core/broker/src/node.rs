@@ -87,6 +87,7 @@ macro_rules! deps {
             groups: &mut $node.groups,
             control: &mut $node.control,
             maintenance: &$node.maintenance,
+            kafka_groups: &$node.kafka_groups,
         }
     };
     ($node:ident, $module:ident) => {

@@ -155,6 +155,7 @@ async fn serve(config: Arc<Config>, options: &Options) -> Result<(), FatalError>
         config: config.clone(),
         tls: http_tls,
         budgets: budgets.clone(),
+        reports: Arc::default(),
         draining,
     };
     let cluster_id = shared.cluster_id.clone();

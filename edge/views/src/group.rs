@@ -264,6 +264,12 @@ impl GroupSummary {
             progress: Progress::new(progress, lag),
         }
     }
+
+    /// A row with only what the coordinator has last measured.
+    pub fn measured(topic: &str, group: &[u8], progress: Option<&GroupProgress>) -> Self {
+        let (lag, lag_exact) = (progress.map(|it| it.lag), progress.is_some_and(|it| it.lag_exact));
+        Self { lag, lag_exact, ..Self::new(topic, group, None, None, progress) }
+    }
 }
 
 /// The result of resetting a group's position, or its preview. Both lags are upper bounds, in records.

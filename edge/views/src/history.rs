@@ -1,17 +1,38 @@
-//! One node's recent throughput, latency and disk use.
+//! Recent throughput, latency, disk use and consumer lag.
 
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// The last 30 minutes of the node that answers. The history is kept in memory and starts over at a restart.
+use crate::Missing;
+
+/// The last 30 minutes. Each node keeps its own history in memory, and starts over at a restart.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 pub struct MetricsHistory {
-    /// The node's name.
+    /// The name of the node that answers.
     pub node: String,
-    /// The usual time between two points. Points are missing while the node is unresponsive.
+    /// The usual time between two points. Points are missing while no node takes samples.
     pub interval_ms: u64,
     /// Oldest first.
     pub points: Vec<MetricsPoint>,
+    pub missing: Missing,
+}
+
+/// A consumer group's lag, as its coordinators have measured it. They keep the history in memory.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct LagHistory {
+    /// Oldest first.
+    pub points: Vec<LagPoint>,
+    pub missing: Missing,
+}
+
+/// The fields mean the same as in `Group`.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct LagPoint {
+    /// Unix time in milliseconds.
+    pub time_ms: u64,
+    pub lag: u64,
+    #[schema(required)]
+    pub oldest_age_ms: Option<u64>,
 }
 
 /// Averages and percentiles since the previous point. Latencies are estimated from histogram buckets, and are

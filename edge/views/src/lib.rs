@@ -55,7 +55,7 @@ pub mod topic;
 pub mod upgrade;
 pub mod user_transfer;
 
-pub use page::Page;
+pub use page::{Missing, Page, SortedPage};
 pub use source::Source;
 
 /// A name as a field of a wire request.

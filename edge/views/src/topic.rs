@@ -100,9 +100,43 @@ wire_enum! {
 pub struct ListedTopic {
     #[serde(flatten)]
     pub topic: Topic,
-    /// Takes a query for each topic. Null if that failed, or if the list ran out of time for it.
+    /// Null if it was not reported.
     #[schema(required)]
     pub kind: Option<TopicKind>,
+}
+
+/// A row of the HTTP API's topic list. The nullable fields are null only during an upgrade from release 0.2.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct MeasuredTopic {
+    #[serde(flatten)]
+    pub listed: ListedTopic,
+    /// Records appended per second, over the last 10 to 20 s.
+    #[schema(required)]
+    pub records_per_s: Option<f64>,
+    /// Their stored bytes, before replication.
+    #[schema(required)]
+    pub bytes_per_s: Option<f64>,
+    #[schema(required)]
+    pub retention: Option<Retention>,
+}
+
+impl From<ListedTopic> for MeasuredTopic {
+    fn from(listed: ListedTopic) -> Self {
+        Self { listed, records_per_s: None, bytes_per_s: None, retention: None }
+    }
+}
+
+/// The limits in effect on a topic, from its policy, its own settings or the defaults. Null is no limit.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Retention {
+    #[schema(required)]
+    pub max_age_ms: Option<u64>,
+    /// Of the whole topic.
+    #[schema(required)]
+    pub max_bytes: Option<u64>,
+    /// Of each range.
+    #[schema(required)]
+    pub max_range_bytes: Option<u64>,
 }
 
 /// How a topic is partitioned, and what is set on it.

@@ -5,13 +5,35 @@ import { Users } from "lucide-react";
 import { useState } from "react";
 import { useParams } from "react-router";
 import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
-import { ActionButton, DataTable, Empty, Link, numberColumn, Pager, Panel, SearchInput } from "@/components";
-import { formatRate } from "@/lib/format";
-import { groupPath, topicPath, usePaging, useUrlState } from "@/lib/url";
+import {
+  ActionButton,
+  DataTable,
+  Empty,
+  Incomplete,
+  Link,
+  numberColumn,
+  Pager,
+  Panel,
+  SearchInput,
+  sortedBy,
+  Status,
+  type Tone,
+} from "@/components";
+import { formatRate, humanize } from "@/lib/format";
+import { groupPath, topicPath, usePaging, useSorting, useUrlState, type Sorting } from "@/lib/url";
 import { CreateGroup } from "./dialogs";
 import { lagColumns } from "./lag";
 
 type Row = Schema<"GroupSummary">;
+
+const TONES: Record<Row["state"], Tone> = {
+  caught_up: "good",
+  progressing: "good",
+  falling_behind: "warn",
+  stalled: "bad",
+  lost_records: "bad",
+  unknown: "neutral",
+};
 
 const columns: ColumnDef<Row>[] = [
   {
@@ -19,6 +41,7 @@ const columns: ColumnDef<Row>[] = [
     cell: ({ row: { original } }) => (
       <Link to={groupPath(original.topic, original.id)}>{original.group}</Link>
     ),
+    meta: { sort: "name" },
   },
   {
     header: "Topic",
@@ -28,10 +51,22 @@ const columns: ColumnDef<Row>[] = [
       </Link>
     ),
   },
+  {
+    header: "State",
+    cell: ({ row: { original } }) => <Status tone={TONES[original.state]}>{humanize(original.state)}</Status>,
+    meta: { sort: "state" },
+  },
   numberColumn("Members", (group) => group.members),
-  numberColumn("Commit rate", (group) => group.committed_records_per_s, formatRate),
+  sortedBy(
+    "rate",
+    numberColumn("Commit rate", (group) => group.committed_records_per_s, formatRate),
+  ),
   ...lagColumns<Row>(),
 ];
+
+export function GroupTable(props: { label: string; rows: Row[]; sorting?: Sorting }) {
+  return <DataTable {...props} columns={columns} rowId={(row) => `${row.topic}/${row.id}`} />;
+}
 
 function CreateButton({ topic }: { topic: string }) {
   const [open, setOpen] = useState(false);
@@ -48,49 +83,49 @@ function CreateButton({ topic }: { topic: string }) {
 /** The groups of the route's topic, or of the whole cluster if it has none. */
 export function GroupList() {
   const { topic } = useParams();
-  const [prefix, setPrefix] = useUrlState("prefix");
+  const [search, setSearch] = useUrlState("search");
   const paging = usePaging();
-  const query = { after: paging.after, limit: paging.limit };
+  const sorting = useSorting(["state", "rate", "lag", "time_lag", "headroom"]);
+  const { sort, order } = sorting;
+  const query = { search, sort, order, partial: true, after: paging.after, limit: paging.limit };
   const groups = useQuery({
-    queryKey: ["groups", topic, prefix, query],
+    queryKey: ["groups", topic, query],
     queryFn: ({ signal }) =>
       topic
         ? unwrap(api.GET("/api/v1/topics/{topic}/groups", { params: { path: { topic }, query }, signal }))
-        : unwrap(api.GET("/api/v1/groups", { params: { query: { ...query, prefix } }, signal })),
+        : unwrap(api.GET("/api/v1/groups", { params: { query }, signal })),
     placeholderData: keepPreviousData,
-    // Each row makes the broker read a record.
-    refetchInterval: 2 * POLL_MS,
+    refetchInterval: POLL_MS,
   });
   return (
     <Panel
       flush
       query={groups}
       actions={
-        topic ? (
-          <CreateButton topic={topic} />
-        ) : (
-          <SearchInput label="Filter by topic prefix" value={prefix} onChange={setPrefix} />
-        )
+        <>
+          <SearchInput
+            label={topic ? "Search groups" : "Search groups and topics"}
+            value={search}
+            onChange={setSearch}
+          />
+          {topic && <CreateButton topic={topic} />}
+        </>
       }
-      empty={({ items, next }) =>
+      empty={({ items, missing }) =>
         !items.length &&
-        !next &&
+        !missing.vnodes.length &&
         !paging.after && (
-          <Empty icon={Users} title={prefix ? "No groups on those topics" : "No consumer groups yet"}>
-            A group appears with its first commit. Try{" "}
+          <Empty icon={Users} title={search ? "No group matches that" : "No consumer groups yet"}>
+            A group appears with its first member or commit. Try{" "}
             <Code>malachi consume {topic ?? "orders"} --group billing</Code>
           </Empty>
         )
       }
     >
-      {({ items, next }) => (
+      {({ items, next, missing }) => (
         <>
-          <DataTable
-            label="Consumer groups"
-            columns={columns}
-            rows={items}
-            rowId={(row) => `${row.topic}/${row.id}`}
-          />
+          <Incomplete missing={missing} effect="the state of some groups may be unknown" />
+          <GroupTable label="Consumer groups" rows={items} sorting={sorting} />
           <Pager paging={paging} next={next} />
         </>
       )}

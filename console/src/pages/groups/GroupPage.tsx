@@ -1,4 +1,4 @@
-import { SimpleGrid, Text } from "@mantine/core";
+import { Text } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { Users } from "lucide-react";
@@ -16,35 +16,25 @@ import {
   Stat,
   Stats,
   Status,
-  TimeChart,
   Verdict,
 } from "@/components";
 import { formatDuration, formatRate, plural } from "@/lib/format";
 import { topicPath, useUrlState } from "@/lib/url";
 import { DeleteGroup, ResetGroup, type GroupPath } from "./dialogs";
+import { LagCharts } from "./LagCharts";
 import { formatLag, headroom, lagColumns, timeLag } from "./lag";
 import { NextRecords } from "./NextRecords";
 
-type Group = Schema<"Group"> & { history: { at: number; records: number; ms: number | null }[] };
+type Group = Schema<"Group">;
 
-const HISTORY_MS = 3_600_000;
 const RANGES_LISTED_MAX = 20;
 
-/** The broker keeps no history of lag, so each poll adds a sample to the cached answer. */
 function useGroup(path: GroupPath) {
   return useQuery({
     queryKey: ["group", path],
-    async queryFn({ client, queryKey, signal }): Promise<Group> {
-      const group = await unwrap(
-        api.GET("/api/v1/topics/{topic}/groups/{group}", { params: { path }, signal }),
-      );
-      const now = Date.now();
-      const earlier = client.getQueryData<Group>(queryKey)?.history ?? [];
-      const kept = earlier.filter(({ at }) => at > now - HISTORY_MS && at < now);
-      return { ...group, history: [...kept, { at: now, records: group.lag, ms: timeLag(group) }] };
-    },
+    queryFn: ({ signal }) =>
+      unwrap(api.GET("/api/v1/topics/{topic}/groups/{group}", { params: { path }, signal })),
     refetchInterval: POLL_MS,
-    gcTime: HISTORY_MS,
   });
 }
 
@@ -126,8 +116,6 @@ export function GroupPage() {
     refetchInterval: POLL_MS,
   });
   const group = query.data;
-  const history = group?.history ?? [];
-  const times = history.map(({ at }) => at);
   const button = {
     needs: "operator",
     variant: "default",
@@ -177,25 +165,7 @@ export function GroupPage() {
         {(data) => <Verdict explanation={data} />}
       </Panel>
       <NextRecords path={path} disabledReason={button.disabledReason} />
-      {group && (
-        <SimpleGrid cols={{ base: 1, md: 2 }}>
-          <Panel title="Records behind" description="Sampled while this page is open">
-            <TimeChart
-              label="Lag in records"
-              times={times}
-              series={[{ label: "Lag", values: history.map(({ records }) => records) }]}
-            />
-          </Panel>
-          <Panel title="Time behind" description="Sampled while this page is open">
-            <TimeChart
-              label="Lag in time"
-              times={times}
-              series={[{ label: "Lag", values: history.map(({ ms }) => ms) }]}
-              format={formatDuration}
-            />
-          </Panel>
-        </SimpleGrid>
-      )}
+      {group && <LagCharts path={path} />}
       <Panel
         title="Members"
         flush

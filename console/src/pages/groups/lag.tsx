@@ -1,6 +1,6 @@
 import type { ColumnDef } from "@tanstack/react-table";
 import type { Schema } from "@/api/client";
-import { numberColumn, Status, type Tone } from "@/components";
+import { numberColumn, sortedBy, Status, type Tone } from "@/components";
 import { formatCount, formatDuration } from "@/lib/format";
 
 type Lag = Pick<Schema<"GroupSummary">, "lag" | "lag_exact" | "oldest_age_ms" | "retention_headroom_ms">;
@@ -10,7 +10,8 @@ const HOUR_MS = 3_600_000;
 export const formatLag = ({ lag, lag_exact }: Lag) => `${lag && !lag_exact ? "≤ " : ""}${formatCount(lag)}`;
 
 /** The age of the oldest uncommitted record in milliseconds, or null if it is unknown. */
-export const timeLag = ({ lag, oldest_age_ms }: Lag) => (lag === 0 ? 0 : oldest_age_ms);
+export const timeLag = ({ lag, oldest_age_ms }: Pick<Lag, "lag" | "oldest_age_ms">) =>
+  lag === 0 ? 0 : oldest_age_ms;
 
 export function headroom({ lag, retention_headroom_ms: ms }: Lag): { value: string; tone?: Tone } {
   if (ms === null) return { value: lag === null ? "Unknown" : "None expected" };
@@ -22,10 +23,19 @@ export function headroom({ lag, retention_headroom_ms: ms }: Lag): { value: stri
 
 export function lagColumns<Row extends Lag>(): ColumnDef<Row>[] {
   return [
-    { ...numberColumn<Row>("Lag in records", (row) => row.lag), cell: ({ row }) => formatLag(row.original) },
-    numberColumn<Row>("Lag in time", timeLag, formatDuration),
     {
-      ...numberColumn<Row>("Time until data loss", (row) => row.retention_headroom_ms ?? Infinity),
+      ...sortedBy(
+        "lag",
+        numberColumn<Row>("Lag in records", (row) => row.lag),
+      ),
+      cell: ({ row }) => formatLag(row.original),
+    },
+    sortedBy("time_lag", numberColumn<Row>("Lag in time", timeLag, formatDuration)),
+    {
+      ...sortedBy(
+        "headroom",
+        numberColumn<Row>("Time until data loss", (row) => row.retention_headroom_ms ?? Infinity),
+      ),
       cell({ row }) {
         const { value, tone } = headroom(row.original);
         return tone ? <Status tone={tone}>{value}</Status> : value;

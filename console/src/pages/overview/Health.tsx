@@ -64,7 +64,7 @@ function Assessment({ cluster, stale }: { cluster: Schema<"Cluster">; stale: boo
           </Group>
         )}
       </Group>
-      {problems.slice(0, SHOWN_MAX).map(({ tone, title, detail, next, to }, index) => (
+      {problems.slice(0, SHOWN_MAX).map(({ tone, title, detail, next, to, effects }, index) => (
         <Notice
           key={index}
           tone={tone}
@@ -75,7 +75,12 @@ function Assessment({ cluster, stale }: { cluster: Schema<"Cluster">; stale: boo
             </Link>
           }
         >
-          {detail && detail !== problems[index - 1]?.detail && <Message>{detail}</Message>}
+          {detail && <Message>{detail}</Message>}
+          {!!effects?.length && (
+            <div>
+              <b>Effects:</b> {effects.join(" · ")}
+            </div>
+          )}
           <div>
             <b>Next:</b> <Message>{next}</Message>
           </div>

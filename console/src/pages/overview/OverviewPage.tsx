@@ -1,10 +1,11 @@
 import { Group, SegmentedControl, SimpleGrid, Text, Title } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
-import { Page, Panel, Stat, Stats, TimeChart } from "@/components";
+import { listNames, Page, Panel, Stat, Stats, TimeChart } from "@/components";
 import { formatByteRate, formatBytes, formatDuration, formatRate } from "@/lib/format";
 import { useUrlState } from "@/lib/url";
 import { Health } from "./Health";
+import { TroubledGroups } from "./TroubledGroups";
 
 type Point = Schema<"MetricsPoint">;
 type History = Schema<"MetricsHistory">;
@@ -31,7 +32,7 @@ const CHARTS: { title: string; format: (value: number) => string; series: Record
   {
     title: "Disk writes",
     format: formatByteRate,
-    series: { "All replicas on this node": "bytes_flushed_per_second" },
+    series: { "All replicas": "bytes_flushed_per_second" },
   },
   {
     title: "Disk space",
@@ -46,17 +47,20 @@ export function OverviewPage() {
   const minutes = WINDOWS_MINUTES.includes(wanted) ? wanted : "5";
   const history = useHistory();
   const points = latest(history.data?.points ?? [], Number(minutes) * 60_000);
+  const absent = history.data?.missing.nodes ?? [];
   const now = history.isError ? undefined : points.at(-1);
   return (
     <Page title="Overview">
       <Health />
+      <TroubledGroups />
       <Group justify="space-between">
         <div>
           <Title order={2} fz={17}>
-            Activity on {history.data?.node ?? "this node"}
+            Cluster activity
           </Title>
           <Text fz={13} c="dimmed">
-            Each node charts its own clients and its own disk.
+            Summed over the nodes; latencies are those of the slowest.
+            {absent.length > 0 && <b> Without {listNames(absent)}, which did not answer.</b>}
           </Text>
         </div>
         <SegmentedControl
@@ -109,17 +113,17 @@ export function OverviewPage() {
   );
 }
 
-/** Loads the node's history once, and after that only the new points. */
+/** Loads the history once, and after that only the new points. Those of a node that has since failed remain. */
 function useHistory() {
   return useQuery({
     queryKey: ["metrics history"],
     refetchInterval: POLL_MS,
     async queryFn({ client, queryKey, signal }): Promise<History> {
       const known = client.getQueryData<History>(queryKey);
-      const query = { since_ms: known?.points.at(-1)?.time_ms };
+      const query = { scope: "cluster", since_ms: known?.points.at(-1)?.time_ms } as const;
       const fresh = await unwrap(api.GET("/api/v1/metrics/history", { params: { query }, signal }));
       const start = fresh.points[0]?.time_ms ?? Infinity;
-      const older = known?.node === fresh.node ? known.points.filter((point) => point.time_ms < start) : [];
+      const older = known?.points.filter((point) => point.time_ms < start) ?? [];
       return { ...fresh, points: latest([...older, ...fresh.points], KEPT_MS) };
     },
   });

@@ -12,7 +12,7 @@ function problems(status: object, ...reports: object[]): string[] {
   return findProblems(
     cluster as Schema<"Cluster">,
     reports.map((changes) => ({ ...report, ...changes }) as Schema<"NodeDetail">),
-  ).map(({ tone, title }) => `${tone}: ${title}`);
+  ).map(({ tone, title, effects = [] }) => [`${tone}: ${title}`, ...effects].join(" > "));
 }
 
 test("a healthy cluster has no problems", () => {
@@ -38,5 +38,29 @@ test("a connected node can be sick, but a drain is no fault", () => {
 test("segments are summed over the nodes", () => {
   expect(problems({}, { segments_under_replicated: 2 }, { node: n2, segments_under_replicated: 3 })).toEqual([
     "warn: 5 under-replicated segments",
+  ]);
+});
+
+test("nodes with the same cause share a card", () => {
+  const full = {
+    explanation: { verdict: "stalled", cause: "full" },
+    disks: [{ total_bytes: 100, free_bytes: 0 }],
+  };
+  expect(problems({ warnings: ["no space on n1, n2"] }, full, { ...full, node: n2 })).toEqual([
+    "bad: n1 and n2: full",
+  ]);
+});
+
+test("what follows from an outage is on its card, and an unrelated warning is not", () => {
+  const nodes = [n1, { ...n2, connected: false }, { id: "3", name: "n3", health: "dead" }];
+  const warnings = ["no majority is reachable for vnode 1", "a node of another cluster answers at x"];
+  expect(
+    problems(
+      { nodes, warnings, leaderless_groups: 2 },
+      { segments_under_replicated: 7, explanation: { verdict: "stalled", cause: "cut_off" } },
+    ),
+  ).toEqual([
+    "bad: n2 and n3 are down > 7 under-replicated segments > 2 Raft groups without a leader > n1: cut off",
+    "warn: This node reports a problem",
   ]);
 });

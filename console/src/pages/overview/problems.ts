@@ -1,4 +1,5 @@
 import type { Schema } from "@/api/client";
+import { listNames } from "@/components/listing";
 import { formatBytes, plural } from "@/lib/format";
 import { nodePath } from "@/lib/url";
 import { isUp } from "@/pages/cluster/queries";
@@ -10,6 +11,14 @@ export interface Problem {
   detail?: string;
   next: string;
   to: string;
+  /** The titles of other problems that follow from this one. */
+  effects?: string[];
+}
+
+/** A problem of one node. Nodes with the same `cause` share a card. */
+interface NodeProblem extends Omit<Problem, "title"> {
+  node: string;
+  cause: string;
 }
 
 /** The used share of a disk from which the console warns. */
@@ -21,42 +30,69 @@ export function usedShare(disk: Schema<"NodeDisk">): number {
 
 const TONES = ["bad", "warn", "info"];
 
-/** Lists the problems, worst first. `reports` may lack nodes. */
+/** Lists one problem for each cause, worst first. `reports` may lack nodes. */
 export function findProblems(cluster: Schema<"Cluster">, reports: Schema<"NodeDetail">[]): Problem[] {
-  return [
-    ...cluster.nodes.flatMap((node) => [
-      ...ofNode(
-        node,
-        reports.find((report) => report.node.id === node.id),
-      ),
-    ]),
-    ...ofSegments(reports),
-    ...ofMetadata(cluster),
-  ].sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
+  const byCause = new Map<string, NodeProblem[]>();
+  for (const node of cluster.nodes.toSorted((a, b) => a.name.localeCompare(b.name))) {
+    const report = reports.find((report) => report.node.id === node.id);
+    for (const problem of ofNode(node, report))
+      byCause.set(problem.cause, [...(byCause.get(problem.cause) ?? []), problem]);
+  }
+  const symptoms = [...ofSegments(reports), ...ofRaftGroups(cluster)];
+  const cards: (Problem & NodeProblem)[] = [];
+  for (const [cause, alike] of byCause) {
+    const card = { ...alike[0]!, title: titleOf(cause, alike), ...(alike.length > 1 && { to: "/cluster" }) };
+    (byCause.has("down") && AFTER_OUTAGE.includes(cause) ? symptoms : cards).push(card);
+  }
+  const root = cards.find(({ cause }) => cause === "down") ?? cards.find(({ tone }) => tone === "bad");
+  if (root) root.effects = symptoms.splice(0).map(({ title }) => title);
+  // The reporting node repeats what it knows about the nodes that already have a card.
+  const isNews = (warning: string) =>
+    !WARNINGS.some(([pattern, cause]) => pattern.test(warning) && byCause.has(cause));
+  return [...cards, ...symptoms, ...ofCluster(cluster, cluster.warnings.filter(isNews))].sort(
+    (a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone),
+  );
 }
 
 /** Causes that follow from an operator's request. */
 const PLANNED = ["joining", "catching_up", "draining", "drained"];
 
-function* ofNode(node: Schema<"Node">, report?: Schema<"NodeDetail">): Generator<Problem> {
-  const to = nodePath(node.id);
+/** What the remaining nodes say about themselves while others are down. */
+const AFTER_OUTAGE = ["cut_off", "no_metadata_leader", "no_vnode", "segments_unavailable"];
+
+const WARNINGS = [
+  [/no quorum|no majority/, "down"],
+  [/^no space on/, "full"],
+  [/^the disk of .* is slow/, "slow_disk"],
+] as const;
+
+function titleOf(cause: string, alike: NodeProblem[]): string {
+  const names = listNames(alike.map(({ node }) => node));
+  const is = alike.length === 1 ? "is" : "are";
+  if (cause === "down") return `${names} ${is} down`;
+  if (cause === "low_space") return `${names} ${is} low on disk space`;
+  return `${names}: ${cause.replaceAll("_", " ")}`;
+}
+
+function* ofNode(node: Schema<"Node">, report?: Schema<"NodeDetail">): Generator<NodeProblem> {
+  const about = { node: node.name, to: nodePath(node.id) };
   const diagnosis = report?.explanation.cause === "alive" ? undefined : report?.explanation;
   if (!isUp(node)) {
     const next = diagnosis?.next ?? "check its process, its log and the network";
-    yield { tone: "bad", title: `${node.name} is down`, detail: diagnosis?.detail, next, to };
+    yield { ...about, cause: "down", tone: "bad", detail: diagnosis?.detail, next };
   } else if (diagnosis) {
     const { verdict, cause, detail, next } = diagnosis;
     const tone = verdict === "stalled" ? "bad" : PLANNED.includes(cause) ? "info" : "warn";
-    yield { tone, title: `${node.name}: ${cause.replaceAll("_", " ")}`, detail, next, to };
+    yield { ...about, cause, tone, detail, next };
   }
   const disk = report?.disks.find((disk) => usedShare(disk) >= DISK_WARNING);
-  if (disk) {
+  if (disk && diagnosis?.cause !== "full") {
     yield {
+      ...about,
+      cause: "low_space",
       tone: "warn",
-      title: `${node.name} is low on disk space`,
-      detail: `its ${disk.directory} disk has ${formatBytes(disk.free_bytes)} free of ${formatBytes(disk.total_bytes)}`,
+      detail: `the ${disk.directory} disk of ${node.name} has ${formatBytes(disk.free_bytes)} free of ${formatBytes(disk.total_bytes)}`,
       next: "shorten retention, grow the volume or add a node",
-      to,
     };
   }
 }
@@ -84,7 +120,7 @@ function* ofSegments(reports: Schema<"NodeDetail">[]): Generator<Problem> {
   }
 }
 
-function* ofMetadata(cluster: Schema<"Cluster">): Generator<Problem> {
+function* ofRaftGroups(cluster: Schema<"Cluster">): Generator<Problem> {
   const to = "/cluster/vnodes";
   if (cluster.leaderless_groups > 0) {
     yield {
@@ -104,7 +140,10 @@ function* ofMetadata(cluster: Schema<"Cluster">): Generator<Problem> {
       to,
     };
   }
-  for (const detail of cluster.warnings) {
+}
+
+function* ofCluster(cluster: Schema<"Cluster">, warnings: string[]): Generator<Problem> {
+  for (const detail of warnings) {
     yield {
       tone: "warn",
       title: "This node reports a problem",

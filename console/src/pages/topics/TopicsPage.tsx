@@ -10,36 +10,65 @@ import {
   Confirm,
   DataTable,
   Empty,
+  Incomplete,
   Link,
   numberColumn,
   Page,
   Pager,
   Panel,
   SearchInput,
+  sortedBy,
 } from "@/components";
-import { formatBytes, humanize } from "@/lib/format";
-import { topicPath, usePaging, useUrlState } from "@/lib/url";
+import { formatByteRate, formatBytes, formatDuration, formatRate, humanize } from "@/lib/format";
+import { topicPath, usePaging, useSorting, useUrlState } from "@/lib/url";
 import { RANGES_MAX } from "./partitioning";
 import { State } from "./State";
 
-const columns: ColumnDef<Schema<"ListedTopic">>[] = [
+type Row = Schema<"MeasuredTopic">;
+
+function describeRetention({ retention }: Row): string {
+  if (!retention) return "–";
+  const { max_age_ms, max_bytes, max_range_bytes } = retention;
+  const limits = [
+    max_age_ms !== null && formatDuration(max_age_ms),
+    max_bytes !== null && formatBytes(max_bytes),
+    max_range_bytes !== null && `${formatBytes(max_range_bytes)} per range`,
+  ];
+  return limits.filter(Boolean).join(" or ") || "Unlimited";
+}
+
+const columns: ColumnDef<Row>[] = [
   {
     header: "Topic",
     cell: ({ row }) => <Link to={topicPath(row.original.topic)}>{row.original.topic}</Link>,
+    meta: { sort: "name" },
   },
   { header: "State", cell: ({ row }) => <State state={row.original.state} /> },
   { header: "Kind", cell: ({ row }) => humanize(row.original.kind ?? "–") },
+  { header: "Retention", cell: ({ row }) => describeRetention(row.original) },
   numberColumn("Active ranges", (topic) => topic.active_ranges),
-  numberColumn("Segments", (topic) => topic.segments),
-  numberColumn("Size", (topic) => topic.bytes, formatBytes),
-  numberColumn("Consumer groups", (topic) => topic.groups),
+  numberColumn("Groups", (topic) => topic.groups),
+  sortedBy(
+    "size",
+    numberColumn("Size", (topic) => topic.bytes, formatBytes),
+  ),
+  sortedBy(
+    "rate",
+    numberColumn("Records in", (topic) => topic.records_per_s, formatRate),
+  ),
+  sortedBy(
+    "byte_rate",
+    numberColumn("Bytes in", (topic) => topic.bytes_per_s, formatByteRate),
+  ),
 ];
 
 export function TopicsPage() {
-  const [prefix, setPrefix] = useUrlState("prefix");
+  const [search, setSearch] = useUrlState("search");
   const [creating, setCreating] = useState(false);
   const paging = usePaging();
-  const query = { prefix, after: paging.after, limit: paging.limit };
+  const sorting = useSorting(["size", "rate", "byte_rate"]);
+  const { sort, order } = sorting;
+  const query = { search, sort, order, partial: true, after: paging.after, limit: paging.limit };
   const topics = useQuery({
     queryKey: ["topics", query],
     queryFn: ({ signal }) => unwrap(api.GET("/api/v1/topics", { params: { query }, signal })),
@@ -59,22 +88,27 @@ export function TopicsPage() {
       <Panel
         flush
         query={topics}
-        actions={<SearchInput label="Filter by prefix" value={prefix} onChange={setPrefix} />}
-        empty={({ items, next }) =>
+        actions={<SearchInput label="Search topics" value={search} onChange={setSearch} />}
+        empty={({ items, missing }) =>
           !items.length &&
-          !next &&
+          !missing.vnodes.length &&
           !paging.after && (
-            <Empty icon={Layers} title={prefix ? "No topic starts with that" : "No topics yet"}>
-              {prefix
-                ? "Names are case-sensitive."
-                : "Create one. It needs only a name, not a partition count."}
+            <Empty icon={Layers} title={search ? "No topic has that in its name" : "No topics yet"}>
+              {!search && "Create one. It needs only a name, not a partition count."}
             </Empty>
           )
         }
       >
-        {({ items, next }) => (
+        {({ items, next, missing }) => (
           <>
-            <DataTable label="Topics" columns={columns} rows={items} rowId={({ topic }) => topic} />
+            <Incomplete missing={missing} effect="sizes and rates may be too low" />
+            <DataTable
+              label="Topics"
+              columns={columns}
+              rows={items}
+              rowId={({ topic }) => topic}
+              sorting={sorting}
+            />
             <Pager paging={paging} next={next} />
           </>
         )}

@@ -33,6 +33,7 @@ pub(super) enum Waiter {
     Client(RequestId, Box<Call>),
     Offsets(RequestId, Box<super::group_offsets::Pending>),
     GroupTopics(Box<super::group_offsets::TopicSearch>),
+    Listing(RequestId),
     PolicyPurge,
     Summaries,
     Directory,
@@ -168,6 +169,7 @@ impl Admin {
                     finish(deps.ctx, id, outcome);
                 }
                 Waiter::GroupTopics(search) => search.finish(deps.ctx, tally),
+                Waiter::Listing(id) => finish(deps.ctx, id, super::overview::on_listed(tally)),
                 Waiter::PolicyPurge => self.policy_purge.on_tally(deps.ctx, tally),
                 Waiter::Summaries => {}
                 Waiter::Directory => self.directory.on_tally(deps.ctx, &mut self.census, tally),

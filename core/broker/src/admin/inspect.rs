@@ -84,15 +84,19 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
     let pin =
         |pin: &vnode::Pin| PinInfo { user: pin.user.clone(), at_ms: pin.at.0, is_implicit: pin.is_implicit };
     ready(Payload::Setup(Box::new(TopicSetup {
-        kind: match topic.kind() {
-            vnode::TopicKind::Elastic => TopicKind::Elastic,
-            vnode::TopicKind::Pinned => TopicKind::Pinned,
-            vnode::TopicKind::Fixed => TopicKind::Fixed,
-        },
+        kind: kind(topic),
         partitions: count(topic.partition_count()),
         pin: topic.ext.pin.as_deref().map(pin),
         settings: topic.ext.settings.iter().map(|(name, value)| (name.into(), value.into())).collect(),
     })))
+}
+
+pub(super) fn kind(topic: &Topic) -> TopicKind {
+    match topic.kind() {
+        vnode::TopicKind::Elastic => TopicKind::Elastic,
+        vnode::TopicKind::Pinned => TopicKind::Pinned,
+        vnode::TopicKind::Fixed => TopicKind::Fixed,
+    }
 }
 
 fn range_info(

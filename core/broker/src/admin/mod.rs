@@ -16,6 +16,7 @@ mod inspect;
 mod kafka;
 pub(crate) mod kafka_needs;
 mod leader;
+mod overview;
 mod page;
 mod policies;
 mod policy_purge;
@@ -49,6 +50,7 @@ use crate::control::{Control, JoinCheck};
 use crate::deferred::Deferred;
 use crate::groups::{self, GroupKey, Groups};
 use crate::health::Health;
+use crate::kafka_groups::KafkaGroups;
 use crate::maintenance::Maintenance;
 use crate::metadata::{Catalog, cluster_error_reason};
 use crate::native::consume::{self, Consumers};
@@ -92,6 +94,7 @@ pub(crate) struct Admin {
     directory: kafka::directory::Directory,
     topic_ids: kafka::topic_ids::TopicIds,
     native_members: kafka::native_members::Queries,
+    overview: overview::Overview,
     /// Each user's share of the queries about Kafka's groups.
     group_queries: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,
@@ -110,6 +113,7 @@ pub(crate) struct Deps<'a> {
     pub(crate) groups: &'a mut Groups,
     pub(crate) control: &'a mut Control,
     pub(crate) maintenance: &'a Maintenance,
+    pub(crate) kafka_groups: &'a KafkaGroups,
 }
 
 impl Deps<'_> {
@@ -137,6 +141,7 @@ impl Admin {
             directory: kafka::directory::Directory::default(),
             topic_ids: kafka::topic_ids::TopicIds::default(),
             native_members: kafka::native_members::Queries::default(),
+            overview: overview::Overview::default(),
             group_queries: Pool::new(census::QUERIES_MAX / 2),
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: cluster_wide::SummariesAsked::new(),
@@ -155,6 +160,10 @@ impl Admin {
 
     pub(crate) fn violations(&self) -> &violations::Violations {
         &self.violations
+    }
+
+    pub(crate) fn record_activity(&mut self, ctx: &Context, sample: Bytes) {
+        self.overview.record_activity(ctx.rt.wall, sample);
     }
 
     /// Handles every request that is not for a lower owner.
@@ -212,6 +221,7 @@ impl Admin {
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: AdminTimer) {
         match timer {
             AdminTimer::CensusStep => self.census.on_timer(deps.ctx),
+            AdminTimer::OverviewStep => self.overview.on_timer(deps),
             AdminTimer::TopicIds => self.topic_ids.on_timer(deps.ctx, &mut self.census),
             _ if deps.ctx.rt.is_suspended() => {}
             AdminTimer::Summaries => self.refresh_oldest_summaries(deps.ctx),
@@ -233,6 +243,7 @@ impl Admin {
         let request = match request {
             Request::Wire(request) => request,
             Request::Kafka(request) => return self.dispatch_kafka(ctx, id, session, *request),
+            Request::Overview(request) => return self.overview.start(ctx, &mut self.census, id, *request),
             Request::CheckAdmin => return ready(Payload::Empty),
             Request::DefinePolicy { name, policy } => return policies::define(ctx, id, name, policy),
             Request::SetPassword { change, hash } => {
@@ -385,9 +396,10 @@ impl Admin {
                 self.inspections.forget(*connection);
                 self.raft_queries.forget(*connection);
                 self.directory.forget(*connection);
+                self.overview.forget(*connection);
                 self.topic_ids.forget(*connection);
                 self.census
-                    .forget(|waiter| matches!(waiter, Waiter::Client(id, _) | Waiter::Offsets(id, _) if id.connection == *connection));
+                    .forget(|waiter| matches!(waiter, Waiter::Client(id, _) | Waiter::Offsets(id, _) | Waiter::Listing(id) if id.connection == *connection));
             }
             InternalEvent::Serving => {
                 deps.ctx.rt.after(deps.ctx.rt.config.retention.interval, AdminTimer::PolicyPurge);
@@ -420,6 +432,8 @@ impl Admin {
             return self.census.answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&kafka::native_members::TAG) {
             return kafka::native_members::answer(deps, node, call, forward.body);
+        } else if forward.body.first() == Some(&overview::TAG) {
+            return self.overview.answer(deps, node, call, forward.body);
         } else if forward.body.first() == Some(&JoinCheck::TAG) {
             let body = JoinCheck::answer_peer(deps.ctx, node, forward.body);
             return respond(deps.ctx, node, call, body);
@@ -454,6 +468,7 @@ impl Admin {
                 self.census.on_reply(deps.ctx, id, node, body);
                 self.drain_census(deps);
             }
+            AdminRpc::Overview(id) => self.overview.on_reply(deps.ctx, id, node, body),
             AdminRpc::Canary => {}
         }
     }

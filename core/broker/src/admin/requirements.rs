@@ -14,6 +14,7 @@ use wire::request::{Commit, Depth, PreviewRetention, ResetGroup, Subject};
 use wire::{Reason, Request as R, Str};
 
 use super::{group_key, kafka_needs, resolve_topic};
+use crate::api::overview;
 use crate::api::request::{NewPassword, Request};
 use crate::api::session::{Operation, Role, Session};
 use crate::auth;
@@ -36,6 +37,8 @@ pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> 
                     .is_some_and(|it| auth::is_authorized(ctx, session, Operation::Manage, it))
         }
         Request::Kafka(request) => kafka_needs::is_permitted(ctx, session, request.needs()),
+        // A viewer sees every topic and group, so one answer serves all who may ask.
+        Request::Overview(_) => auth::has_role(meta, session, Role::Viewer),
         Request::SetPassword { change: NewPassword::Own { .. }, .. } => {
             auth::user_info(meta, session).is_some()
         }
@@ -227,6 +230,9 @@ pub(crate) fn lacks_topic_or_range<'a>(
 pub(super) fn reported_metadata<'a>(meta: &Catalog, request: &'a Request) -> Option<Freshness<'a>> {
     if let Request::Kafka(request) = request {
         return super::kafka::reported_metadata(request);
+    }
+    if let Request::Overview(request) = request {
+        return matches!(**request, overview::Request::List(_)).then_some(Freshness::CompleteVnodes);
     }
     let Request::Wire(request) = request else { return None };
     match request {

@@ -9,7 +9,6 @@ use wire::response::{Grant, User, UserDetails, UserDetailsPage, UserPage, UserV2
 use wire::{Payload, Reason, Str};
 
 use super::{Outcome, page, ready, text};
-use crate::api::session::UserInfo;
 use crate::context::Context;
 
 /// Size of a reply's envelope and item count.
@@ -87,7 +86,7 @@ fn take_all<T>(
 }
 
 fn listed((name, user): (&UserName, &cluster::User)) -> UserV2 {
-    UserInfo { name: name.shared(), permissions: user.permissions, role: user.role }.to_wire()
+    crate::auth::describe_user(name.shared(), user).to_wire()
 }
 
 /// Counts every role as the longest one.

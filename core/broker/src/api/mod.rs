@@ -10,6 +10,7 @@ pub mod event;
 pub(crate) mod health_log;
 pub mod kafka;
 pub mod maintenance_config;
+pub mod overview;
 pub mod policy;
 pub mod repair_log;
 pub mod reply;

@@ -34,6 +34,7 @@ pub enum Reply {
     /// All storage policies, sorted by name.
     Policies(Vec<ListedPolicy>),
     Kafka(Box<super::kafka::Reply>),
+    Overview(Box<super::overview::Report>),
 }
 
 impl From<Payload> for Reply {
@@ -59,7 +60,9 @@ impl Reply {
             Self::Ok(payload) => Response::Ok(payload),
             Self::Failed(reason) => Response::Error(reason),
             Self::Fetched(fetched) => fetched.into_response(format),
-            Self::Subscribed | Self::Acked | Self::Routes(_) | Self::Kafka(_) => return None,
+            Self::Subscribed | Self::Acked | Self::Routes(_) | Self::Kafka(_) | Self::Overview(_) => {
+                return None;
+            }
             // The handshake consumes all login replies.
             Self::Credentials(_) | Self::Authenticated(_) => Response::Error(Reason::InternalError),
             Self::Policy(effective) => Response::Ok(policy::encode_effective(*effective)),

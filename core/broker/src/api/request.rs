@@ -57,6 +57,8 @@ pub enum Request {
         policy: Policy,
     },
     Kafka(Box<super::kafka::Request>),
+    /// Gathers figures from the whole cluster, for the HTTP API.
+    Overview(Box<super::overview::Request>),
 }
 
 impl From<wire::Request> for Request {

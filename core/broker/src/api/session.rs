@@ -52,6 +52,8 @@ pub struct UserInfo {
     pub permissions: Permissions,
     /// Role for operator endpoints such as metrics.
     pub role: Option<Role>,
+    /// False for an account that single sign-on created.
+    pub has_password: bool,
 }
 
 impl UserInfo {

@@ -102,8 +102,12 @@ pub(crate) fn can_use_group(ctx: &Context, session: &Session, group: &[u8]) -> b
 
 /// The session's current permissions and role, or `None` if it was revoked.
 pub(crate) fn user_info(meta: &Catalog, session: &Session) -> Option<UserInfo> {
-    let user = session_user(meta, session)?;
-    Some(UserInfo { name: session.user.clone(), permissions: user.permissions, role: user.role })
+    Some(describe_user(session.user.clone(), session_user(meta, session)?))
+}
+
+pub(crate) fn describe_user(name: std::sync::Arc<str>, user: &User) -> UserInfo {
+    let has_password = !super::sign_on::is_provisioned(user);
+    UserInfo { name, permissions: user.permissions, role: user.role, has_password }
 }
 
 /// The current user record, or `None` if the session was revoked.

@@ -50,7 +50,7 @@ pub(super) fn on_provisioned(ctx: &mut Context, id: RequestId, subject: &Subject
 /// Keeps tokens and certificates out of a subject's account. They prove only a name, and would keep a role
 /// that the provider has withdrawn.
 pub(super) fn only_local(meta: &Catalog, session: Session) -> Result<Session, Reason> {
-    let is_local = meta.cluster().user(&session.user).and_then(owner).is_none();
+    let is_local = !meta.cluster().user(&session.user).is_some_and(is_provisioned);
     if is_local { Ok(session) } else { Err(Reason::InvalidCredentials) }
 }
 
@@ -71,10 +71,20 @@ fn next_step(ctx: &Context, subject: &Subject) -> Result<Step, Reason> {
     let has_role = match owner(account) {
         None if subject.may_be_local => account.role.is_some() || account.permissions.admin,
         id if id != Some(subject.id.as_str()) => return Err(Reason::UserExists),
-        _ if account.role != role => return Ok(Step::Propose(Box::new(Command::SetRole { user, role, at }))),
+        _ if account.role != role => {
+            ctx.require_version(Version::V3)?;
+            // By the time that the command applies, the name may be somebody else's.
+            let command = Command::SetRoleAt { user, revision: account.revision.0, role, at };
+            return Ok(Step::Propose(Box::new(command)));
+        }
         _ => role.is_some(),
     };
     if has_role { session_of(&ctx.meta, &user).map(Step::Admit) } else { Err(Reason::PermissionDenied) }
+}
+
+/// Whether single sign-on created the account, which then has no password.
+pub(super) fn is_provisioned(account: &User) -> bool {
+    owner(account).is_some()
 }
 
 /// The id of the subject for whom the account was created, or `None` for a local account.

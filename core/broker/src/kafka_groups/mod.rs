@@ -149,6 +149,14 @@ impl KafkaGroups {
         self.groups.get(name).filter(|group| group.exists())
     }
 
+    /// The groups that this node coordinates, sorted by name, with their number of members on each topic.
+    pub(crate) fn subscribers_after(
+        &self,
+        after: Option<&GroupName>,
+    ) -> impl Iterator<Item = (GroupName, &BTreeMap<TopicName, usize>)> + use<'_> {
+        self.groups_after(after).map(|(name, group)| (name.clone(), group.machine.roster().subscribers()))
+    }
+
     /// The groups that this node coordinates, sorted by name.
     fn groups_after(
         &self,

@@ -81,6 +81,11 @@ impl Roster {
         self.topics.keys()
     }
 
+    /// Each topic with the number of members that subscribe to it.
+    pub(super) fn subscribers(&self) -> &BTreeMap<TopicName, usize> {
+        &self.topics
+    }
+
     pub(super) fn has_topic(&self, topic: &TopicName) -> bool {
         self.topics.contains_key(topic)
     }

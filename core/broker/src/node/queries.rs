@@ -178,6 +178,11 @@ impl Node {
         totals
     }
 
+    /// Keeps a sample of the driver's metrics under the current time, for any node's charts.
+    pub fn record_activity(&mut self, sample: Bytes) {
+        self.admin.record_activity(&self.ctx, sample);
+    }
+
     /// Append outcomes since startup. Takes constant time.
     pub fn quorum_totals(&self) -> QuorumStats {
         self.writer.quorum_totals()

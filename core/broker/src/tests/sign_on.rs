@@ -44,3 +44,20 @@ fn a_name_alone_opens_no_account() {
     assert_eq!(broker.login(ann("1", admin, true)), Reply::Authenticated(broker.session("auth0|ann")));
     assert_eq!(stored_role(&broker), Some(Role::Viewer));
 }
+
+#[test]
+fn a_user_recreated_during_a_login_does_not_get_its_role() {
+    let (mut broker, username) = (TestBroker::new(), Bytes::from("auth0|ann"));
+    broker.login(ann("1", Some(Role::Viewer), false));
+    let has_password = |it: &TestBroker| it.node.user_info(&it.session("auth0|ann")).unwrap().has_password;
+    assert!(!has_password(&broker));
+
+    // The login still sees the old account, but its proposal follows these two.
+    broker.send(wire::Request::DeleteUser { username: Some(username.clone()) });
+    let change = NewPassword::Create { username, permissions: Permissions::default() };
+    broker.send(Request::SetPassword { change, hash: "$local$".into() });
+    assert_eq!(stored_role(&broker), Some(Role::Viewer));
+    assert_eq!(broker.login(ann("1", Some(Role::Admin), false)), failed(Reason::UserExists));
+    assert_eq!(stored_role(&broker), None);
+    assert!(has_password(&broker));
+}

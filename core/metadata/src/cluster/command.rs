@@ -47,6 +47,14 @@ pub enum Command {
         /// The proposer's clock.
         at: WallTime,
     } = 5,
+    /// Like `SetRole`, but refused as `StaleRevision` if the user has since been recreated or given a password.
+    SetRoleAt {
+        user: Bytes,
+        revision: u64,
+        #[codec(with = OptionalRole)]
+        role: Option<Role>,
+        at: WallTime,
+    } = 22,
     /// Adds an ACL grant. Idempotent.
     Grant(Grant) = 16,
     /// Removes an ACL grant. Idempotent.
@@ -185,6 +193,7 @@ impl Command {
             Self::DeclareSettings { .. } | Self::SetVerifiers { .. } | Self::SetKafkaAddresses { .. } => {
                 Version::V3
             }
+            Self::SetRoleAt { .. } => Version::V3,
             Self::Noop { version } => *version,
             _ => Version(1),
         }
@@ -210,6 +219,7 @@ impl Kind {
             Self::DefinePolicy => matches!(version, 1 | 2),
             Self::RetirePolicy | Self::PurgePolicy => version == 2,
             Self::DeclareSettings | Self::SetVerifiers | Self::SetKafkaAddresses => version == 3,
+            Self::SetRoleAt => version == 3,
             Self::Noop => version >= 2,
             _ => version == 1,
         }

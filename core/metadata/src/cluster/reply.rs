@@ -128,7 +128,7 @@ pub enum Refusal {
     /// The limit on current nodes, or on current plus removed nodes, has been reached.
     #[error("too_many_nodes")]
     TooManyNodes,
-    /// The node table changed since it was read.
+    /// The node table, or the user, changed since it was read.
     #[error("stale_revision")]
     StaleRevision,
     /// A newer incarnation of the node has registered.

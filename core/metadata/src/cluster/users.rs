@@ -294,11 +294,15 @@ impl Cluster {
     pub(super) fn set_role(
         &mut self,
         user: &Bytes,
+        revision: Option<u64>,
         role: Option<Role>,
         at: WallTime,
     ) -> Result<Reply, Refusal> {
         let name = UserName::new(user).map_err(|_| Refusal::NoSuchUser)?;
         let user = self.existing(&name)?;
+        if revision.is_some_and(|revision| revision != user.revision.0) {
+            return Err(Refusal::StaleRevision);
+        }
         (user.role, user.updated_at) = (role, at);
         Ok(Reply::UserChanged)
     }

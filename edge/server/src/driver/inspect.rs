@@ -49,6 +49,11 @@ impl WeakCoreHandle {
         Err(Reason::Unavailable)
     }
 
+    /// Calls [`Node::record_activity`], unless the core is stopped or stuck.
+    pub(crate) async fn record_activity(&self, sample: bytes::Bytes) {
+        self.read_within(METRICS_TIMEOUT, move |driver| driver.node.record_activity(sample)).await;
+    }
+
     /// Calls [`Node::poll_recovery`]. Returns `None` if the core is stopped or stuck.
     pub(crate) async fn poll_recovery(
         &self,

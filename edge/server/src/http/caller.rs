@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use broker::api::overview::{self, Report};
 use broker::payload::Routes;
 use broker::{Dispatch, Event, NewPassword, Reply, Request, Role, Session, UserInfo};
 use connection::Produced;
@@ -123,6 +124,15 @@ impl Caller {
             Some(Response::Ok(payload)) => Ok(payload),
             Some(Response::Error(reason)) => Err(reason.into()),
             Some(Response::UnknownError(_)) | None => Err(ApiError::unexpected_reply()),
+        }
+    }
+
+    /// Gathers rows or figures from the cluster.
+    pub(super) async fn overview(&mut self, request: overview::Request) -> Result<Report, ApiError> {
+        match self.send_cancellable(Request::Overview(Box::new(request))).await? {
+            Reply::Overview(report) => Ok(*report),
+            Reply::Failed(reason) => Err(reason.into()),
+            _ => Err(ApiError::unexpected_reply()),
         }
     }
 

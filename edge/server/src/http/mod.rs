@@ -47,6 +47,7 @@ pub(crate) struct Shared {
     /// `None` serves plain HTTP.
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) budgets: Arc<crate::budget::Budgets>,
+    pub(crate) reports: Arc<api::listing::Reports>,
     /// Set when shutdown begins. Streams and long polls must then end, because the core waits for them.
     pub(crate) draining: watch::Receiver<bool>,
 }

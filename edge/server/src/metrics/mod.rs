@@ -32,7 +32,6 @@ use rustls::ProtocolVersion;
 use tokio::runtime::Handle;
 use wire::{ApiKey, Payload, Reason};
 
-use self::history::History;
 pub(crate) use self::maintenance::scrub_result_label;
 use self::registrar::Registrar;
 pub(crate) use self::security::CertificateSeries;
@@ -109,7 +108,6 @@ pub(crate) struct Metrics {
     totals: TotalSeries,
     topics: TopicSeries,
     topic_list: TopicListCache,
-    pub(crate) history: History,
     /// The runtime that serves clients and peers, for the number of its tasks.
     runtime: Option<Handle>,
     /// Every registered metric, for generating the reference document.
@@ -291,7 +289,6 @@ impl Metrics {
             totals: TotalSeries::new(&registrar),
             topics: TopicSeries::new(settings.topics_max),
             topic_list: TopicListCache::default(),
-            history: History::default(),
             runtime: Handle::try_current().ok(),
             maintenance: MaintenanceSeries::new(&registrar, settings),
             sampled: SampledMetrics::new(&registrar),

@@ -11,7 +11,8 @@ use wire::response::TopicSummary;
 
 use crate::admin::group_offsets::{self, OffsetsQuestion};
 use crate::admin::kafka::{directory, topic_ids};
-use crate::admin::{inspect, page, settings, text};
+use crate::admin::{inspect, overview, page, settings, text};
+use crate::api::overview::Listing;
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
@@ -58,6 +59,8 @@ pub(crate) enum Question {
         json: Bytes,
     } = 20,
     Offsets(OffsetsQuestion) = 40,
+    /// Rows of the HTTP API's lists. Release 0.2 declines it.
+    Listing(Listing) = 57,
     /// Whether each vnode's topics have changed. Only Kafka requests ask this and the later questions.
     Digests = 30,
     /// A page of topics with their partitions.
@@ -99,6 +102,7 @@ pub(super) struct Progress {
     segments: Scan<SegmentId>,
     offsets: group_offsets::Progress,
     listing: directory::Listing,
+    rows: overview::RowScan,
 }
 
 impl Question {
@@ -115,6 +119,7 @@ impl Question {
             Self::Topics { .. }
                 | Self::Groups { .. }
                 | Self::Lowered { .. }
+                | Self::Listing(_)
                 | Self::Offsets(OffsetsQuestion::Groups(..))
         )
     }
@@ -156,6 +161,9 @@ impl Question {
             }
             Self::Offsets(question) => {
                 return progress.offsets.step(ctx, (vnode, state), question, budget, found);
+            }
+            Self::Listing(listing) => {
+                return progress.rows.step(ctx, state, listing, budget, &mut found.rows);
             }
             Self::Policies => {
                 let rows = |last| topics("", last);

@@ -280,6 +280,10 @@ impl Coordinator {
         self.groups.get(key).is_some_and(|group| !group.members.is_empty())
     }
 
+    pub(crate) fn member_count(&self, key: &GroupKey) -> usize {
+        self.groups.get(key).map_or(0, |group| group.members.len())
+    }
+
     pub(crate) fn with_members(&self) -> impl Iterator<Item = GroupKey> {
         self.groups.iter().filter(|(_, group)| !group.members.is_empty()).map(|(key, _)| key.clone())
     }

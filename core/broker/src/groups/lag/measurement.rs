@@ -23,6 +23,7 @@ use super::retention_headroom::{
     Consumer, RetentionLimits, retention_headroom_ms, sealed_record_bytes, time_to_outgrow_ms,
 };
 use super::{LagTracker, backlog_of};
+use crate::api::overview::LagSample;
 use crate::api::reply::Reply;
 use crate::context::Context;
 use crate::groups::Deps;
@@ -335,12 +336,18 @@ impl LagTracker {
         measurement.rows.sort_unstable_by_key(|row| row.backlog.range);
         measurement.settle_unread(&ctx.meta);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
-        let Measurement { key, requester, .. } = measurement;
+        let Measurement { key, requester, seen, .. } = measurement;
         if requester == LagRequester::Survey
             && ctx.meta.state_for(key.topic).has_kafka_commit(key.topic, &key.group)
             && self.tracked.get(&key).is_some_and(|tracked| tracked.needs_owners())
         {
             query_kafka_group(ctx, key.clone(), KafkaQuery::Owners);
+        }
+        // Without the ends of all ranges, a chart would show a lag that is too low.
+        if seen.appended.is_some() && self.tracked.get(&key).is_some() {
+            let oldest_ms = lag.oldest_ms.filter(|_| requester != LagRequester::Survey);
+            let sample = LagSample { at: ctx.rt.wall, records: lag.records, oldest_ms };
+            self.charts.add(&key, sample, ctx.rt.config.lag.interval);
         }
         match requester {
             LagRequester::Client { id, from_range, page_size } => {

@@ -13,13 +13,14 @@
 
 mod assessment;
 mod backlog;
+mod charts;
 mod count;
 mod measurement;
 mod progress;
 mod retention_headroom;
 mod sweep;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use peer::message::group::GroupKey;
@@ -30,6 +31,7 @@ use wire::response::{GroupLag, GroupProgress};
 
 use super::members::positions_of;
 use super::{Deps, Groups};
+use crate::api::overview::LagSample;
 use crate::context::Context;
 use crate::read::Reader;
 use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
@@ -44,6 +46,7 @@ pub(crate) struct LagTracker {
     /// Cached append times of groups' first unread records.
     append_times: BTreeMap<(RangeId, Offset), WallTime>,
     tracked: assessment::TrackedGroups,
+    charts: charts::Charts,
     sweep: sweep::Sweep,
     published: Arc<GroupLags>,
 }
@@ -57,6 +60,7 @@ impl LagTracker {
     }
 
     pub(crate) fn remove_topic(&mut self, topic: TopicId) {
+        self.charts.remove_topic(topic);
         self.append_times.retain(|(range, _), _| range.topic != topic);
         self.tracked.retain(|key, _| key.topic != topic);
     }
@@ -90,6 +94,11 @@ impl Groups {
     /// The last measured progress of a group that this node coordinates. It is about one sweep old at most.
     pub(crate) fn group_progress(&self, key: &GroupKey) -> Option<&GroupProgress> {
         self.lags.tracked.get(key).map(|tracked| &tracked.latest.progress)
+    }
+
+    /// The lag that this node has measured for a group, oldest first.
+    pub(crate) fn lag_samples(&self, key: &GroupKey) -> Option<&VecDeque<LagSample>> {
+        self.lags.charts.get(key)
     }
 
     /// The most lagging groups coordinated by this node, as of the last sweep.

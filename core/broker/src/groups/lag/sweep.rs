@@ -146,6 +146,7 @@ impl LagTracker {
         let Sweep { results, started_at, .. } = std::mem::take(&mut self.sweep);
         self.tracked
             .retain(|key, at| coordinates(deps.ctx, key.topic) && at.plus(UNLISTED_TTL) >= started_at);
+        self.charts.expire(deps.ctx.rt.wall, deps.ctx.rt.config.lag.interval);
         self.published = Arc::new(results);
         deps.ctx.rt.after(deps.ctx.rt.config.lag.interval, GroupsTimer::LagSweep);
     }

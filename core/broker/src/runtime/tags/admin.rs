@@ -16,6 +16,7 @@ pub(crate) enum AdminTimer {
     PolicyPurge,
     Violations,
     TopicIds,
+    OverviewStep,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +24,7 @@ pub(crate) enum AdminRpc {
     Census(u64),
     Explain(RequestId),
     RaftStatus(RequestId),
+    Overview(RequestId),
     /// The upgrade drill's request, whose response does not matter.
     Canary,
 }

@@ -110,7 +110,7 @@ impl RangeWriter {
         let parts = if rest.is_some() { self.producers.batches_of(&records, None) } else { Vec::new() };
         let written = rest.unwrap_or_else(|| records.clone());
         let len = written.records.len();
-        self.meter.record_append(written.count, len);
+        self.meter.record_append(at, written.count, len);
         if let Some(index) = self.meter.next_sample_index(at, written.count) {
             self.meter.record_sample(key_position(&ctx.meta, self.id.topic, &written, index));
         }

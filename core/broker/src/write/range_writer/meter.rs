@@ -1,6 +1,6 @@
 //! Measures a range's write rate and samples its keys, on the primary.
 //!
-//! An append costs two additions. Keys are sampled a few times per second regardless of the write rate.
+//! An append costs a few additions. Keys are sampled a few times per second regardless of the write rate.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,6 +14,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Exclusive upper bound on the random number of batches skipped before a sample.
 const SKIP_BATCHES_BOUND: u32 = 8;
+
+/// [`Meter::recent_rate`] covers the current window of this length and the one before it.
+const WINDOW_MICROS: u64 = 10_000_000;
 
 /// A write rate, per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,12 +39,35 @@ pub(crate) struct Meter {
     rng_state: u32,
     /// The rate in the last report.
     pub(crate) rate: Rate,
+    /// The number of the last append's window, and the records and bytes of that window and the one before.
+    /// Unlike `rate`, these do not depend on auto split being on.
+    window: u64,
+    recent: [(u64, u64); 2],
 }
 
 impl Meter {
-    pub(crate) fn record_append(&mut self, records: u32, bytes: usize) {
+    pub(crate) fn record_append(&mut self, now: Instant, records: u32, bytes: usize) {
         self.records = self.records.saturating_add(u64::from(records));
         self.bytes = self.bytes.saturating_add(bytes as u64);
+        let [current, previous] = self.recent_at(now);
+        self.recent = [(current.0 + u64::from(records), current.1 + bytes as u64), previous];
+        self.window = now.0 / WINDOW_MICROS;
+    }
+
+    /// Thousandths of a record and of a byte per second, over the last 10 to 20 s.
+    pub(crate) fn recent_rate(&self, now: Instant) -> (u64, u64) {
+        let ([current, previous], millis) =
+            (self.recent_at(now), (WINDOW_MICROS + now.0 % WINDOW_MICROS) / 1000);
+        let rate = |count: u64| count.saturating_mul(1_000_000) / millis;
+        (rate(current.0 + previous.0), rate(current.1 + previous.1))
+    }
+
+    fn recent_at(&self, now: Instant) -> [(u64, u64); 2] {
+        match (now.0 / WINDOW_MICROS).saturating_sub(self.window) {
+            0 => self.recent,
+            1 => [(0, 0), self.recent[0]],
+            _ => [(0, 0); 2],
+        }
     }
 
     /// If a sample is due, returns the index of the record to sample from a batch of `records`.
@@ -102,7 +128,7 @@ mod tests {
     #[test]
     fn rate_is_averaged_over_the_interval() {
         let mut meter = Meter::default();
-        (0..10).for_each(|_| meter.record_append(100, 5_000));
+        (0..10).for_each(|_| meter.record_append(Instant(0), 100, 5_000));
         assert_eq!(meter.finish_interval(Duration::from_secs(4)), Rate { records: 250, bytes: 12_500 });
         assert_eq!(
             meter.finish_interval(Duration::from_secs(4)),
@@ -114,6 +140,15 @@ mod tests {
             Rate::default(),
             "a zero-length interval has rate 0"
         );
+    }
+
+    #[test]
+    fn recent_rate_follows_a_steady_load_and_falls_to_zero() {
+        let (mut meter, second) = (Meter::default(), |n: u64| Instant(n * 1_000_000));
+        (0..35).for_each(|n| meter.record_append(second(n), 40, 500));
+        assert_eq!(meter.recent_rate(second(35)), (40_000, 500_000));
+        assert_eq!(meter.recent_rate(second(40)), (20_000, 250_000));
+        assert_eq!(meter.recent_rate(second(50)), (0, 0));
     }
 
     /// How many of two keys get sampled when one batch of each arrives every 50 ms.

@@ -156,6 +156,12 @@ fn kafka_commands_match_golden_file() {
 }
 
 #[test]
+fn conditional_role_change_matches_its_golden_bytes() {
+    let command = Command::SetRoleAt { user: "ann".into(), revision: 9, role: None, at: WallTime(7) };
+    assert_eq!(hex(&command.encode()), "0003001600000003616e6e0000000000000009000000000000000007");
+}
+
+#[test]
 fn truncated_mutated_or_newer_snapshot_is_rejected() {
     let good = sample().encode_snapshot();
     for len in 0..good.len() {

@@ -17,7 +17,7 @@ fn start() -> ([Node; 3], [Option<Broker>; 3], [Http; 3]) {
 
 /// Repeats a GET until its body satisfies `holds`, and returns that body.
 #[track_caller]
-fn eventually(api: &Http, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
+pub(super) fn eventually(api: &Http, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
     let mut body = Value::Null;
     wait_for(path, || {
         body = api.get(&format!("/api/v1{path}")).json();

@@ -5,6 +5,7 @@ pub(crate) mod client;
 mod cluster;
 mod console;
 mod dashboard;
+mod lists;
 mod metrics;
 mod prometheus;
 mod record_ids;

@@ -84,7 +84,12 @@ fn operator_manages_a_topic_and_the_api_agrees_with_the_cli() {
     // Background work, such as a Raft entry, can change a value between the two reads.
     let same =
         |command: &str, read: &dyn Fn() -> Value| wait_for(command, || cli(&fixture, command) == read());
-    same("topic list", &|| all(&api, "/topics?", 3).into());
+    same("topic list", &|| {
+        let mut topics = all(&api, "/topics?", 3);
+        let is_http_only = |key: &str| matches!(key, "records_per_s" | "bytes_per_s" | "retention");
+        topics.iter_mut().for_each(|it| it.as_object_mut().unwrap().retain(|key, _| !is_http_only(key)));
+        topics.into()
+    });
     same("range list t", &|| all(&api, "/topics/t/ranges?", 1).into());
     same("segment ls t", &|| all(&api, "/topics/t/segments?", 3).into());
     same("config show", &|| all(&api, "/settings?", 70).into());
@@ -160,6 +165,10 @@ fn groups_named_like_urls_are_listed_reset_and_deleted() {
 /// One request per line: status, method, path and body.
 const BAD_REQUESTS: &str = r#"400 GET /topics?limit=0
 400 GET /groups?limit=1001
+400 GET /topics?sort=lag
+400 GET /topics?sort=size&after=t
+400 GET /groups?sort=lag&after=-1:t/g
+404 GET /topics/nothing/groups
 400 GET /topics/t/ranges?after=18446744073709551615
 400 GET /topics/t/segments?after=x
 400 GET /cluster/ring?after=-1
@@ -188,6 +197,9 @@ const VIEWER_REQUESTS: &str = r#"200 GET /topics/t/ranges
 200 GET /topics/t/segments
 200 GET /topics/t/groups/g
 200 GET /topics/t/groups/g/explain
+200 GET /topics/t/groups/g/history
+200 GET /groups?sort=state
+200 GET /metrics/history?scope=cluster&since_ms=18446744073709551615
 200 GET /cluster/nodes/n/explain
 200 GET /cluster/join
 200 POST /cluster/nodes/n/drain {"dry_run":true}

@@ -1,129 +1,187 @@
-//! Lists consumer groups with their lag, for one topic or for the whole cluster.
+//! Lists consumer groups with their state and lag, for one topic or for the whole cluster, and a group's lag history.
 //!
-//! Each row is a measurement that may wait for other nodes, so a page ends early when its time is up.
+//! The figures are those of the coordinators' last measurements, so a request measures nothing.
 
-use std::time::{Duration, Instant};
-
-use bytes::Bytes;
-use types::limits::LIST_ITEMS_MAX;
+use broker::api::overview::{self, GroupFigures, LagSample, Poll, Subject, group_key, split_group_key};
+use serde::Deserialize;
+use types::{GroupName, TopicName};
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::group::{GroupSummary, name_of};
-use views::{Page, Source, wire_name};
+use views::history::{LagHistory, LagPoint};
+use views::{SortedPage, wire_name};
+use wire::response::GroupProgress;
 use wire::{Reason, Request};
 
+use super::groups::GroupPath;
+use super::listing::{Lister, Order, Selection, SortKey, merge, missing};
 use super::params::{Paging, Prefix, TopicPath};
-use super::source::ask;
 use super::{ApiError, Caller, Json, Path, Query, Shared};
 
-/// No further row is measured after this time.
-const PAGE_TIME: Duration = Duration::from_millis(750);
-
 pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(list_topic_groups)).routes(routes!(list_groups))
+    OpenApiRouter::new()
+        .routes(routes!(list_topic_groups))
+        .routes(routes!(list_groups))
+        .routes(routes!(get_lag_history))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Sorting {
+    /// `name` is by topic and then by group, `state` by state and then by lag, and `rate` by commit rate. The time
+    /// until loss, `headroom`, ascends by default. A group can move between two pages while they are read.
+    #[serde(default)]
+    #[param(inline)]
+    sort: Sort,
+    /// List only the groups that have lost records, are stalled or fall behind.
+    #[serde(default)]
+    in_trouble: bool,
+}
+
+#[derive(Clone, Copy, Default, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Sort {
+    #[default]
+    Name,
+    State,
+    Lag,
+    TimeLag,
+    Rate,
+    Headroom,
 }
 
 /// List a topic's consumer groups
 ///
-/// A group is listed once it has committed a position.
+/// Like the list of all groups.
 #[utoipa::path(
     get, path = "/api/v1/topics/{topic}/groups", tag = "groups",
-    params(TopicPath, Paging),
-    responses((status = 200, description = "Groups, sorted by name", body = Page<GroupSummary>)),
+    params(TopicPath, Sorting, Selection, Paging),
+    responses((status = 200, description = "One page of groups", body = SortedPage<GroupSummary>)),
 )]
 async fn list_topic_groups(
-    caller: Caller,
+    mut caller: Caller,
     Path(TopicPath { topic }): Path<TopicPath>,
+    Query(sorting): Query<Sorting>,
+    Query(selection): Query<Selection>,
     Query(paging): Query<Paging>,
-) -> Result<Json<Page<GroupSummary>>, ApiError> {
-    let mut rows = Rows::new(caller, paging.limit()?);
-    let after = paging.after.as_deref().map(name_of);
-    let more = rows.add(&topic, after).await?;
-    Ok(Json(Page::new(rows.items, more, |last| last.id.clone())))
+) -> Result<Json<SortedPage<GroupSummary>>, ApiError> {
+    let name = TopicName::new(topic.as_bytes()).map_err(|_| Reason::NoSuchTopic)?;
+    let scope = (Subject::Groups(Some(name)), &*format!("{topic}\0"), !sorting.in_trouble);
+    let key_of = |id: &str| group_key(&topic, &name_of(id));
+    let lister = Lister::new(scope, &selection, sorting.sort.key(), &paging, key_of)?;
+    let page = list(&mut caller, &lister, &sorting, |group| group.id.clone()).await?;
+    if page.items.is_empty() && page.missing.vnodes.is_empty() {
+        // Fails if there is no such topic.
+        caller.request(Request::ListGroups { topic: wire_name(&topic), after: None, max: 1 }).await?;
+    }
+    Ok(Json(page))
 }
 
 /// List the consumer groups of all topics
 ///
-/// `prefix` applies to the topic's name. A group is listed once it has committed a position.
+/// `prefix` applies to the topic's name, and `search` to both names. A group is listed once it has a committed
+/// position or a native member. Its figures are measured every `MALACHI_LAG_INTERVAL_MS`, and `oldest_age_ms` only
+/// for the groups that have their own metrics.
 #[utoipa::path(
     get, path = "/api/v1/groups", tag = "groups",
-    params(Prefix, Paging),
-    responses((status = 200, description = "Groups, sorted by topic and name", body = Page<GroupSummary>)),
+    params(Prefix, Sorting, Selection, Paging),
+    responses((status = 200, description = "One page of groups", body = SortedPage<GroupSummary>)),
 )]
 async fn list_groups(
-    caller: Caller,
+    mut caller: Caller,
     Query(Prefix { prefix }): Query<Prefix>,
+    Query(sorting): Query<Sorting>,
+    Query(selection): Query<Selection>,
     Query(paging): Query<Paging>,
-) -> Result<Json<Page<GroupSummary>>, ApiError> {
-    let mut rows = Rows::new(caller, paging.limit()?);
-    let more = rows.add_topics(&prefix.unwrap_or_default(), &paging.after.unwrap_or_default()).await?;
-    Ok(Json(Page::new(rows.items, more, |last| format!("{}/{}", last.topic, last.id))))
+) -> Result<Json<SortedPage<GroupSummary>>, ApiError> {
+    let scope = (Subject::Groups(None), prefix.as_deref().unwrap_or_default(), !sorting.in_trouble);
+    let key_of = |after: &str| {
+        let (topic, id) = after.split_once('/').unwrap_or((after, ""));
+        group_key(topic, &name_of(id))
+    };
+    let lister = Lister::new(scope, &selection, sorting.sort.key(), &paging, key_of)?;
+    list(&mut caller, &lister, &sorting, |group| format!("{}/{}", group.topic, group.id)).await.map(Json)
 }
 
-/// A page being filled. Its methods return whether they had to leave a group out.
-struct Rows {
-    caller: Caller,
-    items: Vec<GroupSummary>,
-    limit: u32,
-    deadline: Instant,
+/// `name` gives what stands for a row in the page's `next`.
+async fn list(
+    caller: &mut Caller,
+    lister: &Lister,
+    sorting: &Sorting,
+    name: impl Fn(&GroupSummary) -> String,
+) -> Result<SortedPage<GroupSummary>, ApiError> {
+    let [rows, answers] = lister.gather(caller).await?;
+    let add = |sum: &mut GroupFigures, figures: GroupFigures| {
+        let members = sum.members.saturating_add(figures.members);
+        if figures.is_led && (!sum.is_led || figures.progress.is_some()) {
+            *sum = figures;
+        }
+        sum.members = members;
+    };
+    let mut groups = merge(&answers, |figures: &GroupFigures| figures.key.clone(), add)?;
+    groups.retain(|key, figures| figures.is_new || rows.rows.contains_key(key));
+    for key in rows.rows.keys() {
+        groups.entry(key.clone()).or_default();
+    }
+    let is_in_trouble = |it: &GroupFigures| it.progress.as_ref().is_some_and(|it| it.state.is_trouble());
+    groups.retain(|key, figures| {
+        lister.listing.selects(key) && (!sorting.in_trouble || is_in_trouble(figures))
+    });
+    let groups = groups.into_iter().map(|(key, figures)| (key, sorting.sort.figure(&figures), figures));
+    lister.page(missing(&[&rows, &answers]), groups, |key, figures| {
+        let (topic, group) = split_group_key(key);
+        let (topic, members) =
+            (String::from_utf8_lossy(topic), figures.is_led.then_some(figures.members as usize));
+        let summary = GroupSummary::measured(&topic, group, figures.progress.as_ref());
+        let summary = GroupSummary { members, oldest_age_ms: figures.oldest_ms, ..summary };
+        (name(&summary), summary)
+    })
 }
 
-impl Rows {
-    fn new(caller: Caller, limit: u32) -> Self {
-        Self { caller, items: Vec::new(), limit, deadline: Instant::now() + PAGE_TIME }
-    }
-
-    /// Adds the groups that follow `after`, which is `TOPIC/GROUP_ID` or empty.
-    async fn add_topics(&mut self, prefix: &str, after: &str) -> Result<bool, ApiError> {
-        let (topic, group) = after.split_once('/').unwrap_or((after, ""));
-        if !topic.is_empty()
-            && topic.starts_with(prefix)
-            && self.add_if_exists(topic, Some(name_of(group))).await?
-        {
-            return Ok(true);
-        }
-        let mut after = wire_name(topic);
-        loop {
-            let request = Request::ListTopics { prefix: wire_name(prefix), after, max: LIST_ITEMS_MAX };
-            let page = ask!(self.caller, request, Topics)?;
-            for topic in &page.topics {
-                if topic.groups > 0 && self.add_if_exists(&String::from_utf8_lossy(&topic.name), None).await?
-                {
-                    return Ok(true);
-                }
-            }
-            if !page.more {
-                return Ok(false);
-            }
-            after = page.topics.last().map(|last| last.name.clone());
+impl Sort {
+    fn key(self) -> SortKey {
+        match self {
+            Self::Name => SortKey::Name,
+            Self::Headroom => SortKey::Figure(Order::Asc),
+            _ => SortKey::Figure(Order::Desc),
         }
     }
 
-    /// A topic can be deleted while the list is read.
-    async fn add_if_exists(&mut self, topic: &str, after: Option<Bytes>) -> Result<bool, ApiError> {
-        match self.add(topic, after).await {
-            Err(error) if error.is(Reason::NoSuchTopic) => Ok(false),
-            result => result,
-        }
-    }
-
-    async fn add(&mut self, topic: &str, after: Option<Bytes>) -> Result<bool, ApiError> {
-        let request = Request::ListGroups { topic: wire_name(topic), after, max: self.limit };
-        let page = ask!(self.caller, request, Groups)?;
-        for name in &page.names {
-            let is_late = !self.items.is_empty() && Instant::now() >= self.deadline;
-            if is_late || self.items.len() == self.limit as usize {
-                return Ok(true);
+    fn figure(self, figures: &GroupFigures) -> Option<u128> {
+        let unknown = GroupProgress::default();
+        let known = figures.progress.as_ref();
+        let figure = match self {
+            Self::Name | Self::State => {
+                let GroupProgress { state, lag, .. } = known.unwrap_or(&unknown);
+                return Some((*state as u128) << 64 | u128::from(*lag));
             }
-            // One unavailable coordinator must not hide the other groups.
-            let request = Request::DescribeGroup { topic: wire_name(topic), group: wire_name(name) };
-            let info = ask!(self.caller, request, Group).ok();
-            let request =
-                Request::GroupLag { topic: wire_name(topic), group: wire_name(name), from_range: 0, max: 1 };
-            let lag = ask!(self.caller, request, GroupLag).ok();
-            let progress = self.caller.group_progress(topic, name).await;
-            self.items.push(GroupSummary::new(topic, name, info.as_ref(), lag.as_ref(), progress.as_ref()));
-        }
-        Ok(page.more)
+            Self::Lag => known?.lag,
+            Self::TimeLag if known?.lag == 0 => 0,
+            Self::TimeLag => figures.oldest_ms?,
+            Self::Rate => known?.commit_rate?,
+            Self::Headroom => known?.retention_headroom_ms.unwrap_or(u64::MAX),
+        };
+        Some(figure.into())
     }
+}
+
+/// Get a consumer group's recent lag
+#[utoipa::path(
+    get, path = "/api/v1/topics/{topic}/groups/{group}/history", tag = "groups",
+    params(GroupPath),
+    responses((status = 200, description = "No points if the group has not been measured", body = LagHistory)),
+)]
+async fn get_lag_history(
+    mut caller: Caller,
+    Path(GroupPath { topic, group }): Path<GroupPath>,
+) -> Result<Json<LagHistory>, ApiError> {
+    let topic = TopicName::new(topic.as_bytes()).map_err(|_| Reason::NoSuchTopic)?;
+    let group = GroupName::new(&name_of(&group)).map_err(|_| Reason::InvalidGroup)?;
+    let report = caller.overview(overview::Request::Poll(Poll::LagHistory { topic, group })).await?;
+    let samples =
+        merge(&report, |sample: &LagSample| sample.at, |slot: &mut Option<_>, it| *slot = Some(it))?;
+    let point = |it: LagSample| LagPoint { time_ms: it.at.0, lag: it.records, oldest_age_ms: it.oldest_ms };
+    let points = samples.into_values().flatten().map(point).collect();
+    Ok(Json(LagHistory { points, missing: missing(&[&report]) }))
 }

@@ -29,12 +29,12 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
-struct GroupPath {
+pub(super) struct GroupPath {
     #[param(example = "orders")]
-    topic: String,
+    pub(super) topic: String,
     /// The group's name, or its `id` from a list of groups.
     #[param(example = "billing")]
-    group: String,
+    pub(super) group: String,
 }
 
 /// Describe a consumer group

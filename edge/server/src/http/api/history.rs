@@ -1,13 +1,16 @@
-//! The history behind the console's charts.
+//! The history behind the console's charts of throughput, latency and disk use.
 
+use broker::api::overview::{Poll, Request};
 use serde::Deserialize;
-use utoipa::IntoParams;
+use types::WallTime;
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::history::MetricsHistory;
 
-use super::{Caller, Json, Query, Shared};
-use crate::metrics::history::INTERVAL_MS;
+use super::listing::{decode, missing};
+use super::{ApiError, Caller, Json, Query, Shared};
+use crate::metrics::history::{HOLD_MS, INTERVAL_MS, combine};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new().routes(routes!(get_metrics_history))
@@ -15,18 +18,42 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Since {
+struct Period {
     /// Return only the points after this Unix time, in milliseconds.
-    since_ms: Option<u64>,
+    #[serde(default)]
+    since_ms: u64,
+    /// `cluster` sums over all nodes, and gives the highest of their latencies.
+    #[serde(default)]
+    #[param(inline)]
+    scope: Scope,
 }
 
-/// Get this node's recent throughput, latency and disk use
-#[utoipa::path(get, path = "/api/v1/metrics/history", tag = "cluster", params(Since),
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Scope {
+    #[default]
+    Node,
+    Cluster,
+}
+
+/// Get the recent throughput, latency and disk use of this node or of the cluster
+#[utoipa::path(get, path = "/api/v1/metrics/history", tag = "cluster", params(Period),
     responses((status = 200, description = "At most 900 points", body = MetricsHistory)))]
-async fn get_metrics_history(caller: Caller, Query(since): Query<Since>) -> Json<MetricsHistory> {
-    Json(MetricsHistory {
+async fn get_metrics_history(
+    mut caller: Caller,
+    Query(Period { since_ms, scope }): Query<Period>,
+) -> Result<Json<MetricsHistory>, ApiError> {
+    let poll = Poll::Activity { after: WallTime(since_ms.saturating_sub(HOLD_MS)) };
+    let request = match scope {
+        Scope::Node => Request::Local(poll),
+        Scope::Cluster => Request::Poll(poll),
+    };
+    let report = caller.overview(request).await?;
+    let nodes = report.answers.iter().map(decode).collect::<Result<Vec<_>, _>>()?;
+    Ok(Json(MetricsHistory {
         node: caller.shared.config.cluster.name.to_string(),
         interval_ms: INTERVAL_MS,
-        points: caller.shared.metrics.history.after(since.since_ms.unwrap_or(0)),
-    })
+        points: combine(&nodes, since_ms),
+        missing: missing(&[&report]),
+    }))
 }

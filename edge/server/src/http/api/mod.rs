@@ -5,6 +5,7 @@ mod cluster;
 mod group_lists;
 mod groups;
 mod history;
+pub(super) mod listing;
 mod name_paging;
 mod openapi;
 mod params;
@@ -14,6 +15,7 @@ pub(super) mod rate_limits;
 mod records;
 pub(super) mod session;
 mod source;
+mod topic_list;
 mod topics;
 pub(super) mod undeclared;
 mod upgrade;
@@ -45,6 +47,7 @@ fn routes() -> OpenApiRouter<Shared> {
         .merge(history::routes())
         .merge(ranges::routes())
         .merge(records::routes())
+        .merge(topic_list::routes())
         .merge(topics::routes())
         .merge(upgrade::routes())
 }

@@ -44,6 +44,8 @@ struct Me {
     /// When the session ends, in Unix seconds. Null with Basic credentials.
     #[schema(required)]
     expires_at: Option<u64>,
+    /// False for a user whom single sign-on created.
+    has_password: bool,
 }
 
 /// Log in
@@ -79,7 +81,7 @@ async fn log_out(visitor: Visitor) -> impl IntoResponse {
 async fn me(caller: Caller) -> Result<Json<Me>, ApiError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let expires_at = caller.visitor.expires_at()?.map(|at| (now + (at - Instant::now())).as_secs());
-    Ok(Json(Me { user: caller.user.to_wire().into(), expires_at }))
+    Ok(Json(Me { user: caller.user.to_wire().into(), expires_at, has_password: caller.user.has_password }))
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -1,4 +1,4 @@
-//! Lists, creates, describes, alters, seals and deletes topics.
+//! Creates, describes, alters, seals and deletes topics.
 
 use std::collections::BTreeMap;
 
@@ -9,55 +9,23 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use views::topic::{ListedTopic, Topic, TopicCreated, TopicDeleted, TopicSealed, TopicSetup};
-use views::{Page, quantity, wire_name};
+use views::topic::{Topic, TopicCreated, TopicDeleted, TopicSealed, TopicSetup};
+use views::{quantity, wire_name};
 use wire::{Payload, Reason, Request};
 
-use super::params::{Paging, Prefix, TopicPath};
+use super::params::TopicPath;
 use super::policies::{RetentionPreview, preview};
 use super::source::ask;
 use super::{ApiError, Caller, Json, Path, Query, Shared};
 
-/// How long a list of topics goes on asking for the sizes of active segments.
-const SIZING_TIME: std::time::Duration = std::time::Duration::from_secs(2);
-
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
-        .routes(routes!(list_topics))
         .routes(routes!(create_topic))
         .routes(routes!(describe_topic))
         .routes(routes!(alter_topic))
         .routes(routes!(preview_alter_topic))
         .routes(routes!(seal_topic))
         .routes(routes!(delete_topic))
-}
-
-/// List topics
-#[utoipa::path(
-    get, path = "/api/v1/topics", tag = "topics",
-    params(Prefix, Paging),
-    responses((status = 200, description = "Topics, sorted by name", body = Page<ListedTopic>)),
-)]
-async fn list_topics(
-    mut caller: Caller,
-    Query(Prefix { prefix }): Query<Prefix>,
-    Query(paging): Query<Paging>,
-) -> Result<Json<Page<ListedTopic>>, ApiError> {
-    let max = paging.limit()?;
-    let request =
-        Request::ListTopics { prefix: prefix.map(Into::into), after: paging.after.map(Into::into), max };
-    let page = ask!(caller, request, Topics)?;
-    // Slow primaries make the remaining sizes lower bounds, and do not hold up the list.
-    let deadline = std::time::Instant::now() + SIZING_TIME;
-    let mut topics = Vec::with_capacity(page.topics.len());
-    for summary in &page.topics {
-        let has_time = || std::time::Instant::now() < deadline;
-        let topic = if has_time() { Topic::gather(&mut caller, summary).await } else { summary.into() };
-        let request = Request::DescribeSetup { topic: wire_name(&topic.topic) };
-        let setup = if has_time() { ask!(caller, request, Setup).ok() } else { None };
-        topics.push(ListedTopic { topic, kind: setup.map(|setup| setup.kind.into()) });
-    }
-    Ok(Json(Page::new(topics, page.more, |last| last.topic.topic.clone())))
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -1,0 +1,172 @@
+//! A node's answer to a [`Poll`], in steps of bounded work.
+
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
+use storage::store::Status;
+use types::{Codec, GroupName, NodeId, RangeId, TopicId, VnodeId, WallTime, limits};
+use wire::response::GroupProgress;
+
+use super::Overview;
+use crate::admin::{Deps, count, respond};
+use crate::api::event::CallId;
+use crate::api::overview::{GroupFigures, Load, Poll, group_key};
+use crate::groups::GroupKey;
+use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
+use crate::runtime::tags::admin::AdminTimer;
+
+const JOBS_MAX: usize = 64;
+/// A group's figures cost as much as this many items of a scan.
+const GROUP_COST: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct Job {
+    requester: (NodeId, CallId),
+    poll: Poll,
+    ranges: Scan<RangeId>,
+    /// `None` once it has finished.
+    groups: Option<Scan<(VnodeId, (TopicId, GroupName))>>,
+    kafka_groups: Scan<GroupName>,
+    out: BytesMut,
+}
+
+impl Overview {
+    pub(in crate::admin) fn answer(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, body: Bytes) {
+        match <(u8, Poll)>::from_bytes(body) {
+            Ok((_, poll)) if self.jobs.len() < JOBS_MAX => {
+                let (ranges, groups, kafka_groups) =
+                    (Scan::default(), Some(Scan::default()), Scan::default());
+                self.run(
+                    deps,
+                    Job { requester: (node, call), poll, ranges, groups, kafka_groups, out: BytesMut::new() },
+                );
+            }
+            _ => respond(deps.ctx, node, call, None),
+        }
+    }
+
+    pub(in crate::admin) fn on_timer(&mut self, deps: &mut Deps<'_>) {
+        let job = self.jobs.pop_front().expect("the timer is set only while a job runs");
+        self.run(deps, job);
+    }
+
+    fn run(&mut self, deps: &mut Deps<'_>, mut job: Job) {
+        let (node, call) = job.requester;
+        if !deps.ctx.rt.is_serving() || job.out.len() > limits::RAFT_COMMAND_BYTES_MAX / 2 {
+            respond(deps.ctx, node, call, None);
+        } else if job.step(deps, &self.activity) {
+            respond(deps.ctx, node, call, Some(job.out.freeze()));
+        } else {
+            self.jobs.push_back(job);
+        }
+        if !self.jobs.is_empty() {
+            let rt = &mut deps.ctx.rt;
+            rt.timers.set_earliest(AdminTimer::OverviewStep, rt.now.plus(STEP_PAUSE));
+        }
+    }
+}
+
+impl Job {
+    /// Returns whether the answer is complete.
+    fn step(&mut self, deps: &Deps<'_>, activity: &VecDeque<(WallTime, Bytes)>) -> bool {
+        let (out, mut budget) = (&mut self.out, deps.ctx.rt.config.scan_batch_max);
+        match &self.poll {
+            Poll::Loads => {
+                let (ranges, is_last) = deps.writer.next_range_ids(deps.ctx, &mut self.ranges);
+                ranges.into_iter().filter_map(|range| load(deps, range)).for_each(|load| load.encode_to(out));
+                return is_last;
+            }
+            Poll::Groups => {
+                return self.add_groups(deps, &mut budget) && self.add_kafka_members(deps, &mut budget);
+            }
+            Poll::LagHistory { topic, group } => {
+                let key = deps
+                    .ctx
+                    .meta
+                    .topic_by_name(topic)
+                    .map(|(topic, _)| GroupKey { topic, group: group.clone() });
+                let samples = key.and_then(|key| deps.groups.lag_samples(&key));
+                samples.into_iter().flatten().for_each(|sample| sample.encode_to(out));
+            }
+            Poll::Activity { after } => {
+                activity.iter().filter(|(at, _)| at > after).for_each(|sample| sample.encode_to(out));
+            }
+        }
+        true
+    }
+
+    fn add_groups(&mut self, deps: &Deps<'_>, budget: &mut usize) -> bool {
+        let (ctx, Some(scan)) = (&*deps.ctx, &mut self.groups) else { return true };
+        let (out, max) = (&mut self.out, *budget + 1);
+        let groups = |after| {
+            ctx.meta.rows_after(
+                after,
+                |vnode| ctx.raft.leads(vnode),
+                move |state, after| {
+                    let groups = state.groups_after(after.as_ref()).take(max);
+                    Vec::from_iter(groups.map(|(topic, group)| ((topic, group.clone()), ()))).into_iter()
+                },
+            )
+        };
+        let is_finished = scan.step(budget, groups, |(_, (topic, group)), ()| {
+            add_group(deps, &GroupKey { topic, group }, false, out);
+            Visit::Cost(GROUP_COST)
+        });
+        if is_finished {
+            self.groups = None;
+            let is_new = |key: &GroupKey| ctx.positions.committed(&ctx.meta, key) == Some(&[]);
+            let new = deps.groups.coordinator().with_members().filter(is_new);
+            new.take(limits::LIST_ITEMS_MAX as usize).for_each(|key| add_group(deps, &key, true, out));
+        }
+        is_finished
+    }
+
+    fn add_kafka_members(&mut self, deps: &Deps<'_>, budget: &mut usize) -> bool {
+        let groups = |after: Option<GroupName>| deps.kafka_groups.subscribers_after(after.as_ref());
+        self.kafka_groups.step(budget, groups, |group, topics| {
+            for (topic, members) in topics {
+                let (key, members) = (group_key(topic.as_str(), group.as_bytes()), count(*members));
+                GroupFigures { key, members, ..GroupFigures::default() }.encode_to(&mut self.out);
+            }
+            Visit::Cost(1 + topics.len())
+        })
+    }
+}
+
+/// `None` if it adds nothing.
+fn load(deps: &Deps<'_>, range: RangeId) -> Option<(TopicId, Load)> {
+    let ctx = &*deps.ctx;
+    let (record_rate, byte_rate) = deps.writer.range(range)?.meter.recent_rate(ctx.rt.now);
+    let active = ctx.meta.state_for(range.topic).active_segment(range);
+    let own = active.filter(|(_, segment)| segment.replicas.first() == Some(&ctx.rt.config.node));
+    let active_bytes = match own.and_then(|(id, _)| ctx.replicas.store().status(id)) {
+        Some(Status::Present(extent)) => extent.bytes,
+        _ => 0,
+    };
+    (active_bytes > 0 || record_rate > 0)
+        .then_some((range.topic, Load { active_bytes, record_rate, byte_rate }))
+}
+
+fn add_group(deps: &Deps<'_>, key: &GroupKey, is_new: bool, out: &mut BytesMut) {
+    let Some(topic) = deps.ctx.meta.state_for(key.topic).topic(key.topic) else { return };
+    let progress = deps.groups.group_progress(key).cloned().or_else(|| estimate(deps, key));
+    let figures = GroupFigures {
+        key: group_key(topic.name.as_str(), key.group.as_bytes()),
+        members: count(deps.groups.coordinator().member_count(key)),
+        is_led: true,
+        is_new,
+        progress,
+        oldest_ms: deps.groups.lag_samples(key).and_then(|samples| samples.back()?.oldest_ms),
+    };
+    figures.encode_to(out);
+}
+
+/// The lag of a group that awaits its first measurement, if that is cheap and needs no other node.
+fn estimate(deps: &Deps<'_>, key: &GroupKey) -> Option<GroupProgress> {
+    let meta = &deps.ctx.meta;
+    let mut ranges = meta.state_for(key.topic).ranges_of(key.topic).enumerate();
+    ranges.all(|(index, (range, _))| index < GROUP_COST && !meta.has_remote_primary(range)).then(|| {
+        let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, key);
+        GroupProgress { lag: lag.records, lag_exact: lag.exact, ..GroupProgress::default() }
+    })
+}

@@ -1,0 +1,84 @@
+//! A vnode's answer to a [`Listing`], in steps of bounded work.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use metadata::vnode::{Topic, Vnode};
+use types::{Codec, GroupName, TopicId, TopicName};
+
+use crate::admin::{inspect, page, text};
+use crate::api::overview::{Listing, Subject, TopicRow, group_key};
+use crate::context::Context;
+use crate::metadata::retention_rules::bounds;
+use crate::runtime::scan::{Scan, Visit};
+
+#[derive(Debug, Default)]
+pub(in crate::admin) struct RowScan {
+    topics: Scan<TopicName>,
+    groups: Scan<(TopicId, GroupName)>,
+}
+
+impl RowScan {
+    /// Adds the vnode's next rows to `rows`, and keeps the first `listing.max`. Returns whether it has finished.
+    pub(in crate::admin) fn step(
+        &mut self,
+        ctx: &Context,
+        state: &Vnode,
+        listing: &Listing,
+        budget: &mut usize,
+        rows: &mut BTreeMap<Bytes, Bytes>,
+    ) -> bool {
+        let max = listing.max as usize;
+        let add = |rows: &mut BTreeMap<_, _>, key, row| {
+            rows.insert(key, row);
+            if rows.len() > max {
+                rows.pop_last();
+            }
+        };
+        if let Subject::Groups(only) = &listing.subject {
+            let groups = |last: Option<_>| {
+                let groups = state.groups_after(last.as_ref()).take(ctx.rt.config.scan_batch_max + 1);
+                Vec::from_iter(groups.map(|(topic, group)| ((topic, group.clone()), ()))).into_iter()
+            };
+            return self.groups.step(budget, groups, |(topic, group), ()| {
+                let name = state.topic(topic).map(|topic| &topic.name);
+                let name =
+                    name.filter(|name| !name.is_internal() && only.as_ref().is_none_or(|it| it == *name));
+                let key = name.map(|name| group_key(name.as_str(), group.as_bytes()));
+                if let Some(key) = key.filter(|key| listing.selects(key)) {
+                    add(rows, key, Bytes::new());
+                }
+                Visit::Cost(1)
+            });
+        }
+        let first = Some((&listing.prefix).max(&listing.after).clone());
+        let topics = |last: Option<TopicName>| {
+            let topics = state.topics_from(last.as_ref().map_or(page::start(&first), TopicName::as_str));
+            let topics = topics.filter(move |(_, topic)| Some(&topic.name) != last.as_ref());
+            topics.map(|(id, topic)| (topic.name.clone(), (id, topic)))
+        };
+        self.topics.step(budget, topics, |name, (id, topic)| {
+            let key = name.as_str().as_bytes();
+            let last = rows.last_key_value().filter(|_| rows.len() >= max);
+            if !key.starts_with(&listing.prefix) || last.is_some_and(|(last, _)| key > &last[..]) {
+                return Visit::Finish;
+            }
+            if listing.selects(key) {
+                add(rows, text(name.as_str()), topic_row(ctx, state, id, topic).to_bytes());
+            }
+            Visit::Cost(1)
+        })
+    }
+}
+
+fn topic_row(ctx: &Context, state: &Vnode, id: TopicId, topic: &Topic) -> TopicRow {
+    let limits = bounds(&ctx.rt.config.retention, ctx.meta.cluster(), topic);
+    TopicRow {
+        id,
+        summary: inspect::summary(state, id, topic),
+        kind: inspect::kind(topic),
+        age_ms_max: limits.age_max,
+        bytes_max: limits.budgets.topic,
+        range_bytes_max: limits.bytes_max,
+    }
+}

@@ -1,0 +1,116 @@
+//! Lists the topics of the whole cluster with their size, write rate and retention.
+
+use broker::api::overview::{Load, Subject, TopicRow};
+use bytes::Bytes;
+use serde::Deserialize;
+use types::{Codec, TopicId};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use views::group::per_second;
+use views::topic::{ListedTopic, MeasuredTopic, Retention, Topic};
+use views::{SortedPage, wire_name};
+use wire::Request;
+
+use super::listing::{Lister, Order, Selection, SortKey, merge, missing};
+use super::params::{Paging, Prefix};
+use super::source::ask;
+use super::{ApiError, Caller, Json, Query, Shared};
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new().routes(routes!(list_topics))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Sorting {
+    /// `rate` is in records. Figures change, so a topic can move between two pages while they are read.
+    #[serde(default)]
+    #[param(inline)]
+    sort: Sort,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Sort {
+    #[default]
+    Name,
+    Size,
+    Rate,
+    ByteRate,
+}
+
+/// List topics
+///
+/// In a large cluster, the figures may be 5 s old. So may the set of topics, unless they are in name order.
+#[utoipa::path(
+    get, path = "/api/v1/topics", tag = "topics",
+    params(Prefix, Sorting, Selection, Paging),
+    responses((status = 200, description = "One page of topics", body = SortedPage<MeasuredTopic>)),
+)]
+async fn list_topics(
+    mut caller: Caller,
+    Query(Prefix { prefix }): Query<Prefix>,
+    Query(Sorting { sort }): Query<Sorting>,
+    Query(selection): Query<Selection>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<SortedPage<MeasuredTopic>>, ApiError> {
+    let sort_key = if sort == Sort::Name { SortKey::Name } else { SortKey::Figure(Order::Desc) };
+    let scope = (Subject::Topics, prefix.as_deref().unwrap_or_default(), true);
+    let lister = Lister::new(scope, &selection, sort_key, &paging, |name| name.to_owned().into())?;
+    let [rows, loads] = lister.gather(&mut caller).await?;
+    let mut missing = missing(&[&rows, &loads]);
+
+    // The members of a vnode that all run release 0.2 answer only the older question.
+    let listing = &lister.listing;
+    if !missing.vnodes.is_empty() && lister.is_paged() && listing.search.is_empty() {
+        let (prefix, after) = (wire_name(&listing.prefix), wire_name(&listing.after));
+        if let Ok(page) = ask!(caller, Request::ListTopics { prefix, after, max: paging.limit()? }, Topics) {
+            let unmeasured = |summary| ListedTopic { topic: Topic::from(summary), kind: None }.into();
+            let items: Vec<MeasuredTopic> = page.topics.iter().map(unmeasured).collect();
+            let next = items.last().filter(|_| page.more).map(|last| last.listed.topic.topic.clone());
+            missing.vnodes.clear();
+            return Ok(Json(SortedPage { items, next, total: None, missing }));
+        }
+    }
+
+    let add = |sum: &mut Load, (_, load): (TopicId, Load)| {
+        sum.active_bytes = sum.active_bytes.saturating_add(load.active_bytes);
+        sum.record_rate = sum.record_rate.saturating_add(load.record_rate);
+        sum.byte_rate = sum.byte_rate.saturating_add(load.byte_rate);
+    };
+    let loads = merge(&loads, |(topic, _): &(TopicId, Load)| *topic, add)?;
+    let mut selected = Vec::new();
+    for (key, row) in rows.rows.iter().filter(|(key, _)| listing.selects(key)) {
+        let row = TopicRow::from_bytes(Bytes::clone(row)).map_err(|_| ApiError::unexpected_reply())?;
+        let load = loads.get(&row.id).copied().unwrap_or_default();
+        let figure = match sort {
+            Sort::Name | Sort::Size => size(&row, &load),
+            Sort::Rate => load.record_rate,
+            Sort::ByteRate => load.byte_rate,
+        };
+        selected.push((key.clone(), Some(figure.into()), (row, load)));
+    }
+    lister.page(missing, selected.into_iter(), |_, (row, load)| view(&row, &load)).map(Json)
+}
+
+fn size(row: &TopicRow, load: &Load) -> u64 {
+    row.summary.bytes.saturating_add(load.active_bytes)
+}
+
+fn view(row: &TopicRow, load: &Load) -> (String, MeasuredTopic) {
+    let topic = Topic { bytes: size(row, load), ..Topic::from(&row.summary) };
+    let retention = Retention {
+        max_age_ms: row.age_ms_max,
+        max_bytes: row.bytes_max,
+        max_range_bytes: row.range_bytes_max,
+    };
+    let name = topic.topic.clone();
+    let view = MeasuredTopic {
+        listed: ListedTopic { topic, kind: Some(row.kind.into()) },
+        records_per_s: Some(per_second(load.record_rate)),
+        bytes_per_s: Some(per_second(load.byte_rate)),
+        retention: Some(retention),
+    };
+    (name, view)
+}
