@@ -152,7 +152,7 @@ async fn open_streams(broker: &Broker, mut count: u64) -> Result<Transport, Erro
     link.send(&options.credentials.login_request().await?, ());
     for _ in 0..count {
         let (topic, group) = (Some("one".into()), Some("all".into()));
-        link.open_stream(Subscribe { topic, group, member: None, window: 0, max: 0 });
+        link.open_stream(Subscribe { topic, group, member: None, window: 0, max: 0, process: None });
     }
     while count > 0 {
         let (outgoing, incoming) = link.buffers();

@@ -49,7 +49,7 @@ test("a Kafka client's pin, group and brokers are shown", async ({ page, cluster
   await page.getByRole("link", { name: group }).click();
   await expect(page.getByText("Kafka group · classic protocol · range assignor")).toBeVisible();
   await expect(page.getByText("Stable", { exact: true })).toBeVisible();
-  await expect(page.getByRole("table", { name: "Members" })).toContainText(/till-7 · \/?127.0.0.1.*0, 1/);
+  await expect(page.getByRole("table", { name: "Members" })).toContainText(/till-7.*0, 1.*127.0.0.1/);
   await expect(button(page, "Reset position")).toBeDisabled();
   await expectAccessible(page);
   consumer.kill();

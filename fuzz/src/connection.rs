@@ -181,7 +181,14 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             Request::Fetch(Fetch { group: group(), member: text("m"), ..fetch() }),
         ]),
         encode(&[
-            Request::Subscribe(Subscribe { topic: topic(), group: group(), member: None, window: 2, max: 1 }),
+            Request::Subscribe(Subscribe {
+                topic: topic(),
+                group: group(),
+                member: None,
+                window: 2,
+                max: 1,
+                process: None,
+            }),
             Request::StreamAck(StreamAck {
                 topic: topic(),
                 group: group(),

@@ -44,6 +44,7 @@ pub const SCENARIOS: &[World] = &[
     World("hour-long-outage", scenarios::hour_long_outage),
     World("interrupted-reshard", scenarios::interrupted_reshard),
     World("commits-during-reshard", scenarios::commits_during_reshard),
+    World("slow-and-blocked-members", records::slow_and_blocked_members),
     World("lagging-and-deleted-replicas", records::scenarios::lagging_and_deleted_replicas),
     World("lagging-and-rebuilding-replicas", records::scenarios::lagging_and_rebuilding_replicas),
     World("lagging-and-corrupt-replicas", records::scenarios::lagging_and_corrupt_replicas),

@@ -280,6 +280,7 @@ impl Node {
             | Request::Subscribe(_)
             | Request::OpenStream(_)
             | Request::AckStream { .. }
+            | Request::RewindStream { .. }
             | Request::CloseStream { .. }
             | Request::Wire(Wire::Commit { .. } | Wire::LeaveGroup { .. } | Wire::StreamAck { .. }) => {
                 self.groups.on_request(deps!(self, groups), id, session, request);
@@ -349,6 +350,7 @@ impl Node {
             | Message::MemberCommit(_)
             | Message::OffsetCommit(_)
             | Message::Members(_)
+            | Message::Evict { .. }
             | Message::Positions(_)
             | Message::Readers(_) => {
                 self.groups.on_peer_request(deps!(self, groups), node, call, message);

@@ -43,6 +43,11 @@ pub trait Host {
         std::str::from_utf8(hash).ok()
     }
 
+    /// The client's IP address, which descriptions of consumer groups show.
+    fn address(&self) -> Option<std::net::IpAddr> {
+        None
+    }
+
     /// The client addresses of the other nodes.
     fn other_brokers(&self) -> Vec<Bytes> {
         Vec::new()

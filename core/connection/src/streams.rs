@@ -29,7 +29,10 @@ impl Streams {
 
     /// Validates a request against the open streams, and rewrites its stream id to the node's number.
     pub(crate) fn admit(&self, correlation_id: u32, request: &mut Request) -> Result<(), Reason> {
-        if let Request::AckStream { stream, .. } | Request::CloseStream { stream } = request {
+        if let Request::AckStream { stream, .. }
+        | Request::RewindStream { stream, .. }
+        | Request::CloseStream { stream } = request
+        {
             *stream = self.number_of(*stream).ok_or(Reason::NoSuchStream)?;
         } else if let Request::OpenStream(_) = request {
             if self.number_of(correlation_id.into()).is_some() {

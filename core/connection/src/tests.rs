@@ -20,7 +20,7 @@ struct Client {
 fn accept<H: crate::Host>(host: H) -> Connection<H> {
     let settings =
         Settings { frame_bytes_max: 1 << 24, cluster_id: ControlPlaneId(1), is_development: false };
-    let session = Session { user: "u".into(), revision: 1, uses_role: false };
+    let session = Session { user: "u".into(), revision: 1, uses_role: false, address: None };
     let first = RequestId { connection: ConnectionId(1), number: 0 };
     Handshake::new(settings).accept("token".into(), session, first, host, Instant(0))
 }
@@ -198,7 +198,7 @@ fn read_stops_at_loss_unless_its_response_can_report_it() {
         max: 0,
         wait_ms: 0,
     };
-    let stream = Subscribe { topic, group: None, member: None, window: 0, max: 0 };
+    let stream = Subscribe { topic, group: None, member: None, window: 0, max: 0, process: None };
     for (request, can_report) in [
         (Request::Fetch(fetch.clone()), false),
         (Request::FetchBatches(fetch.clone()), false),
@@ -230,6 +230,7 @@ fn exclusive_stream_accepts_only_acks() {
         member: None,
         window: 0,
         max: 0,
+        process: None,
     }));
     client.reply(Reply::Subscribed);
     for api_key in [0, 2, 5, 6, 7, 31, 99] {

@@ -186,6 +186,7 @@ fn member_statuses(selector: u8, as_of: RaftIndex, hint: Option<NodeId>) -> Vec<
         MemberStatus::Full,
         MemberStatus::NotCoordinator { hint },
         MemberStatus::Retry,
+        MemberStatus::Dismissed(group::Dismissal::Fenced),
     ];
     all.into_iter().cycle().skip(usize::from(selector)).take(usize::from(selector % 9)).collect()
 }
@@ -289,6 +290,9 @@ fn message() -> impl Strategy<Value = Message> {
                         has_released: variant == 1,
                         is_relocating: variant == 2
                     }),
+                    profile: hint
+                        .filter(|_| variant > 0)
+                        .map(|_| group::Profile { process: Some((b, offset)), ..group::Profile::default() })
                 };
                 1 + usize::from(variant)
             ]),
@@ -297,6 +301,11 @@ fn message() -> impl Strategy<Value = Message> {
             }
             Kind::MemberCommit => Message::MemberCommit(MemberCommit { key: key(a, &short), cursor: long }),
             Kind::CommitReply => Message::CommitReply(commit_reply(selector, index, hint)),
+            Kind::Evict => Message::Evict { key: key(a, &short), member: MemberName::new(&short).unwrap() },
+            Kind::EvictReply => Message::EvictReply(match variant {
+                0 => group::EvictReply::Evicted,
+                _ => group::EvictReply::NotCoordinator { hint },
+            }),
             Kind::Members => Message::Members(key(a, &short)),
             Kind::MembersReply => Message::MembersReply(match variant {
                 0 => MembersReply::NotCoordinator { hint },
@@ -304,6 +313,7 @@ fn message() -> impl Strategy<Value = Message> {
                     generation: Generation(b),
                     members: members(variant),
                     commit_rate: (variant == 1).then_some(b),
+                    profiles: vec![group::Profile::default(); usize::from(variant / 2)],
                 },
             }),
             Kind::Positions => Message::Positions(key(a, &short)),

@@ -316,6 +316,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         waiting_ms: Some(10),
         since_delivery_ms: None,
         claim: None,
+        profile: None,
     };
     let assignment = MemberStatus::Assignment {
         generation,
@@ -402,11 +403,18 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
             "00000001670000000174".to_owned(),
         ),
         (Message::KafkaGroupReply(KafkaGroupReply::Group("g".into())), "000000000167".to_owned()),
+        (Message::Evict { key: key(), member: member() }, format!("{key_hex}000000016d")),
+        (Message::EvictReply(group::EvictReply::NoSuchMember), "02".to_owned()),
         (Message::Readers(key()), key_hex.clone()),
         (Message::ReadersReply(true), "01".to_owned()),
         (Message::Members(key()), key_hex),
         (
-            Message::MembersReply(MembersReply::Members { generation, members, commit_rate: Some(5) }),
+            Message::MembersReply(MembersReply::Members {
+                generation,
+                members,
+                commit_rate: Some(5),
+                profiles: Vec::new(),
+            }),
             format!("00{}00000001000000016d00000003{}01{}", n(7), n(4), n(5)),
         ),
         (Message::MembersReply(MembersReply::NotCoordinator { hint }), format!("01{NODE}")),

@@ -81,6 +81,9 @@ pub const UNROUTED_KEYS: u64 = 1 << 52;
 /// The [runs](crate::response::Run) that give records their ids, in compressed pages and in the responses to
 /// produce requests. Only the client advertises it.
 pub const RECORD_IDS: u64 = 1 << 53;
+/// A member's `process` and `held_ms`, `rewind_stream`, and the members' clients in `describe_group`. Both sides
+/// must advertise it.
+pub const MEMBER_PROGRESS: u64 = 1 << 55;
 
 /// What every broker since release 0.2.0 announces after the login, and so what our clients require. Do not add
 /// to it: a client must check for each later bit.

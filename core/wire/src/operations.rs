@@ -278,6 +278,9 @@ operations! {
         cursor: Str,
         /// Credit returned, in records.
         count: u32,
+        /// How long a member that named its process has held records without finishing one.
+        #[codec(trailing)]
+        held_ms: u32,
     } -> Empty, PIPELINED;
     /// Closes a multiplexed stream.
     72 "close_stream" CloseStream {
@@ -358,6 +361,14 @@ operations! {
     121 "fetch_record" FetchRecord { topic: Str, id: Bytes } -> CompressedBatches;
     /// Returns the cursor before the record with this id. Other ranges start at that record's append time.
     122 "seek_record" SeekRecord { topic: Str, id: Bytes } -> Cursor;
+    /// Makes a member's stream continue after `cursor`, because the client has dropped the later records.
+    125 "rewind_stream" RewindStream {
+        stream: u32,
+        /// The position after the last record that the application received on this stream; null for none.
+        cursor: Str,
+    } -> Empty;
+    /// Removes a member from its consumer group, and tells it.
+    126 "evict_member" EvictMember { topic: Str, group: Str, member: Str } -> Empty;
     /// Returns the next uncommitted records of a consumer group, for one page of the topic's current ranges.
     130 "next_records" NextRecords {
         topic: Str,
@@ -436,7 +447,7 @@ mod tests {
         let expected = (0..=16).chain(31..=38).chain(40..=79).chain([84, 85, 90]).chain(95..=97);
         assert_eq!(
             actual,
-            expected.chain(110..=118).chain(120..=122).chain([130, 131, 135]).collect::<Vec<_>>()
+            expected.chain(110..=118).chain(120..=122).chain([125, 126, 130, 131, 135]).collect::<Vec<_>>()
         );
     }
 }

@@ -177,6 +177,15 @@ reasons! {
     /// The broker could not decode the request.
     MalformedRequest = "malformed_request", Retry::Never, Effect::None, closes: false =>
         "Check that the client and broker versions are compatible. If they are, report a bug in the client.",
+    /// An operator removed the member from its consumer group.
+    MemberEvicted = "member_evicted", Retry::AfterChange, Effect::None, closes: false =>
+        "Join again once the application is ready for records.",
+    /// A newer process has joined the consumer group under the same member name, and has replaced this one.
+    MemberFenced = "member_fenced", Retry::Never, Effect::None, closes: false =>
+        "Give each process its own member name, or omit the name to have one generated.",
+    /// Another user's process has this member name in the consumer group.
+    MemberNameTaken = "member_name_taken", Retry::AfterChange, Effect::None, closes: false =>
+        "Choose another member name, or stop that process; see `malachi group describe TOPIC GROUP`.",
     /// The topic's metadata is moving to another metadata shard.
     Migrating = "migrating", Retry::Soon, Effect::Unknown, closes: false =>
         "Retry shortly. `malachi ring` shows the move.",
@@ -204,6 +213,9 @@ reasons! {
     NoSuchGroup = "no_such_group", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi group list TOPIC`. If its consumers stop before their first commit, use `malachi group \
          create`.",
+    /// The consumer group has no native member of that name.
+    NoSuchMember = "no_such_member", Retry::AfterChange, Effect::None, closes: false =>
+        "See `malachi group describe TOPIC GROUP`. A Kafka member cannot be evicted; stop its process.",
     /// The node is unknown or was removed.
     NoSuchNode = "no_such_node", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi cluster status` for the list of nodes.",
@@ -269,6 +281,9 @@ reasons! {
     PositionBeyondEnd = "position_beyond_end", Retry::AfterChange, Effect::None, closes: false =>
         "Seek by time instead of using the saved cursor, or set a group's position with `malachi group \
          reset`.",
+    /// The member held records and finished none within its processing timeout, so it lost its ranges.
+    ProcessingTimeout = "processing_timeout", Retry::AfterChange, Effect::None, closes: false =>
+        "Find what blocks the application, or raise the consumer's processing timeout.",
     /// A producer with the same ID and a newer epoch has replaced this one.
     ProducerFenced = "producer_fenced", Retry::Never, Effect::None, closes: false =>
         "Stop this producer, or create a new one.",

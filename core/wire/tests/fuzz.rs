@@ -79,7 +79,7 @@ fn request() -> impl Strategy<Value = Request> {
         }
         ApiKey::Commit => Request::Commit(Commit { topic: a, group: b, cursor: c }),
         ApiKey::Subscribe => {
-            Request::Subscribe(Subscribe { topic: a, group: b, member: c, window: n, max: m })
+            Request::Subscribe(Subscribe { topic: a, group: b, member: c, window: n, max: m, process: None })
         }
         ApiKey::StreamAck => {
             Request::StreamAck(StreamAck { topic: a, group: b, member: c, cursor: d, count: n })
@@ -140,9 +140,13 @@ fn request() -> impl Strategy<Value = Request> {
             Request::FetchCompressed(Fetch { topic: a, cursor: b, max: n, ..Fetch::default() })
         }
         ApiKey::OpenStream => {
-            Request::OpenStream(Subscribe { topic: a, group: b, member: c, window: n, max: m })
+            let process = wire::request::Process { started_ms: x, id: x, processing_timeout_ms: n };
+            let process = (m % 2 == 0).then_some(process);
+            Request::OpenStream(Subscribe { topic: a, group: b, member: c, window: n, max: m, process })
         }
-        ApiKey::AckStream => Request::AckStream { stream: n, cursor: a, count: m },
+        ApiKey::AckStream => Request::AckStream { stream: n, cursor: a, count: m, held_ms: n / 2 },
+        ApiKey::RewindStream => Request::RewindStream { stream: n, cursor: a },
+        ApiKey::EvictMember => Request::EvictMember { topic: a, group: b, member: c },
         ApiKey::CloseStream => Request::CloseStream { stream: n },
         ApiKey::GroupProgress => Request::GroupProgress { topic: a, group: b },
         ApiKey::GroupLag => Request::GroupLag { topic: a, group: b, from_range: x, max: n },

@@ -98,7 +98,8 @@ fn requests() {
     check_request("G6", 3, Request::Produce(Produce::new(b"orders", &[user_42(), keyless()])));
     let fetch = Fetch { topic: topic(), group: s("workers"), max: 100, wait_ms: 5000, ..Fetch::default() };
     check_request("G8", 4, Request::Fetch(fetch));
-    let subscribe = Subscribe { topic: topic(), group: group(), member: member(), window: 500, max: 100 };
+    let subscribe =
+        Subscribe { topic: topic(), group: group(), member: member(), window: 500, max: 100, process: None };
     check_request("G10", 6, Request::Subscribe(subscribe));
     let heartbeat = StreamAck { topic: topic(), group: group(), member: member(), cursor: None, count: 0 };
     check_request("G12", 8, Request::StreamAck(heartbeat.clone()));
@@ -313,7 +314,7 @@ fn extension_record_group_and_user_responses() {
     check_response("H25", 14, ApiKey::ListGroups, Response::Ok(Payload::Groups(groups)));
     let member = |name: &'static str, ranges, idle_ms| MemberInfo { name: name.into(), ranges, idle_ms };
     let members = vec![member("m1", 2, 12), member("m2", 0, 30_001)];
-    let group = GroupInfo { generation: 4, members, lag: 1234, lag_exact: true };
+    let group = GroupInfo { generation: 4, members, lag: 1234, lag_exact: true, clients: Vec::new() };
     check_response("H27", 15, ApiKey::DescribeGroup, Response::Ok(Payload::Group(group)));
 }
 
@@ -582,11 +583,22 @@ fn group_reset_delete_and_lag() {
 }
 
 #[test]
+fn member_progress() {
+    let process = Some(wire::request::Process { started_ms: 1, id: 2, processing_timeout_ms: 3 });
+    let stream = Subscribe { topic: s("t"), group: s("g"), member: s("m"), window: 4, max: 5, process };
+    check_request("MP1", 1, Request::OpenStream(stream));
+    check_request("MP2", 2, Request::AckStream { stream: 1, cursor: None, count: 4, held_ms: 5 });
+    check_request("MP3", 3, Request::RewindStream { stream: 1, cursor: s("c") });
+    check_request("MP4", 4, Request::EvictMember { topic: s("t"), group: s("g"), member: s("m") });
+}
+
+#[test]
 fn kafka_group() {
     check_request("KG1", 29, Request::DescribeKafkaGroup { topic: s("orders"), group: s("workers") });
-    let [id, client_id, host] = ["m", "c", "h"].map(String::from);
+    let [id, client_id, host, user] = ["m", "c", "h", "u"].map(String::from);
     let (instance_id, partitions, ranges) = (Some("i".into()), vec![1], [2].into());
-    let members = vec![KafkaMember { id, instance_id, client_id, host, partitions, ranges, idle_ms: 9 }];
+    let members =
+        vec![KafkaMember { id, instance_id, client_id, host, user, partitions, ranges, idle_ms: 9 }];
     let [state, protocol, assignor] = ["Stable", "classic", "range"].map(String::from);
     let group = KafkaGroup { state, protocol, assignor, generation: 3, members };
     check_response(

@@ -154,7 +154,10 @@ impl Error {
     /// replaced at the same moment, and a broker that starts while the token provider is down has no keys.
     pub(crate) fn is_temporary(&self) -> bool {
         self.is_connection_lost()
-            || matches!(self, Self::Tls(_) | Self::Refused(Reason::OidcMisconfigured))
+            || matches!(
+                self,
+                Self::Tls(_) | Self::Refused(Reason::OidcMisconfigured | Reason::MemberNameTaken)
+            )
             || self.reason().is_some_and(|reason| is_outage(reason) || is_connection_limit(reason))
     }
 }

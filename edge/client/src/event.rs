@@ -1,12 +1,13 @@
 //! What consumers and producers report to the application.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use types::codec::Reader;
 
 use crate::consumer::Checkpoint;
-use crate::{Error, Loss, Page, Record, RecordId};
+use crate::{Error, Loss, Page, Reason, Record, RecordId};
 
 /// An item of a [`StreamConsumer`](crate::StreamConsumer). Its `Display` form is one line for a log.
 #[derive(Clone, Debug)]
@@ -29,6 +30,9 @@ pub enum Event {
     /// The member lost contact with its group. Its uncommitted records will be delivered again, possibly to
     /// another member.
     AssignmentLost,
+    /// The member was removed from its group, for `processing_timeout` or by an operator (`member_evicted`). It
+    /// joins again when the application asks for the next event.
+    Evicted(Reason),
     /// Some members of the group have nothing to read, because a range has only one owner.
     MoreMembersThanRanges {
         /// Members of the group.
@@ -64,6 +68,7 @@ impl Event {
             Self::Assigned { .. } => "assigned",
             Self::WaitingForHandOver => "waiting_for_hand_over",
             Self::AssignmentLost => "assignment_lost",
+            Self::Evicted(_) => "evicted",
             Self::MoreMembersThanRanges { .. } => "more_members_than_ranges",
             Self::Lost(_) => "lost",
             Self::GroupReset => "group_reset",
@@ -92,6 +97,10 @@ impl fmt::Display for Event {
                 f.write_str("waiting for another member to commit and hand over ranges")
             }
             Self::AssignmentLost => Error::AssignmentLost.fmt(f),
+            Self::Evicted(Reason::ProcessingTimeout) => f.write_str(
+                "evicted from the group, because no record was finished within the processing timeout; rejoining",
+            ),
+            Self::Evicted(_) => f.write_str("evicted from the group by an operator; rejoining"),
             Self::MoreMembersThanRanges { members, ranges } => write!(
                 f,
                 "the group has more members ({members}) than ranges ({ranges}); split the topic to give each \
@@ -132,13 +141,15 @@ impl Records {
         self.page.count as usize
     }
 
-    /// Decodes the records without copying their keys and values.
+    /// Decodes the records without copying their keys and values. Each step restarts the member's processing
+    /// timeout, but commits nothing.
     pub fn iter(&self) -> impl Iterator<Item = Record> {
-        self.page.records.iter().flat_map(|slice| {
+        let records = self.page.records.iter().flat_map(|slice| {
             let mut reader = Reader::new(slice.clone());
             // The slices were validated on arrival, so decoding fails only at the end of one.
             std::iter::from_fn(move || Record::decode(&mut reader).ok())
-        })
+        });
+        records.inspect(|_| _ = self.end.origin.activity.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Like [`iter`](Self::iter), with each record's id and position.

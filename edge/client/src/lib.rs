@@ -63,11 +63,11 @@ pub use wire::request::{
 };
 pub use wire::response::{
     BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, FormatFlag, Grant,
-    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, Hello, KafkaGroup, KafkaMember, MemberInfo,
-    NextRecord, NextRecords, NodeBuild, NodeChanged, NodeHealth, NodeState, Page, Preview, RaftGroupStatus,
-    RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, ReplicaHealth,
-    ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, TopicInfo, TopicState,
-    TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage, UserPage,
-    UserV2, Verdict, VnodeInfo, VnodeMove,
+    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, Hello, KafkaGroup, KafkaMember, MemberClient,
+    MemberInfo, NextRecord, NextRecords, NodeBuild, NodeChanged, NodeHealth, NodeState, Page, Preview,
+    RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing,
+    ReplicaHealth, ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, TopicInfo,
+    TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage,
+    UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 pub use wire::{Effect, Payload, Reason, Request, Response, Retry, Str, features};

@@ -145,6 +145,10 @@ class Admin:
         call = self._native().skip_record(topic, group, id)
         return bool(await self._result(call, topic=topic, group=group))
 
+    async def evict_member(self, topic: str, group: str, member: str) -> None:
+        """Moves a member's ranges to the others at once. It rejoins when its application next reads."""
+        await self._result(self._native().evict_member(topic, group, member), topic=topic, group=group)
+
     async def delete_group(self, topic: str, group: str) -> None:
         """Deletes a group's position. Fails with `group_active` while it has members."""
         await self._result(self._native().delete_group(topic, group), topic=topic, group=group)

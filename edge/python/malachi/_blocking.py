@@ -206,6 +206,7 @@ class Admin(_Wrapper[aio.Admin]):
     reset_group = _blocking(aio.Admin.reset_group)
     next_records = _blocking(aio.Admin.next_records)
     skip_record = _blocking(aio.Admin.skip_record)
+    evict_member = _blocking(aio.Admin.evict_member)
     delete_group = _blocking(aio.Admin.delete_group)
     create_user = _blocking(aio.Admin.create_user)
     change_password = _blocking(aio.Admin.change_password)
@@ -238,6 +239,7 @@ class Client(_Wrapper[aio.Client], _Closing):
         start: Position = "earliest",
         batch_records: int = 100,
         fail_on_loss: bool = False,
+        processing_timeout: float = 300,
         on_event: Callable[[Event], object] | None = None,
     ) -> Subscription:
         """Pushes records to `handler` in a new daemon thread. The options are those of `consumer`."""
@@ -248,6 +250,7 @@ class Client(_Wrapper[aio.Client], _Closing):
             start=start,
             batch_records=batch_records,
             fail_on_loss=fail_on_loss,
+            processing_timeout=processing_timeout,
             on_event=on_event,
         )
         subscription = Subscription(consumer, handler)

@@ -187,6 +187,7 @@ class Client(Closing):
         batch_records: int = 500,
         fail_on_loss: bool = False,
         reconnect_timeout: float | None = None,
+        processing_timeout: float = 300,
         on_event: Callable[[Event], object] | None = None,
     ) -> Opening[Consumer]:
         """Opens a consumer.
@@ -194,7 +195,8 @@ class Client(Closing):
         Args:
             topic: A name, a prefix followed by `*`, or a list of both. Later matches are read in full.
             group: Share the topic's ranges with the group's other members. Without it, read all of them.
-            member: A name that is unique in the group. By default, one is generated.
+            member: A name in the group; by default, a generated one. A later consumer with the same name
+                replaces this one, whose reads then raise `MemberFencedError`.
             start: `"earliest"`, `"latest"`, a time, a record id or a cursor. An existing group ignores it.
             key: Read only the records with this key. Needs one existing topic, and no group.
             last: Begin with the newest this many records that match `start` and `key`. Needs the same.
@@ -204,6 +206,8 @@ class Client(Closing):
             batch_records: The most records that `poll_batch` returns, up to 1,000.
             fail_on_loss: Raise `RecordsLostError` instead of skipping records that were removed unread.
             reconnect_timeout: Seconds that an outage may last. Default: any time, or 30 without `follow`.
+            processing_timeout: Seconds that a member may hold records without finishing one. It then loses
+                its ranges, and rejoins at its next read.
             on_event: Called with every `Event`, during a read. Events are also logged.
         """
         if "" in (group, member):
@@ -228,6 +232,7 @@ class Client(Closing):
             "batch_records": integer("batch_records", batch_records, 1, 1000),
             "fail_on_loss": fail_on_loss,
             "reconnect_timeout": patience,
+            "processing_timeout": duration("processing_timeout", processing_timeout),
         }
 
         async def open_consumer() -> Consumer:
@@ -252,6 +257,7 @@ class Client(Closing):
         start: Position = "earliest",
         batch_records: int = 100,
         fail_on_loss: bool = False,
+        processing_timeout: float = 300,
         on_event: Callable[[Event], object] | None = None,
     ) -> Opening[Subscription]:
         """Pushes records to `handler`, which may be async, in a new task. See `consumer` for options."""
@@ -265,6 +271,7 @@ class Client(Closing):
                 start=start,
                 batch_records=batch_records,
                 fail_on_loss=fail_on_loss,
+                processing_timeout=processing_timeout,
                 on_event=on_event,
             )
             subscription = Subscription(consumer, handler)

@@ -74,6 +74,10 @@ class AssignmentLostError(MalachiError):
     """A commit came too late, so the records will be delivered again. The consumer remains usable."""
 
 
+class MemberFencedError(MalachiError):
+    """A newer consumer has joined the group under the same member name, and has replaced this one."""
+
+
 class ClosedError(MalachiError):
     """The object is closed (code `closed`), or belongs to the parent of this process (code `forked`)."""
 
@@ -84,9 +88,10 @@ _CODES: dict[type[MalachiError], str] = {
     AuthenticationError: "account_locked auth_required credentials_required invalid_credentials "
     "mtls_auth_disabled mtls_auth_unavailable no_peer_certificate oidc_auth_disabled oidc_misconfigured",
     ClosedError: "closed forked",
+    MemberFencedError: "member_fenced",
     NetworkError: "connect_failed connection_lost",
-    NotFoundError: "no_such_group no_such_range no_such_record no_such_topic record_expired topic_deleted "
-    "user_not_found",
+    NotFoundError: "no_such_group no_such_member no_such_range no_such_record no_such_topic record_expired "
+    "topic_deleted user_not_found",
     PermissionDeniedError: "permission_denied",
     RecordTooLargeError: "frame_too_large",
     RecordsLostError: "data_loss records_lost",

@@ -39,6 +39,10 @@ class Member(TypedDict):
     ranges: int
     assignment: list[int] | None
     idle_ms: int
+    user: str | None
+    address: str | None
+    held_ms: int | None
+    blocked: bool
 
 
 class RangeLag(TypedDict):

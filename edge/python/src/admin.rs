@@ -131,6 +131,12 @@ impl Admin {
         })
     }
 
+    fn evict_member(&self, topic: String, group: String, member: String) -> Result<Call> {
+        self.run(|client| async move {
+            Ok(client.evict_member(&topic, group.as_bytes(), member.as_bytes()).await?)
+        })
+    }
+
     fn delete_group(&self, topic: String, group: String) -> Result<Call> {
         self.run(|client| async move { Ok(client.delete_group(&topic, group.as_bytes()).await?) })
     }

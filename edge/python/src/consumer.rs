@@ -30,6 +30,7 @@ pub(crate) struct Settings {
     fail_on_loss: bool,
     batch_records: u32,
     reconnect_timeout: Option<Duration>,
+    processing_timeout: Duration,
 }
 
 #[derive(FromPyObject)]
@@ -115,9 +116,8 @@ impl Consumer {
             .commit_mode(if settings.auto_commit { CommitMode::Auto } else { CommitMode::Manual })
             .follow(settings.follow)
             .fail_on_loss(settings.fail_on_loss)
-            .max(settings.batch_records)
-            // Small batches suggest slow processing, where reading far ahead would delay a rebalance.
-            .window(if settings.batch_records < 100 { settings.batch_records * 2 } else { 0 });
+            .processing_timeout(settings.processing_timeout)
+            .max(settings.batch_records);
         if let Some(group) = settings.group {
             builder = builder.group(group);
         }

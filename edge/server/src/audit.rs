@@ -54,6 +54,7 @@ pub(crate) enum Kind {
     GroupReset,
     RecordSkipped,
     GroupDeleted,
+    MemberEvicted,
     NodeDrained,
     NodeUndrained,
     NodeRemoved,
@@ -68,7 +69,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 42] = [
+    pub(crate) const ALL: [Self; 43] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -100,6 +101,7 @@ impl Kind {
         Self::GroupReset,
         Self::RecordSkipped,
         Self::GroupDeleted,
+        Self::MemberEvicted,
         Self::NodeDrained,
         Self::NodeUndrained,
         Self::NodeRemoved,
@@ -147,6 +149,7 @@ impl Kind {
             Self::GroupReset => "group_moved",
             Self::RecordSkipped => "record_skipped",
             Self::GroupDeleted => "group_deleted",
+            Self::MemberEvicted => "member_evicted",
             Self::NodeDrained => "node_drained",
             Self::NodeUndrained => "node_undrained",
             Self::NodeRemoved => "node_removed",
@@ -284,6 +287,9 @@ impl Change {
             Wire::DeleteGroup { topic, group, .. } => {
                 Self::named(Kind::GroupDeleted, topic).with("group", text(group))
             }
+            Wire::EvictMember { topic, group, member } => Self::named(Kind::MemberEvicted, topic)
+                .with("group", text(group))
+                .with("member", text(member)),
             Wire::SetPermissions { username, permissions } => Self::named(Kind::PermissionsChanged, username)
                 .with_permissions(parse_permissions(permissions).ok()?),
             Wire::DeleteUser { username } => Self::named(Kind::UserDeleted, username),

@@ -111,6 +111,20 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             let group = String::from_utf8_lossy(group);
             tracing::info!(topic, group = truncate(&group), generation, members, "consumer group rebalanced");
         }
+        LogEvent::MemberInTrouble { topic, group, member, user, address, held_ms, reason } => {
+            let [group, member] = [group, member].map(|name| String::from_utf8_lossy(name));
+            let (group, member) = (truncate(&group), truncate(&member));
+            match reason.map(wire::Reason::as_str) {
+                // Usually its connection has broken, which is routine.
+                Some("timeout") => {
+                    tracing::info!(topic, group, member, user, address, "silent member removed")
+                }
+                None => tracing::warn!(topic, group, member, user, address, held_ms, "member is blocked"),
+                Some(reason) => {
+                    tracing::warn!(topic, group, member, user, address, held_ms, reason, "member removed");
+                }
+            }
+        }
         LogEvent::UserProvisioned { user, role, is_new } => {
             audit::Event::new(if *is_new { Kind::UserCreated } else { Kind::RoleChanged }, "sso_login")
                 .user(user)
@@ -409,6 +423,8 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::SegmentOpened { .. } => "segment_opened",
         LogEvent::SegmentSealed { .. } => "segment_sealed",
         LogEvent::GroupRebalanced { .. } => "group_assigned",
+        LogEvent::MemberInTrouble { reason: None, .. } => "member_blocked",
+        LogEvent::MemberInTrouble { .. } => "member_removed",
         LogEvent::UserProvisioned { .. } => "user_provisioned",
         LogEvent::AccountLocked { .. } => "account_locked",
         LogEvent::SettingOverridden(_) => "setting_overridden",

@@ -132,6 +132,18 @@ pub struct Member {
     pub assignment: Option<Vec<u64>>,
     /// Time since the member's last heartbeat.
     pub idle_ms: u64,
+    /// The user that it is logged in as; null until the cluster is upgraded to release 0.3.
+    #[schema(required)]
+    pub user: Option<String>,
+    /// Its IP address; null if unknown.
+    #[schema(required)]
+    pub address: Option<String>,
+    /// How long it has held records without finishing one; 0 while it has none. Null for clients that do not
+    /// report it: Kafka's, those of release 0.2.0, and those that poll.
+    #[schema(required)]
+    pub held_ms: Option<u64>,
+    /// Whether `held_ms` has reached 20 s, or half of the member's processing timeout.
+    pub blocked: bool,
     /// Absent for a native member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kafka: Option<KafkaMember>,
@@ -175,7 +187,8 @@ impl Group {
                     .extend(ranges.split(',').flat_map(str::parse::<u64>));
             }
         }
-        let member = |member: &MemberInfo| {
+        let member = |(index, member): (usize, &MemberInfo)| {
+            let runner = info.clients.get(index).cloned().unwrap_or_default();
             let client = clients.get(&member.name[..]);
             let mut assigned = assignment.remove(&lossy(&member.name)).unwrap_or_default();
             assigned.extend(client.iter().flat_map(|it| &it.ranges));
@@ -184,6 +197,10 @@ impl Group {
                 ranges: member.ranges,
                 assignment: (assigned.len() == member.ranges as usize).then_some(assigned),
                 idle_ms: member.idle_ms,
+                user: Some(runner.user).filter(|user| !user.is_empty()),
+                address: Some(runner.address).filter(|address| !address.is_empty()),
+                held_ms: runner.held_ms,
+                blocked: runner.is_blocked,
                 kafka: client.map(|it| KafkaMember {
                     client_id: it.client_id.clone(),
                     host: it.host.clone(),
@@ -208,7 +225,7 @@ impl Group {
             lag_exact: lag.exact,
             oldest_age_ms: lag.oldest_ms,
             progress: Progress::new(source.group_progress(topic, group).await.as_ref(), Some(lag)),
-            members: info.members.iter().map(member).collect(),
+            members: info.members.iter().enumerate().map(member).collect(),
             // A new coordinator has assigned nothing yet.
             idle_members: if assigned == 0 { 0 } else { info.members.len().saturating_sub(assigned) },
             ranges: lag.ranges.iter().map(range).collect(),
@@ -288,6 +305,14 @@ pub struct GroupDeleted {
     pub topic: String,
     pub group: String,
     pub deleted: bool,
+}
+
+/// The result of evicting a member.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct MemberEvicted {
+    pub topic: String,
+    pub group: String,
+    pub member: String,
 }
 
 /// A group's name in a form that survives in a URL. Percent-encoding would not do: a name need not be UTF-8,

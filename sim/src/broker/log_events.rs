@@ -27,7 +27,8 @@ impl World {
         let topic = &mut self.model.topics[topic];
         topic.group(group).members.is_handing_over = process.node.is_handing_over(topic.id, name.clone());
         let (current, shares) = process.node.group_assignment(topic.id, name);
-        let after = (current == generation).then(|| shares.into_iter().collect());
+        crate::invariants::delivery::balanced(&shares)?;
+        let after = (current == generation).then_some(shares);
         let known = &mut topic.group(group).members.shares;
         match (std::mem::replace(known, after), known) {
             (Some(before), Some(after)) => crate::invariants::delivery::sticky(&before, after),
@@ -135,10 +136,11 @@ impl World {
                 })?;
                 self.logins.seed_failed = true;
             }
-            // This world has no upgrades or Kafka clients, and a single node never withdraws.
+            // This world has no upgrades, Kafka clients or stream consumers, and a single node never withdraws.
             LogEvent::UnsupportedVersion { .. }
             | LogEvent::Health(_)
             | LogEvent::KafkaGroup { .. }
+            | LogEvent::MemberInTrouble { .. }
             | LogEvent::TopicPinned { .. }
             | LogEvent::PinRefused { .. } => {
                 return Err(Violation::new("P-37", format!("unexpected log event: {log_event:?}")));

@@ -150,7 +150,14 @@ fn is_same(sent: &wire::Request, received: &Request) -> bool {
         }
         (Wire::Subscribe(a), Request::Subscribe(b)) => {
             let broker::Membership { topic, group, member } = b.consumer.clone();
-            *a == wire::request::Subscribe { topic, group, member, window: b.window, max: b.max }
+            *a == wire::request::Subscribe {
+                topic,
+                group,
+                member,
+                window: b.window,
+                max: b.max,
+                process: None,
+            }
         }
         (a, Request::Wire(b)) => a == b,
         _ => false,

@@ -116,25 +116,29 @@ pub(crate) fn delivered_twice(reader: impl Display, record: impl Display) -> Vio
     Violation::new("P-38", format!("{reader} received {record}, which it had already passed"))
 }
 
-/// Each member's ranges.
-pub(crate) type Shares = BTreeMap<MemberName, Vec<RangeSeq>>;
+/// Each member's ranges, with their widths.
+pub(crate) type Shares = BTreeMap<MemberName, BTreeMap<RangeSeq, u64>>;
 
-/// The members' range counts differ by at most one.
-pub(crate) fn balanced(members: &[wire::response::MemberInfo]) -> Result<(), Violation> {
-    let counts = || members.iter().map(|member| member.ranges);
-    ensure(counts().max() <= counts().min().map(|min| min + 1), "BALANCE", || format!("uneven: {members:?}"))
+/// No range would make the shares more even by moving to the smallest one.
+pub(crate) fn balanced(shares: &Shares) -> Result<(), Violation> {
+    let total = |ranges: &BTreeMap<RangeSeq, u64>| ranges.values().sum::<u64>();
+    let smallest = shares.values().map(total).min().unwrap_or(0);
+    let is_even =
+        shares.values().all(|it| it.values().min().is_none_or(|width| total(it) - width <= smallest));
+    ensure(is_even, "BALANCE", || format!("uneven: {shares:?}"))
 }
 
-/// A member gives up a range only if it gets no other member's, and is left with no fewer than the recipient.
+/// A member gives up a range only if keeping it would have made the shares less even.
 pub(crate) fn sticky(before: &Shares, after: &Shares) -> Result<(), Violation> {
-    let owner = |range| after.iter().find(|(_, ranges)| ranges.contains(range)).map(|(member, _)| member);
+    let owner = |range| after.iter().find_map(|(member, ranges)| Some((member, *ranges.get(range)?)));
     let mut moves = Vec::new();
-    for (from, ranges) in before {
-        moves.extend(ranges.iter().filter_map(owner).filter(|to| *to != from).map(|to| (from, to)));
+    for (from, ranges) in before.iter().filter(|(from, _)| after.contains_key(*from)) {
+        moves.extend(ranges.keys().filter_map(owner).filter(|(to, _)| *to != from).map(|to| (from, to)));
     }
-    let is_needless = |(from, to): &(&MemberName, &MemberName)| {
-        after.get(*from).is_some_and(|kept| kept.len() < after[*to].len())
-            || moves.iter().any(|(_, other)| other == from)
+    let total = |member: &MemberName| after[member].values().sum::<u64>();
+    let is_needless = |&(from, (to, width))| {
+        let is_swap = moves.contains(&(to, (from, width)));
+        is_swap || total(from) + width <= total(to)
     };
     ensure(!moves.iter().any(is_needless), "STICKY", || format!("{before:?} became {after:?}"))
 }

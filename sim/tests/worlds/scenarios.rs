@@ -15,6 +15,7 @@ fn every_scenario_passes() {
         match *name {
             "hour-long-outage" => run(name, 0..3),
             "steady-groups" => run(name, 0..4),
+            "slow-and-blocked-members" => run(name, 0..3),
             "lagging-and-deleted-replicas" => run(name, 0..20),
             _ => run(name, 0..6),
         };

@@ -20,7 +20,7 @@ import {
 } from "@/components";
 import { formatDuration, formatRate, plural } from "@/lib/format";
 import { topicPath, useUrlState } from "@/lib/url";
-import { DeleteGroup, ResetGroup, type GroupPath } from "./dialogs";
+import { DeleteGroup, EvictMember, ResetGroup, type GroupPath } from "./dialogs";
 import { LagCharts } from "./LagCharts";
 import { formatLag, headroom, lagColumns, timeLag } from "./lag";
 import { NextRecords } from "./NextRecords";
@@ -52,7 +52,7 @@ const memberColumns: ColumnDef<Schema<"Member">>[] = [
           {member}
           {kafka && (
             <Text size="xs" c="dimmed">
-              {kafka.client_id} · {kafka.host}
+              {kafka.client_id}
               {kafka.instance_id && ` · static as ${kafka.instance_id}`}
             </Text>
           )}
@@ -68,7 +68,22 @@ const memberColumns: ColumnDef<Schema<"Member">>[] = [
     },
   },
   numberColumn("Since last heartbeat", (member) => member.idle_ms, formatDuration),
+  { header: "User", cell: ({ row }) => row.original.user ?? "–" },
+  { header: "Address", cell: ({ row }) => row.original.address ?? "–" },
+  {
+    header: "No progress for",
+    cell({ row }) {
+      const { held_ms, blocked } = row.original;
+      if (blocked) return <Status tone="warn">{formatDuration(held_ms)}, blocked</Status>;
+      return held_ms ? formatDuration(held_ms) : "–";
+    },
+  },
 ];
+
+const evictColumn: ColumnDef<Schema<"Member">> = {
+  header: "Actions",
+  cell: ({ row }) => !row.original.kafka && <EvictMember member={row.original.member} />,
+};
 
 const kafkaMemberColumns = memberColumns.toSpliced(1, 0, {
   header: "Partitions",
@@ -181,7 +196,7 @@ export function GroupPage() {
         {({ members, kafka }) => (
           <DataTable
             label="Members"
-            columns={kafka ? kafkaMemberColumns : memberColumns}
+            columns={[...(kafka ? kafkaMemberColumns : memberColumns), evictColumn]}
             rows={members}
             pageSize={10}
           />

@@ -3,8 +3,9 @@ import { useMutation, useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { useNavigate } from "react-router";
 import { api, unwrap, type Schema } from "@/api/client";
-import { Confirm, Loaded, Notice } from "@/components";
+import { ActionButton, Confirm, Loaded, Notice } from "@/components";
 import { formatCount, plural } from "@/lib/format";
+import { useUrlState } from "@/lib/url";
 
 export type GroupPath = { topic: string; group: string };
 
@@ -181,5 +182,39 @@ export function DeleteGroup({ path, group, onClose }: Props) {
         </Notice>
       )}
     </Confirm>
+  );
+}
+
+/** A button with its dialog, for a member of the group that the URL names. */
+export function EvictMember({ member }: { member: string }) {
+  const [topic] = useUrlState("topic");
+  const [group] = useUrlState("group");
+  const [isOpen, setOpen] = useState(false);
+  const params = { path: { topic, group } };
+  const evict = useMutation({
+    mutationFn: () =>
+      unwrap(api.POST("/api/v1/topics/{topic}/groups/{group}/evict", { params, body: { member } })),
+    onSuccess: () => setOpen(false),
+    meta: { success: "Member evicted" },
+  });
+  return (
+    <>
+      <ActionButton needs="operator" variant="default" size="compact-sm" onClick={() => setOpen(true)}>
+        Evict
+      </ActionButton>
+      {isOpen && (
+        <Confirm
+          title={`Evict ${member}`}
+          confirmLabel="Evict"
+          destructive
+          mutation={evict}
+          onConfirm={evict.mutate}
+          onClose={() => setOpen(false)}
+        >
+          Its ranges move to the other members, which receive its uncommitted records again. It rejoins when
+          its application next reads.
+        </Confirm>
+      )}
+    </>
   );
 }

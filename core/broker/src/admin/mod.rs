@@ -338,7 +338,7 @@ impl Admin {
                 let (key, task) = inspect::skippable_record(ctx, session, (&topic, &group), &record)?;
                 deps.delegate(|groups, deps| groups.find_next(deps, id, session, key, task))
             }
-            R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => {
+            R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } | R::EvictMember { .. } => {
                 deps.delegate(|groups, deps| groups.on_request(deps, id, session, Request::Wire(request)))
             }
 
@@ -498,9 +498,11 @@ pub(crate) fn on_cluster_proposal(ctx: &mut Context, tag: AdminClusterProposal, 
         }
         (C::User | C::OwnPassword(_), Err(ProposalError::Lost(_))) => Err(Reason::PersistFailed),
         (_, Err(error)) => Err(cluster_error_reason(error)),
-        (C::OwnPassword(user), Ok(Applied::PasswordChanged { revision, .. })) => {
-            users::renew_session(ctx, id, Session { user, revision: revision.0, uses_role: false })
-        }
+        (C::OwnPassword(user), Ok(Applied::PasswordChanged { revision, .. })) => users::renew_session(
+            ctx,
+            id,
+            Session { user, revision: revision.0, uses_role: false, address: None },
+        ),
         (C::Unlock, Ok(Applied::LockoutsCleared { addresses })) => ready(Payload::Unlocked(count(addresses))),
         (C::Node(pending), Ok(_)) => ready(Payload::NodeChanged(pending.usage)),
         (C::Flag, Ok(_)) => {

@@ -67,7 +67,7 @@ fn required_role(request: &R) -> Option<Role> {
         | R::DescribeKafkaGroup { .. }
         | R::GroupProgress { .. }
         | R::GroupLag { .. } => None,
-        R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } => None,
+        R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } | R::EvictMember { .. } => None,
         R::NextRecords { .. } | R::SkipRecord { .. } => None,
         // Verification reads whole replicas, which is too much load to allow a viewer.
         R::ListSegments { depth: Depth::Verify, .. }
@@ -147,7 +147,10 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
         Request::Fetch(fetch) => consumes(&fetch.topic, &fetch.group),
         Request::Subscribe(it) | Request::OpenStream(it) => consumes(&it.consumer.topic, &it.consumer.group),
         // The stream was permitted when it opened.
-        Request::AckStream { .. } | Request::CloseStream { .. } | Request::Wire(R::StreamAck(_)) => true,
+        Request::AckStream { .. }
+        | Request::RewindStream { .. }
+        | Request::CloseStream { .. }
+        | Request::Wire(R::StreamAck(_)) => true,
         Request::Wire(operation) => match operation {
             R::NewProducer { topic } => produces(topic),
             R::Routes { topic } => produces(topic) || auth::can_manage_topic(ctx, session, bytes(topic)),
@@ -166,7 +169,9 @@ fn is_permitted(ctx: &Context, session: &Session, request: &Request) -> bool {
             | R::GroupProgress { topic, group }
             | R::NextRecords { topic, group, .. }
             | R::GroupLag { topic, group, .. } => sees_topic(topic) && sees_group(group),
-            R::DeleteGroup { topic, group, .. } | R::SkipRecord { topic, group, .. } => manages(topic, group),
+            R::DeleteGroup { topic, group, .. }
+            | R::EvictMember { topic, group, .. }
+            | R::SkipRecord { topic, group, .. } => manages(topic, group),
             R::ResetGroup(to) => manages(&to.topic, &to.group) && sees_group(&to.source_group),
             R::CreateGroup(ResetGroup { topic, group, source_group, .. }) => {
                 (consumes(topic, group) || manages(topic, group)) && sees_group(source_group)
@@ -275,6 +280,7 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         | R::DeleteGroup { topic, group, .. }
         | R::NextRecords { topic, group, .. }
         | R::SkipRecord { topic, group, .. }
+        | R::EvictMember { topic, group, .. }
         | R::ResetGroup(ResetGroup { topic, group, .. })
         | R::CreateGroup(ResetGroup { topic, group, .. }) => {
             let key = group_key(resolve_topic(&ctx.meta, topic).ok()?, group).ok()?;
@@ -450,6 +456,7 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::DeleteGroup { topic, .. }
             | R::NextRecords { topic, .. }
             | R::SkipRecord { topic, .. }
+            | R::EvictMember { topic, .. }
             | R::DescribeGroup { topic, .. }
             | R::ResetGroup(ResetGroup { topic, .. })
             | R::CreateGroup(ResetGroup { topic, .. }),

@@ -208,6 +208,19 @@ pub enum LogEvent {
         generation: u64,
         members: usize,
     },
+    /// A member that is connected to this node makes no progress, or has lost its stream for `reason`.
+    MemberInTrouble {
+        topic: String,
+        group: Bytes,
+        member: Bytes,
+        user: String,
+        /// Empty if unknown.
+        address: String,
+        /// How long it has held records without finishing one.
+        held_ms: u32,
+        /// `None` while it keeps its ranges.
+        reason: Option<wire::Reason>,
+    },
     /// A single sign-on created its subject's account, or changed that account's role.
     UserProvisioned {
         user: Arc<str>,

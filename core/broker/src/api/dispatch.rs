@@ -84,9 +84,10 @@ impl Dispatch {
             Wire::Subscribe(request) => Request::Subscribe(subscribe(request)),
             Wire::OpenStream(request) => Request::OpenStream(subscribe(request)),
             // The connection later replaces the client's stream id with the node's.
-            Wire::AckStream { stream, cursor, count } => {
-                Request::AckStream { stream: stream.into(), cursor, count }
+            Wire::AckStream { stream, cursor, count, held_ms } => {
+                Request::AckStream { stream: stream.into(), cursor, count, held_ms }
             }
+            Wire::RewindStream { stream, cursor } => Request::RewindStream { stream: stream.into(), cursor },
             Wire::CloseStream { stream } => Request::CloseStream { stream: stream.into() },
             Wire::Hello { client, features } => return Ok(Self::Hello { client, features }),
             Wire::CreateUser { username, password, permissions } => {
@@ -207,13 +208,14 @@ fn fetch_span(fetch: FetchSpan) -> Result<Request, Reason> {
 }
 
 fn subscribe(subscribe: wire::request::Subscribe) -> Subscribe {
-    let wire::request::Subscribe { topic, group, member, window, max } = subscribe;
+    let wire::request::Subscribe { topic, group, member, window, max, process } = subscribe;
     Subscribe {
         consumer: Membership { topic, group, member },
         window,
         max,
         notices: false,
         stops_at_loss: false,
+        process,
     }
 }
 

@@ -31,6 +31,14 @@ pub enum Request {
         cursor: Option<Bytes>,
         /// Credit to return, in records.
         count: u32,
+        /// How long the member has held records without finishing one.
+        held_ms: u32,
+    },
+    /// Makes a member's stream continue after the last record that its application received.
+    RewindStream {
+        /// Number of the request that opened the stream.
+        stream: u64,
+        cursor: Option<Bytes>,
     },
     /// Closes a multiplexed stream.
     CloseStream {
@@ -178,6 +186,7 @@ pub struct Subscribe {
     pub notices: bool,
     /// See [`Fetch::stops_at_loss`].
     pub stops_at_loss: bool,
+    pub process: Option<wire::request::Process>,
 }
 
 /// Whose password is set, and why.

@@ -1,5 +1,6 @@
 //! Sessions, and the permissions and roles of their users.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,6 +17,9 @@ pub struct Session {
     pub revision: u64,
     /// Whether the user's role counts in addition to their permissions. It does over HTTP only.
     pub uses_role: bool,
+    /// Where a native client's request came from. Other nodes are not told.
+    #[codec(absent = None)]
+    pub address: Option<IpAddr>,
 }
 
 /// A person whom the single sign-on provider vouches for.

@@ -60,6 +60,11 @@ impl ConsumerSlots {
         recent.map(|(names, (.., session))| (names, session))
     }
 
+    /// The session of the member's latest fetch.
+    pub(crate) fn session_of(&self, names: [&[u8]; 3]) -> Option<&Session> {
+        self.members.get(&names.map(Box::from)).map(|(.., session)| session)
+    }
+
     pub(crate) fn remove_member(&mut self, names: &[Box<[u8]>; 3]) {
         self.members.remove(names);
     }

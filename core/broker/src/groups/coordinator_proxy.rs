@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use metadata::machine::Version;
 use peer::Message;
 use peer::message::group::{AssignmentChanged, Claim, GroupKey, MemberHeartbeat, MemberStatus};
 use types::{Generation, Instant, MemberName, NodeId, RangeId, VnodeId, limits};
@@ -20,6 +21,7 @@ use super::commit::await_metadata;
 use super::coordinator::RELEASE_CHECK_INTERVAL;
 use super::local_consumers::LocalConsumers;
 use super::members::Members;
+use super::profile::Dismissed;
 use super::remote_members::{
     ASSIGNMENT_TIMEOUT, CachedAssignment, HEARTBEAT_INTERVAL, METADATA_CATCH_UP_TIMEOUT, Proxy,
     RETRY_BACKOFF, StagedAssignment, Waiter,
@@ -65,6 +67,7 @@ impl Proxy {
     fn prepare_heartbeat(
         &mut self,
         ctx: &Context,
+        local: &LocalConsumers,
         key: GroupKey,
         member: MemberName,
     ) -> Option<(VnodeId, HeartbeatEntry)> {
@@ -84,7 +87,9 @@ impl Proxy {
             self.schedule_heartbeat(&key, &member, now.plus(RETRY_BACKOFF));
             return None;
         };
-        Some((to, HeartbeatEntry { key, member, idle, leaving }))
+        let profile =
+            local.profile(&key, &member).filter(|_| ctx.require_version(Version::V3).is_ok()).cloned();
+        Some((to, HeartbeatEntry { key, member, idle, leaving, profile }))
     }
 
     fn send_member_heartbeats(
@@ -153,6 +158,7 @@ impl Proxy {
             waiting_ms: waiting_since.map(millis),
             since_delivery_ms: last_delivery.map(millis),
             claim,
+            profile: entry.profile.clone(),
         }
     }
 
@@ -232,6 +238,17 @@ impl Proxy {
                 return drop(self.remove(key, member, Err(Reason::NotOwner)));
             }
             Some(MemberStatus::Full) => return drop(self.remove(key, member, Err(Reason::Overloaded))),
+            Some(MemberStatus::Dismissed(cause)) => {
+                let process = entry.profile.as_ref().and_then(|profile| profile.process);
+                self.dismissed.push_back(Dismissed {
+                    key: key.clone(),
+                    member: member.clone(),
+                    process,
+                    cause,
+                });
+                // Another process may have taken its place here.
+                now.plus(BATCH_DELAY)
+            }
             // The member rejoined before the reply arrived, or its assignment did not fit in the reply.
             Some(MemberStatus::Removed | MemberStatus::Retry) => now.plus(BATCH_DELAY),
             Some(MemberStatus::NotCoordinator { .. }) | None => now.plus(RETRY_BACKOFF),
@@ -325,7 +342,7 @@ impl Members {
                 if let Some(delay) = self.coordinator.rebalance_delay_remaining(now, &key) {
                     self.proxy.schedule_heartbeat(&key, &member, now.plus(delay + BATCH_DELAY));
                 }
-            } else if let Some((to, entry)) = self.proxy.prepare_heartbeat(ctx, key, member) {
+            } else if let Some((to, entry)) = self.proxy.prepare_heartbeat(ctx, &self.local, key, member) {
                 batches.entry(to).or_default().push(entry);
             }
         }

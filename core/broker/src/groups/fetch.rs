@@ -87,6 +87,12 @@ pub(super) fn resume_group_fetch(
         return deps.ctx.reply(id, Err(Reason::NotOwner));
     }
     members.local.attach(&key, &member, id.connection);
+    let names = [request.topic.as_deref().unwrap_or_default(), key.group.as_bytes(), member.as_bytes()];
+    if let Some(client) =
+        members.slots.session_of(names).map(|it| super::profile::new(it, None, deps.ctx.rt.now))
+    {
+        members.introduce(&key, &member, &client);
+    }
     match members.join_or_refresh_member(deps.ctx, &key, &member) {
         Err(reason) => deps.ctx.reply(id, Err(reason)),
         Ok(false) => {
@@ -225,6 +231,19 @@ fn take_polls(
     polls
 }
 
+/// Completes the long polls of a member that is leaving, which would otherwise make it rejoin.
+pub(super) fn answer_polls(
+    deps: &mut Deps<'_>,
+    members: &mut Members,
+    name: &[u8],
+    key: &GroupKey,
+    member: &MemberName,
+) {
+    for fetch in take_polls(deps, members, name, key, |it| it == member) {
+        members.fetches.reply(deps, fetch);
+    }
+}
+
 /// Must follow the cancellation of long polls, or their members would never expire.
 pub(super) fn end_waits(ctx: &Context, members: &mut Members, polls: &[ActiveFetch]) {
     for (key, cursor) in polls.iter().filter_map(ActiveFetch::member) {
@@ -245,10 +264,7 @@ pub(super) fn leave_group(
         return Err(Reason::PermissionDenied);
     }
     if let Some((key, member)) = resolve_membership(&deps.ctx.meta, request) {
-        // Complete the member's long polls first, or they would make it rejoin.
-        for fetch in take_polls(deps, members, name, &key, |it| *it == member) {
-            members.fetches.reply(deps, fetch);
-        }
+        answer_polls(deps, members, name, &key, &member);
         members.leave(deps.ctx, id, &key, &member);
         return Ok(());
     }

@@ -1,9 +1,9 @@
-//! What only a consumer's own node knows: its connection, and the records that it was sent.
+//! What only a consumer's own node knows: its connection, its client, and the records that it was sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use peer::message::group::GroupKey;
+use peer::message::group::{GroupKey, Profile};
 use types::cursor::SpanPosition;
 use types::{KeySpan, MemberName, RangeSeq};
 
@@ -35,6 +35,9 @@ struct LocalMember {
     connection: ConnectionId,
     /// The end of the records that the member may be processing.
     delivered: Vec<SpanPosition>,
+    /// The same for the records that were sent before a rewind, of which it has dropped some.
+    before_rewind: Vec<SpanPosition>,
+    profile: Profile,
 }
 
 impl LocalConsumers {
@@ -46,9 +49,36 @@ impl LocalConsumers {
     /// Records that a member starts again from the committed positions, so it is done with earlier records.
     pub(crate) fn attach(&mut self, key: &GroupKey, member: &MemberName, connection: ConnectionId) {
         let id = (key.clone(), member.clone());
+        let profile = self.profile(key, member).cloned().unwrap_or_default();
         self.remove(&id);
         self.by_connection.entry(connection).or_default().insert(id.clone());
-        self.members.insert(id, LocalMember { connection, delivered: Vec::new() });
+        let (delivered, before_rewind) = Default::default();
+        self.members.insert(id, LocalMember { connection, delivered, before_rewind, profile });
+    }
+
+    pub(super) fn profile(&self, key: &GroupKey, member: &MemberName) -> Option<&Profile> {
+        self.members.get(&(key.clone(), member.clone())).map(|local| &local.profile)
+    }
+
+    pub(super) fn profile_mut(&mut self, key: &GroupKey, member: &MemberName) -> Option<&mut Profile> {
+        self.members.get_mut(&(key.clone(), member.clone())).map(|local| &mut local.profile)
+    }
+
+    /// Records that the member has dropped the records that its application has not received.
+    pub(super) fn record_rewind(&mut self, key: &GroupKey, member: &MemberName, keyspace: KeySpan) {
+        if let Some(local) = self.members.get_mut(&(key.clone(), member.clone())) {
+            let delivered = std::mem::take(&mut local.delivered);
+            let is_sent = |at: &&SpanPosition| (at.range.0, at.next.0) > (0, 0);
+            let sent: Vec<_> = delivered.iter().filter(is_sent).copied().collect();
+            local.before_rewind = positions::resolve(&sent, &local.before_rewind, &[keyspace]);
+        }
+    }
+
+    /// Records that the member has committed all that it kept at its last rewind.
+    pub(super) fn finish_rewind(&mut self, key: &GroupKey, member: &MemberName) {
+        if let Some(local) = self.members.get_mut(&(key.clone(), member.clone())) {
+            local.before_rewind.clear();
+        }
     }
 
     pub(super) fn remove(&mut self, id: &MemberKey) {
@@ -103,12 +133,15 @@ impl Env<'_> {
     /// Whether everything that the member received from outside `kept` is committed.
     pub(super) fn has_released(&self, key: &GroupKey, member: &MemberName, kept: &[RangeSeq]) -> bool {
         let Some(local) = self.local.members.get(&(key.clone(), member.clone())) else { return true };
-        let exempt = positions::resolve(&local.delivered, &[], &spans_of(self.meta, key.topic, kept));
+        let kept = spans_of(self.meta, key.topic, kept);
         let committed = self.positions.committed(self.meta, key).unwrap_or_default();
-        let has_released = local.delivered.iter().all(|sent| {
-            // Child ranges have higher numbers than their parents.
-            let has_reached = |done: &SpanPosition| (done.range, done.next) >= (sent.range, sent.next);
-            positions::resolve(&exempt, committed, &[sent.span]).iter().all(has_reached)
+        let has_released = [&local.delivered, &local.before_rewind].into_iter().all(|ends| {
+            let exempt = positions::resolve(ends, &[], &kept);
+            ends.iter().all(|sent| {
+                // Child ranges have higher numbers than their parents.
+                let has_reached = |done: &SpanPosition| (done.range, done.next) >= (sent.range, sent.next);
+                positions::resolve(&exempt, committed, &[sent.span]).iter().all(has_reached)
+            })
         });
         probe!("groups: a hand-over waits for a commit", !has_released);
         has_released

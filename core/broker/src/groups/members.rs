@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use peer::Message;
-use peer::message::group::{GroupKey, MemberHeartbeat, MemberStatus, Standing};
+use peer::message::group::{GroupKey, MemberHeartbeat, MemberStatus, Profile, Standing};
 use types::cursor::{CursorMember, SpanPosition};
 use types::{
     Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeId, RangeSeq, TopicId, VnodeId, limits,
@@ -16,7 +16,7 @@ use types::{
 use wire::Reason;
 
 use super::consumer_slots::ConsumerSlots;
-use super::coordinator::{Coordinator, Output, TooManyMembers};
+use super::coordinator::{Coordinator, Output};
 use super::local_consumers::LocalConsumers;
 use super::remote_members::{CachedAssignment, Proxy, Waiter};
 use crate::api::action::{Action, LogEvent};
@@ -88,9 +88,7 @@ impl Members {
     ) -> Result<bool, Reason> {
         let (is_coordinator, now) = (self.coordinates(ctx, key), ctx.rt.now);
         if is_coordinator && self.assume_coordination(ctx, key, Generation(0)) {
-            self.coordinator
-                .join_group(&self.local.env(ctx), key, member)
-                .map_err(|TooManyMembers| Reason::Overloaded)?;
+            self.coordinator.join_group(&self.local.env(ctx), key, member)?;
             return Ok(true);
         }
         // During its initial rebalance delay, the coordinator is a proxy for its own members too.
@@ -102,6 +100,22 @@ impl Members {
             self.proxy.expedite_heartbeat(key, member, now);
         }
         Ok(is_assigned)
+    }
+
+    /// Records the client of a member that has just been attached.
+    pub(super) fn introduce(&mut self, key: &GroupKey, member: &MemberName, client: &Profile) {
+        let Some(known) = self.local.profile_mut(key, member) else { return };
+        if client.process.is_some()
+            && client.process != known.process
+            && let Some(remote) = self.proxy.get_mut(key, member)
+        {
+            // Only the coordinator knows whether this process may have the name.
+            (remote.assignment, remote.staged) = (None, None);
+        }
+        // Each fetch introduces its client again.
+        let is_same = !known.user.is_empty() && known.process == client.process;
+        let joined_at = if is_same { known.joined_at } else { client.joined_at };
+        super::profile::update(known, &Profile { joined_at, ..client.clone() });
     }
 
     /// The generation of the member's current assignment, or zero if it has none.
@@ -326,6 +340,7 @@ impl Members {
                 }
                 self.coordinator.end_delay(env, &key, self.proxy.take_group(&key));
             }
+            Output::Dismiss(dismissed) => self.proxy.dismissed.push_back(dismissed),
             Output::Notify(..) | Output::DelayOver(_) => {}
         }
     }

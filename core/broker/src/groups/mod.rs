@@ -26,6 +26,7 @@ mod local_consumers;
 mod members;
 mod offset_reset;
 mod position_queries;
+mod profile;
 mod remote_members;
 mod reset_guard;
 mod skip;
@@ -164,14 +165,18 @@ impl Groups {
             Request::OpenStream(request) => {
                 self.subscribe(deps, id, session, request, limits::SHARED_PUSH_BYTES_MAX)
             }
-            Request::AckStream { stream, cursor, count } => self.streams.ack_stream(
-                deps,
-                &mut self.members,
-                &mut self.commits,
-                id,
-                stream,
-                (cursor.as_ref(), count),
-            ),
+            Request::AckStream { stream, cursor, count, held_ms } => {
+                let (members, ack) = (&mut self.members, (cursor.as_ref(), count));
+                self.streams
+                    .note_progress(deps, members, RequestId { number: stream, ..id }, held_ms)
+                    .and_then(|()| self.streams.ack_stream(deps, members, &mut self.commits, id, stream, ack))
+            }
+            Request::RewindStream { stream, cursor } => {
+                self.streams.rewind(deps, &mut self.members, id, stream, cursor)
+            }
+            Request::Wire(wire::Request::EvictMember { topic, group, member }) => {
+                eviction::evict_member(deps.ctx, id, session, &Membership { topic, group, member })
+            }
             Request::Wire(wire::Request::StreamAck(request)) => {
                 self.streams.ack_sole_stream(deps, &mut self.members, &mut self.commits, id, &request)
             }
@@ -353,6 +358,7 @@ impl Groups {
                     deps.ctx.reply(id, Err(reason));
                 }
             }
+            GroupsCall::Evict(id) => eviction::on_evicted(deps.ctx, id, result),
             GroupsCall::Kafka(call) => self.on_kafka_group(deps.ctx, call.0, call.1, result),
             GroupsCall::Positions(key) => self.on_positions_reply(deps, key, result),
         }
@@ -377,6 +383,10 @@ impl Groups {
             Message::OffsetCommit(commit) => self.on_offset_commit(deps.ctx, node, call, &commit),
             Message::Members(key) => {
                 deps.ctx.rt.respond(node, call, Message::MembersReply(self.members_reply(deps.ctx, &key)))
+            }
+            Message::Evict { key, member } => {
+                let reply = self.members.evict(deps.ctx, &key, &member);
+                deps.ctx.rt.respond(node, call, Message::EvictReply(reply))
             }
             Message::Positions(key) => self.on_position_query(deps.ctx, node, call, key),
             Message::Readers(key) => {
@@ -443,6 +453,8 @@ impl Groups {
         loop {
             if let Some(output) = self.members.coordinator.outputs.pop_front() {
                 self.members.perform(deps.ctx, output);
+            } else if let Some(dismissed) = self.members.proxy.dismissed.pop_front() {
+                self.dismiss(deps, &dismissed);
             } else if let Some(key) = self.members.coordinator.changed.pop_first() {
                 // No fetched answer is known to be as recent as this assignment.
                 deps.ctx.positions.fetched.remove(&key);

@@ -9,6 +9,7 @@
 //! - Each request gets exactly one reply.
 
 use bytes::Bytes;
+use metadata::machine::Version;
 use metadata::vnode::{Command, ExpireGroup};
 use peer::Message;
 use peer::message::group;
@@ -197,10 +198,11 @@ impl Groups {
         result: CallResult,
     ) -> Result<(), Reason> {
         let (key, operation, kafka) = self.operations.remove(&id).expect("a call has one outcome");
-        let (generation, members, commit_rate) = match result {
-            Ok((_, Message::MembersReply(MembersReply::Members { generation, members, commit_rate }))) => {
-                (generation, members, commit_rate)
-            }
+        let (generation, members, commit_rate, profiles) = match result {
+            Ok((
+                _,
+                Message::MembersReply(MembersReply::Members { generation, members, commit_rate, profiles }),
+            )) => (generation, members, commit_rate, profiles),
             // A lag query can do without the coordinator.
             _ if matches!(operation, GroupOperation::Lag { .. }) => Default::default(),
             Ok(_) | Err(CallError::Unknown) => return Err(Reason::Unavailable),
@@ -242,6 +244,7 @@ impl Groups {
             }
             GroupOperation::Describe => {
                 let mut info = info(deps.ctx, deps.writer, deps.reader, &key, (generation, members));
+                info.clients = profiles.iter().map(super::profile::describe).collect();
                 kafka.into_iter().for_each(|group| add_members(&mut info, *group));
                 deps.ctx.reply(id, Reply::Ok(Payload::Group(info)));
             }
@@ -290,7 +293,9 @@ impl Groups {
             return MembersReply::NotCoordinator { hint };
         }
         let (generation, members) = self.members.coordinator.describe(ctx.rt.now, key);
-        MembersReply::Members { generation, members, commit_rate: self.lags.commit_rate_of(key) }
+        let profiles = ctx.require_version(Version::V3).map(|()| self.members.coordinator.profiles(key));
+        let (commit_rate, profiles) = (self.lags.commit_rate_of(key), profiles.unwrap_or_default());
+        MembersReply::Members { generation, members, commit_rate, profiles }
     }
 }
 
@@ -311,7 +316,7 @@ pub(super) fn on_group_deleted(ctx: &mut Context, id: RequestId, result: VnodeRe
     ctx.reply(id, reply);
 }
 
-fn authorize_group(
+pub(super) fn authorize_group(
     ctx: &mut Context,
     session: &Session,
     topic: Option<&Bytes>,
@@ -382,5 +387,5 @@ fn info(
         idle_ms: member.idle_ms,
     });
     let (lag, lag_exact) = estimate_lag(ctx, writer, reader, key.topic, positions_of(ctx, key));
-    GroupInfo { generation: generation.0, members: members.collect(), lag, lag_exact }
+    GroupInfo { generation: generation.0, members: members.collect(), lag, lag_exact, clients: Vec::new() }
 }

@@ -20,6 +20,7 @@ use wire::Reason;
 use super::coordinator::first_key;
 use super::members::Activity;
 use super::position_queries::PositionQueries;
+use super::profile::Dismissed;
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::request::Fetch;
 
@@ -44,6 +45,8 @@ pub(crate) struct Proxy {
     pub(super) changed: BTreeSet<GroupKey>,
     /// Waiters that are yet to be retried, or failed.
     pub(super) released: VecDeque<(RequestId, Waiter, Result<(), Reason>)>,
+    /// Local clients that are yet to be told, whichever node coordinates them.
+    pub(super) dismissed: VecDeque<Dismissed>,
     /// Total number of waiters across all members.
     pub(super) waiter_count: usize,
     pub(super) positions: PositionQueries,

@@ -285,6 +285,7 @@ fn describe(ctx: &Context, group: &Group, topic: &TopicName) -> KafkaGroup {
             instance_id: member.instance.as_deref().map(str::to_owned),
             client_id: member.client.id.to_string(),
             host: member.client.host.to_string(),
+            user: member.client.user.to_string(),
             partitions: member
                 .partitions
                 .into_iter()

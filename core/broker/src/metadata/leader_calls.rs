@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::Message;
-use peer::message::group::{CommitReply, KafkaGroupReply, MemberStatus, MembersReply};
+use peer::message::group::{CommitReply, EvictReply, KafkaGroupReply, MemberStatus, MembersReply};
 use peer::message::{ForwardReply, ProposeReply, ReadIndexReply};
 use types::{Instant, NodeId, TopicId, VnodeId, limits};
 
@@ -59,7 +59,9 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         // Outlasts an election.
         Groups(GroupsCall::Positions(_)) => (seconds(5), seconds(2)),
         // The client retries, perhaps through another node.
-        Groups(GroupsCall::Commit(..) | GroupsCall::Members(_)) => (3 * BACKOFF, seconds(10)),
+        Groups(GroupsCall::Commit(..) | GroupsCall::Members(_) | GroupsCall::Evict(_)) => {
+            (3 * BACKOFF, seconds(10))
+        }
         // Ends before a forwarded `explain` times out.
         Groups(GroupsCall::Kafka(_)) => (5 * BACKOFF, seconds(1)),
         tags::Call::KafkaGroups(KafkaGroupsCall::FindLeader(_)) => (3 * BACKOFF, seconds(2)),
@@ -295,6 +297,7 @@ fn check_executed(response: Message) -> Result<Message, Option<NodeId>> {
         | Message::OffsetCommitReply(CommitReply::NotCoordinator { hint })
         | Message::KafkaGroupReply(KafkaGroupReply::NotCoordinator { hint })
         | Message::MembersReply(MembersReply::NotCoordinator { hint })
+        | Message::EvictReply(EvictReply::NotCoordinator { hint })
         | Message::ForwardReply(ForwardReply::NotServed { hint }) => Err(hint),
         Message::PositionsReply(None) => Err(None),
         Message::MemberHeartbeatReply(ref statuses) => {

@@ -13,6 +13,9 @@ use crate::metadata::CLUSTER;
 use crate::node::Node;
 use crate::runtime::tags::Proposal;
 
+/// Each member's ranges, with their widths.
+type Shares = std::collections::BTreeMap<types::MemberName, std::collections::BTreeMap<types::RangeSeq, u64>>;
+
 /// The id of the cluster Raft group.
 pub const CLUSTER_GROUP: VnodeId = CLUSTER;
 
@@ -45,11 +48,7 @@ pub trait TestHooks {
     /// The leader-only commands that this node has applied since the last call.
     fn take_leader_decisions(&mut self) -> Vec<LeaderDecision>;
     /// The generation of a consumer group that this node coordinates, and each member's ranges.
-    fn group_assignment(
-        &self,
-        topic: TopicId,
-        group: types::GroupName,
-    ) -> (u64, Vec<(types::MemberName, Vec<types::RangeSeq>)>);
+    fn group_assignment(&self, topic: TopicId, group: types::GroupName) -> (u64, Shares);
     /// Whether a range of the consumer group waits for its previous owner.
     fn is_handing_over(&self, topic: TopicId, group: types::GroupName) -> bool;
     /// Replicas queued for removal.
@@ -119,7 +118,7 @@ impl TestHooks for Node {
 
     fn session(&self, user: &str) -> Session {
         let revision = self.ctx.meta.cluster().user(user).map_or(0, |user| user.revision.0);
-        Session { user: user.into(), revision, uses_role: false }
+        Session { user: user.into(), revision, uses_role: false, address: None }
     }
 
     fn take_applied_count(&mut self) -> u64 {
@@ -130,19 +129,9 @@ impl TestHooks for Node {
         std::mem::take(&mut self.ctx.raft.history.leader_decisions)
     }
 
-    fn group_assignment(
-        &self,
-        topic: TopicId,
-        group: types::GroupName,
-    ) -> (u64, Vec<(types::MemberName, Vec<types::RangeSeq>)>) {
+    fn group_assignment(&self, topic: TopicId, group: types::GroupName) -> (u64, Shares) {
         let key = groups::GroupKey { topic, group };
-        let members = self
-            .groups
-            .coordinator()
-            .member_statuses(self.ctx.rt.now, &key)
-            .into_iter()
-            .map(|member| (member.name, member.ranges));
-        (self.groups.coordinator().generation(&key).0, members.collect())
+        (self.groups.coordinator().generation(&key).0, self.groups.coordinator().widths(&key))
     }
 
     fn is_handing_over(&self, topic: TopicId, group: types::GroupName) -> bool {

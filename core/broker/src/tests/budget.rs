@@ -17,7 +17,14 @@ fn send_greedy(broker: &mut TestBroker, request: Request) -> RequestId {
 
 fn stream() -> Request {
     let consumer = Membership { member: None, ..member("g", "") };
-    Request::Subscribe(Subscribe { consumer, window: 0, max: 1, notices: false, stops_at_loss: false })
+    Request::Subscribe(Subscribe {
+        consumer,
+        window: 0,
+        max: 1,
+        notices: false,
+        stops_at_loss: false,
+        process: None,
+    })
 }
 
 #[test]

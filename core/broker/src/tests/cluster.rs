@@ -28,6 +28,7 @@ mod leader_calls;
 mod leader_fencing;
 mod maintenance;
 mod many_ranges;
+mod member_progress;
 mod members;
 mod missing_replicas;
 mod offsets;

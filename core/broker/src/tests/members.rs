@@ -56,6 +56,7 @@ fn subscribe(member_id: &'static str) -> Request {
         max: 10,
         notices: false,
         stops_at_loss: false,
+        process: None,
     })
 }
 

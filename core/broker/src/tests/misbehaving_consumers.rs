@@ -58,6 +58,7 @@ fn a_stream_that_never_acknowledges_gets_its_window_and_no_more() {
         max: 2,
         notices: false,
         stops_at_loss: false,
+        process: None,
     }));
     broker.run_to_idle();
     assert_eq!(broker.pushes.len(), 1);
@@ -91,6 +92,7 @@ fn an_acknowledgement_without_reading_counts_as_read() {
         max: 2,
         notices: false,
         stops_at_loss: false,
+        process: None,
     }));
     broker.run_to_idle();
     broker.step(Event::Pushed { stream });

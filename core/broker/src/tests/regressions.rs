@@ -185,6 +185,7 @@ fn member_stream_cursors_carry_the_generation() {
         max: 0,
         notices: false,
         stops_at_loss: false,
+        process: None,
     }));
     broker.run_to_idle();
     let (_, pushed) = broker.pushes.remove(0);
@@ -205,6 +206,7 @@ fn stream_on_an_invalid_topic_name_accepts_acks() {
             max: 0,
             notices: false,
             stops_at_loss: false,
+            process: None,
         }));
         assert_eq!(broker.reply(stream), Some(Reply::Subscribed));
         assert_eq!(broker.call(stream_ack(membership, None, 0)), Reply::Acked);

@@ -473,6 +473,7 @@ fn only_readers_with_a_position_are_told_of_expired_records() {
             max: 0,
             notices: true,
             stops_at_loss: false,
+            process: None,
         }));
         (0..3).for_each(|_| broker.step(Event::Pushed { stream }));
         assert!(broker.pushes.last().unwrap().1.notices.at_end);

@@ -55,8 +55,14 @@ fn fetch_fails_if_it_loses_its_permission_while_it_reads_or_waits() {
 #[test]
 fn stream_ends_if_it_loses_its_permission_while_it_reads_or_waits() {
     for mut broker in [with_cold_record(), TestBroker::with_topic()] {
-        let request =
-            Subscribe { consumer: member("g", "m"), window: 0, max: 0, notices: false, stops_at_loss: false };
+        let request = Subscribe {
+            consumer: member("g", "m"),
+            window: 0,
+            max: 0,
+            notices: false,
+            stops_at_loss: false,
+            process: None,
+        };
         let id = revoke_during(&mut broker, Request::OpenStream(request));
         assert_eq!(broker.ended_streams, [(id, Reason::PermissionDenied)]);
         assert!(broker.pushes.is_empty());
@@ -112,8 +118,14 @@ fn cursor_of_a_higher_generation_commits_nothing() {
 #[test]
 fn stream_of_a_revoked_session_gets_no_more_records() {
     let mut broker = TestBroker::with_topic();
-    let request =
-        Subscribe { consumer: member("g", "m"), window: 0, max: 0, notices: false, stops_at_loss: false };
+    let request = Subscribe {
+        consumer: member("g", "m"),
+        window: 0,
+        max: 0,
+        notices: false,
+        stops_at_loss: false,
+        process: None,
+    };
     let id = broker.send_as(CONSUMER, Request::OpenStream(request));
     let change = NewPassword::Change { username: user_with(CONSUMER).into() };
     assert_eq!(broker.call(Request::SetPassword { change, hash: "$new$".into() }), Reply::DONE);

@@ -12,6 +12,7 @@ impl TestBroker {
             max,
             notices: false,
             stops_at_loss: false,
+            process: None,
         }));
         self.run_to_idle();
         assert_eq!(self.reply(id), Some(Reply::Subscribed));
@@ -93,6 +94,7 @@ fn a_stream_waits_for_its_topic_and_ends_with_it() {
             max: 0,
             notices: false,
             stops_at_loss: false,
+            process: None,
         }),
     );
     assert_eq!(denied, failed(Reason::PermissionDenied));
@@ -103,6 +105,7 @@ fn a_stream_waits_for_its_topic_and_ends_with_it() {
         max: 0,
         notices: false,
         stops_at_loss: false,
+        process: None,
     }));
     assert_eq!(reply, failed(Reason::InvalidGroup));
 }

@@ -375,6 +375,7 @@ fn group_grant_excludes_other_users_from_every_operation() {
             max: 0,
             notices: false,
             stops_at_loss: false,
+            process: None,
         }),
         leave("m"),
         Request::Wire(wire::Request::DescribeGroup { topic: name("t"), group: name("g") }),

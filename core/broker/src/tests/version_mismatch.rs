@@ -23,6 +23,7 @@ fn unsupported_version_suspends_the_node_and_logs_once() {
         max: 0,
         notices: false,
         stops_at_loss: false,
+        process: None,
     }));
     broker.run_to_idle();
     assert_eq!(broker.reply(stream), Some(Reply::Subscribed));

@@ -42,6 +42,8 @@ pub(super) struct Call {
     pub(super) client_id: Bytes,
     /// The client's IP address, as text.
     pub(super) client_host: Arc<str>,
+    /// Empty before the login.
+    pub(super) user: Arc<str>,
     pub(super) listener: Listener,
     pub(super) settings: crate::Settings,
     pub(super) mailbox: Mailbox,

@@ -313,7 +313,11 @@ pub(super) fn code_of(reply: &GroupReply) -> i16 {
 }
 
 pub(super) fn client(cx: &Call) -> Client {
-    Client { id: String::from_utf8_lossy(&cx.client_id).into(), host: cx.client_host.clone() }
+    Client {
+        id: String::from_utf8_lossy(&cx.client_id).into(),
+        host: cx.client_host.clone(),
+        user: cx.user.clone(),
+    }
 }
 
 pub(super) fn identity(id: &StrBytes, instance: Option<&StrBytes>) -> Identity {

@@ -59,6 +59,9 @@ impl<H: Host> Connection<H> {
             Reply::Fetched(fetched) => self.prepare_records(fetched),
             Reply::Ok(Payload::Topic(info)) => self.prepare_topic(&mut info.summary),
             Reply::Ok(Payload::Topics(page)) => page.topics.iter_mut().for_each(|it| self.prepare_topic(it)),
+            Reply::Ok(Payload::Group(info)) if !self.has_feature(features::MEMBER_PROGRESS) => {
+                info.clients.clear()
+            }
             Reply::Subscribed => {
                 self.streams.insert(number, slot.correlation_id, slot.operation == ApiKey::Subscribe);
                 self.host.on_streaming(true);

@@ -147,7 +147,8 @@ impl<H: Host> Connection<H> {
 
     fn send(&mut self, number: u64, request: Request) {
         let id = RequestId { connection: self.id, number };
-        self.events.push(Event::Request { id, session: self.session.clone(), request });
+        let session = broker::Session { address: self.host.address(), ..self.session.clone() };
+        self.events.push(Event::Request { id, session, request });
     }
 
     fn take_frame(&mut self) -> Option<Next<H::Change>> {

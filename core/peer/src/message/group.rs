@@ -7,7 +7,8 @@ use bytes::Bytes;
 use types::codec::{self, Codec, Format, Reader, Writer};
 use types::cursor::SpanPosition;
 use types::{
-    Generation, GroupName, MemberName, NodeId, RaftIndex, RangeSeq, ResetEpoch, TopicId, WallTime, limits,
+    Generation, GroupName, Instant, MemberName, NodeId, RaftIndex, RangeSeq, ResetEpoch, TopicId, WallTime,
+    limits,
 };
 
 /// Identifies a consumer group. It uses the topic id, so a recreated topic has distinct groups.
@@ -35,6 +36,49 @@ pub struct MemberHeartbeat {
     /// `None` only from a node of release 0.2.0 that has yet to apply the upgrade to machine version 2.
     #[codec(absent = None)]
     pub claim: Option<Claim>,
+    /// `None` below machine version 3.
+    #[codec(absent = None)]
+    pub profile: Option<Profile>,
+}
+
+/// The client behind a member, as the member's node knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Profile {
+    #[codec(len = ..=limits::USER_NAME_BYTES_MAX)]
+    pub user: Arc<str>,
+    /// The client's IP address; empty if unknown.
+    #[codec(len = ..=limits::NODE_ADDRESS_BYTES_MAX)]
+    pub address: Arc<str>,
+    /// Orders the processes that use one member name. `None` if the client does not tell, in which case it
+    /// reports neither of the durations.
+    pub process: Option<(u64, u64)>,
+    pub processing_timeout_ms: u32,
+    /// How long it has held records without finishing one.
+    pub held_ms: u32,
+    /// When it joined, on its node's clock. This tells an evicted member from the one that has joined again.
+    pub joined_at: Instant,
+}
+
+/// Why a client may not be the member that it names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub enum Dismissal {
+    /// A newer process has the name.
+    Fenced = 0,
+    /// Another user's process has the name.
+    NameTaken = 1,
+    Evicted = 2,
+}
+
+/// The outcome of a request to evict a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum EvictReply {
+    Evicted = 0,
+    NotCoordinator {
+        /// The coordinator, if known.
+        hint: Option<NodeId>,
+    } = 1,
+    NoSuchMember = 2,
 }
 
 /// What a member holds in its known generation.
@@ -91,6 +135,8 @@ pub enum MemberStatus {
         ranges: Vec<RangeSeq>,
         standing: Standing,
     } = 6,
+    /// The client with the heartbeat's profile must be told to stop.
+    Dismissed(Dismissal) = 7,
 }
 
 /// Notification that a consumer group has a new assignment.
@@ -186,6 +232,9 @@ pub enum MembersReply {
         members: Vec<Member>,
         /// Recent commit rate in thousandths of a record per second, if known.
         commit_rate: Option<u64>,
+        /// One for each member, in the same order. Empty below machine version 3.
+        #[codec(trailing, len = ..=limits::MEMBERS_PER_GROUP_MAX)]
+        profiles: Vec<Profile>,
     } = 0,
     /// The receiver does not coordinate groups on this topic.
     NotCoordinator {
@@ -235,7 +284,8 @@ fn are_sorted(members: &[Member]) -> bool {
     members.is_sorted_by(|a, b| a.name < b.name)
 }
 
-/// A list of heartbeats and then, if any has a claim, the optional claim of each.
+/// A list of heartbeats and then, if any has a claim, the optional claim of each. Profiles follow the claims
+/// in the same way.
 pub(super) struct WithClaims;
 
 impl Format<Vec<MemberHeartbeat>> for WithClaims {
@@ -245,6 +295,9 @@ impl Format<Vec<MemberHeartbeat>> for WithClaims {
         heartbeats.encode_to(out);
         if heartbeats.iter().any(|heartbeat| heartbeat.claim.is_some()) {
             heartbeats.iter().for_each(|heartbeat| heartbeat.claim.encode_to(out));
+            if heartbeats.iter().any(|heartbeat| heartbeat.profile.is_some()) {
+                heartbeats.iter().for_each(|heartbeat| heartbeat.profile.encode_to(out));
+            }
         }
     }
 
@@ -255,6 +308,12 @@ impl Format<Vec<MemberHeartbeat>> for WithClaims {
                 heartbeat.claim = reader.read()?;
             }
             codec::ensure(heartbeats.iter().any(|it| it.claim.is_some()), "an empty list of claims")?;
+        }
+        if reader.remaining() > 0 {
+            for heartbeat in &mut heartbeats {
+                heartbeat.profile = reader.read()?;
+            }
+            codec::ensure(heartbeats.iter().any(|it| it.profile.is_some()), "an empty list of profiles")?;
         }
         Ok(heartbeats)
     }

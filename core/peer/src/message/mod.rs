@@ -15,8 +15,8 @@ pub mod survey;
 use bytes::Bytes;
 use types::codec::{self, Codec, Length, Variants};
 use types::{
-    FenceToken, GroupName, Instant, NodeId, RaftIndex, Term, TopicId, TopicName, VectoredBuf, VnodeId,
-    WallTime, limits,
+    FenceToken, GroupName, Instant, MemberName, NodeId, RaftIndex, Term, TopicId, TopicName, VectoredBuf,
+    VnodeId, WallTime, limits,
 };
 
 pub use checksummed::Checksummed;
@@ -85,6 +85,12 @@ pub enum Message {
     /// Asks whether consumers on the receiver use a group without being its members.
     Readers(group::GroupKey) = 0x200b,
     ReadersReply(bool) = 0x300b,
+    /// Asks a consumer group's coordinator to remove a member.
+    Evict {
+        key: group::GroupKey,
+        member: MemberName,
+    } = 0x2012,
+    EvictReply(group::EvictReply) = 0x3012,
     /// Asks a member of the topic's vnode for a consumer group's committed positions.
     Positions(group::GroupKey) = 0x200d,
     /// `None` if the receiver does not store them, or could not confirm that they are current.

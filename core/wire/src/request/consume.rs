@@ -4,6 +4,7 @@ use types::codec::Codec;
 use types::limits;
 
 use crate::Str;
+use crate::formats::Present;
 
 /// A request to read records from a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
@@ -57,6 +58,25 @@ pub struct Subscribe {
     pub window: u32,
     /// Requested record limit per push. See [`max_effective`](Self::max_effective).
     pub max: u32,
+    /// Only for a broker with [`MEMBER_PROGRESS`](crate::features::MEMBER_PROGRESS).
+    #[codec(trailing, with = Present)]
+    pub process: Option<Process>,
+}
+
+/// The process behind a group member. It is the same on each of the process's connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct Process {
+    /// The cluster's time when the consumer started, in Unix milliseconds. Of two processes with the same
+    /// member name, the one with the higher `(started_ms, id)` fences the other.
+    pub started_ms: u64,
+    pub id: u64,
+    /// How long the member may hold records without finishing one.
+    pub processing_timeout_ms: u32,
+}
+
+impl Process {
+    /// The processing timeout of our clients, unless the application sets one.
+    pub const PROCESSING_TIMEOUT_MS_DEFAULT: u32 = 300_000;
 }
 
 /// Commits positions and returns credit on a push stream. `topic`, `group` and `member` repeat those of the

@@ -20,7 +20,7 @@ use types::limits;
 
 pub use crate::operations::{Request, RequestKind};
 pub use cluster::NodeChange;
-pub use consume::{Commit, Fetch, ResetGroup, StreamAck, Subscribe};
+pub use consume::{Commit, Fetch, Process, ResetGroup, StreamAck, Subscribe};
 pub use inspect::{Depth, Subject};
 pub use produce::{Produce, ProduceBatch, ProduceIdempotent, checksum};
 pub use settings::{PreviewRetention, RetentionChange, SettingChanges};

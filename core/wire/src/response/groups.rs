@@ -28,6 +28,22 @@ pub struct GroupInfo {
     pub lag: u64,
     /// If false, `lag` is an upper bound.
     pub lag_exact: bool,
+    /// One for each member, in the same order. Empty until the cluster is upgraded to release 0.3.
+    #[codec(trailing)]
+    pub clients: Vec<MemberClient>,
+}
+
+/// Who runs a member, and whether it makes progress.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct MemberClient {
+    /// Empty if unknown.
+    pub user: String,
+    /// The client's IP address; empty if unknown.
+    pub address: String,
+    /// How long it has held records without finishing one. `None` if its client does not report that.
+    pub held_ms: Option<u64>,
+    /// Whether that is 20 s or more, or half of its processing timeout.
+    pub is_blocked: bool,
 }
 
 /// A member of a consumer group.
@@ -64,6 +80,7 @@ pub struct KafkaMember {
     pub instance_id: Option<String>,
     pub client_id: String,
     pub host: String,
+    pub user: String,
     /// Its partitions of the requested topic.
     pub partitions: Vec<u32>,
     /// The current ranges of those partitions.

@@ -31,8 +31,8 @@ pub use cluster::{
     ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, Resharding, RingPage, RingStep, VnodeInfo,
 };
 pub use groups::{
-    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, KafkaGroup, KafkaMember, MemberInfo,
-    NextRecord, NextRecords, Preview, RangeLag,
+    GroupInfo, GroupLag, GroupNames, GroupProgress, GroupState, KafkaGroup, KafkaMember, MemberClient,
+    MemberInfo, NextRecord, NextRecords, Preview, RangeLag,
 };
 pub use hello::Hello;
 pub use inspect::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};

@@ -19,8 +19,15 @@ pub(crate) fn info() -> impl Strategy<Value = GroupInfo> {
         ranges,
         idle_ms,
     });
-    (any::<[u64; 2]>(), prop::collection::vec(member, 0..3), any::<bool>())
-        .prop_map(|([generation, lag], members, lag_exact)| GroupInfo { generation, members, lag, lag_exact })
+    (any::<[u64; 2]>(), prop::collection::vec(member, 0..3), any::<bool>()).prop_map(
+        |([generation, lag], members, lag_exact)| GroupInfo {
+            generation,
+            members,
+            lag,
+            lag_exact,
+            clients: Vec::new(),
+        },
+    )
 }
 
 pub(crate) fn kafka() -> impl Strategy<Value = Option<Box<KafkaGroup>>> {

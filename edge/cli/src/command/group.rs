@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::{Client, Error, GroupInfo, GroupLag, GroupReset, Reason, ResetTarget, topic_setup};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
-use views::group::{Group, GroupDeleted, GroupSummary, Member, name_of};
+use views::group::{Group, GroupDeleted, GroupSummary, Member, MemberEvicted, name_of};
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
@@ -38,6 +38,10 @@ pub(crate) enum Command {
     ///
     /// A skip drops no other record, and works while native members run. Repeating it changes nothing.
     Skip(super::group_skip::Args),
+    /// Remove a blocked member, so that its ranges move to the others
+    ///
+    /// Its uncommitted records are delivered again. It rejoins when its application next reads.
+    Evict(Evict),
     /// Split the topic until it has a range for every member of the group
     Split(GroupArgs),
     /// Delete a consumer group and its committed position; its consumers must be stopped
@@ -69,6 +73,15 @@ pub(crate) struct GroupArgs {
     pub(super) json: bool,
     #[command(flatten)]
     pub(super) connect: ConnectArgs,
+}
+
+/// Arguments of `group evict`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Evict {
+    #[command(flatten)]
+    target: GroupArgs,
+    /// Member name, as `group describe` shows it
+    member: String,
 }
 
 #[derive(Debug, clap::Args)]
@@ -125,6 +138,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Create(args) => create(args).await,
         Command::Reset(args) => reset(args).await,
         Command::Skip(args) => super::group_skip::run(args).await,
+        Command::Evict(args) => evict(args).await,
         Command::Split(args) => split(args).await,
         Command::Delete(args) => delete(args).await,
     }?;
@@ -228,6 +242,15 @@ async fn describe(args: GroupArgs) -> anyhow::Result<()> {
         return Ok(print::json(&group)?);
     }
     print_group(&group)?;
+    for member in group.members.iter().filter(|member| member.blocked) {
+        print::note(&print::printable(&format!(
+            "warning: member {0} holds records and has finished none for {1}; to move its ranges now, run \
+             `malachi group evict {topic} {2} {0}`",
+            member.member,
+            units::duration_cell(member.held_ms.unwrap_or(0)),
+            args.group
+        )));
+    }
     if group.idle_members > 0 && group.members.iter().all(|member| member.kafka.is_none()) {
         print::note(&format_args!(
             "note: the group has more members than the topic has ranges, which leaves {} idle; to give each \
@@ -279,9 +302,18 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
 }
 
 fn print_members(members: &[Member]) -> std::io::Result<()> {
-    const COLUMNS: &[&str] =
-        &["MEMBER", "RANGES", "LAST HEARTBEAT", "RANGE IDS", "PARTITIONS", "CLIENT ID", "HOST"];
-    let width = if members.iter().any(|member| member.kafka.is_some()) { COLUMNS.len() } else { 4 };
+    const COLUMNS: &[&str] = &[
+        "MEMBER",
+        "RANGES",
+        "LAST HEARTBEAT",
+        "RANGE IDS",
+        "USER",
+        "ADDRESS",
+        "NO PROGRESS FOR",
+        "PARTITIONS",
+        "CLIENT ID",
+    ];
+    let width = if members.iter().any(|member| member.kafka.is_some()) { COLUMNS.len() } else { 7 };
     let mut table = Table::new(&COLUMNS[..width]);
     for member in members {
         let kafka = member.kafka.as_ref();
@@ -292,9 +324,11 @@ fn print_members(members: &[Member]) -> std::io::Result<()> {
             member.ranges.to_string(),
             units::duration_cell(member.idle_ms),
             or_dash(Some(ids.join(","))),
+            or_dash(member.user.clone()),
+            or_dash(member.address.clone()),
+            or_dash(member.held_ms.filter(|held| *held > 0).map(units::duration_cell)),
             or_dash(Some(partitions.join(","))),
             or_dash(kafka.map(|it| it.client_id.clone())),
-            or_dash(kafka.map(|it| it.host.clone())),
         ];
         table.row(cells.into_iter().take(width).collect());
     }
@@ -348,6 +382,15 @@ async fn reset(Reset { position, force, dry_run, target }: Reset) -> anyhow::Res
     Ok(print::line(&format_args!(
         "{verb} group {group:?} on topic {topic:?}: lag {lag_before} before, {lag_after} after"
     ))?)
+}
+
+async fn evict(Evict { target, member }: Evict) -> anyhow::Result<()> {
+    let GroupArgs { topic, group, json, connect } = target;
+    connect.open(connect::ADMIN).await?.evict_member(&topic, &name_of(&group), member.as_bytes()).await?;
+    if json {
+        return Ok(print::json(&MemberEvicted { topic, group, member })?);
+    }
+    Ok(print::line(&format_args!("evicted member {member:?} from group {group:?} on topic {topic:?}"))?)
 }
 
 async fn split(GroupArgs { topic, group, json, connect }: GroupArgs) -> anyhow::Result<()> {

@@ -16,7 +16,7 @@ use super::output::{self, Output};
 use super::pipe::Pipe;
 use crate::connect::{self, ConnectArgs};
 use crate::interrupt::{self, Interrupt};
-use crate::{failure, print};
+use crate::{failure, print, units};
 
 /// How long a signal waits for the reader of a pipe to finish.
 const PIPE_GRACE: Duration = Duration::from_secs(1);
@@ -31,9 +31,14 @@ pub(super) struct ReadArgs {
     /// position, and commit printed records (default: no group, and nothing is committed)
     #[arg(long, short, short_alias = 'G', value_parser = NonEmptyStringValueParser::new())]
     pub(super) group: Option<String>,
-    /// Name of this member, unique within --group (default: generated from the host name and process ID)
+    /// Name of this member within --group. A later process with the same name makes this one exit (default:
+    /// generated from the host name and process ID)
     #[arg(long)]
     member: Option<String>,
+    /// Give up this member's ranges if the output accepts no record for this long, and rejoin when it does
+    /// (default: 5m)
+    #[arg(long, value_name = "DURATION", requires = "group", value_parser = units::parse_duration)]
+    processing_timeout: Option<std::time::Duration>,
     /// Exit after printing this many records
     #[arg(long, short = 'n', short_alias = 'c', aliases = ["num", "count", "max-messages"], value_name = "N")]
     limit: Option<u64>,
@@ -108,6 +113,9 @@ impl<'a> Reading<'a> {
         }
         if let Some(member) = &args.member {
             builder = builder.member(member.clone());
+        }
+        if let Some(timeout) = args.processing_timeout {
+            builder = builder.processing_timeout(timeout);
         }
         if let Some(limit) = args.limit {
             builder = builder.limit(limit);

@@ -130,16 +130,16 @@ fn multiplexed_streams_have_independent_credit_and_lifetimes() {
         raw.request(stream, &open(group));
         assert_eq!([0, 1].map(|_| next_push(&mut raw, stream).count()), [0, 1]);
     }
-    call_ok(&mut raw, Request::AckStream { stream: 11, cursor: None, count: 1 });
+    call_ok(&mut raw, Request::AckStream { stream: 11, cursor: None, count: 1, held_ms: 0 });
     assert_eq!(next_push(&mut raw, 11).count(), 1);
     raw.request(3, &raw::subscribe("t", "old", 1));
     raw.expect_error(3, Reason::UnexpectedFrame);
     raw.request(4, &Request::CloseStream { stream: 11 });
     raw.expect_error(11, Reason::StreamClosed);
     assert!(raw.reply().ok);
-    raw.request(5, &Request::AckStream { stream: 11, cursor: None, count: 1 });
+    raw.request(5, &Request::AckStream { stream: 11, cursor: None, count: 1, held_ms: 0 });
     raw.expect_error(5, Reason::NoSuchStream);
-    call_ok(&mut raw, Request::AckStream { stream: 10, cursor: None, count: 1 });
+    call_ok(&mut raw, Request::AckStream { stream: 10, cursor: None, count: 1, held_ms: 0 });
     assert_eq!(next_push(&mut raw, 10).count(), 1);
 }
 
@@ -149,7 +149,8 @@ fn a_connection_has_a_limited_number_of_streams() {
     let _broker = fixture.start();
     let mut raw = RawClient::logged_in(&fixture, "admin");
     let (topic, group) = (text("t"), text("g"));
-    let open = Request::OpenStream(Subscribe { topic, group, member: None, window: 1, max: 0 });
+    let open =
+        Request::OpenStream(Subscribe { topic, group, member: None, window: 1, max: 0, process: None });
     for stream in (2..).take(STREAMS_PER_CONNECTION_MAX) {
         raw.request(stream, &open);
         next_push(&mut raw, stream);

@@ -106,8 +106,14 @@ fn a_refused_subscription_leaves_the_connection_as_it_was() {
     producer.expect_error(21, Reason::UnknownApiKey);
     producer.request(22, &produce("t", &["a"]));
     assert!(producer.reply().ok);
-    let no_group =
-        wire::request::Subscribe { topic: text("t"), group: None, member: None, window: 0, max: 0 };
+    let no_group = wire::request::Subscribe {
+        topic: text("t"),
+        group: None,
+        member: None,
+        window: 0,
+        max: 0,
+        process: None,
+    };
     admin.request(STREAM, &Request::Subscribe(no_group));
     admin.expect_error(STREAM, Reason::InvalidGroup);
     admin.request(23, &fetch("t", 0));

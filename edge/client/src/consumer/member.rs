@@ -2,13 +2,16 @@
 //!
 //! One request is in flight at a time, so an older cursor never overtakes a newer one. Any failure of the
 //! stream closes the connection, which leaves the group, and the member joins again through the next broker.
+//!
+//! A member that loses a range drops what it has read ahead and rewinds its stream, so the hand-over waits only
+//! for the records that the application has. One that is evicted stays out until the application reads again.
 
 use std::time::Duration;
 
 use types::cursor::Cursor;
 use types::{Instant, TopicId};
 use wire::request::{Fetch, Subscribe};
-use wire::{Payload, Reason, Request};
+use wire::{Payload, Reason, Request, features};
 
 use super::inbox::Ack;
 use super::{ACK_INTERVAL, Checkpoint, Config, Delivery, Inbox, Outage, SILENCE_MAX};
@@ -23,6 +26,8 @@ const HAND_OVER_NOTICE_DELAY: Duration = Duration::from_secs(3);
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new stream may be silent before the member asks whether the topic exists.
 const TOPIC_CHECK_DELAY: Duration = Duration::from_secs(1);
+/// A member whose application has been busy for this long does not take ranges that it would only hold up.
+const BUSY_MAX: Duration = Duration::from_secs(20);
 
 /// What outlasts a connection.
 pub struct Member {
@@ -37,6 +42,10 @@ pub struct Stream {
     /// Whether the broker has accepted the stream.
     is_open: bool,
     is_leaving: bool,
+    /// Whether the broker has [`features::MEMBER_PROGRESS`].
+    reports_progress: bool,
+    /// Set from the loss of a range until the broker has confirmed the rewind. Pushes are dropped meanwhile.
+    is_rewinding: bool,
     has_pushed: bool,
     needs_topic_check: bool,
     in_flight: Option<InFlight>,
@@ -56,6 +65,7 @@ enum InFlight {
     Open,
     TopicCheck,
     Ack(Ack),
+    Rewind,
     Close,
 }
 
@@ -84,15 +94,31 @@ impl Member {
     }
 
     /// Call after any error, once the connection and its stream are dropped. Returns the delay before the
-    /// member joins again, or the error that ends the consumer.
+    /// member joins again, or the error that ends the consumer. It must not join while the inbox
+    /// [is paused](Inbox::is_paused).
     pub fn on_failure(&mut self, error: Error, inbox: &mut Inbox, now: Instant) -> Result<Duration, Error> {
         match error.reason() {
             Some(Reason::NoSuchTopic) if self.topic.is_some() => Err(Error::TopicDeleted),
             // Keep the buffer: another attempt would fail at the same place and discard it again.
             Some(Reason::DataLoss | Reason::Storage) => Err(error),
-            _ => {
+            Some(Reason::MemberNameTaken) if self.topic.is_none() => Err(error),
+            Some(reason @ (Reason::ProcessingTimeout | Reason::MemberEvicted)) => {
                 inbox.lose_assignment();
-                self.outage.on_failure(error, inbox, now)
+                inbox.report(Event::Evicted(reason));
+                inbox.pause(reason == Reason::ProcessingTimeout);
+                self.outage.suspend();
+                Ok(Duration::ZERO)
+            }
+            _ => {
+                let timeout = Duration::from_millis(inbox.config.process.processing_timeout_ms.into());
+                let is_blocked = inbox.held_for(now) >= BUSY_MAX.min(timeout / 2) || inbox.is_in_slow_batch();
+                inbox.lose_assignment();
+                let delay = self.outage.on_failure(error, inbox, now)?;
+                if is_blocked {
+                    inbox.pause(false);
+                    self.outage.suspend();
+                }
+                Ok(delay)
             }
         }
     }
@@ -131,8 +157,13 @@ impl Member {
         self.outage.end(inbox);
         if let Some(assignment) = &delivery.notices.assignment {
             stream.pending_since = (assignment.pending > 0).then_some(now);
+            stream.is_rewinding |= stream.reports_progress && inbox.would_lose(&assignment.ranges);
         }
-        inbox.deliver(delivery)
+        inbox.deliver(delivery)?;
+        if stream.is_rewinding {
+            inbox.drop_buffered();
+        }
+        Ok(())
     }
 
     fn on_response(
@@ -153,6 +184,7 @@ impl Member {
                 inbox.report(Event::WaitingForTopic);
             }
             (Some(InFlight::TopicCheck), _) => {}
+            (Some(InFlight::Rewind), Ok(_)) => stream.is_rewinding = false,
             (Some(InFlight::Ack(ack)), Ok(_)) => {
                 stream.refused_since = None;
                 if ack.checkpoint.is_some() {
@@ -172,14 +204,24 @@ impl Member {
 }
 
 impl Stream {
-    /// Joins the group on a new connection.
-    pub fn open<T>(link: &mut Link<T>, inbox: &mut Inbox, now: Instant) -> Self {
-        let Config { topic, group, member, max, .. } = inbox.config.clone();
+    /// Joins the group on a new connection, to a broker with these feature bits.
+    pub fn open<T>(link: &mut Link<T>, features: u64, inbox: &mut Inbox, now: Instant) -> Self {
+        let Config { topic, group, member, max, process, .. } = inbox.config.clone();
+        let process = (features & features::MEMBER_PROGRESS != 0).then_some(process);
         let window = inbox.open_window();
         Self {
-            id: link.open_stream(Subscribe { topic: Some(topic.into()), group, member, window, max }),
+            id: link.open_stream(Subscribe {
+                topic: Some(topic.into()),
+                group,
+                member,
+                window,
+                max,
+                process,
+            }),
             is_open: false,
             is_leaving: false,
+            reports_progress: process.is_some(),
+            is_rewinding: false,
             has_pushed: false,
             needs_topic_check: true,
             in_flight: Some(InFlight::Open),
@@ -211,12 +253,16 @@ impl Stream {
         if self.pending_since.take_if(|since| now.since(*since) >= HAND_OVER_NOTICE_DELAY).is_some() {
             inbox.report(Event::WaitingForHandOver);
         }
+        let held = inbox.held_for(now);
         if self.is_waiting() {
             return self.deadline;
         }
         let due_at = self.next_request_at(inbox);
         let (request, in_flight, limit) = if self.is_leaving && !inbox.has_commit() {
             (Request::CloseStream { stream: self.id }, InFlight::Close, CLOSE_TIMEOUT)
+        } else if self.is_rewinding {
+            let rewind = Request::RewindStream { stream: self.id, cursor: inbox.drop_buffered() };
+            (rewind, InFlight::Rewind, SILENCE_MAX)
         } else if now < due_at {
             return due_at;
         } else if std::mem::take(&mut self.needs_topic_check) {
@@ -226,8 +272,14 @@ impl Stream {
         } else {
             let ack = inbox.next_ack(self.commit_at <= now);
             let cursor = ack.checkpoint.as_ref().and_then(Checkpoint::cursor);
+            let held_ms =
+                if self.reports_progress { held.as_millis().try_into().unwrap_or(u32::MAX) } else { 0 };
             let limit = if cursor.is_some() { COMMIT_TIMEOUT } else { SILENCE_MAX };
-            (Request::AckStream { stream: self.id, cursor, count: ack.credit }, InFlight::Ack(ack), limit)
+            (
+                Request::AckStream { stream: self.id, cursor, count: ack.credit, held_ms },
+                InFlight::Ack(ack),
+                limit,
+            )
         };
         link.send(&request, T::default());
         (self.in_flight, self.sent_at, self.deadline) = (Some(in_flight), now, now.plus(limit));

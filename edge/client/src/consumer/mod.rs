@@ -7,13 +7,16 @@ mod member;
 mod outage;
 mod poller;
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use types::limits;
 use wire::Str;
+use wire::request::Process;
 
 pub(crate) use self::inbox::Checkpoint;
-pub use self::inbox::{Backlog, Delivery, Inbox, Waiter};
+pub use self::inbox::{Delivery, Inbox, Waiter};
 pub use self::member::{CLOSE_TIMEOUT, Member, Message, Stream};
 pub use self::outage::Outage;
 pub use self::poller::Poller;
@@ -51,6 +54,10 @@ pub struct Config {
     pub max: u32,
     pub window: Option<u32>,
     pub heartbeat: Duration,
+    pub process: Process,
+    /// Grows whenever the application shows that it works. All topics of a consumer share it, because they take
+    /// turns.
+    pub activity: Arc<AtomicU64>,
 }
 
 impl Config {
@@ -66,6 +73,12 @@ impl Config {
             max: limits::FETCH_RECORDS_MAX,
             window: None,
             heartbeat: MEMBER_HEARTBEAT,
+            process: Process {
+                started_ms: 0,
+                id: 0,
+                processing_timeout_ms: Process::PROCESSING_TIMEOUT_MS_DEFAULT,
+            },
+            activity: Arc::default(),
         }
     }
 }

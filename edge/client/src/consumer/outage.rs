@@ -43,6 +43,11 @@ impl Outage {
         Ok(delay)
     }
 
+    /// Call when the consumer stops trying for a while, which must not count toward the timeout.
+    pub(crate) fn suspend(&mut self) {
+        self.since = None;
+    }
+
     /// Call whenever the broker has served the consumer.
     pub(crate) fn end(&mut self, inbox: &mut Inbox) {
         self.since = None;

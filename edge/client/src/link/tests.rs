@@ -70,7 +70,14 @@ fn invalid_response_fails_the_link_and_returns_all_tickets() {
 }
 
 fn subscribe() -> Subscribe {
-    Subscribe { topic: Some("t".into()), group: Some("g".into()), member: None, window: 10, max: 5 }
+    Subscribe {
+        topic: Some("t".into()),
+        group: Some("g".into()),
+        member: None,
+        window: 10,
+        max: 5,
+        process: None,
+    }
 }
 
 fn ack(count: u32) -> StreamAck {

@@ -359,6 +359,15 @@ impl Client {
         self.call_empty(Request::DeleteGroup { topic: text(topic), group: string(group), force: false }).await
     }
 
+    /// Removes a member from its group, so that its ranges move at once and its uncommitted records are
+    /// delivered again. A stream consumer rejoins when its application next reads.
+    ///
+    /// Needs the same permissions as a reset. Fails with `no_such_member`, also for a Kafka member.
+    pub async fn evict_member(&self, topic: &str, group: &[u8], member: &[u8]) -> Result<(), Error> {
+        let (topic, group, member) = (text(topic), string(group), string(member));
+        self.call_empty(Request::EvictMember { topic, group, member }).await
+    }
+
     /// Creates a user with any of the permissions `admin`, `produce` and `consume`. Without TLS, the password
     /// is sent in plaintext.
     pub async fn create_user(

@@ -275,6 +275,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::TOPIC_DELETING
         | features::UNROUTED_KEYS
         | features::LOGIN_RETRY
+        | features::MEMBER_PROGRESS
         | features::READER_NOTICES
         | features::RECORD_IDS
         | discovery

@@ -175,7 +175,10 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::NoSuchRange => ("range", StatusCode::NOT_FOUND),
         R::CannotSplit | R::NotBuddies | R::Sealed | R::TooManyRanges => ("range", StatusCode::CONFLICT),
         R::InvalidGroup => ("group", StatusCode::BAD_REQUEST),
-        R::NoSuchGroup => ("group", StatusCode::NOT_FOUND),
+        R::MemberEvicted | R::MemberFenced | R::MemberNameTaken | R::ProcessingTimeout => {
+            ("group", StatusCode::CONFLICT)
+        }
+        R::NoSuchGroup | R::NoSuchMember => ("group", StatusCode::NOT_FOUND),
         R::GroupActive | R::GroupReset | R::NotNextRecord | R::TooManyGroups => {
             ("group", StatusCode::CONFLICT)
         }

@@ -50,6 +50,10 @@ impl Host for ServerHost<'_> {
         crate::identity::importable_hash(hash)
     }
 
+    fn address(&self) -> Option<IpAddr> {
+        Some(self.client)
+    }
+
     fn other_brokers(&self) -> Vec<Bytes> {
         self.shared.readiness.other_brokers()
     }

@@ -181,7 +181,6 @@ fn check_members_and_lag(
         ensure(assigned == reported, "MEMBERS", || {
             format!("{caller}: reported assignment {reported:?}, last logged {assigned:?}")
         })?;
-        crate::invariants::delivery::balanced(&info.members)?;
         // Every range has one owner.
         let owned: u64 = info.members.iter().map(|member| u64::from(member.ranges)).sum();
         let leaves = topic.ranges.leaves().count() as u64;

@@ -35,7 +35,7 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, nam
     let max = [0, 1, 3, 10, 5000][world.rng.random_range(0..5)];
     let op = Subscribe { group: group.clone(), member: member.clone(), window, max };
     let topic = world.name_to_send(name);
-    let subscribe = wire::request::Subscribe { topic, group, member, window, max };
+    let subscribe = wire::request::Subscribe { topic, group, member, window, max, process: None };
     let request = Request::Subscribe(subscribe.clone());
     let call = world.new_call(client, conn, name, Some(request), Op::Subscribe(op));
     if let Some(connection) = world.conns.get_mut(&conn) {

@@ -51,7 +51,6 @@ impl World {
         }
         self.wait_for(|world| Ok(world.find_unread()))?;
         self.wait_for(|world| Ok(world.find_unreported_loss()))?;
-        self.heal_members()?;
         self.heal_groups()?;
         self.heal_kafka_consumers()?;
         self.wait_for(|world| world.replication_blocker(factor))?;

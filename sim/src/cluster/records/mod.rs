@@ -25,7 +25,6 @@ mod idempotent;
 pub mod kafka;
 mod lasting_partition;
 mod loss;
-mod members;
 mod model;
 pub mod pipelines;
 mod produce;
@@ -133,7 +132,6 @@ pub(super) struct Records {
     producers: Vec<Producer>,
     idempotent: IdempotentProducers,
     readers: Vec<Reader>,
-    members: members::Members,
     sockets: sockets::Sockets,
     groups: Groups,
     reads: reads::Reads,
@@ -176,7 +174,6 @@ impl Default for Records {
             producers: Vec::new(),
             idempotent: IdempotentProducers::default(),
             readers: Vec::new(),
-            members: members::Members::default(),
             sockets: sockets::Sockets::default(),
             groups: Groups::default(),
             reads: reads::Reads::default(),
@@ -312,11 +309,13 @@ impl Records {
     }
 }
 
+pub use groups::scenarios::slow_and_blocked_members;
+
 /// Runs one seed of the `records` world.
 pub fn run(seed: u64, options: Options) -> Outcome {
     run_with(seed, options, |records| {
         let count = [0, 0, 0, 1, 2][records.rng.random_range(0..5)];
-        records.members = members::Members::new(count, records.producers[0].topic);
+        records.groups = Groups::of_applications(count, records.producers[0].topic);
     })
 }
 

@@ -26,7 +26,11 @@ use crate::invariants::{Violation, ensure};
 
 /// Lower ids belong to the workloads that hand their requests straight to a node.
 const FIRST_ID: u64 = 1 << 40;
-const FEATURES: u64 = features::LOSS_REPORTING | features::STORAGE_FULL | features::READER_NOTICES;
+pub(super) const FEATURES: u64 = features::MEMBER_PROGRESS
+    | features::RECORD_IDS
+    | features::LOSS_REPORTING
+    | features::STORAGE_FULL
+    | features::READER_NOTICES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::cluster) enum Client {

@@ -93,7 +93,9 @@ fn describe_member(view: &View<'_>, member: &MemberStatus) -> String {
         || "no records delivered yet".to_owned(),
         |ago| format!("last delivery {} ms ago", ago.as_millis()),
     );
-    format!("{name}: {} ranges, {activity}, {delivery}", member.ranges.len())
+    let held = member.client.held_ms.filter(|_| member.client.is_blocked);
+    let blocked = held.map(|ms| format!(", has finished no record for {ms} ms")).unwrap_or_default();
+    format!("{name}: {} ranges, {activity}, {delivery}{blocked}", member.ranges.len())
 }
 
 /// Describes a long poll on this node: time waited, time left and reason.

@@ -192,11 +192,12 @@ pub struct Committer {
     pub knows_member_epochs: bool,
 }
 
-/// A member's `client.id` and IP address.
+/// A member's `client.id`, IP address and user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Client {
     pub id: Arc<str>,
     pub host: Arc<str>,
+    pub user: Arc<str>,
 }
 
 #[derive(Clone, Debug)]

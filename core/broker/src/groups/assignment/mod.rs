@@ -1,10 +1,11 @@
 //! Divides a topic's ranges among the members of a group.
 //!
-//! - Balanced: the members' range counts differ by at most one.
+//! - Balanced: the members' shares of the keyspace are as even as the ranges' widths allow.
 //! - Sticky: a range moves only if balance requires it. After a split or merge, parents' owners come first.
 //! - Exclusive: a member that loses keys *holds* them until it has committed what it received. It may commit
 //!   them but not read them, and the new owner waits. So two members never work on one key at the same time.
 
+mod balance;
 #[cfg(test)]
 mod tests;
 
@@ -151,29 +152,28 @@ impl Assignment {
             let (span, range) = ranges[*at];
             self.previous(span).first().map(|old| (old.range != range, old.since.is_none()))
         });
-        let mut owned = vec![Vec::new(); members.len()];
-        let mut free = Vec::new();
-        for at in order {
-            let heirs =
-                self.previous(ranges[at].0).iter().filter_map(|old| members.binary_search(&&old.member).ok());
-            match heirs.min_by_key(|heir| owned[*heir].len()) {
-                Some(heir) => owned[heir].push(at),
-                None => free.push(at),
-            }
+        let mut loads = vec![0; members.len()];
+        let mut wishes = Vec::with_capacity(ranges.len());
+        for &at in &order {
+            let span = ranges[at].0;
+            let heirs = self.previous(span).iter().filter_map(|old| members.binary_search(&&old.member).ok());
+            let heir = heirs.min_by_key(|heir| loads[*heir]);
+            heir.into_iter().for_each(|heir| loads[heir] += span.size());
+            wishes.push((span.size(), heir));
         }
-        // The remainder goes to the members that have the most already.
-        let mut ranked: Vec<_> = owned.into_iter().enumerate().collect();
-        ranked.sort_by_key(|(_, owned)| Reverse(owned.len()));
-        let quota = |rank| ranges.len() / members.len() + usize::from(rank < ranges.len() % members.len());
-        for (rank, (_, owned)) in ranked.iter().enumerate() {
-            free.extend(owned.iter().skip(quota(rank)));
-        }
-        let mut free = free.into_iter();
         let mut chosen = vec![0; ranges.len()];
-        for (rank, (member, owned)) in ranked.into_iter().enumerate() {
-            owned.into_iter().chain(&mut free).take(quota(rank)).for_each(|at| chosen[at] = member);
+        for (at, owner) in order.into_iter().zip(balance::balance(&wishes, members.len())) {
+            chosen[at] = owner;
         }
         chosen
+    }
+
+    /// Makes all cursors that the member has commit nothing, because another process has taken its name. The
+    /// caller rebalances.
+    pub(super) fn restart(&mut self, member: &MemberName) {
+        self.owners.iter_mut().filter(|owned| owned.member == *member).for_each(|owned| owned.since = None);
+        self.holds.retain(|hold| hold.member != *member);
+        self.merged.retain(|_, (owner, _)| owner != member);
     }
 
     /// Ends the matching holds as of generation `next`, and returns whether there were any.

@@ -1,9 +1,9 @@
 //! Moves ranges between members, and between coordinators, without disturbing the order of a key's records.
 //!
 //! `assignment` decides what moves. The previous owner's node says when: once that member has committed what
-//! it received, or fetches again. A member that does neither is waited for until the hand-over timeout.
+//! it received and did not drop, or fetches again. Otherwise the hand-over timeout ends the wait.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::message::group::{GroupKey, MemberHeartbeat};
@@ -11,6 +11,7 @@ use types::{Generation, MemberName, NodeId, RangeId, RangeSeq};
 
 use super::{Coordinator, Env, Timer};
 use crate::groups::assignment::{Hold, Owned};
+use crate::groups::profile;
 use crate::probe::probe;
 
 /// How often a node checks whether a member has released its keys.
@@ -24,6 +25,7 @@ impl Coordinator {
         let mut ranges: Vec<_> = leaves.map(|(id, range)| (range.span, id.seq)).collect();
         ranges.sort_unstable();
         group.generation = group.next_generation();
+        group.members.values_mut().for_each(|member| member.has_assignment = true);
         let members: Vec<_> = group.members.keys().collect();
         let deadline = env.now.plus(env.config.group_hand_over_timeout);
         group.assignment.rebalance(&ranges, &members, group.generation, deadline);
@@ -38,8 +40,12 @@ impl Coordinator {
             self.proxy_of(key, member).is_none() && env.has_released(key, member, &kept())
         };
         let done: BTreeSet<_> = self.awaited_members(key).into_iter().filter(is_done).cloned().collect();
-        let now = env.now;
-        self.release_holds(env, key, |hold| hold.deadline <= now || done.contains(&hold.member))
+        let extra_time = |member: &MemberName| {
+            (member.clone(), profile::extra_time(&self.groups[key].members[member].profile))
+        };
+        let extra: BTreeMap<_, _> = self.awaited_members(key).into_iter().map(extra_time).collect();
+        let is_late = |hold: &Hold| hold.deadline.plus(extra[&hold.member]) <= env.now;
+        self.release_holds(env, key, |hold| is_late(hold) || done.contains(&hold.member))
     }
 
     fn release_holds(&mut self, env: &Env<'_>, key: &GroupKey, is_over: impl Fn(&Hold) -> bool) -> bool {

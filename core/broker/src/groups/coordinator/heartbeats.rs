@@ -25,6 +25,12 @@ impl Coordinator {
     ) -> Option<MemberStatus> {
         let MemberHeartbeat { key, member, idle_ms, leaving, .. } = heartbeat;
         let now = env.now;
+        let has_assignment = heartbeat.known_generation.0 > 0;
+        if let Some(client) = &heartbeat.profile
+            && let Err(cause) = self.admit_client(env, (key, member), client, Some(node), has_assignment)
+        {
+            return Some(MemberStatus::Dismissed(cause));
+        }
         let last_seen = Instant(now.0.saturating_sub(idle_ms.saturating_mul(1000)));
         // A proxy goes on reporting a member that has since reconnected to another node.
         let has_moved = self.proxy_of(key, member) != Some(node)
@@ -60,12 +66,14 @@ impl Coordinator {
                         heartbeat.claim.as_ref().is_some_and(|claim| claim.is_relocating);
                 }
                 existing.waiting_at = waiting_at.or(existing.waiting_at);
+                existing.has_assignment |= has_assignment;
                 existing.activity.last_delivery = existing.activity.last_delivery.max(last_delivery);
                 if existing.activity.waiting == 0 {
                     existing.activity.waiting_since = waiting_since;
                 }
             }
         }
+        self.note_client(key, member, heartbeat.profile.as_ref().filter(|_| !has_moved));
         self.apply_claim(env, node, heartbeat);
         None
     }

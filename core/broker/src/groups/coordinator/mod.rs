@@ -6,6 +6,7 @@
 //! Generations embed the Raft term, so a new coordinator's exceed all of its predecessor's, regardless of
 //! clocks.
 
+mod dismissals;
 mod eviction;
 mod fences;
 mod hand_over;
@@ -16,18 +17,22 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use peer::message::group;
-use peer::message::group::{AssignmentChanged, GroupKey, Standing};
+use peer::message::group::{AssignmentChanged, GroupKey, Profile, Standing};
 use types::cursor::{CursorMember, SpanPosition};
 use types::{Generation, GroupName, Instant, MemberName, NodeId, RangeSeq, Term, TopicId, VnodeId, limits};
+use wire::Reason;
+use wire::response::MemberClient;
 
 use super::assignment::Assignment;
 use super::local_consumers::LocalConsumers;
 use super::members::Activity;
+use super::profile::{self, Dismissed};
 use crate::api::config::Config;
 use crate::metadata::Catalog;
 use crate::metadata::positions::Positions;
 use crate::probe::probe;
 use crate::runtime::Timers;
+use dismissals::Dismissals;
 use fences::Fences;
 
 pub(super) use fences::is_fenced;
@@ -75,6 +80,7 @@ pub(super) enum Output {
         members: usize,
     },
     Notify(NodeId, AssignmentChanged),
+    Dismiss(Dismissed),
     /// The driver must bring in this node's own members and call [`Coordinator::end_delay`].
     DelayOver(GroupKey),
 }
@@ -99,6 +105,7 @@ pub(crate) struct Coordinator {
     /// Peers whose connection was lost moments ago, and when.
     lost_proxies: BTreeMap<NodeId, Instant>,
     fences: Fences,
+    dismissals: Dismissals,
     /// The highest generation of any removed group, by vnode tag. A recreated group starts from there, so an
     /// old cursor never matches a new assignment.
     last_generations: BTreeMap<u64, Generation>,
@@ -131,6 +138,9 @@ struct Member {
     proxy: Option<(NodeId, Instant)>,
     /// That proxy has announced its shutdown, so the member has the session timeout to reconnect.
     is_relocating: bool,
+    profile: Profile,
+    /// Whether this coordinator or an earlier one has given it an assignment.
+    has_assignment: bool,
 }
 
 /// A member's state, for diagnostics.
@@ -147,6 +157,8 @@ pub(crate) struct MemberStatus {
     pub(crate) waiting_for: Option<Duration>,
     /// Time since it last received records.
     pub(crate) since_delivery: Option<Duration>,
+    /// Its user and address, and whether it is blocked.
+    pub(crate) client: MemberClient,
 }
 
 impl Group {
@@ -217,6 +229,14 @@ impl Coordinator {
     /// Registers the members that this node was a proxy for, and rebalances.
     pub(super) fn take_over(&mut self, env: &Env<'_>, key: &GroupKey, members: Vec<(MemberName, Activity)>) {
         for (name, activity @ Activity { waiting, last_seen, .. }) in members {
+            let client = env.local.profile(key, &name);
+            if let Some(client) = client
+                && let Err(cause) = self.admit_client(env, (key, &name), client, None, waiting > 0)
+            {
+                let dismissed = Dismissed { key: key.clone(), member: name, process: client.process, cause };
+                self.outputs.push_back(Output::Dismiss(dismissed));
+                continue;
+            }
             // A member over the limit gets the error on its next request.
             if self.register_member(env, key, &name, activity) == Ok(false)
                 && let Some(existing) = self.member_mut(key, &name)
@@ -225,6 +245,7 @@ impl Coordinator {
                 existing.proxy =
                     existing.proxy.filter(|_| waiting == 0 && existing.activity.last_seen > last_seen);
             }
+            self.note_client(key, &name, client);
         }
         self.rebalance_group(env, key);
     }
@@ -342,9 +363,14 @@ impl Coordinator {
         env: &Env<'_>,
         key: &GroupKey,
         member: &MemberName,
-    ) -> Result<(), TooManyMembers> {
-        let now = env.now;
-        let is_new = self.register_member(env, key, member, Activity::new(now))?;
+    ) -> Result<(), Reason> {
+        let client = env.local.profile(key, member);
+        if let Some(client) = client {
+            self.admit_client(env, (key, member), client, None, false).map_err(profile::reason)?;
+        }
+        let is_new = self.register_member(env, key, member, Activity::new(env.now));
+        let is_new = is_new.map_err(|TooManyMembers| Reason::Overloaded)?;
+        self.note_client(key, member, client);
         if let Some(existing) = self.member_mut(key, member) {
             (existing.waiting_at, existing.proxy) = (None, None);
         }
@@ -439,6 +465,7 @@ impl Coordinator {
             waiting_at: member.waiting_at.map(|(node, _)| node).filter(|_| member.activity.waiting == 0),
             waiting_for: member.activity.waiting_since.map(|at| now.since(at)),
             since_delivery: member.activity.last_delivery.map(|at| now.since(at)),
+            client: profile::describe(&member.profile),
         };
         group.members.iter().map(status).collect()
     }
@@ -463,6 +490,22 @@ impl Coordinator {
         // back.
         let latest = self.last_generations.entry(vnode_tag(group.generation)).or_default();
         *latest = (*latest).max(group.generation);
+    }
+
+    /// Each member's ranges with their widths. Empty while there is no assignment.
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub(crate) fn widths(&self, key: &GroupKey) -> BTreeMap<MemberName, BTreeMap<RangeSeq, u64>> {
+        let Some(group) = self.groups.get(key).filter(|group| !group.is_delayed()) else {
+            return BTreeMap::new();
+        };
+        let widths = |name| group.assignment.ranges_of(name).map(|it| (it.range, it.span.size())).collect();
+        group.members.keys().map(|name| (name.clone(), widths(name))).collect()
+    }
+
+    /// The members' clients, in name order.
+    pub(super) fn profiles(&self, key: &GroupKey) -> Vec<Profile> {
+        let members = self.groups.get(key).into_iter().flat_map(|group| group.members.values());
+        members.map(|member| member.profile.clone()).collect()
     }
 
     /// The group's generation and members, as clients and peers see them.

@@ -10,7 +10,7 @@ use metadata::vnode::{self, OffsetChanges};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
 use types::{Codec, NodeId, TopicId};
-use wire::response::{GroupInfo, KafkaGroup, MemberInfo};
+use wire::response::{GroupInfo, KafkaGroup, MemberClient, MemberInfo};
 use wire::{Payload, Reason};
 
 use super::Groups;
@@ -130,12 +130,15 @@ pub(super) fn add_members(info: &mut GroupInfo, kafka: KafkaGroup) {
     if info.members.is_empty() {
         info.generation = kafka.generation;
     }
-    info.members.extend(kafka.members.into_iter().map(|member| MemberInfo {
-        name: member.id.into(),
-        ranges: member.ranges.len() as u32,
-        idle_ms: member.idle_ms,
+    let mut clients = std::mem::take(&mut info.clients);
+    clients.resize(info.members.len(), MemberClient::default());
+    let mut all: Vec<_> = info.members.drain(..).zip(clients).collect();
+    all.extend(kafka.members.into_iter().map(|it| {
+        let member = MemberInfo { name: it.id.into(), ranges: it.ranges.len() as u32, idle_ms: it.idle_ms };
+        (member, MemberClient { user: it.user, address: it.host, ..MemberClient::default() })
     }));
-    info.members.sort_by(|a, b| a.name.cmp(&b.name));
+    all.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+    (info.members, info.clients) = all.into_iter().unzip();
 }
 
 /// Whether the commit adds metadata beyond half of the positions' budget, which new groups need too.

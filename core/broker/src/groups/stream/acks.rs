@@ -123,6 +123,7 @@ impl Streams {
         {
             stream.ack_state = AckState::Acked(*generation);
         }
+        stream.note_commit(members, cursor);
         if stream.state == StreamState::Starved {
             self.continue_stream(deps, members, stream_id);
         }

@@ -9,17 +9,20 @@
 
 mod acks;
 mod notices;
+mod rewind;
+mod supervision;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use peer::message::group::GroupKey;
+use peer::message::group::{GroupKey, Profile};
 use types::cursor::{CursorMember, SpanPosition};
 use types::{Generation, GroupName, Instant, MemberName, ResetEpoch, TopicId, TopicName, limits};
 use wire::Reason;
 use wire::response::Notices;
 
 use self::notices::Notifier;
+use self::rewind::Rewind;
 use super::Deps;
 use super::admission::authorize_consumer;
 use super::commit::Committer;
@@ -50,6 +53,9 @@ struct Stream {
     topic: Bytes,
     group: GroupName,
     member: Option<MemberName>,
+    client: Profile,
+    /// Whether ending the stream makes its member leave.
+    has_joined: bool,
     window: u32,
     max: u32,
     /// Maximum size of a push body.
@@ -72,6 +78,7 @@ struct Stream {
     /// The assignment changed during a read, so the read must be repeated.
     reassigned: bool,
     ack_state: AckState,
+    rewind: Rewind,
     /// Present if the client takes notices.
     notifier: Option<Notifier>,
     stops_at_loss: bool,
@@ -226,6 +233,7 @@ impl Streams {
 
     /// Resolves a stream's start positions, if its topic exists, and starts reading.
     pub(super) fn start_stream(&mut self, deps: &mut Deps<'_>, members: &mut Members, id: RequestId) {
+        self.settle_local_rivalry(deps, members, id);
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.progress.is_none()) else {
             return;
         };
@@ -246,6 +254,8 @@ impl Streams {
         }
         if let Some(member) = &stream.member {
             members.local.attach(&key, member, id.connection);
+            members.introduce(&key, member, &stream.client);
+            stream.has_joined = true;
             match members.join_or_refresh_member(deps.ctx, &key, member) {
                 Err(reason) => return self.end_stream(deps, members, id, reason),
                 Ok(false) => {
@@ -449,7 +459,8 @@ impl Streams {
         reason: Reason,
     ) {
         // The stream may have been closed while waiting for its assignment.
-        if self.streams.contains_key(&id) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.note_end(deps.ctx, reason);
             self.drop_stream(deps, members, id);
             deps.ctx.rt.out.push(Action::StreamEnded { stream: id, reason });
         }
@@ -473,7 +484,7 @@ impl Streams {
         if let Some(progress) = &stream.progress {
             self.by_group.remove(&(progress.key.clone(), id));
         }
-        let Stream { progress, topic, member: Some(member), group, .. } = stream else { return };
+        let Stream { progress, topic, member: Some(member), group, has_joined, .. } = stream else { return };
         // A member that is still waiting for its assignment has already joined.
         let Some(topic) =
             progress.as_ref().map(|progress| progress.key.topic).or_else(|| deps.ctx.meta.topic(&topic))
@@ -485,17 +496,9 @@ impl Streams {
             members.end_member_wait(deps.ctx, &key, &member);
         }
         // When this node restarts, the member keeps its ranges while it reconnects to another one.
-        if !deps.ctx.rt.is_shutting_down() {
+        if has_joined && !deps.ctx.rt.is_shutting_down() {
             members.leave_unless_waiting(deps.ctx, &key, &member);
         }
-    }
-
-    /// Ends the streams of members that have gone silent, or that hold up a hand-over.
-    pub(super) fn end_silent_streams(&mut self, deps: &mut Deps<'_>, members: &mut Members) {
-        self.end_where(deps, members, Reason::NotOwner, |stream, ctx| {
-            stream.member.is_some()
-                && stream.notifier.as_ref().is_some_and(|notifier| notifier.is_overdue(ctx))
-        });
     }
 
     /// Ends the streams that can no longer commit, because their group was reset and no new assignment has
@@ -563,7 +566,7 @@ fn open_stream(
     ctx: &mut Context,
     slots: &mut ConsumerSlots,
     session: &Session,
-    Subscribe { consumer, window, max, notices, stops_at_loss }: Subscribe,
+    Subscribe { consumer, window, max, notices, stops_at_loss, process }: Subscribe,
     bytes_max: usize,
 ) -> Result<Stream, Reason> {
     let name = consumer.topic.clone().unwrap_or_default();
@@ -584,6 +587,8 @@ fn open_stream(
         session: session.clone(),
         topic,
         group,
+        client: super::profile::new(session, process.filter(|_| member.is_some()), ctx.rt.now),
+        has_joined: false,
         member,
         window: effective(window, limits::STREAM_WINDOW_DEFAULT, limits::STREAM_WINDOW_MAX),
         max: effective(max, limits::FETCH_RECORDS_DEFAULT, limits::FETCH_RECORDS_MAX),
@@ -598,6 +603,7 @@ fn open_stream(
         pushed_at: None,
         reassigned: false,
         ack_state: AckState::Idle,
+        rewind: Rewind::default(),
         notifier: notices.then(|| Notifier::new(ctx.rt.now)),
         stops_at_loss,
         _slot: slot,

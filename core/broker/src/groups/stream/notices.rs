@@ -71,12 +71,12 @@ impl Notifier {
             && ranges.all(|range| writer.unpublished(range).is_none())
     }
 
-    /// Whether the member has sent no heartbeat for the session timeout, or a hand-over is about to give up
-    /// on it. Its client must discard what it has read ahead before the new owner starts.
-    pub(super) fn is_overdue(&self, ctx: &Context) -> bool {
+    /// Whether a hand-over, which grants the member `extra` time, is about to give up on it. Its client must
+    /// discard what it has read ahead before the new owner starts.
+    pub(super) fn is_overdue(&self, ctx: &Context, extra: std::time::Duration) -> bool {
         let (now, timeout) = (ctx.rt.now, ctx.rt.config.group_session_timeout);
         // The margin is two intervals of this check.
-        let limit = ctx.rt.config.group_hand_over_timeout.saturating_sub(timeout / 5);
-        now.since(self.heard_at) > timeout || self.awaited_since.is_some_and(|since| now.since(since) > limit)
+        let limit = ctx.rt.config.group_hand_over_timeout.saturating_sub(timeout / 5) + extra;
+        self.awaited_since.is_some_and(|since| now.since(since) > limit)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peer::message::group::GroupKey;
+use peer::message::group::{GroupKey, Profile};
 use types::cursor::SpanPosition;
 use types::{Instant, MemberName, NodeId, Offset, SegmentId, TopicId, VnodeId};
 use wire::Reason;
@@ -40,6 +40,7 @@ pub(crate) enum GroupsCall {
     Heartbeat { vnode: VnodeId, sent_at: Instant, members: Vec<HeartbeatEntry> },
     Commit(RequestId, TopicId),
     Members(RequestId),
+    Evict(RequestId),
     Positions(GroupKey),
     Kafka(Box<(GroupKey, KafkaQuery)>),
 }
@@ -86,6 +87,7 @@ pub(crate) struct HeartbeatEntry {
     pub(crate) member: MemberName,
     pub(crate) idle: Duration,
     pub(crate) leaving: bool,
+    pub(crate) profile: Option<Profile>,
 }
 
 /// A read for the lag measurement with this number.

@@ -40,8 +40,14 @@ fn topic_requests() -> Vec<Request> {
         force: false,
         dry_run: true,
     };
-    let stream =
-        Subscribe { consumer: member("g", "m"), window: 0, max: 0, notices: false, stops_at_loss: false };
+    let stream = Subscribe {
+        consumer: member("g", "m"),
+        window: 0,
+        max: 0,
+        notices: false,
+        stops_at_loss: false,
+        process: None,
+    };
     let operations = [
         R::NewProducer { topic: t() },
         R::Routes { topic: t() },
@@ -62,6 +68,7 @@ fn topic_requests() -> Vec<Request> {
         R::CreateGroup(reset.clone()),
         R::ResetGroup(reset),
         R::DeleteGroup { topic: t(), group: g(), force: false },
+        R::EvictMember { topic: t(), group: g(), member: name("absent") },
         R::GetPolicy { topic: t() },
         R::BindTopicPolicy { topic: t(), name: None },
         R::Explain(Subject::Range { topic: t(), range: 0 }),

@@ -111,6 +111,7 @@ impl Outage {
                 max: 1,
                 notices: false,
                 stops_at_loss: false,
+                process: None,
             }),
             Request::Wire(wire::Request::DescribeTopic { topic: name(topic), from_range: 0, max: 1 }),
             Request::Wire(wire::Request::DeleteTopic { topic: name(topic) }),

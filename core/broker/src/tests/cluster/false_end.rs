@@ -66,6 +66,7 @@ fn idle_readers_fail_on_the_minority_side_only() {
                 max: 10,
                 notices: false,
                 stops_at_loss: false,
+                process: None,
             }));
             (stream, broker.send(Request::Fetch(Fetch { wait_ms: 30_000, ..at_end.clone() })))
         };

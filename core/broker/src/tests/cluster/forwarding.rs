@@ -160,6 +160,7 @@ fn stream_survives_a_restart_of_the_remote_primary() {
         max: 10,
         notices: false,
         stops_at_loss: false,
+        process: None,
     });
     let stream = cluster.nodes[other].send(subscribe);
     cluster.advance(Duration::from_millis(100));

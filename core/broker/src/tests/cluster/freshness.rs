@@ -24,8 +24,14 @@ fn no_node_reports_an_end_while_the_primary_cannot_read_an_acknowledged_record()
     let requests = [Request::Fetch(at_end), seek(u64::MAX), seek(u64::MAX - 1)];
     let ids = [0, 1, 2].map(|node| requests.clone().map(|request| cluster.nodes[node].send(request)));
     let consumer = Membership { member: None, ..member("g", "") };
-    let stream =
-        Request::OpenStream(Subscribe { consumer, window: 0, max: 0, notices: true, stops_at_loss: false });
+    let stream = Request::OpenStream(Subscribe {
+        consumer,
+        window: 0,
+        max: 0,
+        notices: true,
+        stops_at_loss: false,
+        process: None,
+    });
     cluster.nodes.iter_mut().for_each(|broker| _ = broker.send(stream.clone()));
     cluster.advance(3 * SECOND);
     for (broker, ids) in cluster.nodes.iter_mut().zip(ids) {
@@ -134,6 +140,7 @@ fn open(cluster: &mut Cluster, node: usize, name: &'static str) -> RequestId {
         max: 1000,
         notices: false,
         stops_at_loss: false,
+        process: None,
     };
     let stream = cluster.nodes[node].send(Request::OpenStream(request));
     cluster.advance(SECOND);

@@ -13,24 +13,26 @@ use super::*;
 pub(super) struct Subscriber {
     pub(super) node: usize,
     pub(super) stream: RequestId,
-    assignment: Assignment,
+    pub(super) assignment: Assignment,
     pub(super) records: u32,
     /// The cursor of the last records.
-    cursor: Option<Bytes>,
+    pub(super) cursor: Option<Bytes>,
     at_end: bool,
     pub(super) resets: u32,
 }
 
 impl Subscriber {
     pub(super) fn open(cluster: &mut Cluster, node: usize, name: &'static str) -> Self {
-        let request = Subscribe {
-            consumer: member("g", name),
-            window: 1000,
-            max: 1000,
-            notices: true,
-            stops_at_loss: false,
-        };
-        let stream = cluster.nodes[node].send(Request::OpenStream(request));
+        Self::open_with(cluster, node, Permissions { admin: true, ..Permissions::default() }, stream_of(name))
+    }
+
+    pub(super) fn open_with(
+        cluster: &mut Cluster,
+        node: usize,
+        user: Permissions,
+        request: Subscribe,
+    ) -> Self {
+        let stream = cluster.nodes[node].send_as(user, Request::OpenStream(request));
         let mut new = Self {
             node,
             stream,
@@ -67,9 +69,19 @@ impl Subscriber {
     }
 
     pub(super) fn ack(&self, cluster: &mut Cluster) {
-        let ack = Request::AckStream { stream: self.stream.number, cursor: self.cursor.clone(), count: 0 };
+        let ack = Request::AckStream {
+            stream: self.stream.number,
+            cursor: self.cursor.clone(),
+            count: 0,
+            held_ms: 0,
+        };
         assert_eq!(cluster.call(self.node, ack), Reply::Acked);
     }
+}
+
+pub(super) fn stream_of(name: &'static str) -> Subscribe {
+    let consumer = member("g", name);
+    Subscribe { consumer, window: 1000, max: 1000, notices: true, stops_at_loss: false, process: None }
 }
 
 pub(super) fn describe(cluster: &mut Cluster, node: usize) -> wire::response::GroupInfo {

@@ -111,7 +111,8 @@ fn stream_does_not_start_at_positions_in_ranges_that_its_node_has_not_seen() {
     let mut cluster = cluster_with_outsider();
     cluster.hold(|_, _, message| matches!(message, Message::Positions(_)));
     let consumer = Membership { member: None, ..member("g", "") };
-    let request = Subscribe { consumer, window: 0, max: 0, notices: false, stops_at_loss: false };
+    let request =
+        Subscribe { consumer, window: 0, max: 0, notices: false, stops_at_loss: false, process: None };
     let stream = cluster.nodes[OUTSIDER].send(Request::OpenStream(request));
     cluster.wait_until("the node asks for the positions", |cluster| !cluster.held.is_empty());
     let (from, query) = cluster.held.remove(0);
@@ -130,7 +131,7 @@ fn stream_does_not_start_at_positions_in_ranges_that_its_node_has_not_seen() {
         cluster.advance(SECOND / 2);
     }
     let Fetched { cursor, count, .. } = cluster.nodes[OUTSIDER].pushes.remove(0).1;
-    let ack = Request::AckStream { stream: stream.number, cursor: Some(cursor), count };
+    let ack = Request::AckStream { stream: stream.number, cursor: Some(cursor), count, held_ms: 0 };
     assert_eq!(cluster.call(OUTSIDER, ack), Reply::Acked);
 }
 
@@ -154,6 +155,7 @@ fn former_coordinator_does_not_start_a_stream_at_positions_that_it_fetched_earli
                 max: 0,
                 notices: false,
                 stops_at_loss: false,
+                process: None,
             }))
         })
     });

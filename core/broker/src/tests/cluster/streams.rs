@@ -13,6 +13,7 @@ fn open(cluster: &mut Cluster, node: usize, member: wire::Str) -> RequestId {
         max: 100,
         notices: false,
         stops_at_loss: false,
+        process: None,
     }));
     cluster.advance(Duration::from_secs(1));
     stream
@@ -75,7 +76,7 @@ fn ack_after_a_coordinator_change(rebalances_first: bool) {
     }
     cluster.restart(before);
     cluster.advance(Duration::from_secs(40));
-    let ack = Request::AckStream { stream: stream.number, cursor, count: 1 };
+    let ack = Request::AckStream { stream: stream.number, cursor, count: 1, held_ms: 0 };
     assert_eq!(cluster.call(node, ack), Reply::Acked);
     cluster.advance(Duration::from_secs(1));
     let reply = cluster.call(node, wire::Request::DescribeGroup { topic: name("t"), group: name("g") });

@@ -53,6 +53,7 @@ impl Fixture {
                 max: 0,
                 notices: false,
                 stops_at_loss: false,
+                process: None,
             }),
         });
         cluster.advance(SECOND);

@@ -62,6 +62,7 @@ impl<H: Host> Connection<H> {
             // A slice would keep the whole frame in memory.
             client_id: Bytes::copy_from_slice(std::mem::take(&mut header.client_id).as_bytes()),
             client_host: self.client_host.clone(),
+            user: self.login.as_ref().map(|login| login.session.user.clone()).unwrap_or_default(),
             listener: self.settings.listener,
             settings: self.settings.node,
             mailbox: self.mailbox.clone(),

@@ -64,7 +64,7 @@ fn description(members: &BTreeMap<MemberName, Selection>) -> Description {
     let signed = |numbers: &BTreeSet<u32>| Vec::from_iter(numbers.iter().map(|it| it.cast_signed()));
     let members = members.iter().map(|(name, topics)| DescribedMember {
         id: String::from_utf8_lossy(name.as_bytes()).into(),
-        client: Client { id: NATIVE.into(), host: "".into() },
+        client: Client { id: NATIVE.into(), ..Client::default() },
         metadata: consumer::subscription(&Vec::from_iter(topics.keys().map(TopicName::as_str))),
         assignment: consumer::assignment(&Vec::from_iter(
             topics.iter().map(|it| (it.0.as_str(), signed(it.1))),

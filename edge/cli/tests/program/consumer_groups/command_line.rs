@@ -1,7 +1,7 @@
 //! Groups of `malachi consume` and `malachi subscribe` processes.
 
 use std::collections::BTreeSet;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 
 use tempfile::NamedTempFile;
 
@@ -237,4 +237,72 @@ fn a_frozen_member_is_evicted_after_the_session_timeout_and_rejoins() {
     signal("-CONT");
     members[0].says("lost the assignment");
     topic.wait_for_members(&[2, 2]);
+}
+
+#[test]
+fn three_members_share_six_ranges_as_evenly_as_their_widths_allow() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 6));
+    let members = [MEMBER; 3].map(|line| Process::start(&fixture, line));
+    wait_for("the assignment", || {
+        members.iter().all(|it| !it.ranges().is_empty())
+            && members.iter().flat_map(Process::ranges).count() == 6
+    });
+    topic.produce(0..4000);
+    topic.wait_for_lag(0);
+    let shares = members.each_ref().map(|member| member.numbers().len());
+    assert!(shares.iter().all(|share| (850..1650).contains(share)), "not 2/8, 3/8 and 3/8: {shares:?}");
+}
+
+#[test]
+fn a_member_with_an_unread_pipe_is_named_and_evicted_and_rejoins_when_it_is_read() {
+    for is_by_operator in [false, true] {
+        let fixture = Fixture::new();
+        let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 2));
+        broker.allow_log("member=\"stuck\"");
+        topic.produce(0..100);
+        let timeout = if is_by_operator { "1h" } else { "6s" };
+        let line = format!("{MEMBER} --member stuck --processing-timeout {timeout}");
+        let [stdout, stderr] = [(); 2].map(|()| NamedTempFile::new().unwrap());
+        let mut command = command(&fixture, fixture.port, &line);
+        let child = command.stdout(Stdio::piped()).stderr(stderr.reopen().unwrap()).spawn().unwrap();
+        let mut stuck = Process { child, stdout, stderr };
+        let clients =
+            || topic.runtime.block_on(topic.client.describe_group("t", b"g")).unwrap_or_default().clients;
+        wait_for("the member to hold records", || clients().iter().any(|it| it.held_ms > Some(0)));
+        assert_eq!((&clients()[0].user[..], &clients()[0].address[..]), ("admin", "127.0.0.1"));
+        let other = Process::start(&fixture, MEMBER);
+        if is_by_operator {
+            Process::start(&fixture, "group evict t g absent").exits(1).says("no_such_member");
+            Process::start(&fixture, "group evict t g stuck").exits(0);
+            broker.wait_for_output("member_evicted");
+        } else {
+            broker.wait_for_output("member is blocked");
+        }
+        wait_for("all records", || other.numbers().len() == 100);
+        topic.wait_for_lag(0);
+        topic.wait_for_members(&[2]);
+
+        let mut pipe = stuck.child.stdout.take().unwrap();
+        std::thread::spawn(move || std::io::copy(&mut pipe, &mut std::io::sink()));
+        stuck.says("evicted from the group");
+        topic.wait_for_members(&[1, 1]);
+    }
+}
+
+#[test]
+fn a_newer_process_with_the_same_member_name_makes_the_older_exit() {
+    let nodes = three_nodes();
+    let (mut brokers, topic) = (start_cluster(&nodes), Topic::create(&nodes[0].fixture, 4));
+    brokers.iter_mut().flatten().for_each(|broker| broker.allow_log("member_fenced"));
+    let line = format!("{MEMBER} --member twin");
+    let mut older = Process::start(&nodes[0].fixture, &line);
+    for node in [0, 1, 2, 0] {
+        older.says("assigned 4 ranges");
+        let newer = Process::start(&nodes[node].fixture, &line);
+        std::mem::replace(&mut older, newer).exits(1).says("same member name");
+    }
+    topic.produce(0..100);
+    topic.wait_for_lag(0);
+    assert_eq!(all_numbers(&[older]), Vec::from_iter(0..100));
 }

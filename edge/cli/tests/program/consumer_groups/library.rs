@@ -231,3 +231,85 @@ fn a_pattern_skips_nothing_of_the_topics_that_are_created_later() {
     create("t3", "5");
     assert_eq!(topic.read_to_end(member.start(Start::Time(1 << 60))), [5]);
 }
+
+#[test]
+fn a_slow_member_hands_over_after_its_current_record() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
+    topic.produce(0..5000);
+    for (group, mode) in [("g", CommitMode::Auto), ("h", CommitMode::Manual)] {
+        let builder = topic.member().group(group).commit_mode(mode);
+        let take_one = |member: &mut StreamConsumer| loop {
+            if let [number] = numbers(&topic.run(member.next_up_to(1)).unwrap().unwrap())[..] {
+                break number;
+            }
+        };
+        let mut first = topic.run(builder.clone().open()).unwrap();
+        let mut seen = Vec::from([(); 3].map(|()| take_one(&mut first)));
+        let mut second = topic.run(builder.open()).unwrap();
+        let event = topic.run(second.next()).unwrap().unwrap();
+        assert!(matches!(event, Event::WaitingForHandOver), "a record is in progress: {event}");
+        if mode == CommitMode::Manual {
+            topic.run(first.commit()).unwrap();
+        }
+        seen.extend([take_one(&mut first), take_one(&mut second)]);
+        wait_for("all records", || {
+            for member in [&mut first, &mut second] {
+                while let Some(event) = member.next().now_or_never() {
+                    seen.extend(numbers(&event.unwrap().unwrap()));
+                }
+            }
+            seen.len() >= 5000
+        });
+        seen.sort_unstable();
+        assert_eq!(seen, Vec::from_iter(0..5000));
+    }
+}
+
+#[test]
+fn only_a_member_that_finishes_no_record_is_evicted() {
+    let fixture = Fixture::new();
+    let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    broker.allow_log("member=\"blocked\"");
+    topic.produce(0..1000);
+    let timeout = std::time::Duration::from_secs(4);
+    let open = |topics: &str, name: &'static str, mode| {
+        let builder = topic.client.stream_consumer(topics).group(name).member(name).commit_mode(mode);
+        topic.run(builder.processing_timeout(timeout).open()).unwrap()
+    };
+    topic.run(topic.client.create_topic("empty", 0)).unwrap();
+    topic.run(topic.client.create_topic("u", 0)).unwrap();
+    let mut batch = Batch::default();
+    batch.push_parts(None, b"0", 0);
+    topic.run(topic.client.produce_batch("u", batch)).unwrap();
+    let _idle = open("empty", "idle", CommitMode::Auto);
+    let mut uncommitted = open("t", "uncommitted", CommitMode::Manual);
+    // While it works through one topic's records, the other topic's wait.
+    let mut slow = open("t,u", "slow", CommitMode::Auto);
+    let batch = std::iter::repeat_with(|| topic.records(&mut slow)).find(|it| it.topic() == "t").unwrap();
+    topic
+        .run(topic.client.produce_batch("u", {
+            let mut batch = Batch::default();
+            batch.push_parts(None, b"1", 0);
+            batch
+        }))
+        .unwrap();
+
+    let mut blocked = open("t", "blocked", CommitMode::Auto);
+    let held = topic.records(&mut blocked).len();
+    wait_for("the eviction", || {
+        assert!(batch.iter().next().is_some());
+        drop(uncommitted.next_up_to(1).now_or_never());
+        broker.output().contains("processing_timeout")
+    });
+    assert!(broker.output().contains("member is blocked"));
+    let members = |name: &str, group: &str| {
+        topic.run(topic.client.describe_group(name, group.as_bytes())).map_or(0, |group| group.members.len())
+    };
+    let counts = [("empty", "idle"), ("t", "uncommitted"), ("t", "slow"), ("u", "slow"), ("t", "blocked")];
+    assert_eq!(counts.map(|(name, group)| members(name, group)), [1, 1, 1, 1, 0]);
+    drop((slow, uncommitted));
+    assert!(matches!(topic.until(&mut blocked, "evicted"), Ok(Event::Evicted(Reason::ProcessingTimeout))));
+    let again = topic.until(&mut blocked, "records").unwrap();
+    assert_eq!(numbers(&again), Vec::from_iter(0..held.div_ceil(10) as u32), "a smaller batch may succeed");
+}

@@ -186,6 +186,7 @@ const BAD_REQUESTS: &str = r#"400 GET /topics?limit=0
 400 POST /topics/t/ranges/split {"range":0,"key":"k"}
 409 POST /topics/t/ranges/merge {"a":0,"b":0}
 404 POST /topics/t/ranges/0/segments/7/verify
+404 POST /topics/t/groups/h/evict {"member":"absent"}
 400 POST /topics/t/groups/h/reset {"to":"time"}
 400 POST /topics/t/groups/h/reset {"to":"end","dryrun":true}
 400 POST /cluster/reshard {"to":0}

@@ -98,7 +98,7 @@ pub(crate) fn fetch(topic: &str, wait_ms: u32) -> Request {
 
 pub(crate) fn subscribe(topic: &str, group: &str, window: u32) -> Request {
     let (topic, group) = (text(topic), text(group));
-    Request::Subscribe(Subscribe { topic, group, member: None, window, max: 0 })
+    Request::Subscribe(Subscribe { topic, group, member: None, window, max: 0, process: None })
 }
 
 pub(crate) fn stream_ack(topic: &str, group: &str, cursor: Option<Bytes>, count: u32) -> Request {

@@ -87,6 +87,7 @@ fn revocation_ends_idle_streams_long_polls_and_membership_on_every_node() {
             member: streaming,
             window: 0,
             max: 0,
+            process: None,
         };
         let fetch = wire::request::Fetch {
             topic: text("t"),

@@ -60,7 +60,8 @@ fn pushes_that_are_never_read_stay_within_the_limit() {
     let (broker, mut admin) = start(&fixture);
     let mut stalled = RawClient::logged_in(&fixture, "consumer");
     let (topic, group) = (text("backlog"), text("g"));
-    let open = Request::OpenStream(Subscribe { topic, group, member: None, window: 1000, max: 0 });
+    let open =
+        Request::OpenStream(Subscribe { topic, group, member: None, window: 1000, max: 0, process: None });
     for id in 1..=200 {
         stalled.request(id, &open);
         assert!(stalled.reply().ok);

@@ -1,26 +1,107 @@
-//! What a member's application has yet to process, and giving up the part that it has not received.
+//! For how long a member's application has held records, and giving up those that it has not received.
+//!
+//! The application makes progress when it asks for an event, commits more, or iterates over an event's records.
+//! The inbox has no clock, so the member's task notes when it sees that.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
+use types::Instant;
 
 use super::{Inbox, is_positional};
 use crate::{Event, Records};
 
-/// The records between the broker and the end of their processing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Backlog {
-    /// Whether the application has records, and has neither asked for the next event nor committed them.
-    pub is_holding: bool,
-    /// Records that the application has not received.
-    pub buffered: u32,
-    /// Grows whenever the application finishes a record. The inbox has no clock, so the caller notes when.
-    pub finished: u64,
+/// An application that takes this many steps through one event, each this long after the last, is slow.
+const SLOW_STEPS: u32 = 3;
+const SLOW_STEP: Duration = Duration::from_millis(500);
+/// It no longer is once it needs less than this for a record.
+const FAST_RECORD: Duration = Duration::from_millis(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// The consumer's activity count when the task last looked.
+    activity: u64,
+    /// When the task first saw records after that activity.
+    held_since: Option<Instant>,
+    /// Limits the records per event after a processing timeout, or the same batch would time out for ever.
+    batch_max: Option<u32>,
+    /// The last record that had been returned when the application was seen to take a step, and that time.
+    step: (u64, Instant),
+    slow_steps: u32,
+    /// Whether events have one record each, so that a hand-over need not wait for a whole batch. Only iteration
+    /// shows this: an application that is slow per batch, and not per record, needs its batches.
+    is_slow: bool,
+    /// The member stays out of its group until the application has taken all events and asks for more.
+    pub(super) is_paused: bool,
+}
+
+impl Pace {
+    /// The most records that the next event may have.
+    pub(super) fn event_records_max(&self) -> u32 {
+        if self.is_slow { 1 } else { self.batch_max.unwrap_or(u32::MAX) }
+    }
+
+    fn on_step(&mut self, returned: u64, now: Instant) {
+        let (before, at) = self.step;
+        if returned != before {
+            self.is_slow &=
+                now.since(at) / u32::try_from(returned - before).unwrap_or(u32::MAX) >= FAST_RECORD;
+            (self.step, self.slow_steps) = ((returned, now), 0);
+        } else if now.since(at) >= SLOW_STEP {
+            (self.step.1, self.slow_steps) = (now, self.slow_steps.saturating_add(1));
+            self.is_slow |= self.slow_steps >= SLOW_STEPS;
+        }
+    }
 }
 
 impl Inbox {
-    pub fn backlog(&self) -> Backlog {
-        let (returned, finished) = self.commits.progress();
-        let count = |(event, _): &(Event, _)| if let Event::Records(it) = event { it.page.count } else { 0 };
-        Backlog { is_holding: returned > finished, buffered: self.queue.iter().map(count).sum(), finished }
+    /// Whether the member must wait for a change of the inbox before it joins again.
+    pub fn is_paused(&self) -> bool {
+        self.pace.is_paused
+    }
+
+    pub(super) fn note_activity(&self) {
+        self.config.activity.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How long the application has had records, received or buffered, without making progress.
+    pub(crate) fn held_for(&mut self, now: Instant) -> Duration {
+        let (pace, activity) = (&mut self.pace, self.config.activity.load(Ordering::Relaxed));
+        let timeout = Duration::from_millis(self.config.process.processing_timeout_ms.into());
+        if std::mem::replace(&mut pace.activity, activity) != activity {
+            if pace.held_since.take().is_some_and(|since| now.since(since) < timeout / 4) {
+                pace.batch_max = pace.batch_max.and_then(|max| max.checked_mul(2));
+            }
+            if self.commits.unfinished() > 0 {
+                pace.on_step(self.commits.last_returned(), now);
+            }
+        }
+        if self.buffered == 0 && self.commits.unfinished() == 0 {
+            return Duration::ZERO;
+        }
+        now.since(*pace.held_since.get_or_insert(now))
+    }
+
+    /// Whether the application is working through an event slowly.
+    pub(crate) fn is_in_slow_batch(&self) -> bool {
+        self.pace.is_slow && self.commits.unfinished() > 1
+    }
+
+    /// Keeps the member out of its group until the application reads again.
+    pub(crate) fn pause(&mut self, has_timed_out: bool) {
+        self.pace.is_paused = true;
+        let batch = u32::try_from(self.commits.unfinished()).unwrap_or(u32::MAX);
+        if has_timed_out && batch > 1 {
+            self.pace.batch_max = Some(batch.div_ceil(10));
+        }
+        // An application that is waiting must come back, to show that it reads.
+        self.wake();
+    }
+
+    /// Whether `ranges` lacks a range that the member has been reading.
+    pub(crate) fn would_lose(&self, ranges: &[u64]) -> bool {
+        self.assignment.iter().flat_map(|it| &it.ranges).any(|old| ranges.binary_search(old).is_err())
     }
 
     /// Drops the records and losses that the application has not received, and returns their credit. What it has

@@ -4,6 +4,7 @@
 //! move back to their first unfinished record.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use types::cursor::{Cursor, SpanPosition};
@@ -16,6 +17,8 @@ pub(crate) struct Origin {
     pub(crate) topic: Arc<str>,
     /// Identifies the consumer within this process.
     pub(crate) consumer: u64,
+    /// See [`Config::activity`](crate::consumer::Config::activity).
+    pub(crate) activity: Arc<AtomicU64>,
     /// Counts that consumer's assignments.
     pub(super) assignment: u64,
     /// The number of the checkpoint before the first record. Each record adds one.

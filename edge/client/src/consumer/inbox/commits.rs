@@ -71,9 +71,13 @@ impl Commits {
         self.last_finished = self.last_returned;
     }
 
-    /// The last checkpoint that was returned, and the last that was finished.
-    pub(super) fn progress(&self) -> (u64, u64) {
-        (self.last_returned, self.last_finished)
+    pub(super) fn last_returned(&self) -> u64 {
+        self.last_returned
+    }
+
+    /// About how many records the application has, and has neither gone on from nor committed.
+    pub(super) fn unfinished(&self) -> u64 {
+        self.last_returned.saturating_sub(self.last_finished)
     }
 
     /// Marks everything up to `last` as processed, or all if it is `None`.

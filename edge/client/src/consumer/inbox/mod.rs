@@ -18,7 +18,7 @@ use bytes::Bytes;
 use wire::response::{Assignment, Notices};
 use wire::{Page, Payload, Reason};
 
-pub use self::backlog::Backlog;
+use self::backlog::Pace;
 pub(crate) use self::checkpoint::Checkpoint;
 use self::checkpoint::Origin;
 use self::commits::Commits;
@@ -68,6 +68,7 @@ pub struct Inbox {
     assignment: Option<Assignment>,
     window: Window,
     commits: Commits,
+    pace: Pace,
     /// The error that ended the task. It follows the queued events.
     failure: Option<Error>,
     has_ended: bool,
@@ -90,6 +91,7 @@ impl Inbox {
             assignment: None,
             window: Window::default(),
             commits: Commits::default(),
+            pace: Pace::default(),
             failure: None,
             has_ended: false,
             config,
@@ -98,6 +100,7 @@ impl Inbox {
 
     /// Call when the application asks for the next event, which may be of another topic.
     pub fn on_next(&mut self) {
+        self.note_activity();
         self.commits.on_next();
         if self.config.commit_mode == CommitMode::Auto {
             self.commits.mark(None);
@@ -129,6 +132,7 @@ impl Inbox {
             self.has_ended = true;
             return Poll::Ready(None);
         }
+        let max = max.min(self.pace.event_records_max());
         if let Some((Event::Records(records), _)) = self.queue.front_mut()
             && records.page.count > max
         {
@@ -155,6 +159,7 @@ impl Inbox {
             None if self.failure.is_some() => self.failure.clone(),
             None => {
                 self.window.on_starved();
+                self.pace.is_paused = false;
                 self.waker = Some(waker.clone());
                 return Poll::Pending;
             }
@@ -175,7 +180,11 @@ impl Inbox {
         if let Some(error) = &self.failure {
             self.commits.abandon(error);
         }
+        let unfinished = self.commits.unfinished();
         self.commits.request(last, waiter, self.failure.clone().unwrap_or(Error::AssignmentLost));
+        if self.commits.unfinished() < unfinished {
+            self.note_activity();
+        }
     }
 
     /// Accounts for a page that has left the queue, after the application has received `returned` of its records.
@@ -188,7 +197,14 @@ impl Inbox {
     /// Everything that the task must react to while the application works through a page. Waking the task for
     /// each record would cost more than the record.
     pub(crate) fn agenda(&self) -> impl PartialEq + use<> {
-        (self.queue.len(), self.has_commit(), self.is_ack_urgent(), self.fetch_size(), self.is_finished())
+        (
+            self.queue.len(),
+            self.has_commit(),
+            self.is_ack_urgent(),
+            self.fetch_size(),
+            self.is_finished(),
+            self.is_paused(),
+        )
     }
 }
 
@@ -242,6 +258,7 @@ impl Inbox {
         self.latest = Arc::new(Origin {
             topic: Arc::clone(&latest.topic),
             consumer: latest.consumer,
+            activity: Arc::clone(&self.config.activity),
             assignment: latest.assignment + u64::from(is_reassigned),
             number: latest.number + u64::from(latest.count) + 1,
             count: page.count,

@@ -1,7 +1,7 @@
 //! A member's read-ahead: how much credit the broker gets for the records that the application takes.
 //!
 //! The broker counts credit in records. An adaptive window therefore starts small, which bounds the memory
-//! for large records, and the backlog that a slow member must finish before it hands a range over.
+//! for large records, and what a slow member drops at a hand-over.
 
 const INITIAL_RECORDS: u32 = 100;
 const RECORDS_MAX: u32 = 4000;

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use types::limits;
 use wire::request::ResetGroup;
-use wire::{Reason, Request, Str};
+use wire::{Payload, Reason, Request, Str};
 
 use super::StreamConsumer;
 use super::reader::{Reader, Spawner};
@@ -75,7 +75,8 @@ impl StreamConsumerBuilder {
         self
     }
 
-    /// Sets the member name, which must be unique in the group. Default: `HOST-PID-RANDOM`.
+    /// Sets the member name. A consumer of the same user that opens later with that name replaces this one, whose
+    /// stream then ends with `member_fenced`. Default: `HOST-PID-RANDOM`.
     pub fn member(mut self, member: impl Into<Bytes>) -> Self {
         self.config.member = Some(member.into());
         self
@@ -141,6 +142,13 @@ impl StreamConsumerBuilder {
         self
     }
 
+    /// Sets how long a member may hold records without finishing one, limited to between 1 ms and 49 days. It
+    /// then loses its ranges, and gets [`Event::Evicted`] when it reads again. Default: 5 minutes.
+    pub fn processing_timeout(mut self, timeout: Duration) -> Self {
+        self.config.process.processing_timeout_ms = timeout.as_millis().try_into().unwrap_or(u32::MAX).max(1);
+        self
+    }
+
     /// Sets how long an outage may last before the stream fails. By default there is no limit, or
     /// [`Options::reconnect_timeout`](crate::Options::reconnect_timeout) if [`follow`](Self::follow) is off.
     pub fn reconnect_timeout(mut self, timeout: Duration) -> Self {
@@ -154,6 +162,10 @@ impl StreamConsumerBuilder {
     /// Fails with [`Error::InvalidUsage`] for a member without a group, with `invalid_topic_name`, or if the
     /// start position cannot be resolved. The stream reports all other errors.
     pub async fn open(mut self) -> Result<StreamConsumer, Error> {
+        self.config.activity = Arc::default();
+        if self.config.group.is_some() && self.config.member.is_some() {
+            (self.config.process.started_ms, self.config.process.id) = self.rank().await?;
+        }
         if self.config.group.is_some() {
             self.config.member.get_or_insert_with(generate_member_name);
         } else if self.config.member.is_some() {
@@ -201,6 +213,18 @@ impl StreamConsumerBuilder {
         let last = readers.len().checked_sub(1).ok_or(Error::Refused(Reason::NoSuchTopic))?;
         let (latest, remaining) = ((last, self.config.topic.into()), self.config.limit);
         Ok(StreamConsumer { topics, spawner, readers, listings, latest, remaining, denied: BTreeSet::new() })
+    }
+
+    /// Places this consumer after all that were opened before it. It uses the cluster's time, because the clocks
+    /// of the clients' hosts may differ.
+    async fn rank(&self) -> Result<(u64, u64), Error> {
+        let local = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let started_ms = match self.retry(|| self.client.call(Request::ClusterTime)).await {
+            Ok(Payload::Time(now_ms)) => now_ms,
+            Ok(_) | Err(Error::Refused(Reason::UnknownApiKey)) => local.as_millis() as u64,
+            Err(error) => return Err(error),
+        };
+        Ok((started_ms, local.as_nanos() as u64))
     }
 
     async fn scan(&self, selection: Selection, spawner: &Spawner) -> Result<Reader, Error> {

@@ -30,7 +30,8 @@ use crate::{Consumed, Error, Event, Reason, Records};
 /// by [`Client::stream_consumer`](crate::Client::stream_consumer).
 ///
 /// It reconnects by itself, so an error is the stream's last item. A Tokio task sends a member's heartbeats:
-/// the application may take any time over an event, as long as it does not block the runtime.
+/// the application must not block the runtime, and may take up to the
+/// [processing timeout](StreamConsumerBuilder::processing_timeout) over a record.
 pub struct StreamConsumer {
     topics: Topics,
     spawner: Spawner,
@@ -99,7 +100,7 @@ impl StreamConsumer {
     /// With [`CommitMode::Auto`](crate::CommitMode::Auto), this declares all earlier records processed.
     ///
     /// Fails with [`Error::TopicDeleted`], with [`Error::RecordsLost`] if so configured, with a refusal such
-    /// as `permission_denied`, or with the last error of an outage that outlasted the reconnect timeout.
+    /// as `permission_denied` or `member_fenced`, or with the last error of an outage that outlasted the reconnect timeout.
     pub async fn next(&mut self) -> Option<Result<Event, Error>> {
         self.next_up_to(u32::MAX).await
     }

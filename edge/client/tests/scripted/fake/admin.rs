@@ -117,7 +117,13 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
             let offset = state.positions.get(&group).copied().unwrap_or(0);
             let lag = state.topics[&group.0].len().saturating_sub(offset) as u64;
             let members = vec![MemberInfo { name: "m1".into(), ranges: 1, idle_ms: 5 }];
-            Ok(Payload::Group(GroupInfo { generation: 1, members, lag, lag_exact: true }))
+            Ok(Payload::Group(GroupInfo {
+                generation: 1,
+                members,
+                lag,
+                lag_exact: true,
+                clients: Vec::new(),
+            }))
         }
         Request::GroupLag { topic, group, from_range, .. } => {
             let topic = existing_topic(topic, state)?;

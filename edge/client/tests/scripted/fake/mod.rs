@@ -331,6 +331,8 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::DescribeUsers { .. }
         | Request::Backup(_)
         | Request::DescribeKafkaGroup { .. }
+        | Request::RewindStream { .. }
+        | Request::EvictMember { .. }
         | Request::GroupProgress { .. }
         | Request::DescribeLayout { .. }
         | Request::FetchRecord { .. }

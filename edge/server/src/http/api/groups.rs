@@ -6,7 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::explain::Explanation;
-use views::group::{Group, GroupDeleted, GroupReset, name_of, nearest};
+use views::group::{Group, GroupDeleted, GroupReset, MemberEvicted, name_of, nearest};
 use views::next_records::{NextRecords, RecordSkipped};
 use views::{Source, wire_name};
 use wire::request::Subject;
@@ -25,6 +25,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(next_records))
         .routes(routes!(skip_record))
         .routes(routes!(delete_group))
+        .routes(routes!(evict_member))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -282,6 +283,38 @@ async fn skip_record(
         )),
         result => Ok(Json(name_missing(&mut caller, &topic, &[&name], result).await?.map(|it| *it).into())),
     }
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct EvictMember {
+    /// The name of a native member.
+    #[schema(example = "worker-1")]
+    member: String,
+}
+
+/// Evict a member from a consumer group
+///
+/// Its ranges move at once, and its uncommitted records are delivered again. It joins again when its
+/// application next reads.
+#[utoipa::path(
+    post, path = "/api/v1/topics/{topic}/groups/{group}/evict", tag = "groups",
+    params(GroupPath), request_body = EvictMember,
+    responses((status = 200, description = "The member is evicted", body = MemberEvicted)),
+)]
+async fn evict_member(
+    mut caller: Caller,
+    Path(GroupPath { topic, group }): Path<GroupPath>,
+    Json(EvictMember { member }): Json<EvictMember>,
+) -> Result<Json<MemberEvicted>, ApiError> {
+    let name = name_of(&group);
+    let request = Request::EvictMember {
+        topic: wire_name(&topic),
+        group: wire_name(&name),
+        member: wire_name(&member),
+    };
+    caller.request(request).await?;
+    Ok(Json(MemberEvicted { topic, group: String::from_utf8_lossy(&name).into_owned(), member }))
 }
 
 /// Delete a consumer group and its position

@@ -11,10 +11,13 @@ use crate::invariants::Violation;
 impl World {
     /// Lets the consumers catch up and then leave.
     pub(in crate::cluster::records) fn heal_groups(&mut self) -> Result<(), Violation> {
+        // The members that hang must have lost their ranges for this, and must not have taken any since.
+        self.wait_for(|world| Ok(world.find_undelivered().or_else(|| world.find_unfenced())))?;
+        self.stop_applications(|seat| seat.hangs);
         if !self.records.groups.is_enabled() {
+            self.stop_applications(|_| true);
             return Ok(());
         }
-        self.wait_for(|world| Ok(world.find_undelivered()))?;
         self.records.slowdown = 5;
         let since = self.clock.now;
         self.wait_for(|world| Ok(world.find_lagging_group(since)))?;
@@ -22,6 +25,7 @@ impl World {
             group.check_suspect_redeliveries()?;
         }
         self.records.groups.is_leaving = true;
+        self.stop_applications(|_| true);
         self.wait_for(|world| {
             let mut consumers = world.records.groups.consumers.iter();
             let remaining = consumers.position(|consumer| {
@@ -34,7 +38,7 @@ impl World {
     }
 
     /// Describes a required record that some group has not received, if any.
-    fn find_undelivered(&self) -> Option<String> {
+    pub(super) fn find_undelivered(&self) -> Option<String> {
         let records = &self.records;
         let missing = records.groups.groups.iter().find_map(|group| {
             let missing = records.model.required(group.topic).difference(&group.progress.seen).next()?;
@@ -96,12 +100,16 @@ impl World {
                 .consumers
                 .iter()
                 .any(|consumer| consumer.group == index && consumer.uses_stream);
+            let seats =
+                self.records.groups.seats.iter().filter(|seat| seat.group == index && !seat.is_stopped);
+            let uses_stream = uses_stream || seats.clone().count() > 0;
             if info.lag > 0 && (info.lag_exact || !uses_stream) {
                 return Some(format!("node {id} reports that {} lags by {}", group.name, info.lag));
             }
             let consumers = self.records.groups.consumers.iter().filter(|consumer| consumer.group == index);
             let mut names: Vec<&[u8]> =
                 consumers.filter_map(|consumer| consumer.member.as_ref()).map(String::as_bytes).collect();
+            names.extend(seats.map(|seat| seat.name.as_bytes()));
             names.sort_unstable();
             let mut members: Vec<&[u8]> = info.members.iter().map(|member| &member.name[..]).collect();
             members.sort_unstable();

@@ -2,15 +2,19 @@
 //! any node, while ranges split and merge and nodes fail. Some groups have one standalone consumer instead of
 //! members.
 //!
-//! This module drives the consumers with its own RNG. [`checker`] checks deliveries and [`heal`] checks the
-//! final state.
+//! [`applications`] runs the Rust client's consumer. This module drives clients that poll, or that subscribe as
+//! older ones did, and that do what the Rust client never would. Some groups have both kinds. [`checker`] checks
+//! deliveries and [`heal`] checks the final state.
 
+mod applications;
 mod checker;
 mod heal;
+pub(super) mod scenarios;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use broker::test_hooks::TestHooks;
 use broker::{
     ConnectionId, Event, Fetch, FetchFormat, Fetched, Membership, Reply, Request, RequestId, Subscribe,
 };
@@ -24,12 +28,13 @@ use wire::request::Commit;
 use wire::response::GroupInfo;
 use wire::{Payload, Reason};
 
+use self::applications::{Application, Seat};
 use self::checker::{Group, Page, Responder};
 use self::streams::Stream;
 use super::consume::decode_records;
 use super::{RequestKind, bytes};
 use crate::cluster::world::{SimEvent, World};
-use crate::invariants::{Violation, ensure};
+use crate::invariants::{Violation, delivery, ensure};
 
 /// A request that a consumer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +50,7 @@ pub(super) enum ConsumerOp {
 }
 
 /// A client that reads for a consumer group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Consumer {
     group: usize,
     /// The member name, or `None` for a standalone consumer.
@@ -54,6 +59,8 @@ struct Consumer {
     connection: u64,
     /// Reads from a push stream instead of fetching.
     uses_stream: bool,
+    /// Only describes its group, whose members are applications.
+    is_observer: bool,
     stream: Option<Stream>,
     in_flight: bool,
     /// The last page received, until it is committed.
@@ -70,6 +77,8 @@ pub(super) struct Groups {
     rng: SmallRng,
     groups: Vec<Group>,
     consumers: Vec<Consumer>,
+    seats: Vec<Seat>,
+    running: BTreeMap<usize, Application>,
     /// Each node's latest description of each group, with the time it was requested.
     descriptions: BTreeMap<(usize, NodeId), (u64, GroupInfo)>,
     /// Requests on closed connections, whose replies are ignored.
@@ -84,6 +93,8 @@ impl Default for Groups {
             rng: SmallRng::seed_from_u64(0),
             groups: Vec::new(),
             consumers: Vec::new(),
+            seats: Vec::new(),
+            running: BTreeMap::new(),
             descriptions: BTreeMap::new(),
             abandoned: BTreeSet::new(),
             is_leaving: false,
@@ -106,24 +117,44 @@ impl Groups {
                 consumers.push(Consumer {
                     group,
                     member,
-                    node: None,
-                    connection: 0,
                     uses_stream: rng.random_bool(0.4),
-                    stream: None,
-                    in_flight: false,
-                    page: None,
-                    committed: None,
-                    asleep_until: 0,
-                    has_left: false,
-                    last_reply: String::new(),
+                    ..Consumer::default()
                 });
             }
         }
-        Self { rng, groups, consumers, ..Self::default() }
+        let mut all = Self { rng, groups, consumers, ..Self::default() };
+        for group in 0..all.groups.len() {
+            let has_members = all.consumers.iter().any(|it| it.group == group && it.member.is_some());
+            if has_members && all.rng.random_bool(0.3) {
+                all.add_seats(group, 1);
+            }
+        }
+        for _ in 0..2 {
+            let (group, count) = (all.groups.len(), all.rng.random_range(1..5));
+            all.groups.push(Group::new(all.rng.random_range(0..topics), format!("g{group}")));
+            all.consumers.push(Consumer { group, is_observer: true, ..Consumer::default() });
+            all.add_seats(group, count);
+            all.seats.last_mut().expect("one was added").hangs = count > 1 && all.rng.random_bool(0.4);
+        }
+        all
     }
 
+    /// One group of `count` applications, or no group.
+    pub(super) fn of_applications(count: usize, topic: usize) -> Self {
+        let groups = Vec::from_iter((count > 0).then(|| Group::new(topic, "applications".to_owned())));
+        let mut all = Self { groups, ..Self::default() };
+        all.add_seats(0, count);
+        all
+    }
+
+    fn add_seats(&mut self, group: usize, count: usize) {
+        let seat = |index| Seat { group, name: format!("a{index}"), ..Seat::default() };
+        self.seats.extend((0..count).map(seat));
+    }
+
+    /// Whether the run has the full workload, and not only applications.
     pub(super) fn is_enabled(&self) -> bool {
-        !self.groups.is_empty()
+        !self.consumers.is_empty()
     }
 }
 
@@ -147,6 +178,10 @@ impl World {
         let index = groups.rng.random_range(0..groups.consumers.len());
         let consumer = &groups.consumers[index];
         let (is_member, is_draining) = (consumer.member.is_some(), self.records.is_draining);
+        if consumer.is_observer {
+            let is_due = !consumer.in_flight && (is_draining || groups.rng.random_bool(0.1));
+            return if is_due { self.send_consumer_op(index, ConsumerOp::Describe) } else { Ok(()) };
+        }
         if consumer.has_left && groups.is_leaving {
             return self.send_consumer_op(index, ConsumerOp::Describe);
         }
@@ -296,6 +331,7 @@ impl World {
                         max: max.max(20),
                         notices: false,
                         stops_at_loss: false,
+                        process: None,
                     }),
                     0,
                 )
@@ -393,12 +429,19 @@ impl World {
                     group.observe_generation(info.generation);
                 }
                 groups.descriptions.insert((consumer.group, id), (sent_at, info.clone()));
-                crate::invariants::delivery::balanced(&info.members)
+                let group = consumer.group;
+                self.check_balance(group)
             }
             (ConsumerOp::Describe, Reply::Failed(Reason::NoSuchGroup)) => {
                 // The group has no members and no commit, so it lags by everything that it received.
                 let lag = group.progress.seen.len() as u64;
-                let info = GroupInfo { generation: 0, members: Vec::new(), lag, lag_exact: true };
+                let info = GroupInfo {
+                    generation: 0,
+                    members: Vec::new(),
+                    lag,
+                    lag_exact: true,
+                    clients: Vec::new(),
+                };
                 groups.descriptions.insert((consumer.group, id), (sent_at, info));
                 Ok(())
             }
@@ -424,6 +467,19 @@ impl World {
                 Err(Violation::new("REPLY", format!("unexpected reply from node {id} to {op:?}: {other:?}")))
             }
         }
+    }
+
+    /// Checks the assignment of every node that takes itself for the group's coordinator.
+    fn check_balance(&self, group: usize) -> Result<(), Violation> {
+        let group = &self.records.groups.groups[group];
+        let name = &self.records.topics[group.topic];
+        let state = self.latest_state_of(name).zip(types::TopicName::new(name.as_bytes()).ok());
+        let Some((topic, _)) = state.and_then(|(state, name)| state.topic_by_name(&name)) else {
+            return Ok(());
+        };
+        let group = types::GroupName::new(group.name.as_bytes()).expect("a valid name");
+        let mut processes = self.nodes.values().filter_map(|node| node.process.as_ref());
+        processes.try_for_each(|it| delivery::balanced(&it.node.group_assignment(topic, group.clone()).1))
     }
 
     /// Checks a fetched or pushed page and decides whether to commit it.

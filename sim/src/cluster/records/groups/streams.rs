@@ -89,6 +89,7 @@ impl World {
                 stream,
                 cursor: open.clone().acknowledge(count).map(|page| page.cursor),
                 count,
+                held_ms: 0,
             },
             _ => Request::CloseStream { stream },
         };

@@ -195,8 +195,14 @@ impl World {
                 let (max, notices) =
                     ([3, 100][rng.random_range(0..2)], role == Role::Observer || rng.random());
                 let window = if role == Role::Member { 40 } else { u32::MAX };
-                let subscribe =
-                    Subscribe { consumer: client.membership(), window, max, notices, stops_at_loss: false };
+                let subscribe = Subscribe {
+                    consumer: client.membership(),
+                    window,
+                    max,
+                    notices,
+                    stops_at_loss: false,
+                    process: None,
+                };
                 self.call(index, Call::Open, Request::OpenStream(subscribe))
             }
             _ => self.fetch_page(index),
@@ -258,7 +264,7 @@ impl World {
         }
         let (Membership { topic, group, .. }, cursor) = (client.membership(), Some(cursor));
         let request = match self.read_session(index).stream {
-            Some(stream) => Request::AckStream { stream, cursor, count: ids.len() as u32 },
+            Some(stream) => Request::AckStream { stream, cursor, count: ids.len() as u32, held_ms: 0 },
             None => wire::Request::Commit(Commit { topic, group, cursor }).into(),
         };
         self.call(index, Call::Commit(ids), request)

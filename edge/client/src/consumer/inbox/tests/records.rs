@@ -63,8 +63,30 @@ fn each_finished_record_is_committed_through_a_split_and_a_merge() {
     for (step, expected) in expected.into_iter().enumerate() {
         let is_holding = take_one(&mut inbox).is_some();
         assert_eq!(places(&mut inbox), expected, "step {step}");
-        assert_eq!((inbox.backlog().is_holding, is_holding), (step < 7, step < 7));
-        assert_eq!(inbox.backlog().buffered as usize, 6_usize.saturating_sub(step));
+        assert_eq!((inbox.commits.unfinished() > 0, is_holding), (step < 7, step < 7));
+    }
+}
+
+#[test]
+fn only_an_application_that_iterates_slowly_gets_single_records() {
+    for iterates in [true, false] {
+        let mut inbox = member(|_| {});
+        push_runs(&mut inbox, &[(0, 0, 10)], &[(0, 10)]);
+        push_runs(&mut inbox, &[(0, 10, 10)], &[(0, 20)]);
+        let take = |inbox: &mut Inbox| loop {
+            match inbox.poll(Waker::noop()) {
+                Poll::Ready(Some(Ok(Event::Records(records)))) => break records,
+                other => assert!(other.is_ready()),
+            }
+        };
+        let batch = take(&mut inbox);
+        let mut records = batch.iter();
+        for step in 0..10 {
+            drop(iterates.then(|| records.next()));
+            let held = inbox.held_for(types::Instant(step * 4_000_000));
+            assert_eq!(held.as_secs(), if iterates { 0 } else { step * 4 });
+        }
+        assert_eq!(take(&mut inbox).len(), if iterates { 1 } else { 10 });
     }
 }
 
