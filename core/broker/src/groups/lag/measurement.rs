@@ -192,7 +192,8 @@ impl LagTracker {
             return self.tracked.get(key).map(|tracked| tracked.kafka_owners.clone()).unwrap_or_default();
         }
         let ranges = members.iter().enumerate().flat_map(|(index, member)| {
-            let blocked_for = None;
+            let held_ms = member.client.held_ms.filter(|_| member.client.is_blocked);
+            let blocked_for = held_ms.map(Duration::from_millis);
             member.ranges.iter().map(move |range| (*range, Owner { index, blocked_for }))
         });
         ranges.collect()
