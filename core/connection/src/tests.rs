@@ -255,7 +255,7 @@ fn hello_returns_broker_features_and_limits() {
     let (_, Response::Ok(Payload::Hello(hello))) = client.response(ApiKey::Hello) else { panic!("refused") };
     assert_eq!(
         (hello.frame_bytes_max, hello.features),
-        (1 << 24, 0b1_0000_1100_0100_0011_1111_1111_0111_1111_1111 | 0b11 << 40 | 1 << 45)
+        (1 << 24, 0b1_0000_1100_0100_0011_1111_1111_0111_1111_1111 | 0b11 << 40 | 1 << 45 | 1 << 55)
     );
 }
 

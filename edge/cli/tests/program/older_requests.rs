@@ -12,7 +12,8 @@ async fn a_polling_member_fetches_commits_and_leaves() {
     let _broker = fixture.start();
     let client = Client::connect(&fixture.address(), "admin", "admin123").await.unwrap();
     client.create_topic("t", 0).await.unwrap();
-    assert_eq!(client.call(raw::produce("t", &["a", "b", "c"])).await.unwrap(), Payload::Stored(3));
+    let stored = client.call(raw::produce("t", &["a", "b", "c"])).await.unwrap();
+    assert!(matches!(&stored, Payload::StoredAt(at) if at.count == 3), "{stored:?}");
     let (topic, group, member) = (text("t"), text("g"), text("m"));
     let leave = Request::LeaveGroup { topic: topic.clone(), group: group.clone(), member: member.clone() };
     let fetch = Request::Fetch(Fetch { topic, cursor: None, group, member, max: 2, wait_ms: 20_000 });

@@ -80,7 +80,7 @@ fn forwarded_requests_for_many_ranges_are_acknowledged_with_ids() {
     let nodes = three_nodes();
     let (_brokers, topic) = (start_cluster(&nodes), Topic::create(&nodes[0].fixture, 4));
     let record = |n: u32| {
-        let key = (n % 5 > 0).then(|| n.to_string().into());
+        let key = (!n.is_multiple_of(5)).then(|| n.to_string().into());
         Record { key, value: format!("{n:0300}").into(), timestamp: 0, headers: Vec::new() }
     };
     let records = Vec::from_iter((0..20).map(record));

@@ -51,6 +51,10 @@ impl Commits {
                 self.pages_bytes -= self.pages.pop_front().map_or(0, |page| page.memory_bytes());
             }
         }
+        // The start of a page has a number too, but is no record.
+        if self.unfinished() == 0 {
+            self.last_finished = self.last_finished.max(checkpoint.origin.number);
+        }
         self.last_returned = checkpoint.number();
         append(&mut self.returned, checkpoint);
     }

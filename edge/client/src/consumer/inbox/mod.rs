@@ -117,6 +117,7 @@ impl Inbox {
     }
 
     /// The place after the record with this id, if it was returned and is recent or uncommitted.
+    #[cfg_attr(not(feature = "tcp"), allow(dead_code))]
     pub(crate) fn find(&self, id: &str) -> Option<Checkpoint> {
         self.commits.find(id)
     }
@@ -196,6 +197,7 @@ impl Inbox {
 
     /// Everything that the task must react to while the application works through a page. Waking the task for
     /// each record would cost more than the record.
+    #[cfg_attr(not(feature = "tcp"), allow(dead_code))]
     pub(crate) fn agenda(&self) -> impl PartialEq + use<> {
         (
             self.queue.len(),

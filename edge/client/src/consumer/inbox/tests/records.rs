@@ -70,7 +70,7 @@ fn each_finished_record_is_committed_through_a_split_and_a_merge() {
 #[test]
 fn only_an_application_that_iterates_slowly_gets_single_records() {
     for iterates in [true, false] {
-        let mut inbox = member(|_| {});
+        let mut inbox = member(|config| config.window = Some(20));
         push_runs(&mut inbox, &[(0, 0, 10)], &[(0, 10)]);
         push_runs(&mut inbox, &[(0, 10, 10)], &[(0, 20)]);
         let take = |inbox: &mut Inbox| loop {
