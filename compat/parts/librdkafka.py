@@ -31,8 +31,8 @@ EDITS = {
     b"topic_name(__FILE__": b"topic_name(__FUNCTION__",
     # A busy Kafka takes over 5 s to list a new topic, which would keep the test out of its list.
     b"test_clock() + ((int64_t)tmout * 1000);": b"test_clock() + 60 * 1000 * 1000;",
-    # librdkafka hangs if it destroys an unclosed consumer whose assignment has just arrived, also with its own mock
-    # broker. Either way the member leaves its group.
+    # librdkafka hangs if it destroys an unclosed consumer whose assignment has just arrived, also with its
+    # own mock broker. Either way the member leaves its group.
     b"if (i & 1)\n      consumers[i]->close();": b"consumers[i]->close();",
 }
 # Files whose subtests run one by one, so that one exception does not hide the others.

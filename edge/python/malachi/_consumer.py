@@ -56,7 +56,8 @@ class Event:
     Attributes:
         kind: `assigned`, `assignment_lost`, `more_members_than_ranges`, `caught_up`, `lost`, `group_reset`,
             `waiting_for_topic`, `topic_deleted`, `topic_denied`, `waiting_for_hand_over`, `reconnecting` or
-            `reconnected`. `evicted` means that the member timed out or was removed. Later releases may add more.
+            `reconnected`. `evicted` means that the member timed out or was removed.
+            Later releases may add more.
         message: One line for a log.
         ranges: For `assigned`, the ids of all ranges that the member now has.
         count: For `lost`, the number of records, if it is known.

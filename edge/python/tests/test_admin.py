@@ -58,6 +58,7 @@ def test_groups(client, topic):
         assert (group["lag"], group["members"][0]["member"]) == (5, "m")
         with pytest.raises(malachi.MalachiError, match="group_active"):
             admin.reset_group(topic, "g", "latest")
+        consumer.commit()
     until(lambda: not admin.describe_group(topic, "g")["members"])
     assert admin.reset_group(topic, "g", "earliest") == 5
     assert admin.reset_group(topic, "g", "latest", dry_run=True) == 0

@@ -235,6 +235,10 @@ fn same_response(sent: &Response, received: &Response) -> bool {
         (Response::Ok(Payload::Page(sent)), Response::Ok(Payload::Page(received))) => {
             same_page(sent, received)
         }
+        // These clients do not advertise `MEMBER_PROGRESS`.
+        (Response::Ok(Payload::Group(sent)), Response::Ok(Payload::Group(received))) => {
+            *received == wire::response::GroupInfo { clients: Vec::new(), ..sent.clone() }
+        }
         (sent, received) => sent == received,
     }
 }

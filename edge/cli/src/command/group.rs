@@ -244,10 +244,10 @@ async fn describe(args: GroupArgs) -> anyhow::Result<()> {
     print_group(&group)?;
     for member in group.members.iter().filter(|member| member.blocked) {
         print::note(&print::printable(&format!(
-            "warning: member {0} holds records and has finished none for {1}; to move its ranges now, run \
+            "warning: member {0} holds records and has finished none for {1} s; to move its ranges now, run \
              `malachi group evict {topic} {2} {0}`",
             member.member,
-            units::duration_cell(member.held_ms.unwrap_or(0)),
+            member.held_ms.unwrap_or(0) / 1000,
             args.group
         )));
     }

@@ -212,10 +212,11 @@ impl World {
         let describe = || format!("node {id} replies to produce {request}: {reply:?}");
         self.clock.log(describe);
         let count = self.records.model.count(request) as u32;
+        let acknowledge =
+            |stored| delivery::fully_acknowledged(format!("produce {request}"), stored, count).map(|()| None);
         match reply {
-            Reply::Ok(Payload::Stored(stored)) => {
-                delivery::fully_acknowledged(format!("produce {request}"), *stored, count).map(|()| None)
-            }
+            Reply::Ok(Payload::Stored(stored)) => acknowledge(*stored),
+            Reply::Ok(Payload::StoredAt(stored)) if stored.is_valid() => acknowledge(stored.count),
             Reply::Failed(Reason::InternalError) => Err(Violation::new("OUTCOME", describe())),
             Reply::Failed(reason) => Ok(Some(*reason)),
             _ => Err(Violation::new("REPLY", describe())),

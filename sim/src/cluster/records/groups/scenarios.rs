@@ -15,11 +15,13 @@ pub fn slow_and_blocked_members(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
     world.run_script(|world| {
         let (_, [node, ..]) = world.setup_segment()?;
-        while world.leaf_count() < 4 {
-            world.request(node, Op::Split("r0".to_owned()))?;
+        for range in 0..3 {
+            let split = wire::Request::SplitRange { topic: Some("r0".into()), range };
+            world.send_request(node, Op::Split("r0".to_owned()), broker::Request::Wire(split))?;
             world.run_members(1)?;
         }
-        while world.summary.records_acknowledged < 1500 {
+        expect(world.pipeline_ranges().len() == 4, "the topic has not split")?;
+        for _ in 0..15 {
             let keys = (0..100).map(|key| Some(key.to_string().into())).collect();
             world.produce_keys(node, 0, keys)?;
             world.wait_for(|world| {
@@ -62,12 +64,6 @@ fn expect(holds: bool, otherwise: &str) -> Result<(), Violation> {
 }
 
 impl World {
-    fn leaf_count(&self) -> usize {
-        let state = self.latest_state_of("r0").expect("the topic exists");
-        let name = types::TopicName::new(b"r0").expect("a valid name");
-        state.topic_by_name(&name).map_or(0, |(topic, _)| state.leaf_ranges_of(topic).count())
-    }
-
     fn block_first_member(&mut self, until: u64) {
         self.records.groups.running.get_mut(&0).expect("it runs").busy_until = until;
     }
