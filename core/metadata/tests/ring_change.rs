@@ -43,6 +43,8 @@ struct World {
     /// The topics that clients know to exist, with their number of active ranges.
     topics: BTreeMap<&'static str, (TopicId, usize)>,
     history: Vec<Proposal>,
+    /// The change that each fence token was used for. As in the broker, a holder uses it for no other.
+    changes: BTreeMap<FenceToken, u64>,
 }
 
 fn apply(vnode: &mut Vnode, command: &Command) -> Reply {
@@ -68,6 +70,7 @@ impl World {
             last_topic_id: 0,
             topics: BTreeMap::new(),
             history: Vec::new(),
+            changes: BTreeMap::new(),
         };
         for (node, name) in NODES.into_iter().zip(["one", "two"]) {
             let (name, peer) = (Bytes::from_static(name.as_bytes()), Bytes::from_static(b"h:1"));
@@ -103,9 +106,13 @@ impl World {
         }
     }
 
-    /// Runs a holder's next step. Returns `false` if no change is pending.
+    /// Runs a holder's next step. Returns `false` if no change is pending, or its token belongs to another.
     fn step(&mut self, holder: Holder, commands_max: usize) -> bool {
         let topology = self.cluster.topology().unwrap().clone();
+        let change = topology.pending.as_ref().map(|intent| intent.start_version);
+        if change.is_some_and(|change| *self.changes.entry(holder.fence).or_insert(change) != change) {
+            return false;
+        }
         let Some(next) =
             next_step(&topology, holder.fence, holder.direction, |vnode| self.vnodes.get(&vnode))
         else {

@@ -194,11 +194,12 @@ impl RingChanger {
         self.proposal_in_flight = false;
         match (result, stage) {
             (Ok(_), RingStage::Begin) => {}
-            (Ok(_), RingStage::Advance) => self.retire_fence(fence),
             (Ok(_), RingStage::Clear) => {
                 self.retire_fence(fence);
                 self.rollback_reason = self.rollback.take().map(|(_, reason)| reason);
             }
+            // A change whose outcome is unknown may have ended too, and the next one must not get its token.
+            (_, RingStage::Advance | RingStage::Clear) => self.retire_fence(fence),
             // Another node has acquired the lease since.
             (Err(ProposalError::Refused(cluster_state::Refusal::StaleFence)), _) => self.retire_fence(fence),
             // The ring version changed or the outcome is unknown. The next pass plans again.
@@ -289,4 +290,24 @@ fn initial_vnode_members(ctx: &Context, vnode: VnodeId) -> Vec<NodeId> {
         members.extend(third);
     }
     members
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::ProposalFailure;
+
+    #[test]
+    fn token_is_retired_if_its_change_may_have_ended() {
+        let retired = [RingStage::Begin, RingStage::Advance, RingStage::Clear].map(|stage| {
+            let mut changer = RingChanger::default();
+            changer.on_stage_result(
+                FenceToken(6),
+                stage,
+                &Err(ProposalError::Lost(ProposalFailure::Unknown)),
+            );
+            changer.used_fence
+        });
+        assert_eq!(retired, [None, Some(FenceToken(6)), Some(FenceToken(6))]);
+    }
 }
