@@ -1,6 +1,6 @@
 """The consumer. The Rust client tracks its progress, so it takes from there only what it hands out.
 
-A read takes records only once they have arrived, so a timeout or a cancellation loses nothing.
+A read returns records only once they have arrived, so a timeout or a cancellation loses nothing.
 """
 
 from __future__ import annotations
