@@ -52,6 +52,8 @@ static SERVER: LazyLock<Server> = LazyLock::new(|| {
          log_data_dir = {log:?}
          ra_data_dir = {raft:?}
          default_users = '{USER}:{USER}:produce,consume;{USER}-admin:{USER}:admin;ann:ann-secret:consume'
+         # The bystander is silent while other targets run.
+         idle_timeout_ms = 86400000
          audit_log_output = 'none'
          rate_limit_enabled = false
          connection_limit_enabled = false"

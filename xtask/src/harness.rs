@@ -50,6 +50,11 @@ impl Binary {
         self.dir.ends_with("edge/cli") && self.path.contains("/deps/program-")
     }
 
+    /// Whether these tests use no clock, and so pass however little processor time they get.
+    pub(crate) fn is_core(&self) -> bool {
+        self.dir.parent().is_some_and(|parent| parent.ends_with("core"))
+    }
+
     /// A command with the directory and environment that `cargo test` would give it.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.path);

@@ -1,6 +1,7 @@
 //! `make test`: its stages, and how they overlap.
 //!
 //! The process, Python and browser tests mostly wait. They therefore run while clippy and the simulator compile.
+//! A background stage can get less than 1 % of a processor, so it holds no test with a socket or a deadline.
 
 use std::fs;
 
@@ -15,10 +16,10 @@ const BUILD: Stage = Stage::new("build", "test build");
 const SIMULATION: Stage = Stage::new("simulator", "test simulator").in_background();
 /// The sequences of stages that start together after `BUILD`.
 const AFTER_BUILD: [&[Stage]; 3] = [
-    &[Stage::new("processes", "test processes")],
+    &[Stage::new("processes", "test processes"), Stage::new("edge", "test edge")],
     &[Stage::new("python", "test python"), Stage::new("console", "test console")],
     &[
-        Stage::new("unit", "test unit").in_background(),
+        Stage::new("core", "test core").in_background(),
         Stage::new("doctests", "test doctests").in_background(),
         Stage::new("clippy", "test clippy").in_background(),
     ],
@@ -77,7 +78,8 @@ pub(crate) fn stage(name: &str) -> Result {
         }
         "python" => python::test_if_possible(),
         "console" => console::test(),
-        "unit" => run_all(built()?.iter().filter(|binary| !binary.is_program()), processors()),
+        "core" => run_all(built()?.iter().filter(|binary| binary.is_core()), processors()),
+        "edge" => run_all(built()?.iter().filter(|it| !it.is_core() && !it.is_program()), processors()),
         "doctests" => harness::run_quietly(&mut cargo(&format!("test --doc --no-fail-fast {WORKSPACE}"))),
         "clippy" => {
             check::lint()?;
@@ -104,11 +106,16 @@ fn run_all<'a>(binaries: impl Iterator<Item = &'a harness::Binary>, threads: usi
     results.into_iter().collect()
 }
 
-/// Prints the skipped tests, a table of the stages and the totals. Returns whether all stages passed.
+/// Prints the skipped tests, the first panics, a table of the stages and the totals. Returns whether all stages passed.
 fn summarize(outcomes: &[Outcome], seconds: u64) -> bool {
     println!();
     let lines = outcomes.iter().flat_map(|outcome| outcome.output.lines());
     lines.filter(|line| line.starts_with("SKIPPED ")).for_each(|line| println!("{line}"));
+    for outcome in outcomes.iter().filter(|outcome| !outcome.passed) {
+        let with_next = outcome.output.lines().zip(outcome.output.lines().skip(1));
+        let panics = with_next.filter(|(line, _)| line.contains(" panicked at ")).take(10);
+        panics.for_each(|(place, message)| println!("{place} {message:.500}"));
+    }
     println!("\n{:10} {:>7} {:>7} {:>7} {:>7}", "stage", "seconds", "passed", "failed", "skipped");
     let mut totals = [0; 3];
     for outcome in outcomes {

@@ -109,7 +109,10 @@ impl Client {
                 }
             } else {
                 let mut buffer = [0; 4096];
-                let len = self.stream.read(&mut buffer).unwrap_or(0);
+                let len = match self.stream.read(&mut buffer) {
+                    Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+                    result => result.unwrap_or(0),
+                };
                 self.received.extend_from_slice(&buffer[..len]);
                 self.has_given_up = len == 0;
             }
