@@ -14,14 +14,25 @@ def members_of(client, topic):
     return {member["member"]: member for member in client.admin.describe_group(topic, "g")["members"]}
 
 
+def key_that_moves(client, topic):
+    """A key that member `a` hands over when `b` joins. Ranges that `a` has not read from move at once."""
+    with client.consumer(topic, group="probe", member="a") as first:
+        first.commit(first.poll(PATIENCE))
+        with client.consumer(topic, group="probe", member="b") as second:
+            return second.poll(PATIENCE).key
+
+
 def test_a_slow_member_hands_over_after_its_current_record(client, topic):
     client.admin.alter_topic(topic, ranges=4)
     fill(client, topic, range(5000))
+    key = key_that_moves(client, topic)
     with client.consumer(topic, group="g", member="a") as first:
         seen = [first.poll(PATIENCE) for _ in range(3)]
+        while seen[-1].key != key:
+            seen.append(first.poll(PATIENCE))
         events = []
         with client.consumer(topic, group="g", member="b", on_event=events.append) as second:
-            # The first member is still at its third record.
+            # The first member is still at a record of a range that it must hand over.
             until(lambda: second.poll(0.1) or any(it.kind == "waiting_for_hand_over" for it in events))
             assert not any(event.ranges for event in events)
             seen += [first.poll(PATIENCE), second.poll(PATIENCE)]

@@ -237,16 +237,26 @@ fn a_slow_member_hands_over_after_its_current_record() {
     let fixture = Fixture::new();
     let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
     topic.produce(0..5000);
+    let take_one = |member: &mut StreamConsumer| loop {
+        if let [number] = numbers(&topic.run(member.next_up_to(1)).unwrap().unwrap())[..] {
+            break number;
+        }
+    };
+    let open = |group: &'static str, name: &'static str, mode| {
+        topic.run(topic.member().group(group).member(name).commit_mode(mode).open()).unwrap()
+    };
+    // Ranges that the first member has not read from move at once, so it must hold a record of one that moves.
+    let mut probe = open("probe", "a", CommitMode::Auto);
+    take_one(&mut probe);
+    topic.run(probe.commit()).unwrap();
+    let moving = take_one(&mut open("probe", "b", CommitMode::Auto));
+    topic.run(probe.close()).unwrap();
     for (group, mode) in [("g", CommitMode::Auto), ("h", CommitMode::Manual)] {
-        let builder = topic.member().group(group).commit_mode(mode);
-        let take_one = |member: &mut StreamConsumer| loop {
-            if let [number] = numbers(&topic.run(member.next_up_to(1)).unwrap().unwrap())[..] {
-                break number;
-            }
-        };
-        let mut first = topic.run(builder.clone().open()).unwrap();
-        let mut seen = Vec::from([(); 3].map(|()| take_one(&mut first)));
-        let mut second = topic.run(builder.open()).unwrap();
+        let (mut first, mut seen) = (open(group, "a", mode), Vec::new());
+        while seen.last() != Some(&moving) {
+            seen.push(take_one(&mut first));
+        }
+        let mut second = open(group, "b", mode);
         let event = topic.run(second.next()).unwrap().unwrap();
         assert!(matches!(event, Event::WaitingForHandOver), "a record is in progress: {event}");
         if mode == CommitMode::Manual {
