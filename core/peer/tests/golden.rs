@@ -278,6 +278,18 @@ fn primary_vectors() -> Vec<(Message, String)> {
             }),
             format!("000000010300000002{}{}00000003{}", n(1), n(7), n(9)),
         ),
+        (
+            reply(Outcome::StoredInParts {
+                count: 2,
+                batches: vec![StoredBatch {
+                    range: RangeSeq(1),
+                    base: Offset(7),
+                    count: 3,
+                    time: WallTime(9),
+                }],
+            }),
+            format!("00000001040000000200000001{}{}00000003{}", n(1), n(7), n(9)),
+        ),
         (not_stored(Refusal::NotPrimary { hint }), format!("000000010100{NODE}")),
         (not_stored(Refusal::Sealed), "000000010101".to_owned()),
         (not_stored(Refusal::NoSuchTopic), "000000010102".to_owned()),
@@ -334,7 +346,44 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
     ];
     let refused = |refusal| Message::CommitReply(CommitReply::Refused(refusal));
     let members = vec![group::Member { name: member(), ranges: 3, idle_ms: 4 }];
+    let profile = group::Profile {
+        user: "u".into(),
+        address: "a".into(),
+        process: Some((1, 2)),
+        processing_timeout_ms: 3,
+        held_ms: 4,
+        joined_at: Instant(5),
+    };
+    let profile_hex = format!("0000000175000000016101{}{}0000000300000004{}", n(1), n(2), n(5));
+    let claim = Some(group::Claim { ranges: vec![RangeSeq(2)], has_released: true, is_relocating: false });
+    let with_profile = MemberHeartbeat { claim, profile: Some(profile.clone()), ..heartbeat.clone() };
+    let dismissals = [group::Dismissal::Fenced, group::Dismissal::NameTaken, group::Dismissal::Evicted];
     vec![
+        (
+            Message::MemberHeartbeats(vec![with_profile]),
+            format!(
+                "00000001{key_hex}000000016d{}{}0101{}000100000001{}010001{profile_hex}",
+                n(6),
+                n(9),
+                n(10),
+                n(2)
+            ),
+        ),
+        (
+            Message::MemberHeartbeatReply(dismissals.map(MemberStatus::Dismissed).into()),
+            "00000003070007010702".to_owned(),
+        ),
+        (
+            Message::MembersReply(MembersReply::Members {
+                generation,
+                members: members.clone(),
+                commit_rate: None,
+                profiles: vec![profile],
+            }),
+            format!("00{}00000001000000016d00000003{}0000000001{profile_hex}", n(7), n(4)),
+        ),
+        (Message::EvictReply(group::EvictReply::Evicted), "00".to_owned()),
+        (Message::EvictReply(group::EvictReply::NotCoordinator { hint }), format!("01{NODE}")),
         (
             Message::AssignmentChanged(AssignmentChanged { key: key(), generation }),
             format!("{key_hex}{}", n(7)),

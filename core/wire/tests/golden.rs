@@ -5,6 +5,9 @@
 
 extern crate malachi_wire as wire;
 
+#[path = "golden/consumers.rs"]
+mod consumers;
+
 use bytes::{Buf, Bytes, BytesMut};
 use types::record::{Header, Record};
 use types::{NodeId, ProducerEpoch, ProducerId, ProducerSequence, VnodeId, WallTime};
@@ -544,7 +547,7 @@ fn body_shorter_than_the_envelope_is_rejected() {
 
 #[test]
 fn every_vector_is_checked_above() {
-    let checked = include_str!("golden.rs");
+    let checked = concat!(include_str!("golden.rs"), include_str!("golden/consumers.rs"));
     let names: Vec<&str> =
         include_str!("golden.txt").lines().map(|line| line.split(' ').next().unwrap()).collect();
     for name in names {

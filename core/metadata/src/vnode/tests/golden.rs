@@ -143,6 +143,16 @@ fn kafka_commands_match_golden_file() {
 }
 
 #[test]
+fn skip_matches_its_golden_bytes() {
+    let key = (OTHER, types::GroupName::new(b"g").unwrap());
+    let skip =
+        crate::vnode::SkipRecord::new(key, &[span_position(0, 8, 9)], span_position(0, 8, 10), WallTime(3));
+    let [to, from] = [10, 9].map(|next| format!("{:032x}{:016x}{next:016x}", 0, 8));
+    let expected = format!("00030078{:032x}0000000167{to}00000001{from}{:016x}", 0xbb, 3);
+    assert_eq!(hex(&Command::SkipRecord(skip).encode()), expected);
+}
+
+#[test]
 fn truncated_mutated_or_newer_snapshot_is_rejected() {
     let good = sample().encode_snapshot();
     for len in 0..good.len() {

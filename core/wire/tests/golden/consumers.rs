@@ -1,0 +1,69 @@
+//! The vectors of record ids (RI), skips (SK) and a group's progress (GP).
+
+use types::keyspace::KeyHash;
+use types::{Compression, KeySpan, Keyspace, Offset, RangeSeq, RecordId, TopicId};
+use wire::response::{
+    Batch, BatchPage, GroupInfo, GroupProgress, GroupState, MemberClient, NextRecord, NextRecords, Preview,
+    Run, StoredAt,
+};
+use wire::{ApiKey, Payload, Request, Response};
+
+use super::{check_request, check_response, s};
+
+const ID: RecordId = RecordId { topic: TopicId(7), range: RangeSeq(3), offset: Offset(350) };
+
+fn check_payload(name: &str, key: ApiKey, payload: Payload) {
+    check_response(name, 1, key, Response::Ok(payload));
+}
+
+#[test]
+fn record_ids() {
+    check_request("RI1", 1, Request::FetchRecord { topic: s("t"), id: "id".into() });
+    check_request("RI2", 1, Request::SeekRecord { topic: s("t"), id: "id".into() });
+    let runs = vec![Run { first: ID, count: 2, span: KeySpan::new(4, 8).unwrap() }];
+    let keyspace = Keyspace::from_bits(3).unwrap();
+    let stored = StoredAt { count: 2, keyspace, hash: KeyHash::Xxh32, runs: runs.clone() };
+    check_payload("RI3", ApiKey::ProduceBatch, Payload::StoredAt(Box::new(stored)));
+    let batch =
+        Batch { compression: Compression::Lz4, append_time: 5, count: 2, crc: 6, records: "r".into() };
+    let page = BatchPage { batches: vec![batch], next_cursor: "c".into(), runs, ..BatchPage::default() };
+    check_payload("RI4", ApiKey::FetchCompressed, Payload::CompressedBatches(page));
+}
+
+#[test]
+fn skips() {
+    check_request(
+        "SK1",
+        1,
+        Request::NextRecords { topic: s("t"), group: s("g"), ranges: vec![2], from_range: 3 },
+    );
+    let preview = Some(Preview { key: s("k"), value: "v".into(), key_bytes: 1, value_bytes: 9 });
+    let record = NextRecord { id: ID, range: 4, append_time: 5, missing: 6, preview };
+    let next = NextRecords { records: vec![record.clone()], unknown: vec![8], next_range: Some(9) };
+    check_payload("SK2", ApiKey::NextRecords, Payload::NextRecords(next));
+    check_request("SK3", 1, Request::SkipRecord { topic: s("t"), group: s("g"), id: s("id") });
+    check_payload("SK4", ApiKey::SkipRecord, Payload::Skipped(Some(Box::new(record))));
+    check_payload("SK5", ApiKey::SkipRecord, Payload::Skipped(None));
+}
+
+#[test]
+fn progress() {
+    check_request("GP1", 1, Request::GroupProgress { topic: s("t"), group: s("g") });
+    let progress = GroupProgress {
+        state: GroupState::FallingBehind,
+        lag: 1,
+        lag_exact: true,
+        append_rate: Some(2),
+        commit_rate: Some(3),
+        catch_up_ms: Some(4),
+        retention_headroom_ms: Some(5),
+        stalled_ms: Some(6),
+        lost_records: 7,
+        ranges: vec![8],
+    };
+    check_payload("GP2", ApiKey::GroupProgress, Payload::GroupProgress(Box::new(progress)));
+    let client = MemberClient { user: "u".into(), address: "a".into(), held_ms: Some(3), is_blocked: true };
+    let group =
+        GroupInfo { generation: 1, members: Vec::new(), lag: 2, lag_exact: true, clients: vec![client] };
+    check_payload("GP3", ApiKey::DescribeGroup, Payload::Group(group));
+}
