@@ -22,6 +22,8 @@ pub(super) struct Notifier {
     unsent: Option<Notices>,
     /// Since when a hand-over has been waiting for this member.
     awaited_since: Option<Instant>,
+    /// Whether the client has dropped what it had read ahead since it last lost a range.
+    pub(super) has_rewound: bool,
 }
 
 impl Notifier {
@@ -55,6 +57,9 @@ impl Notifier {
         });
         self.awaited_since = is_awaited.then(|| self.awaited_since.unwrap_or(ctx.rt.now));
         if reset || self.assignment != assignment {
+            if let Some((old, new)) = self.assignment.as_ref().zip(assignment.as_ref()) {
+                self.has_rewound &= old.ranges.iter().all(|range| new.ranges.binary_search(range).is_ok());
+            }
             let unsent = self.unsent.get_or_insert_default();
             unsent.reset |= reset;
             unsent.assignment.clone_from(&assignment);
@@ -73,10 +78,13 @@ impl Notifier {
 
     /// Whether a hand-over, which grants the member `extra` time, is about to give up on it. Its client must
     /// discard what it has read ahead before the new owner starts.
+    ///
+    /// One that has done so loses only the ranges that move. If it had to rejoin, it would start the next
+    /// hand-over, and members that commit rarely would evict each other for ever.
     pub(super) fn is_overdue(&self, ctx: &Context, extra: std::time::Duration) -> bool {
         let (now, timeout) = (ctx.rt.now, ctx.rt.config.group_session_timeout);
         // The margin is two intervals of this check.
         let limit = ctx.rt.config.group_hand_over_timeout.saturating_sub(timeout / 5) + extra;
-        self.awaited_since.is_some_and(|since| now.since(since) > limit)
+        !self.has_rewound && self.awaited_since.is_some_and(|since| now.since(since) > limit)
     }
 }

@@ -83,7 +83,7 @@ impl Streams {
             AckState::Awaiting(token, _) => stream.rewind.awaited = Some(token.clone()),
             AckState::Idle | AckState::Acked(_) => members.local.finish_rewind(&key, &member),
         }
-        stream.notifier.iter_mut().for_each(|notifier| notifier.knows_end = false);
+        stream.notifier.iter_mut().for_each(|it| (it.knows_end, it.has_rewound) = (false, true));
         deps.ctx.reply(request, Reply::DONE);
         let was_waiting = stream.stop_waiting(deps, id).is_some();
         match (assign(deps, stream, key, Some(&share), &kept, false), stream.state) {

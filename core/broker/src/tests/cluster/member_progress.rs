@@ -17,7 +17,7 @@ fn process_of(name: &'static str, started_ms: u64) -> Subscribe {
     }
 }
 
-fn join(cluster: &mut Cluster, node: usize, name: &'static str, started_ms: u64) -> Subscriber {
+pub(super) fn join(cluster: &mut Cluster, node: usize, name: &'static str, started_ms: u64) -> Subscriber {
     Subscriber::open_with(cluster, node, OWNER, process_of(name, started_ms))
 }
 
@@ -27,7 +27,7 @@ impl Subscriber {
         ended.iter().find(|(id, _)| *id == self.stream).map(|(_, reason)| *reason)
     }
 
-    fn report(&self, cluster: &mut Cluster, cursor: Option<Bytes>, held_ms: u32) -> Reply {
+    pub(super) fn report(&self, cluster: &mut Cluster, cursor: Option<Bytes>, held_ms: u32) -> Reply {
         cluster.call(self.node, Request::AckStream { stream: self.stream.number, cursor, count: 0, held_ms })
     }
 }
@@ -47,6 +47,33 @@ fn rewound_member_hands_over_at_the_last_record_that_it_kept() {
         assert_eq!(old.report(cluster, kept, 0), Reply::Acked);
         assert_eq!(new.read(cluster).assignment.ranges.len(), 2);
         assert_eq!(old.read(cluster).records - 40 + new.records, 35);
+    });
+}
+
+#[test]
+fn member_that_never_commits_stays_in_the_group_if_it_has_rewound() {
+    on_every_node(|cluster, node, other| {
+        for config in cluster.nodes.iter_mut().map(|broker| &mut broker.node.ctx.rt.config) {
+            config.group_session_timeout = Duration::from_secs(5);
+            config.group_hand_over_timeout = Duration::from_secs(6);
+        }
+        let mut old = join(cluster, node, "a", 1);
+        for rewinds in [true, false] {
+            let mut new = join(cluster, other, "b", 1);
+            let cursor = old.read(cluster).cursor.clone();
+            if rewinds {
+                cluster.call(node, Request::RewindStream { stream: old.stream.number, cursor });
+            }
+            assert_eq!(new.records, 0);
+            for _ in 0..7 {
+                old.report(cluster, None, 0);
+                new.read(cluster).report(cluster, None, 0);
+            }
+            let expected = if rewinds { (None, 2) } else { (Some(Reason::NotOwner), 4) };
+            assert_eq!((old.end(cluster), new.assignment.ranges.len()), expected);
+            cluster.call(other, Request::CloseStream { stream: new.stream.number });
+            old.read(cluster).report(cluster, None, 0);
+        }
     });
 }
 

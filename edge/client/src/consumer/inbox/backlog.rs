@@ -26,6 +26,9 @@ pub(super) struct Pace {
     held_since: Option<Instant>,
     /// Limits the records per event after a processing timeout, or the same batch would time out for ever.
     batch_max: Option<u32>,
+    /// The last record of an unfinished event of that size, and when the task first saw it. Only finishing such an
+    /// event quickly raises the limit: a commit or a status event says nothing about the time that a batch takes.
+    full_batch: Option<(u64, Instant)>,
     /// The last record that had been returned when the application was seen to take a step, and that time.
     step: (u64, Instant),
     slow_steps: u32,
@@ -70,11 +73,17 @@ impl Inbox {
         let (pace, activity) = (&mut self.pace, self.config.activity.load(Ordering::Relaxed));
         let timeout = Duration::from_millis(self.config.process.processing_timeout_ms.into());
         if std::mem::replace(&mut pace.activity, activity) != activity {
-            if pace.held_since.take().is_some_and(|since| now.since(since) < timeout / 4) {
+            let (returned, unfinished) = (self.commits.last_returned(), self.commits.unfinished());
+            pace.held_since = None;
+            let finished = pace.full_batch.take_if(|(last, _)| *last <= returned - unfinished);
+            if finished.is_some_and(|(_, since)| now.since(since) < timeout / 4) {
                 pace.batch_max = pace.batch_max.and_then(|max| max.checked_mul(2));
             }
-            if self.commits.unfinished() > 0 {
-                pace.on_step(self.commits.last_returned(), now);
+            if pace.batch_max.is_some_and(|max| unfinished >= u64::from(max)) {
+                pace.full_batch.get_or_insert((returned, now));
+            }
+            if unfinished > 0 {
+                pace.on_step(returned, now);
             }
         }
         if self.buffered == 0 && self.commits.unfinished() == 0 {

@@ -91,6 +91,29 @@ fn only_an_application_that_iterates_slowly_gets_single_records() {
 }
 
 #[test]
+fn after_a_timeout_batches_grow_only_if_they_are_finished_quickly() {
+    for (record_secs, expected) in [(200, [1, 1, 1, 1]), (20, [1, 2, 4, 4])] {
+        let mut inbox = member(|config| config.window = Some(20));
+        push_runs(&mut inbox, &[(0, 0, 10)], &[(0, 10)]);
+        take(&mut inbox);
+        inbox.lose_assignment();
+        inbox.pause(true);
+        drain(&mut inbox);
+        push_runs(&mut inbox, &[(0, 0, 20)], &[(0, 20)]);
+        let mut now = types::Instant(0);
+        let sizes = [(); 4].map(|()| {
+            inbox.held_for(now);
+            let size = take(&mut inbox).len();
+            inbox.held_for(now);
+            now = now.plus(std::time::Duration::from_secs(record_secs * size as u64));
+            drop(commit(&mut inbox, None));
+            size
+        });
+        assert_eq!(sizes, expected);
+    }
+}
+
+#[test]
 fn only_returned_records_are_found_by_id() {
     let mut inbox = member(|config| config.commit_mode = CommitMode::Manual);
     push_runs(&mut inbox, &[(0, 0, 3)], &[(0, 3)]);
