@@ -130,8 +130,9 @@ class Consumer(_Wrapper[aio.Consumer], _Closing):
         return self
 
     def __next__(self) -> Record:
-        inner = self._inner
-        for record in (not inner._reading.locked() and inner._take_now(1)) or run(inner._take(1, math.inf)):
+        if record := self._inner._take_one():
+            return record
+        for record in run(self._inner._take(1, math.inf)):
             return record
         raise StopIteration
 

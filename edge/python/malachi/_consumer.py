@@ -122,6 +122,9 @@ class Consumer(Closing):
         return self
 
     async def __anext__(self) -> Record:
+        if self._turn_left > 0 and (record := self._take_one()):
+            self._turn_left -= 1
+            return record
         for record in await self._take(1, math.inf):
             return record
         raise StopAsyncIteration
@@ -161,6 +164,18 @@ class Consumer(Closing):
                     break
         self._turn_left -= len(records)
         return records
+
+    def _take_one(self) -> Record | None:
+        """A shortcut for iterating over records that have arrived. `_take` handles everything else."""
+        if (inbox := self._inbox) or self._ended or self._closed or self._reading.locked():
+            return None
+        self._in_hand = 0
+        if not self._native.take(1, inbox) or not isinstance(fields := inbox[0], list):
+            return None
+        record = Record(*fields[0])
+        self._in_hand = 1
+        del inbox[0]
+        return record
 
     def _take_now(self, wanted: int) -> list[Record]:
         """Returns the next records if they have arrived. This declares the earlier ones processed."""

@@ -1,5 +1,6 @@
 //! A [`StreamConsumer`] that Python reads without waiting, and can commit or close while it waits for records.
 
+use std::fmt::Write as _;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
@@ -66,6 +67,9 @@ struct Shared {
     topics: String,
     state: Mutex<State>,
     changed: Arc<Changed>,
+    /// Wakes `changed`.
+    waker: Waker,
+    has_many_topics: bool,
 }
 
 struct State {
@@ -134,8 +138,10 @@ impl Consumer {
         Call::spawn(async move {
             let consumer = builder.open().await.map_err(about(topic.clone()))?;
             let member = consumer.member().map(|name| String::from_utf8_lossy(name).into_owned());
+            let (changed, has_many_topics) = (Arc::<Changed>::default(), consumer.has_many_topics());
+            let waker = Waker::from(Arc::clone(&changed));
             let state = State { consumer: Some(consumer), is_stopped: false, failure: None, last: None };
-            let shared = Shared { topics: topic, state: Mutex::new(state), changed: Arc::default() };
+            let shared = Shared { topics: topic, state: Mutex::new(state), changed, waker, has_many_topics };
             Ok(Self { shared: ProcessLocal::new(Arc::new(shared)), member })
         })
     }
@@ -145,11 +151,16 @@ impl Consumer {
 impl Consumer {
     /// Appends to `inbox` instead of returning, because a `KeyboardInterrupt` can discard a return value.
     fn take(&self, max: u32, inbox: &Bound<'_, PyList>) -> PyResult<Option<bool>> {
-        let Poll::Ready(next) = self.shared.get()?.poll(max) else { return Ok(None) };
+        let shared = self.shared.get()?;
+        let Poll::Ready(next) = shared.poll(max) else { return Ok(None) };
         let Some((event, topic)) = next? else { return Ok(Some(false)) };
-        let (ranges, count) = match &event {
-            Event::Records(records) => return append_records(records, inbox).map(|()| Some(true)),
-            Event::Assigned { ranges } => (Some(ranges.clone()), None),
+        let (ranges, count) = match event {
+            Event::Records(records) => {
+                append_records(&records, inbox)?;
+                lock(&shared.state).last = (!shared.has_many_topics).then_some(records);
+                return Ok(Some(true));
+            }
+            Event::Assigned { ref ranges } => (Some(ranges.clone()), None),
             Event::Lost(loss) => (None, loss.count),
             _ => (None, None),
         };
@@ -199,17 +210,13 @@ impl Consumer {
 impl Shared {
     /// The next event. Unless it has records, which know their topic, it comes with that.
     fn poll(&self, max: u32) -> Poll<Result<Option<(Event, String)>>> {
-        let State { consumer, is_stopped, failure, last } = &mut *lock(&self.state);
+        let State { consumer, is_stopped, failure, .. } = &mut *lock(&self.state);
         if let Some(failure) = failure {
             return Poll::Ready(Err(failure.clone()));
         }
         let Some(consumer) = consumer.as_mut().filter(|_| !*is_stopped) else { return Poll::Ready(Ok(None)) };
-        let waker = Waker::from(Arc::clone(&self.changed));
-        consumer.poll_up_to(&mut Context::from_waker(&waker), max).map(|next| match next {
-            Some(Ok(Event::Records(records))) => {
-                *last = Some(records.clone()).filter(|_| !consumer.has_many_topics());
-                Ok(Some((Event::Records(records), String::new())))
-            }
+        consumer.poll_up_to(&mut Context::from_waker(&self.waker), max).map(|next| match next {
+            Some(Ok(event @ Event::Records(_))) => Ok(Some((event, String::new()))),
             Some(Ok(event)) => Ok(Some((event, consumer.topic().to_owned()))),
             Some(Err(error)) => Err(failure.insert(about(consumer.topic().to_owned())(error)).clone()),
             None => Ok(None),
@@ -224,11 +231,17 @@ fn about(topic: String) -> impl FnOnce(Error) -> Failure {
 /// Appends one list with the fields of each `malachi.Record`.
 fn append_records(records: &Records, inbox: &Bound<'_, PyList>) -> PyResult<()> {
     let (topic, mut ids) = (PyString::new(inbox.py(), records.topic()), records.page().ids());
-    let fields = records.iter().map(|record| fields_of(&record, ids.next().map(|id| id.to_string()), &topic));
-    inbox.append(fields.collect::<PyResult<Vec<_>>>()?)
+    let (fields, mut text) =
+        (PyList::empty(inbox.py()), String::with_capacity(types::RecordId::TEXT_BYTES_MAX));
+    for record in records.iter() {
+        text.clear();
+        let has_id = ids.next().is_some_and(|id| write!(text, "{id}").is_ok());
+        fields.append(fields_of(&record, has_id.then_some(&text), &topic)?)?;
+    }
+    inbox.append(fields)
 }
 
-fn fields_of(record: &Record, id: Option<String>, topic: &Bound<'_, PyString>) -> PyResult<Py<PyAny>> {
+fn fields_of(record: &Record, id: Option<&str>, topic: &Bound<'_, PyString>) -> PyResult<Py<PyAny>> {
     let headers = record.headers.iter().map(|it| (String::from_utf8_lossy(&it.name), &it.value[..]));
     let (key, value) = (record.key.as_deref(), &record.value[..]);
     (key, value, record.timestamp, headers.collect::<Vec<_>>(), topic, id).into_py_any(topic.py())
@@ -255,6 +268,6 @@ impl<'py> IntoPyObject<'py> for Fetched {
     type Error = PyErr;
 
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
-        Ok(fields_of(&self.record, Some(self.id), &PyString::new(py, &self.topic))?.into_bound(py))
+        Ok(fields_of(&self.record, Some(&self.id), &PyString::new(py, &self.topic))?.into_bound(py))
     }
 }

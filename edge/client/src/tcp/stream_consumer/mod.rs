@@ -134,7 +134,10 @@ impl StreamConsumer {
 
     /// [`next_up_to`](Self::next_up_to) for callers that poll.
     pub fn poll_up_to(&mut self, context: &mut Context<'_>, max: u32) -> Poll<Option<Result<Event, Error>>> {
-        if let Some(latest) = self.readers.get(self.latest.0) {
+        // Polling an inbox does this too, so a single one need not be locked twice for each record.
+        if (self.remaining == 0 || !self.topics.is_single())
+            && let Some(latest) = self.readers.get(self.latest.0)
+        {
             latest.shared.step(Inbox::on_next);
         }
         if self.remaining == 0 {
