@@ -22,11 +22,13 @@ def test_killing_the_primary_loses_duplicates_and_reorders_nothing(tmp_path_fact
         client, received, events = stack.enter_context(victim.connect()), [], []
         client.subscribe("t", received.append, group="g", on_event=events.append)
         until(lambda: received)
+        reader = stack.enter_context(victim.connect())
         with client.producer("t", buffer_bytes=100_000) as producer:
             for number in range(1, 6000):
                 producer.send(str(number))
                 if number == 3000:
                     victim.kill()
+                    assert reader.fetch_record("t", received[0].id) == received[0]
         until(lambda: len(set(numbers(received))) == 6000)
         assert list(dict.fromkeys(numbers(received))) == list(range(6000))
         assert {"reconnecting", "reconnected"} <= {event.kind for event in events}

@@ -37,7 +37,7 @@ impl RetryLog {
         }
     }
 
-    /// Records the retry of a login or of a reader's start, on any connection of this process.
+    /// Records the retry of a login, a read-only request or a reader's start, on any connection of this process.
     pub(crate) fn record_opening(error: &Error) {
         static LOG: LazyLock<Mutex<RetryLog>> = LazyLock::new(Mutex::default);
         LOG.lock().unwrap_or_else(PoisonError::into_inner).record(error);

@@ -14,7 +14,9 @@ pub(crate) fn malachi(fixture: &Fixture, user: &str, args: &[&str]) -> Result<St
     if output.status.success() {
         return Ok(text(output.stdout));
     }
-    Err(text(output.stderr).split(": ").take(2).collect::<Vec<_>>().join(": "))
+    let stderr: String =
+        text(output.stderr).split_inclusive('\n').filter(|line| !line.starts_with("Retry ")).collect();
+    Err(stderr.split(": ").take(2).collect::<Vec<_>>().join(": "))
 }
 
 #[test]

@@ -11,6 +11,7 @@ use wire::response::{Hello, Page};
 use wire::{Payload, Request, Str};
 
 use super::connection::{Connection, PendingResponse, Session};
+use super::read_retry::{self, ReadRetry};
 use super::routes::RouteCache;
 use super::{BufferOptions, BufferedProducer, Options, Producer};
 use crate::consumer::Delivery;
@@ -27,6 +28,7 @@ pub struct Client {
     connection: Connection,
     options: Arc<Options>,
     routes: Arc<RouteCache>,
+    read_retry: Option<Arc<ReadRetry>>,
 }
 
 impl Client {
@@ -44,7 +46,12 @@ impl Client {
         let connection = Connection::open(Options::clone(&options)).await?;
         // Direct routes connect with these options, and so check the same cluster id.
         let options = connection.options();
-        Ok(Self { connection, options, routes: Arc::default() })
+        Ok(Self { connection, options, routes: Arc::default(), read_retry: Some(Arc::default()) })
+    }
+
+    /// For a caller that has its own timeout and events for retries.
+    pub(super) fn without_retries(self) -> Self {
+        Self { read_retry: None, ..self }
     }
 
     /// Returns a clone that sends its requests on `connection`.
@@ -179,6 +186,8 @@ impl Client {
     }
 
     /// Sends any request and waits for its response. Stream requests fail with [`Error::InvalidUsage`].
+    ///
+    /// If the client knows another broker, it retries listings, descriptions, seeks and reads by id for up to 8 s.
     pub async fn call(&self, request: Request) -> Result<Payload, Error> {
         self.call_with_timeout(request, self.options.request_timeout).await
     }
@@ -202,7 +211,13 @@ impl Client {
         if link::is_stream_api(request.api_key()) {
             return Err(Error::InvalidUsage("stream requests require a StreamConsumer"));
         }
-        across_expiry(|| self.call_once(request.clone(), limit)).await
+        let attempt = || across_expiry(|| self.call_once(request.clone(), limit));
+        match &self.read_retry {
+            Some(retry) if read_retry::applies_to(request.api_key()) => {
+                retry.run(&self.connection.options(), attempt).await
+            }
+            _ => attempt().await,
+        }
     }
 
     async fn call_once(&self, request: Request, limit: Duration) -> Result<Payload, Error> {

@@ -13,6 +13,7 @@ mod inspect;
 mod login;
 mod policies;
 mod producer;
+mod read_retry;
 mod retry_log;
 mod routes;
 mod scan;
@@ -70,11 +71,11 @@ pub struct Options {
     /// Timeout for a response, in addition to a fetch's long-poll wait. Default: 30 s.
     pub request_timeout: Duration,
     /// How long a [`StreamConsumer`] or [`Scanner`] that does not follow keeps reconnecting before it returns
-    /// an error. Zero disables reconnecting. Direct [`Client`] calls always return the error. It also bounds
-    /// how long any login is retried after `rate_limit_exceeded` or `overloaded`. Default: 30 s.
+    /// an error. Zero disables reconnecting. It also bounds how long any login is retried after
+    /// `rate_limit_exceeded` or `overloaded`, and a [read-only call](Client::call). Default: 30 s.
     pub reconnect_timeout: Duration,
-    /// Called with the error before each retry that no event reports: of a login, and while a consumer or a
-    /// scan opens. It must not block. Default: does nothing.
+    /// Called with the error before each retry that no event reports: of a login or a read-only call, and while
+    /// a consumer or a scan opens. It must not block. Default: does nothing.
     pub on_retry: Arc<dyn Fn(&Error) + Send + Sync>,
     /// How often a connection in use asks for the cluster's brokers again, and a consumer for the topics that
     /// match its patterns. Default: 10 s.

@@ -4,8 +4,9 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use client::{Client, Error, Event, Options, Reason, Record, Start, StreamConsumer};
+use wire::Request;
 
-use crate::fake::FakeBroker;
+use crate::fake::{FakeBroker, ScriptAction};
 
 fn record() -> Record {
     Record { key: None, value: "v".into(), timestamp: 0, headers: Vec::new() }
@@ -66,4 +67,49 @@ async fn a_dead_bootstrap_broker_does_not_hide_why_the_others_refuse() {
         until(&mut consumer, "caught up").await.unwrap_err().reason(),
         Some(Reason::InvalidCredentials)
     );
+}
+
+#[tokio::test]
+async fn only_read_only_calls_are_repeated_on_another_broker() {
+    let dying = FakeBroker::scripted(|request| match request {
+        Request::FetchRecord { .. } | Request::ListTopics { .. } | Request::DeleteTopic { .. } => {
+            ScriptAction::Close
+        }
+        _ => ScriptAction::Serve,
+    });
+    let mut refusals = [Reason::Unavailable, Reason::RecordExpired].into_iter();
+    let other = FakeBroker::scripted(move |request| match request {
+        Request::FetchRecord { .. } => ScriptAction::Refuse(refusals.next().unwrap()),
+        _ => ScriptAction::Serve,
+    })
+    .topic("t");
+    let options =
+        Options { fallback_addresses: vec![other.address.clone()], ..Options::new(&dying.address, "u", "p") };
+    let connect = async || Client::connect_with(options.clone()).await.unwrap();
+    assert_eq!(
+        connect().await.fetch_record("t", "id").await.unwrap_err().reason(),
+        Some(Reason::RecordExpired)
+    );
+    assert!(connect().await.delete_topic("t").await.unwrap_err().is_network());
+    assert_eq!(connect().await.topics("").await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_lasting_outage_delays_only_the_first_read_only_call() {
+    let fake = FakeBroker::scripted(|request| match request {
+        Request::ListTopics { .. } => ScriptAction::Refuse(Reason::NoQuorum),
+        _ => ScriptAction::Serve,
+    });
+    let (retries, retried) = mpsc::channel();
+    let options = Options {
+        fallback_addresses: vec![fake.address.clone()],
+        reconnect_timeout: Duration::from_millis(1),
+        on_retry: Arc::new(move |error| drop(retries.send(error.clone()))),
+        ..Options::new(&fake.address, "u", "p")
+    };
+    let client = Client::connect_with(options).await.unwrap();
+    for expected in [1, 0] {
+        assert_eq!(client.topics("").await.unwrap_err().reason(), Some(Reason::NoQuorum));
+        assert_eq!(retried.try_iter().count(), expected);
+    }
 }

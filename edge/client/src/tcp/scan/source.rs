@@ -80,7 +80,7 @@ impl Source {
             } else {
                 client.options().reconnect_timeout
             },
-            client,
+            client: client.without_retries(),
             topic: string(topic.as_bytes()),
             backoff,
             selection,

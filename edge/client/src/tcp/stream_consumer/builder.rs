@@ -56,7 +56,7 @@ impl Client {
     /// `topics` is one name, or names and patterns separated by commas: `orders,logs.*`. A pattern is a prefix
     /// followed by `*`, and also matches the topics that are created later.
     pub fn stream_consumer(&self, topics: &str) -> StreamConsumerBuilder {
-        let (client, config) = (self.clone(), Config::new(topics));
+        let (client, config) = (self.clone().without_retries(), Config::new(topics));
         StreamConsumerBuilder {
             client,
             start: Start::Beginning,

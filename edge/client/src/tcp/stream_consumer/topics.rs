@@ -98,7 +98,7 @@ impl Topics {
     async fn list(&self, client: &mut Option<Client>, options: &Arc<Options>) -> Result<Listing, Error> {
         let client = match client {
             Some(client) => client,
-            None => client.insert(Client::open(Arc::clone(options)).await?),
+            None => client.insert(Client::open(Arc::clone(options)).await?.without_retries()),
         };
         Ok((self.resolve(client).await?, client.connection().options()))
     }
