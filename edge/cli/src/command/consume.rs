@@ -26,6 +26,7 @@ pub(crate) struct Args {
     /// Print only the record with this id
     #[arg(long, value_name = "ID")]
     #[arg(conflicts_with_all = ["follow", "group", "limit", "from_beginning", "from_end", "from_id", "SelectArgs"])]
+    #[arg(conflicts_with = "exec")]
     id: Option<String>,
     #[command(flatten)]
     select: SelectArgs,

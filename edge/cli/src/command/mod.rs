@@ -12,6 +12,7 @@ mod consume;
 #[cfg(feature = "server")]
 mod data;
 mod doctor;
+mod exec;
 mod explain;
 mod flag;
 mod group;

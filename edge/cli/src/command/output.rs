@@ -6,9 +6,9 @@
 use std::fmt::Display;
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 
-use client::{Batch, Page, Record};
+use client::{Batch, Page, Record, Records};
 use memchr::{memchr, memmem};
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use types::record::RecordScanner;
 use views::record as json;
 
@@ -53,15 +53,33 @@ pub(crate) struct FormatArgs {
 impl FormatArgs {
     /// Locks standard output for records in the chosen format.
     pub(super) fn open(&self) -> anyhow::Result<Output<StdoutLock<'static>>> {
+        self.open_on(
+            io::stdout().lock(),
+            if io::stdout().is_terminal() { Format::Full } else { Format::Value },
+        )
+    }
+
+    /// The input of a command that handles `record`: exactly its value, unless a flag has chosen a format.
+    pub(super) fn render(&self, record: &Records, topic: Option<&str>) -> anyhow::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        // A single record needs no warning about its delimiters.
+        Output { is_ambiguous: true, ..self.open_on(&mut bytes, Format::Value)? }
+            .write_page(record.page(), topic)?;
+        if matches!(self, Self { format: None, json: false, key_delimiter: None, print_ids: false }) {
+            bytes.pop();
+        }
+        Ok(bytes)
+    }
+
+    fn open_on<W: Write>(&self, out: W, default: Format) -> anyhow::Result<Output<W>> {
         let format = match (self.format, &self.key_delimiter) {
             _ if self.json => Format::Json,
             (None | Some(Format::Kv), Some(_)) => Format::Kv,
             (Some(_), Some(_)) => anyhow::bail!(failure::usage("--key-delimiter needs --format kv")),
             (Some(format), None) => format,
-            (None, None) if io::stdout().is_terminal() => Format::Full,
-            (None, None) => Format::Value,
+            (None, None) => default,
         };
-        let output = Output::new(format, self.key_delimiter.as_deref().unwrap_or(TAB), io::stdout().lock());
+        let output = Output::new(format, self.key_delimiter.as_deref().unwrap_or(TAB), out);
         Ok(Output { prints_ids: self.print_ids, ..output })
     }
 }
@@ -69,6 +87,11 @@ impl FormatArgs {
 /// Whether the reader of standard output closed the pipe, which is not a failure.
 pub(super) fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
+}
+
+/// Whether the reader of standard output has closed the pipe by now.
+pub(super) fn is_closed() -> bool {
+    poll(&mut [PollFd::new(&io::stdout(), PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
 }
 
 /// Waits until the reader of standard output has closed the pipe. On an idle topic, no write would reveal it.
@@ -112,6 +135,11 @@ impl<W: Write> Output<W> {
     /// Records written so far.
     pub(super) fn written(&self) -> u64 {
         self.written
+    }
+
+    /// Counts a record that went to a command instead.
+    pub(super) fn count_handled(&mut self) {
+        self.written += 1;
     }
 
     /// Prints a heading or a summary, in the `full` format only.

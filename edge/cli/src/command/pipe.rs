@@ -4,19 +4,24 @@
 //! in chunks, one at a time, and a chunk counts as processed once the reader has taken the next. Chunks have one
 //! record for a slow reader, and grow for a fast one.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use client::{Records, StreamConsumer};
+use client::{RecordId, Records, StreamConsumer};
 use rustix::fs::{FileType, fstat};
+use types::{RangeSeq, TopicId};
 
 /// How long the reader should need for one chunk.
 const CHUNK_TIME: Duration = Duration::from_millis(50);
 /// The bounds on how long a reader must outlive a chunk that no other follows.
 const LINGER_MIN: Duration = Duration::from_millis(100);
 const LINGER_MAX: Duration = Duration::from_secs(20);
+/// The most ranges for which a warning says how to read them again.
+const STARTS_MAX: usize = 16;
 
 /// Standard output as a pipe, for a consumer with manual commits.
+#[derive(Default)]
 pub(super) struct Pipe {
     chunk_records: u32,
     /// The chunk that the reader has taken last, and when.
@@ -24,13 +29,17 @@ pub(super) struct Pipe {
     /// How long the reader needed for the chunk before that.
     pace: Duration,
     has_unread: bool,
+    /// How many records count as processed, and the last of them.
+    processed: (u64, Option<RecordId>),
+    /// The first of them in each range, with its topic.
+    starts: BTreeMap<(TopicId, RangeSeq), (String, RecordId)>,
 }
 
 impl Pipe {
     /// Returns `None` unless standard output is a pipe.
     pub(super) fn of_stdout() -> Option<Self> {
         let is_pipe = FileType::from_raw_mode(fstat(io::stdout()).ok()?.st_mode) == FileType::Fifo;
-        is_pipe.then_some(Self { chunk_records: 1, taken: None, pace: Duration::ZERO, has_unread: false })
+        is_pipe.then(|| Self { chunk_records: 1, ..Self::default() })
     }
 
     /// The most records to print at once.
@@ -62,6 +71,7 @@ impl Pipe {
         let is_full = records.len() >= self.chunk_records as usize;
         if let Some((before, taken_at)) = self.taken.replace((records, Instant::now())) {
             drop(consumer.commit_through(&before));
+            self.count_processed(&before);
             self.pace = taken_at.elapsed();
             let fitting = CHUNK_TIME.as_micros() * before.len() as u128 / self.pace.as_micros().max(1);
             let limit = self.chunk_records << u32::from(is_full);
@@ -76,6 +86,38 @@ impl Pipe {
             let linger = self.pace.mul_f32(1.25).clamp(LINGER_MIN, LINGER_MAX);
             tokio::time::sleep_until((*taken_at + linger).into()).await;
         }
-        (self.taken, self.chunk_records) = (None, 1);
+        if let Some((last, _)) = self.taken.take() {
+            self.count_processed(&last);
+        }
+        self.chunk_records = 1;
+    }
+
+    fn count_processed(&mut self, records: &Records) {
+        self.processed.0 += records.len() as u64;
+        for run in &records.page().runs {
+            self.processed.1 = Some(run.id(run.count.saturating_sub(1)));
+            if self.starts.len() <= STARTS_MAX {
+                let start = self.starts.entry((run.first.topic, run.first.range));
+                start.or_insert_with(|| (records.topic().to_owned(), run.first));
+            }
+        }
+    }
+
+    /// What a reader that has closed the pipe may have missed, if anything.
+    ///
+    /// It does not advise `group reset --to-id`, which could move other ranges forward, past unread records.
+    pub(super) fn warning(&self) -> Option<String> {
+        let (count @ 1.., last) = self.processed else { return None };
+        let last = last.map(|id| format!(", up to {id}")).unwrap_or_default();
+        let mut text = format!(
+            "the pipe was closed. The group commits {count} record(s) that its reader took{last}, even if it read \
+             ahead and never handled them; --exec avoids that. To go back, use `malachi group reset --to-time`"
+        );
+        if (1..=STARTS_MAX).contains(&self.starts.len()) {
+            let commands =
+                self.starts.values().map(|(topic, id)| format!("`malachi consume {topic} --from-id {id}`"));
+            text += &format!(", or print them again with {}", Vec::from_iter(commands).join(" and "));
+        }
+        Some(text)
     }
 }

@@ -1,7 +1,8 @@
 //! What `consume` and `subscribe` share: their common flags, and the loop that prints records and events.
 //!
 //! A record is committed only after it has been written and flushed, so delivery is at-least-once even if the
-//! process is killed. If the output is a [`Pipe`], its reader must also have gone on to later records.
+//! process is killed. If the output is a [`Pipe`], its reader must also have gone on to later records. With
+//! `--exec`, the command must have succeeded.
 
 use std::io::StdoutLock;
 use std::process::ExitCode;
@@ -20,6 +21,8 @@ use crate::{failure, print, units};
 
 /// How long a signal waits for the reader of a pipe to finish.
 const PIPE_GRACE: Duration = Duration::from_secs(1);
+/// After records, the broker sends more or reports the end. A shorter delay does not mean that the topic is idle.
+const NEXT_EVENT_WAIT: Duration = Duration::from_secs(10);
 
 /// Arguments of both commands.
 #[derive(Debug, clap::Args)]
@@ -28,7 +31,8 @@ pub(super) struct ReadArgs {
     #[arg(env = "MALACHI_TOPIC", default_value = "events")]
     topic: String,
     /// Join this consumer group: share the topic's ranges with its other members, resume from its committed
-    /// position, and commit printed records (default: no group, and nothing is committed)
+    /// position, and commit printed records. If a pipe's reader reads ahead and then fails, it misses committed
+    /// records; --exec does not (default: no group, and nothing is committed)
     #[arg(long, short, short_alias = 'G', value_parser = NonEmptyStringValueParser::new())]
     pub(super) group: Option<String>,
     /// Name of this member within --group. A later process with the same name makes this one exit (default:
@@ -39,6 +43,11 @@ pub(super) struct ReadArgs {
     /// (default: 5m)
     #[arg(long, value_name = "DURATION", requires = "group", value_parser = units::parse_duration)]
     processing_timeout: Option<std::time::Duration>,
+    /// Run this shell command for each record, one at a time, instead of printing. It gets the exact value, or the
+    /// line of --format, on standard input, and the variables `RECORD_ID` and `RECORD_TOPIC`. A record is committed
+    /// only once the command exits with status 0; any other status stops the consumer
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
+    exec: Option<String>,
     /// Exit after printing this many records
     #[arg(long, short = 'n', short_alias = 'c', aliases = ["num", "count", "max-messages"], value_name = "N")]
     limit: Option<u64>,
@@ -96,7 +105,8 @@ impl<'a> Reading<'a> {
             args.topic
         );
         output.caption(&print::printable(&heading))?;
-        Ok(Self { args, client, output, pipe: args.group.as_ref().and_then(|_| Pipe::of_stdout()) })
+        let pipe = Pipe::of_stdout().filter(|_| args.group.is_some() && args.exec.is_none());
+        Ok(Self { args, client, output, pipe })
     }
 
     /// A consumer with the common flags applied.
@@ -143,6 +153,9 @@ impl<'a> Reading<'a> {
         }
         // Nothing depends on this any more: the broker also removes a member whose connection closes.
         let _ = consumer.close().await;
+        if let Some(message) = self.pipe.as_ref().filter(|_| output::is_closed()).and_then(Pipe::warning) {
+            report_closed_pipe(&self.args.topic, &message);
+        }
         self.finish(outcome)
     }
 
@@ -159,8 +172,20 @@ impl<'a> Reading<'a> {
     }
 
     /// Asking for an event lets the consumer commit the previous ones, unless the reader of a pipe decides that.
-    async fn next_event(&mut self, consumer: &mut StreamConsumer) -> Option<Result<Event, Error>> {
-        let Some(pipe) = &mut self.pipe else { return consumer.next().await };
+    async fn next_event(
+        &mut self,
+        consumer: &mut StreamConsumer,
+        follows_records: bool,
+    ) -> Option<Result<Event, Error>> {
+        let Some(pipe) = &mut self.pipe else {
+            return consumer.next_up_to(if self.args.exec.is_some() { 1 } else { u32::MAX }).await;
+        };
+        if follows_records
+            && let Ok(event) =
+                tokio::time::timeout(NEXT_EVENT_WAIT, consumer.next_up_to(pipe.chunk_records())).await
+        {
+            return event;
+        }
         tokio::select! {
             biased;
             event = consumer.next_up_to(pipe.chunk_records()) => return event,
@@ -170,7 +195,9 @@ impl<'a> Reading<'a> {
     }
 
     async fn print_events(&mut self, consumer: &mut StreamConsumer) -> anyhow::Result<()> {
-        while let Some(event) = self.next_event(consumer).await {
+        let mut follows_records = false;
+        while let Some(event) = self.next_event(consumer, follows_records).await {
+            follows_records = matches!(event, Ok(Event::Records(_)));
             if let (Err(_), Some(pipe)) = (&event, &mut self.pipe) {
                 pipe.linger().await;
                 drop(consumer.commit());
@@ -180,16 +207,20 @@ impl<'a> Reading<'a> {
                 Some(topic) => event.with_context(|| format!("topic {topic}"))?,
                 None => event?,
             };
-            match event {
-                Event::Records(records) => {
+            match (event, &self.args.exec) {
+                (Event::Records(record), Some(command)) => {
+                    super::exec::run(command, &record, &self.args.output.render(&record, topic)?)?;
+                    self.output.count_handled();
+                }
+                (Event::Records(records), None) => {
                     let started = Instant::now();
                     self.output.write_page(records.page(), topic)?;
                     if let Some(pipe) = &mut self.pipe {
                         pipe.deliver(records, started, consumer).await?;
                     }
                 }
-                Event::CaughtUp => {}
-                event => report(consumer.topic(), &event),
+                (Event::CaughtUp, _) => {}
+                (event, _) => report(consumer.topic(), &event),
             }
             // Notice a signal even if the next event is ready.
             tokio::task::yield_now().await;
@@ -229,6 +260,15 @@ async fn until_stopped(printing: impl Future<Output = anyhow::Result<()>>) -> an
         error = output::closed() => Err(error.into()),
         printed = printing => printed.map(|()| Outcome::Done),
     }
+}
+
+fn report_closed_pipe(topic: &str, message: &str) {
+    if failure::reports_json() {
+        return print::note(
+            &json!({ "event": { "kind": "pipe_closed", "topic": topic, "message": message } }),
+        );
+    }
+    print::note(&format_args!("warning: topic {topic}: {message}"));
 }
 
 /// Prints an event on standard error.

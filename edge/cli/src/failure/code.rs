@@ -79,6 +79,9 @@ codes! {
     /// The export lacks records that are damaged or not on this node.
     EXPORT_INCOMPLETE = "export_incomplete" =>
         "Keep the file, which is valid. Look for the reported gaps on other nodes or in a backup.",
+    /// The command of `--exec` did not exit with status 0, so its record was not committed.
+    HANDLER_FAILED = "handler_failed" =>
+        "Fix the command and start again, or pass the record with `malachi group skip TOPIC GROUP ID`.",
     /// An input line is not a valid record.
     INVALID_INPUT = "invalid_input" =>
         "Fix that line, or check `--format`. Skip the acknowledged records when you retry.",

@@ -306,3 +306,27 @@ fn a_newer_process_with_the_same_member_name_makes_the_older_exit() {
     topic.wait_for_lag(0);
     assert_eq!(all_numbers(&[older]), Vec::from_iter(0..100));
 }
+
+#[test]
+fn a_record_is_committed_only_after_its_command_has_succeeded() {
+    let fixture = Fixture::new();
+    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    topic.produce(0..7);
+    let exec = |flags: &str, script: &str| {
+        let mut command = command(&fixture, fixture.port, &format!("consume t --group g {flags}--exec"));
+        command.arg(script);
+        Process::spawn(command)
+    };
+    let failing = r#"n=$(cat; echo .); echo "${n%.}"; echo "$RECORD_TOPIC $RECORD_ID" >&2; [ "$n" != 3. ]"#;
+    assert_eq!(exec("", failing).exits(1).numbers(), [0, 1, 2, 3]);
+    // A stop waits for the command, and does not take the place of its success.
+    exec("", "kill $PPID; kill -9 $$").exits(1).says("handler_failed");
+    let again = exec("", failing).exits(1);
+    assert_eq!(again.numbers(), [3]);
+    let stderr = again.stderr();
+    let id = stderr.lines().find_map(|line| line.strip_prefix("t ")).unwrap();
+    again.says(&format!("failed on record {id}"));
+    Process::start(&fixture, &format!("group skip t g {id}")).exits(0);
+    assert_eq!(exec("-K 0 ", "cat").exits(0).numbers(), [404, 505, 606]);
+    topic.wait_for_lag(0);
+}

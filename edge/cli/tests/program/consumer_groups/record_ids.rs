@@ -165,13 +165,20 @@ fn a_group_does_not_commit_what_the_reader_of_its_pipe_has_not_finished() {
         |group: &str| topic.run(topic.client.group_lag("t", group.as_bytes())).map_or(0, |it| it.records);
     for (group, flags) in [("exact", " --batch-records 1"), ("chunked", "")] {
         let mut reader = command(&fixture, fixture.port, &format!("consume t --group {group}{flags}"));
-        let mut child = reader.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut child = reader.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut pipe = child.stdout.take().unwrap();
         pipe.read_exact(&mut [0; 351 * 5]).unwrap();
         // Finished records are committed while the command runs.
         wait_for("a commit", || (1..=if flags.is_empty() { 999 } else { 650 }).contains(&lag(group)));
         drop(pipe);
-        assert!(child.wait().unwrap().success());
+        let output = child.wait_with_output().unwrap();
+        let warning = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            output.status.success() && warning.contains(&format!("commits {} record", 1000 - lag(group))),
+            "{warning}"
+        );
+        let advice = warning.rsplit("`malachi ").next().unwrap().trim_end_matches(['`', '\n']);
+        assert!(command(&fixture, fixture.port, advice).output().unwrap().stdout.starts_with(b"1000\n"));
         assert!(lag(group) >= 650, "{group}: {}", lag(group));
     }
     let full = std::fs::File::create("/dev/full").unwrap();

@@ -58,7 +58,11 @@ fn every_node_reports_load_lag_assignment_and_disks() {
         eventually(api, "/topics/t/groups/g", |group| {
             // A fetch joins the group or renews the membership.
             drop(runtime.block_on(client.fetch(fetch.clone())));
-            group["members"][0]["assignment"] == json!([0]) && group["lag"] == 30
+            let member = &group["members"][0];
+            member["assignment"] == json!([0])
+                && member["user"] == "admin"
+                && member["address"] == "127.0.0.1"
+                && group["lag"] == 30
         });
     }
 }
