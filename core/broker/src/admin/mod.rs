@@ -449,6 +449,7 @@ impl Admin {
         match tag {
             AdminCall::Leader(id, request) => leader::on_call(deps, id, &request, result),
             AdminCall::GroupProgress(id) => group_progress::on_call(deps.ctx, id, result),
+            AdminCall::ExplainGroup(id) => self.explainer.on_call(deps, id, result),
             AdminCall::NativeMembers(id) => self.native_members.on_call(deps.ctx, id, result),
         }
     }

@@ -513,7 +513,7 @@ impl Groups {
         match (tag, outcome) {
             (GroupsRead::Fetch(id), _) => fetch::on_read(deps, &mut self.members, id, outcome),
             (GroupsRead::Stream(id), _) => self.streams.on_read(deps, &mut self.members, id, outcome),
-            (GroupsRead::Next(id), _) => self.skips.resume(deps, id),
+            (GroupsRead::Next(id, range), _) => self.skips.resume(deps, id, Some(range)),
             (GroupsRead::Commit(id), ReadOutcome::Refreshed(refresh)) => {
                 self.commits.bounds.on_end_refreshed(id, refresh, deps.ctx.rt.now);
             }

@@ -9,7 +9,7 @@
 //! - Only the member that reads the record's keys restarts.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::task::{Poll, ready};
+use std::task::Poll;
 
 use metadata::vnode::{Command, Refusal, SkipRecord};
 use peer::message::group::GroupKey;
@@ -39,6 +39,8 @@ const LIST_FILTERED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Bounds a page in which merges have left many positions.
 const LIST_RECORDS_MAX: usize = 4 * NextRecords::RANGES_MAX;
 const READ_BYTES: usize = 64 * 1024;
+/// The ranges that a list searches at once. Each may need a round trip for its end, and one for its record.
+const SEARCHES_MAX: usize = 32;
 /// How often a skip starts while concurrent commits move its position.
 const ATTEMPTS_MAX: u8 = 4;
 
@@ -62,10 +64,12 @@ struct Job {
     task: Task,
     /// The group's positions when the job started.
     committed: Vec<SpanPosition>,
-    caller: Caller,
+    ticket: u64,
     allowed_bytes: usize,
     /// A skip first reads the record, whose key tells the range, and then searches that range.
     searches: VecDeque<Search>,
+    /// The searches that wait for a read.
+    suspended: BTreeMap<RangeSeq, (Search, Caller)>,
     slot: Option<KeySpan>,
     page: NextRecords,
 }
@@ -120,28 +124,30 @@ impl Skips {
         if self.reading.len() + self.proposed.len() >= limits::LAG_QUERIES_MAX {
             return Err(Reason::Overloaded);
         }
-        let mut caller = Caller::new(ReadTag::Groups(GroupsRead::Next(id)), session.user.clone(), READ_BYTES);
-        (caller.ticket, caller.waits, caller.window_bytes) = (deps.reader.next_ticket(), false, READ_BYTES);
         let mut job = Job {
             committed: positions_of(deps.ctx, &key).to_vec(),
             session,
             key,
             task,
-            caller,
+            ticket: deps.reader.next_ticket(),
             allowed_bytes: usize::MAX,
             searches: VecDeque::new(),
+            suspended: BTreeMap::new(),
             slot: None,
             page: NextRecords::default(),
         };
         job.plan(&deps.ctx.meta)?;
         self.reading.insert(id, job);
-        self.resume(deps, id);
+        self.resume(deps, id, None);
         Ok(())
     }
 
     /// Goes on reading, and then replies or proposes the skip.
-    pub(super) fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId) {
-        let Some(Poll::Ready(outcome)) = self.reading.get_mut(&id).map(|job| job.read(deps)) else { return };
+    pub(super) fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, woken: Option<RangeSeq>) {
+        let Some(Poll::Ready(outcome)) = self.reading.get_mut(&id).map(|job| job.read(deps, id, woken))
+        else {
+            return;
+        };
         let (mut job, ctx) = (self.reading.remove(&id).expect("it has just been read"), &mut *deps.ctx);
         match outcome {
             Err(reason) => ctx.reply(id, Err(reason)),
@@ -172,8 +178,11 @@ impl Skips {
     /// Stops reading for a closed connection.
     pub(super) fn forget(&mut self, deps: &mut Deps<'_>, connection: ConnectionId) {
         for id in self.reading.range(requests_of(connection)).map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.reading.remove(&id);
-            deps.reader.cancel(deps.ctx, ReadTag::Groups(GroupsRead::Next(id)));
+            for (_, caller) in
+                self.reading.remove(&id).into_iter().flat_map(|job| job.suspended.into_values())
+            {
+                deps.reader.cancel(deps.ctx, caller.tag);
+            }
             // The audit log needs the outcome of a skip.
             deps.ctx.reply(id, Err(Reason::Unavailable));
         }
@@ -223,10 +232,28 @@ impl Job {
         )
     }
 
-    fn read(&mut self, deps: &mut Deps<'_>) -> Poll<Result<Outcome, Reason>> {
-        while let Some(search) = self.searches.front_mut() {
-            ready!(search.run(deps, &mut self.caller, &mut self.allowed_bytes));
-            let Search { range, found, failed, .. } = self.searches.pop_front().expect("it has just run");
+    fn start_search(&mut self, id: RequestId) -> Option<(Search, Caller)> {
+        let search = (self.suspended.len() < SEARCHES_MAX).then(|| self.searches.pop_front())??;
+        let tag = ReadTag::Groups(GroupsRead::Next(id, search.range));
+        let mut caller = Caller::new(tag, self.session.user.clone(), READ_BYTES);
+        (caller.ticket, caller.waits, caller.window_bytes) = (self.ticket, false, READ_BYTES);
+        Some((search, caller))
+    }
+
+    /// Continues the search of the `woken` range, and starts as many others as there is room for.
+    fn read(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        woken: Option<RangeSeq>,
+    ) -> Poll<Result<Outcome, Reason>> {
+        let mut woken = woken.and_then(|range| self.suspended.remove(&range));
+        while let Some((mut search, mut caller)) = woken.take().or_else(|| self.start_search(id)) {
+            if search.run(deps, &mut caller, &mut self.allowed_bytes).is_pending() {
+                self.suspended.insert(search.range, (search, caller));
+                continue;
+            }
+            let Search { range, found, failed, .. } = search;
             let Task::Skip { record, .. } = self.task else {
                 let room = LIST_RECORDS_MAX - self.page.records.len();
                 self.page.unknown.extend((failed.is_some() || found.len() > room).then_some(range.0));
@@ -238,6 +265,11 @@ impl Job {
                 return Poll::Ready(outcome);
             }
         }
+        if !self.suspended.is_empty() {
+            return Poll::Pending;
+        }
+        self.page.records.sort_by_key(|record| record.range);
+        self.page.unknown.sort_unstable();
         Poll::Ready(Ok(Outcome::Listed))
     }
 
@@ -294,6 +326,6 @@ pub(super) fn must_restart(
     is_affected
 }
 
-fn overlap(a: KeySpan, b: KeySpan) -> bool {
+pub(super) fn overlap(a: KeySpan, b: KeySpan) -> bool {
     a.covers(b) || b.covers(a)
 }

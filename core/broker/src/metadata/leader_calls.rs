@@ -19,6 +19,7 @@ use types::{Instant, NodeId, TopicId, VnodeId, limits};
 use super::{Catalog, Env};
 use crate::api::event::ConnectionId;
 use crate::probe::probe;
+use crate::runtime::tags::admin::AdminCall;
 use crate::runtime::tags::groups::GroupsCall;
 use crate::runtime::tags::kafka_groups::KafkaGroupsCall;
 use crate::runtime::tags::metadata::{MetadataCall, MetadataRpc, MetadataTimer};
@@ -67,6 +68,8 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         tags::Call::KafkaGroups(KafkaGroupsCall::FindLeader(_)) => (3 * BACKOFF, seconds(2)),
         // Outlasts most elections. The heartbeats of the connection wait meanwhile.
         tags::Call::KafkaGroups(KafkaGroupsCall::Commit(_)) => (seconds(2), seconds(5)),
+        // Outlasts a lag measurement and the call to the Kafka coordinator that follows it.
+        Admin(AdminCall::ExplainGroup(_)) => (3 * BACKOFF, seconds(4)),
         Admin(_) => (3 * BACKOFF, seconds(2)),
     }
 }

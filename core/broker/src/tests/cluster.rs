@@ -15,6 +15,7 @@ mod false_end;
 mod forced;
 mod forwarding;
 mod freshness;
+mod group_verdicts;
 mod hand_over;
 mod interrupted_repair;
 mod kafka_fetch;

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use types::RangeId;
 use types::cursor::SpanPosition;
+use types::{RangeId, VnodeId};
 use wire::response::{GroupProgress, GroupState};
 
 use super::cause::{Cause, Facts, join_names};
@@ -66,20 +66,40 @@ impl Evidence<'_> {
     /// Only a coordinator with a quorum knows the members and can commit.
     fn cause_of_no_coordinator(&self) -> Option<Cause> {
         let (view, topic) = (self.view, self.key.topic);
-        let leaderless = || Some(view.leaderless_cause(view.leaderless_vnode(topic)?));
         let elsewhere = || {
             let vnode = view.ctx.meta.owner_of(topic).filter(|vnode| !view.ctx.raft.leads(*vnode))?;
-            let local = view.local_name();
-            let text =
-                format!("{local} has no report from the group's coordinator, the leader of vnode {vnode}");
-            let next = format!("retry, or ask one of {}", view.node_names(view.ctx.meta.placement(vnode)));
-            Some(Cause::waiting("coordinator_unreachable", text, next))
+            Some(self.cause_of_no_report("coordinator", vnode))
         };
-        view.vnode_quorum_cause(topic).or_else(leaderless).or_else(elsewhere).or_else(|| {
-            let text = "the topic is moving to another vnode";
-            (!view.ctx.meta.holds_positions(topic))
-                .then(|| Cause::waiting("coordinator_unreachable", text, "retry"))
+        view.vnode_outage_cause(topic).or_else(elsewhere).or_else(|| {
+            let text = "the topic is moving to another vnode, whose leader will coordinate the group";
+            (!view.ctx.meta.holds_positions(topic)).then(|| Cause::waiting("rebalancing", text, "retry"))
         })
+    }
+
+    /// Why the leader of `vnode`, which has this `role` for the group, has not answered.
+    fn cause_of_no_report(&self, role: &str, vnode: VnodeId) -> Cause {
+        const NOT_RESPONDING: &str = "coordinator_not_responding";
+        let (view, local) = (self.view, self.view.local_name());
+        let Some(leader) = view.ctx.raft.leader(vnode) else {
+            if view.ctx.raft.hosts_group(vnode) {
+                return view.leaderless_cause(vnode);
+            }
+            let text = format!("no member of vnode {vnode} has answered {local} as the group's {role}");
+            let next = format!("retry, or ask one of {}", view.node_names(view.ctx.meta.placement(vnode)));
+            return Cause::waiting(NOT_RESPONDING, text, next);
+        };
+        let name = view.node_name(leader);
+        let next = format!("retry; if this persists, run `malachi explain node {name}`");
+        if view.is_up(leader) {
+            let text = format!("the group's {role} {name} is connected, but is busy or still taking over");
+            Cause::waiting(NOT_RESPONDING, text, next)
+        } else {
+            Cause::waiting(
+                "coordinator_unreachable",
+                format!("{local} cannot reach the group's {role} {name}"),
+                next,
+            )
+        }
     }
 
     /// What is wrong whatever the rates are.
@@ -186,11 +206,14 @@ impl Evidence<'_> {
         let (view, topic) = (self.view, self.key.topic);
         let is_cut_off = |id: &RangeId| view.active_primary(*id).is_some_and(|node| !view.is_up(node));
         let cut_off = view.ctx.meta.state_for(topic).ranges_of(topic).map(|(id, _)| id).find(is_cut_off);
+        let may_use_kafka = self.positions().is_empty()
+            || view.ctx.meta.state_for(topic).has_kafka_commit(topic, &self.key.group);
         if let Some(cause) = self.rebalance(facts) {
             Some(cause)
-        } else if self.kafka.is_err() && self.members.is_empty() {
-            let text = "the group has no native members, and its Kafka coordinator did not answer";
-            Some(Cause::waiting("coordinator_unreachable", text, "retry, or run `malachi cluster status`"))
+        } else if self.kafka.is_err() && self.members.is_empty() && may_use_kafka {
+            let vnode = view.ctx.meta.vnode_for_name(&self.key.group.coordinator_topic());
+            view.lost_majority_cause(vnode)
+                .or_else(|| Some(self.cause_of_no_report("Kafka coordinator", vnode)))
         } else if let Some(range) = cut_off {
             let text = format!("the primary of range {} is unreachable, so the lag is unknown", range.seq.0);
             Some(Cause::waiting("unreadable", text, "run `malachi explain range` on that range"))
@@ -209,6 +232,18 @@ impl Evidence<'_> {
             let next = "with `auto.offset.reset=latest`, expect this until a record arrives; otherwise check \
                  whether they are hung, or have `enable.auto.commit` off";
             return Cause::waiting("no_commit_yet", text, next);
+        }
+        if let Some(left) = self.measured.assessment.grace_left {
+            let text = format!(
+                "the group has a lag of {} and running members, and {} has yet to see how often they commit",
+                self.measured.lag.records,
+                self.view.local_name()
+            );
+            let next = format!(
+                "ask again; without a commit, it counts as stalled in {}",
+                time(left.as_millis() as u64)
+            );
+            return Cause::waiting("measuring", text, next);
         }
         let text = format!(
             "the group has a lag of {}{}, and {} has not measured for long enough to tell whether it keeps up",

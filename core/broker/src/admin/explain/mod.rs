@@ -3,7 +3,7 @@
 //! The node responsible for the subject answers, from the same state that drives its behaviour, so the
 //! explanation cannot drift from reality.
 //!
-//! - A request is forwarded at most once.
+//! - Only the node that a client asks forwards the request. For a group, it follows redirects to the coordinator.
 //! - If the responsible node does not reply, the result names it and gives the local view instead.
 //! - The number of concurrent requests is bounded.
 
@@ -24,18 +24,24 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use types::{Codec, NodeId, RangeId, RangeSeq, VnodeId};
+use peer::Message;
+use peer::message::ForwardReply;
+use types::{Codec, NodeId, RangeId, RangeSeq, TopicId, VnodeId};
 use wire::request::Subject;
 use wire::response::Explanation;
 use wire::{Payload, Reason, Str};
 
 use super::census::Tally;
 use super::segments::Inspections;
-use super::{Deps, Outcome, PENDING, finish, forward, group_key, ready, resolve_topic, respond};
+use super::{
+    Deps, Outcome, PENDING, finish, forward, group_key, ready, resolve_topic, respond, response_body,
+};
 use crate::api::event::{CallId, ConnectionId, RequestId};
 use crate::groups::GroupKey;
+use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::{Catalog, group_name};
-use crate::runtime::tags::admin::AdminRpc;
+use crate::runtime::CallResult;
+use crate::runtime::tags::admin::{AdminCall, AdminRpc};
 use crate::runtime::tags::groups::{KafkaAnswer, LagReport, LagRequester};
 use view::View;
 
@@ -69,8 +75,19 @@ impl Explainer {
             // A stale view cannot show that the subject does not exist.
             (Err(_), _) if self.view(deps).is_view_stale() => Err(Reason::Unavailable),
             (Err(reason), _) => Err(reason),
-            (Ok(None), Subject::Group { topic, group }) => {
-                measure_lag(deps, topic, group, LagRequester::Explain(id)).and(PENDING)
+            (Ok(leader), Subject::Group { topic, group }) => {
+                let GroupKey { topic, .. } = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
+                if leader.is_none() && self.view(deps).vnode_outage_cause(topic).is_some() {
+                    return ready(Payload::Explanation(Box::new(self.explain_locally(deps, &subject)?)));
+                }
+                if self.forwarded.len() >= FORWARDED_MAX {
+                    return Err(Reason::Overloaded);
+                }
+                // A node outside the vnode may know a former leader, or none.
+                let (request, tag) = (forward(subject.to_bytes()), AdminCall::ExplainGroup(id));
+                deps.ctx.call_leader(Target::Topic(topic), request, Retry::Idempotent, tag);
+                self.forwarded.insert(id, (subject, None));
+                PENDING
             }
             (Ok(None), _) => {
                 let explanation = self.explain_locally(deps, &subject)?;
@@ -89,12 +106,38 @@ impl Explainer {
         let subject = Subject::from_bytes(body).ok().filter(|_| deps.ctx.rt.is_serving());
         if let Some(asked @ Subject::Group { topic, group }) = &subject
             && self.view(deps).explain_unknown_topic(asked).is_none()
-            && measure_lag(deps, topic, group, LagRequester::ExplainForPeer(node, call)).is_ok()
+            && let Ok(key) = resolve_topic(&deps.ctx.meta, topic).and_then(|topic| group_key(topic, group))
         {
+            let refusal = self.redirect(deps, key.topic).or_else(|| {
+                let started =
+                    deps.with_groups(|it, deps| it.measure_lag(deps, key, LagRequester::Explain(node, call)));
+                started.is_err().then_some(ForwardReply::Overloaded)
+            });
+            if let Some(refusal) = refusal {
+                deps.ctx.rt.respond(node, call, Message::ForwardReply(refusal));
+            }
             return;
         }
         let explanation = subject.and_then(|subject| self.explain_locally(deps, &subject).ok());
         respond(deps.ctx, node, call, explanation.map(|explanation| explanation.to_bytes()));
+    }
+
+    /// The reply of a node that does not coordinate the topic's groups, unless it can tell why none does.
+    fn redirect(&self, deps: &Deps<'_>, topic: TopicId) -> Option<ForwardReply> {
+        let vnode = deps.ctx.meta.owner_of(topic).filter(|vnode| !deps.ctx.raft.leads(*vnode))?;
+        let hint = deps.ctx.raft.leader_hint(&deps.ctx.meta, vnode);
+        self.view(deps).vnode_outage_cause(topic).is_none().then_some(ForwardReply::NotServed { hint })
+    }
+
+    /// Relays the coordinator's explanation of a group, or falls back to the local view.
+    pub(super) fn on_call(&mut self, deps: &mut Deps<'_>, id: RequestId, result: CallResult) {
+        let Some((subject, _)) = self.forwarded.remove(&id) else { return };
+        let report = match result.map(|(_, reply)| response_body(reply).map(Explanation::from_bytes)) {
+            Ok(Ok(Ok(report))) => Ok(report),
+            Ok(Err(Reason::Overloaded)) => Err(Reason::Overloaded),
+            _ => self.explain_locally(deps, &subject),
+        };
+        deps.ctx.reply(id, report.map(|report| Payload::Explanation(Box::new(report))));
     }
 
     /// Relays a peer's explanation, or falls back to the local view if the RPC failed.
@@ -127,14 +170,12 @@ impl Explainer {
         key: &GroupKey,
         (measured, kafka): &(LagReport, KafkaAnswer),
     ) {
-        let report = group::explain_group(&self.view(deps), key, measured, kafka);
-        match *requester {
-            LagRequester::Explain(id) => deps.ctx.reply(id, Payload::Explanation(Box::new(report))),
-            LagRequester::ExplainForPeer(node, call) => {
-                respond(deps.ctx, node, call, Some(report.to_bytes()))
-            }
-            _ => {}
-        }
+        let LagRequester::Explain(node, call) = *requester else { return };
+        // The leadership may have moved during the measurement.
+        let reply = self.redirect(deps, key.topic).unwrap_or_else(|| {
+            ForwardReply::Response(group::explain_group(&self.view(deps), key, measured, kafka).to_bytes())
+        });
+        deps.ctx.rt.respond(node, call, Message::ForwardReply(reply));
     }
 
     pub(super) fn forget(&mut self, connection: ConnectionId) {
@@ -219,12 +260,6 @@ impl Explainer {
         }
         inspections.attach_active_segment(deps, id, range, explanation)
     }
-}
-
-/// [`Explainer::on_lag_measured`] continues.
-fn measure_lag(deps: &mut Deps<'_>, topic: &Str, group: &Str, requester: LagRequester) -> Result<(), Reason> {
-    let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
-    deps.with_groups(|groups, deps| groups.measure_lag(deps, key, requester))
 }
 
 fn resolve_range(meta: &Catalog, topic: &Str, range: u64) -> Result<RangeId, Reason> {

@@ -185,6 +185,11 @@ impl View<'_> {
         Some(self.cut_off_cause().unwrap_or(cause))
     }
 
+    /// Explains why the topic's vnode has no quorum or no leader.
+    pub(super) fn vnode_outage_cause(&self, topic: TopicId) -> Option<Cause> {
+        self.vnode_quorum_cause(topic).or_else(|| Some(self.leaderless_cause(self.leaderless_vnode(topic)?)))
+    }
+
     /// Explains a subject whose topic this node cannot look up, because its vnode is unavailable.
     pub(super) fn explain_unknown_topic(&self, subject: &Subject) -> Option<Explanation> {
         let (Subject::Range { topic, .. } | Subject::Group { topic, .. }) = subject else { return None };

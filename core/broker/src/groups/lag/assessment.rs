@@ -27,6 +27,8 @@ pub(super) struct TrackedGroups {
 pub(super) struct Tracked {
     history: History,
     reset: ResetEpoch,
+    /// The topic's reset epoch at the last observation.
+    pub(super) epoch: ResetEpoch,
     cost: usize,
     pub(super) latest: Assessment,
     /// The stored size of a record in the last batch that was read.
@@ -47,7 +49,7 @@ impl TrackedGroups {
         key: &GroupKey,
         seen: &Observation,
     ) -> Option<&mut Tracked> {
-        let (reset, cost) = (ctx.meta.last_reset(key), GROUP_COST + seen.ranges.len());
+        let (reset, cost) = (seen.last_reset, GROUP_COST + seen.ranges.len());
         let old = self.groups.get(key);
         if old.is_some_and(|old| old.history.observed_at() > Some(seen.at)) {
             return None;
@@ -63,6 +65,7 @@ impl TrackedGroups {
             Tracked {
                 history,
                 reset,
+                epoch: seen.epoch,
                 cost,
                 latest: Assessment::default(),
                 record_bytes: None,
@@ -70,13 +73,14 @@ impl TrackedGroups {
             }
         };
         let tracked = old.filter(|old| old.reset == reset).unwrap_or_else(new);
-        Some(self.groups.entry(key.clone()).or_insert(Tracked { cost, ..tracked }))
+        Some(self.groups.entry(key.clone()).or_insert(Tracked { cost, epoch: seen.epoch, ..tracked }))
     }
 
     pub(super) fn set_kafka_owners(&mut self, key: &GroupKey, members: &[KafkaMember]) {
         let Some(tracked) = self.groups.get_mut(key) else { return };
         let ranges = members.iter().enumerate().flat_map(|(index, member)| {
-            member.ranges.iter().map(move |range| (RangeSeq(*range), Owner { index, blocked_for: None }))
+            let owner = Owner { index, blocked_for: None, may_be_working: true };
+            member.ranges.iter().map(move |range| (RangeSeq(*range), owner))
         });
         tracked.kafka_owners = ranges.collect();
     }
@@ -141,6 +145,11 @@ impl Assessment {
             ranges: ranges.into_iter().take(RANGES_NAMED_MAX).collect(),
         };
         let has = |unread| seen.ranges.values().any(|range| range.unread == unread);
-        Self { progress, movement: state, awaits_first_commit: has(Unread::IfAppended) && !has(Unread::Yes) }
+        Self {
+            progress,
+            movement: state,
+            grace_left: movement.grace_left,
+            awaits_first_commit: has(Unread::IfAppended) && !has(Unread::Yes),
+        }
     }
 }

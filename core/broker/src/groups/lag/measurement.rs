@@ -1,6 +1,6 @@
 //! One measurement of a consumer group's lag.
 //!
-//! It gets high watermarks from remote primaries, reads the records that it needs, one read at a time, and
+//! It gets high watermarks from remote primaries, reads the records that it needs, in several ranges at once, and
 //! reports the result. Where a step fails, it reports an upper bound.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use peer::message::group::GroupKey;
 use storage::format::batch::Batch;
 use storage::store;
 use types::cursor::SpanPosition;
-use types::{Codec, NodeId, Offset, RangeId, RangeSeq, SegmentId, WallTime, limits};
+use types::{Codec, NodeId, Offset, RangeId, RangeSeq, ResetEpoch, SegmentId, WallTime, limits};
 use wire::response::{GroupLag, RangeLag};
 use wire::{Payload, Reason};
 
@@ -30,6 +30,7 @@ use crate::groups::Deps;
 use crate::groups::bounds_check::is_past_end;
 use crate::groups::coordinator::Coordinator;
 use crate::groups::kafka::query_kafka_group;
+use crate::groups::skip::overlap;
 use crate::metadata::{Catalog, retention_rules};
 use crate::native::positions;
 use crate::read::high_watermark::locate::Location;
@@ -41,6 +42,8 @@ use crate::runtime::tags::read::{GroupsRead, ReadTag};
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Reads for each group of a survey. They settle the few records that a split leaves before an idle position.
 const SURVEY_READS_MAX: usize = 4;
+/// A query reads in a further range only while fewer reads than this are in flight for all measurements.
+const CONCURRENT_READS_MAX: usize = 32;
 
 /// A measurement in progress.
 #[derive(Debug)]
@@ -64,10 +67,13 @@ pub(crate) struct Measurement {
     has_native_members: bool,
     owners: BTreeMap<RangeSeq, Owner>,
     record_bytes: Option<u64>,
-    current_row: usize,
+    /// The first row whose reads have not started.
+    next_row: usize,
+    /// The row of each range that has a read in flight.
+    reading: BTreeMap<RangeSeq, usize>,
     reads_left: usize,
-    /// Replicas on which the current read has failed.
-    tried: Vec<NodeId>,
+    /// The reset epoch of the group's previous observation.
+    last_epoch: Option<ResetEpoch>,
 }
 
 /// Progress in one range.
@@ -79,6 +85,8 @@ struct RangeRow {
     counted: u64,
     oldest: Option<WallTime>,
     abandoned: bool,
+    /// Replicas on which the current read has failed.
+    tried: Vec<NodeId>,
 }
 
 /// The next read that a range needs.
@@ -94,7 +102,7 @@ enum NextRead {
 impl RangeRow {
     fn new(backlog: RangeBacklog) -> Self {
         let scanned_to = backlog.partial.start;
-        Self { backlog, scanned_to, counted: 0, oldest: None, abandoned: false }
+        Self { backlog, scanned_to, counted: 0, oldest: None, abandoned: false, tried: Vec::new() }
     }
 
     fn next(&self) -> NextRead {
@@ -154,7 +162,6 @@ impl LagTracker {
         requester: LagRequester,
         commit_rate: Option<u64>,
     ) -> Result<(), Reason> {
-        let is_query = |requester| !matches!(requester, LagRequester::Survey | LagRequester::Sweep);
         let queries = || self.measurements.values().filter(|it| is_query(it.requester)).count();
         if is_query(requester) && queries() >= limits::LAG_QUERIES_MAX {
             return Err(Reason::Overloaded);
@@ -168,6 +175,7 @@ impl LagTracker {
             has_native_members: coordinator.has_members(&key),
             owners: self.owners(deps.ctx, coordinator, &key),
             record_bytes: self.tracked.get(&key).and_then(|tracked| tracked.record_bytes),
+            last_epoch: self.tracked.get(&key).map(|tracked| tracked.epoch),
             positions: super::positions_of(deps.ctx, &key).to_vec(),
             key,
             requester,
@@ -177,9 +185,9 @@ impl LagTracker {
             unknown_watermarks: BTreeSet::new(),
             timed_out: false,
             rows: Vec::new(),
-            current_row: 0,
+            next_row: 0,
+            reading: BTreeMap::new(),
             reads_left: if shared_round.is_some() { SURVEY_READS_MAX } else { limits::LAG_READS_MAX },
-            tried: Vec::new(),
         };
         deps.ctx.rt.after(MEASUREMENT_TIMEOUT, GroupsTimer::Measurement(number));
         self.refresh_lag_watermarks(deps, number, measurement);
@@ -194,7 +202,11 @@ impl LagTracker {
         let ranges = members.iter().enumerate().flat_map(|(index, member)| {
             let held_ms = member.client.held_ms.filter(|_| member.client.is_blocked);
             let blocked_for = held_ms.map(Duration::from_millis);
-            member.ranges.iter().map(move |range| (*range, Owner { index, blocked_for }))
+            // A member that keeps crashing is never connected for long.
+            let may_be_working = member.client.held_ms.is_some()
+                && !member.client.is_blocked
+                && member.waiting_for >= Some(ctx.rt.config.lag.stall_after / 5);
+            member.ranges.iter().map(move |range| (*range, Owner { index, blocked_for, may_be_working }))
         });
         ranges.collect()
     }
@@ -249,13 +261,25 @@ impl LagTracker {
     }
 
     fn continue_lag_reads(&mut self, deps: &mut Deps<'_>, number: u64, mut measurement: Measurement) {
-        while let Some(row) = measurement.rows.get_mut(measurement.current_row) {
-            let range = RangeId { topic: measurement.key.topic, seq: row.backlog.range };
-            let next = row.next();
-            let (NextRead::Count(offset) | NextRead::AppendTime(offset)) = next else {
-                measurement.current_row += 1;
-                continue;
-            };
+        let others: usize = self.measurements.values().map(|other| other.reading.len()).sum();
+        let window =
+            if is_query(measurement.requester) { CONCURRENT_READS_MAX.saturating_sub(others) } else { 1 };
+        while measurement.reading.len() < window.max(1) && measurement.next_row < measurement.rows.len() {
+            let index = measurement.next_row;
+            measurement.next_row += 1;
+            self.read_row(deps, number, &mut measurement, index);
+        }
+        if measurement.reading.is_empty() {
+            return self.finish_lag_measurement(deps, number, measurement);
+        }
+        self.measurements.insert(number, measurement);
+    }
+
+    /// Sends the next read that a row needs, if any.
+    fn read_row(&self, deps: &mut Deps<'_>, number: u64, measurement: &mut Measurement, index: usize) {
+        let row = &mut measurement.rows[index];
+        let range = RangeId { topic: measurement.key.topic, seq: row.backlog.range };
+        while let next @ (NextRead::Count(offset) | NextRead::AppendTime(offset)) = row.next() {
             // A survey wants no age, but one batch tells it the size of the records.
             if next == NextRead::AppendTime(offset)
                 && measurement.requester == LagRequester::Survey
@@ -285,10 +309,9 @@ impl LagTracker {
             measurement.reads_left -= 1;
             let local = deps.ctx.rt.config.node;
             let replica = deps.ctx.next_read_replica(segment, from, &[]).unwrap_or(local);
-            self.measurements.insert(number, measurement);
+            measurement.reading.insert(range.seq, index);
             return send_lag_read(deps.ctx, number, replica, segment, from);
         }
-        self.finish_lag_measurement(deps, number, measurement);
     }
 
     pub(crate) fn on_lag_read(
@@ -300,7 +323,8 @@ impl LagTracker {
     ) {
         let Some(mut measurement) = self.measurements.remove(&number) else { return };
         let layout = key_layout(&deps.ctx.meta, segment.range);
-        let row = &mut measurement.rows[measurement.current_row];
+        let index = measurement.reading[&segment.range.seq];
+        let row = &mut measurement.rows[index];
         let batches = match reply.into_store_reply() {
             store::Reply::Read(batches) => batches,
             _ => Vec::new(),
@@ -318,16 +342,17 @@ impl LagTracker {
             _ => {}
         }
         if row.scanned_to > before || row.oldest.is_some() && row.next() == NextRead::Done {
-            measurement.tried.clear();
+            row.tried.clear();
         } else {
-            measurement.tried.push(replica);
-            if let Some(other) = deps.ctx.next_read_replica(segment, from, &measurement.tried) {
+            row.tried.push(replica);
+            if let Some(other) = deps.ctx.next_read_replica(segment, from, &row.tried) {
                 self.measurements.insert(number, measurement);
                 return send_lag_read(deps.ctx, number, other, segment, from);
             }
             row.abandon();
-            measurement.tried.clear();
         }
+        measurement.reading.remove(&segment.range.seq);
+        self.read_row(deps, number, &mut measurement, index);
         self.continue_lag_reads(deps, number, measurement);
     }
 
@@ -357,7 +382,7 @@ impl LagTracker {
                 lag.ranges.truncate(page_size);
                 ctx.reply(id, Reply::Ok(Payload::GroupLag(lag)));
             }
-            LagRequester::Explain(_) | LagRequester::ExplainForPeer(..) => {
+            LagRequester::Explain(..) => {
                 let report = Box::new(LagReport { lag, assessment, past_end });
                 query_kafka_group(ctx, key, KafkaQuery::Explain { requester, report });
             }
@@ -406,6 +431,11 @@ impl LagTracker {
     }
 }
 
+/// Whether someone waits for the result.
+fn is_query(requester: LagRequester) -> bool {
+    !matches!(requester, LagRequester::Survey | LagRequester::Sweep)
+}
+
 /// A position that is beyond the end of its range. Only the positions from the start of the measurement
 /// count, because a later commit may be ahead of the high watermarks that it got.
 fn position_past_end(deps: &Deps<'_>, measurement: &Measurement) -> Option<SpanPosition> {
@@ -447,8 +477,27 @@ impl Measurement {
             appended: removed.and_then(|removed| vnode.ranges_of(*topic).try_fold(removed, add)),
             lost_records: vnode.lost_records(*topic, group, ctx.rt.wall),
             ranges: BTreeMap::new(),
+            epoch: vnode.reset_epoch(*topic),
+            last_reset: vnode.last_reset(*topic, group),
+            skipped: self.skipped_ranges(&ctx.meta, positions),
         };
         self.rows = backlog.into_iter().map(RangeRow::new).collect();
+    }
+
+    /// The ranges that a skip since the last observation may have moved, unless a consumer has gone on from there.
+    fn skipped_ranges(&self, meta: &Catalog, positions: &[SpanPosition]) -> BTreeSet<RangeSeq> {
+        let (vnode, GroupKey { topic, group }) = (meta.state_for(self.key.topic), &self.key);
+        let mut skipped = BTreeSet::new();
+        for (_, to) in self.last_epoch.into_iter().flat_map(|epoch| vnode.skips_since(*topic, group, epoch)) {
+            let now = &positions[positions::overlapping(positions, to.span)];
+            if now.iter().any(|at| (at.range, at.next) == (to.range, to.next)) {
+                let passed = vnode
+                    .ranges_of(*topic)
+                    .filter(|(id, it)| id.seq <= to.range && overlap(it.span, to.span));
+                skipped.extend(passed.map(|(id, _)| id.seq));
+            }
+        }
+        skipped
     }
 
     /// Completes the observation with what the reads have found. Parents must precede their children.

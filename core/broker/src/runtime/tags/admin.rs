@@ -35,6 +35,7 @@ pub(crate) enum AdminCall {
     Leader(RequestId, Box<wire::Request>),
     NativeMembers(RequestId),
     GroupProgress(RequestId),
+    ExplainGroup(RequestId),
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -76,6 +76,8 @@ pub(crate) struct Assessment {
     pub(crate) movement: GroupState,
     /// Whether all unread records are in ranges where a Kafka consumer may have started at the end.
     pub(crate) awaits_first_commit: bool,
+    /// How much longer members whose commit interval is unknown may go without a commit, if they are overdue.
+    pub(crate) grace_left: Option<Duration>,
 }
 
 /// `None` if the coordinator has no such group.
@@ -110,8 +112,7 @@ pub(crate) enum LagRequester {
         from_range: u64,
         page_size: usize,
     },
-    Explain(RequestId),
-    ExplainForPeer(NodeId, CallId),
+    Explain(NodeId, CallId),
     Progress(NodeId, CallId),
     /// The periodic sweep over all groups, which reads little.
     Survey,

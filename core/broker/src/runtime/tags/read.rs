@@ -43,8 +43,8 @@ pub(crate) enum GroupsRead {
     Fetch(RequestId),
     Stream(RequestId),
     Commit(RequestId),
-    /// The search for the records that a group reads next.
-    Next(RequestId),
+    /// The search for the records that a group reads next in one range.
+    Next(RequestId, RangeSeq),
     /// The lag measurement with this number.
     Lag(u64, RangeId),
 }

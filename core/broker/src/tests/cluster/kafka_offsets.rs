@@ -140,15 +140,21 @@ fn group_is_described_but_not_deleted_while_its_kafka_coordinator_is_silent() {
     let delete = wire::Request::DeleteGroup { topic: name("t"), group: name("g"), force: false };
     let describe = wire::Request::DescribeGroup { topic: name("t"), group: name("g") };
     let ids = [delete, describe].map(|request| cluster.nodes[OUTSIDER].send(request));
-    cluster.advance(Duration::from_secs(2));
-    // Timeouts are the driver's job.
-    for (node, action) in std::mem::take(&mut cluster.held) {
-        let Action::SendRequest { to, rpc, .. } = action else { panic!("only requests are held") };
-        cluster.in_flight.push_back((node, to, PeerEvent::RpcFailed { rpc }));
-    }
+    cluster.time_out_held();
     let [deleted, reply] = ids.map(|id| cluster.await_reply(OUTSIDER, id));
     assert_eq!(deleted, failed(Reason::Unavailable));
     assert!(matches!(reply, Reply::Ok(Payload::Group(_))), "{reply:?}");
+}
+
+#[test]
+fn connected_kafka_coordinator_is_not_called_unreachable() {
+    let (mut cluster, leader, group) = cluster_with_remote_coordinator();
+    cluster.hold(|_, _, message| matches!(message, Message::KafkaGroup { .. }));
+    let subject = Subject::Group { topic: name("t"), group: Some(group.into()) };
+    let request = cluster.nodes[leader].send(wire::Request::Explain(subject));
+    cluster.time_out_held();
+    let explanation = super::explain::as_explanation(cluster.await_reply(leader, request));
+    assert_eq!(explanation.cause, "coordinator_not_responding", "{explanation:?}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::hand_over::{Subscriber, describe, on_every_node};
 use super::members::{as_member, fetch_page, numbers, produce_numbered};
 use super::*;
 
-fn list(cluster: &mut Cluster, node: usize) -> Vec<NextRecord> {
+pub(super) fn list(cluster: &mut Cluster, node: usize) -> Vec<NextRecord> {
     let request =
         wire::Request::NextRecords { topic: name("t"), group: name("g"), ranges: Vec::new(), from_range: 0 };
     match cluster.call(node, request) {
@@ -23,7 +23,7 @@ fn skip_request(id: RecordId) -> wire::Request {
 }
 
 /// Whether the group has moved.
-fn skip(cluster: &mut Cluster, node: usize, id: RecordId) -> Result<bool, Reason> {
+pub(super) fn skip(cluster: &mut Cluster, node: usize, id: RecordId) -> Result<bool, Reason> {
     match cluster.call(node, skip_request(id)) {
         Reply::Ok(Payload::Skipped(record)) => Ok(record.is_some()),
         Reply::Failed(reason) => Err(reason),
@@ -44,7 +44,7 @@ fn uncommitted(cluster: &mut Cluster, node: usize) -> BTreeSet<usize> {
 }
 
 /// Commits the group's next `count` records.
-fn consume(cluster: &mut Cluster, node: usize, count: u32) {
+pub(super) fn consume(cluster: &mut Cluster, node: usize, count: u32) {
     let cursor = fetch_page(cluster, node, &as_group(count)).cursor;
     assert_eq!(cluster.call(node, commit("t", "g", &cursor)), Reply::DONE);
 }
@@ -162,4 +162,42 @@ fn skip_does_not_rewind_a_commit_that_overtakes_it() {
     cluster.advance(Duration::from_secs(1));
     assert_eq!(cluster.nodes[node].reply(request), Some(Payload::Skipped(None).into()));
     assert_eq!(describe(&mut cluster, leader).lag, 0);
+}
+
+/// Runs a request, and counts how often it has to wait for other nodes.
+fn round_trips(cluster: &mut Cluster, node: usize, request: impl Into<Request>) -> (usize, Reply) {
+    let request = cluster.nodes[node].send(request);
+    for count in 0..1000 {
+        cluster.hold(move |_, to, _| to == node);
+        cluster.deliver_all();
+        if let Some(reply) = cluster.nodes[node].reply(request) {
+            return (count, reply);
+        }
+        cluster.release();
+    }
+    panic!("no reply");
+}
+
+#[test]
+fn list_and_lag_of_many_ranges_take_few_round_trips() {
+    let mut cluster = Cluster::with_nodes_on(InMemory, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    (0..63).for_each(|range| drop(cluster.call(0, split(range))));
+    produce_numbered(&mut cluster, 0, 0..1000);
+    consume(&mut cluster, 0, 1);
+    // It has no replica, so every read is remote.
+    let node = cluster.join();
+    cluster.wait_until("the node is ready", |cluster| cluster.nodes[node].ready);
+    cluster.use_topics(&["t"]);
+    describe(&mut cluster, node);
+    let request =
+        wire::Request::NextRecords { topic: name("t"), group: name("g"), ranges: Vec::new(), from_range: 0 };
+    let (for_list, reply) = round_trips(&mut cluster, node, request);
+    let Reply::Ok(Payload::NextRecords(page)) = reply else { panic!("{reply:?}") };
+    assert!(page.records.iter().map(|record| record.range).eq(63..127), "{page:?}");
+    let request = wire::Request::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 1000 };
+    let (for_lag, reply) = round_trips(&mut cluster, node, request);
+    let Reply::Ok(Payload::GroupLag(lag)) = reply else { panic!("{reply:?}") };
+    assert_eq!((lag.records, lag.ranges.iter().filter_map(|range| range.oldest_ms).count()), (999, 64));
+    assert!(for_list <= 8 && for_lag <= 8, "{for_list} and {for_lag} round trips");
 }

@@ -1,10 +1,12 @@
 //! Derives a consumer group's state from successive observations of its positions and of its ranges' ends.
 //!
-//! This is the only place that decides whether a group progresses. It needs no members or connections, and so treats
+//! This is the only place that decides whether a group progresses. Only commits count as progress, for
 //! native, unnamed and Kafka consumers alike.
 //!
 //! - A range is *stalled* once it has had unread records and no commit for the *tolerance*. That is the
 //!   configured time, or three times the longest recent pause that did end in a commit.
+//! - Until two commits in one range have shown that pause, a member that may be working gets a *grace period*.
+//! - An operator's skip is no commit.
 //! - A range is only waiting for its turn while its consumer works through a backlog in another.
 //! - Commits are timed by when they were made, not by when they were seen. Otherwise the commit rate of a group
 //!   that commits rarely would swing between zero and a multiple of the truth.
@@ -14,12 +16,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use types::{Instant, Offset, RangeSeq};
+use types::{Instant, Offset, RangeSeq, ResetEpoch};
 use wire::response::GroupState;
 
 /// Samples kept per group. At the default interval they cover a minute.
 const SAMPLES_MAX: usize = 5;
 const TOLERANCE_MAX: Duration = Duration::from_secs(30 * 60);
+/// The grace period in multiples of the configured time. By default it equals the processing timeout, 5 minutes.
+const GRACE_FACTOR: u32 = 12;
 
 /// What one measurement saw of a group.
 #[derive(Debug, Default)]
@@ -31,6 +35,11 @@ pub(super) struct Observation {
     pub(super) appended: Option<u64>,
     pub(super) lost_records: u64,
     pub(super) ranges: BTreeMap<RangeSeq, RangeObservation>,
+    /// The topic's reset epoch, and that of the group's last reset.
+    pub(super) epoch: ResetEpoch,
+    pub(super) last_reset: ResetEpoch,
+    /// The ranges in which a skip explains a new position.
+    pub(super) skipped: BTreeSet<RangeSeq>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +61,8 @@ pub(super) struct Owner {
     pub(super) index: usize,
     /// For how long it has finished no record, if it reports that it is blocked.
     pub(super) blocked_for: Option<Duration>,
+    /// Whether it would lose the range if it stopped processing records, and shows no sign of that.
+    pub(super) may_be_working: bool,
 }
 
 /// Whether a range has records that the group should be reading now.
@@ -79,6 +90,8 @@ pub(super) struct Movement {
     pub(super) append_rate: Option<u64>,
     pub(super) commit_rate: Option<u64>,
     pub(super) stalled_for: Option<Duration>,
+    /// Set if a range would be stalled without the grace period.
+    pub(super) grace_left: Option<Duration>,
     /// The ranges that are stalled or falling behind, as the state says.
     pub(super) troubled: BTreeMap<RangeSeq, Rates>,
 }
@@ -97,6 +110,8 @@ pub(super) struct History {
     committed_at: Option<Instant>,
     /// The longest wait that ended in a commit, and when a similar wait was last seen.
     pause: (Duration, Instant),
+    /// Whether a whole pause has been seen, from one commit in a range to the next.
+    knows_pause: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -106,6 +121,7 @@ struct RangeHistory {
     /// Since when it has had unread records and no commit. The second leaves out the wait for its turn.
     unread_since: Option<Instant>,
     waiting_since: Option<Instant>,
+    has_committed: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -139,6 +155,7 @@ impl History {
             advanced_at: None,
             committed_at: None,
             pause: (Duration::ZERO, Instant(0)),
+            knows_pause: false,
         }
     }
 
@@ -158,6 +175,11 @@ impl History {
         (self.pause.0 * 3).min(TOLERANCE_MAX).max(self.stall_after)
     }
 
+    /// What is left of the grace period after `wait`.
+    fn grace_left(&self, wait: Duration) -> Option<Duration> {
+        (self.stall_after * GRACE_FACTOR).min(TOLERANCE_MAX).checked_sub(wait).filter(|_| !self.knows_pause)
+    }
+
     fn follow_positions(&mut self, seen: &Observation) {
         let (now, last, tolerance) = (seen.at, self.observed_at.unwrap_or(seen.at), self.tolerance());
         let ago = |time: Duration| Instant(now.0.saturating_sub(time.as_micros() as u64));
@@ -165,7 +187,8 @@ impl History {
         let commit_time = seen.since_commit.map_or(now, ago).max(last);
         let before = std::mem::take(&mut self.ranges);
         let has_passed = |seq: &RangeSeq, old: &RangeHistory| {
-            seen.ranges.get(seq).is_none_or(|range| range.position > old.position)
+            let has_moved = seen.ranges.get(seq).is_none_or(|range| range.position > old.position);
+            has_moved && !seen.skipped.contains(seq)
         };
         let wait = |old: &RangeHistory| old.waiting_since.map_or(Duration::ZERO, |since| last.since(since));
         if before.values().any(|old| wait(old) * 3 >= self.pause.0) {
@@ -209,7 +232,10 @@ impl History {
                 _ => unmoved.and_then(|old| old.waiting_since).unwrap_or(since),
             });
             let (position, end) = (range.position, old.map_or(range.end, |old| old.end.max(range.end)));
-            self.ranges.insert(*seq, RangeHistory { position, end, unread_since, waiting_since });
+            self.knows_pause |= unmoved.is_none() && old.is_some_and(|old| old.has_committed);
+            let has_committed = unmoved.map_or(old.is_some(), |old| old.has_committed);
+            self.ranges
+                .insert(*seq, RangeHistory { position, end, unread_since, waiting_since, has_committed });
         }
     }
 
@@ -223,17 +249,22 @@ impl History {
         let earlier = self.samples.iter().rfind(|it| commit_time.since(it.at) >= self.stall_after / 5);
         let is_busy = |(seq, range): &(&RangeSeq, &RangeObservation)| {
             before.get(seq).is_some_and(|old| range.position > old.position)
+                && !seen.skipped.contains(seq)
                 && earlier.and_then(|it| it.counts(**seq)).is_some_and(|then| range.position.0 < then.end)
         };
         seen.ranges.iter().filter(is_busy).map(|(_, range)| range.owner.map(|owner| owner.index)).collect()
     }
 
-    /// Whether the verdict may come to depend on which ranges share a consumer.
+    /// Whether the verdict may come to depend on which ranges have or share a consumer.
     pub(super) fn needs_owners(&self) -> bool {
         let is_passed_over = |range: &RangeHistory| {
             range.unread_since.zip(self.advanced_at).is_some_and(|(since, advanced)| since < advanced)
         };
-        self.ranges.values().any(is_passed_over)
+        let may_get_grace = |range: &RangeHistory| {
+            let wait = range.waiting_since.zip(self.observed_at).map(|(since, now)| now.since(since));
+            wait.and_then(|wait| self.grace_left(wait)).is_some()
+        };
+        self.ranges.values().any(|range| is_passed_over(range) || may_get_grace(range))
     }
 
     fn sample(&mut self, seen: &Observation) {
@@ -281,10 +312,15 @@ impl History {
             Some((*seq, now.since(range.waiting_since?).max(blocked_for(seq).unwrap_or_default())))
         });
         // A member's own report needs no confirmation, unless the group is known to make long pauses.
-        let (stalled, waiting): (BTreeMap<RangeSeq, Duration>, BTreeMap<RangeSeq, Duration>) = waits
+        let (mut stalled, waiting): (BTreeMap<RangeSeq, Duration>, BTreeMap<RangeSeq, Duration>) = waits
             .partition(|(seq, wait)| {
                 *wait >= tolerance || blocked_for(seq).is_some() && tolerance == self.stall_after
             });
+        let grace_left = |seq: &RangeSeq, wait: Duration| {
+            self.grace_left(wait).filter(|_| seen.ranges[seq].owner.is_some_and(|owner| owner.may_be_working))
+        };
+        movement.grace_left = stalled.iter().filter_map(|(seq, wait)| grace_left(seq, *wait)).min();
+        stalled.retain(|seq, wait| grace_left(seq, *wait).is_none());
         let is_advancing = self.advanced_at.is_some_and(|at| now.since(at) < tolerance);
         if !is_advancing && (!stalled.is_empty() || recent.is_some()) {
             movement.commit_rate = Some(0);
@@ -294,7 +330,7 @@ impl History {
             let rates = |seq| Rates { commit: 0, ..longest.and_then(|it| it.range(seq)).unwrap_or_default() };
             movement.troubled = stalled.keys().map(|seq| (*seq, rates(*seq))).collect();
             (movement.state, movement.stalled_for) = (GroupState::Stalled, stalled.into_values().max());
-        } else if seen.appended.is_none() {
+        } else if seen.appended.is_none() || movement.grace_left.is_some() {
             movement.state = GroupState::Unknown;
         } else if seen.ranges.values().all(|range| range.unread == Unread::No) {
             movement.state = GroupState::CaughtUp;

@@ -15,7 +15,7 @@ fn states(curves: &[Curve<'_>], seconds: std::ops::Range<u64>, interval: usize) 
         let range = |(seq, curve): (u64, &Curve<'_>)| {
             let (end, position) = curve(second);
             let unread = if position < end { Unread::Yes } else { Unread::No };
-            let owner = Some(Owner { index: seq as usize / 2, blocked_for: None });
+            let owner = Some(Owner { index: seq as usize / 2, blocked_for: None, may_be_working: true });
             let (lag, position, end) = (end - position, Offset(position), Offset(end));
             (RangeSeq(seq), RangeObservation { position, end, lag, unread, owner })
         };
@@ -24,8 +24,8 @@ fn states(curves: &[Curve<'_>], seconds: std::ops::Range<u64>, interval: usize) 
             at: Instant(second * 1_000_000),
             since_commit: last_commit.map(|at| Duration::from_secs(second - at)),
             appended: Some(curves.iter().map(|curve| curve(second).0).sum()),
-            lost_records: 0,
             ranges: (0..).zip(curves).map(range).collect(),
+            ..Observation::default()
         };
         (second, history.observe(&seen))
     };
@@ -57,7 +57,15 @@ fn group_that_keeps_up_progresses_however_rarely_it_commits() {
         settles(&[&|t| (40 * t, 40 * every(0)(t))], 3 * period + 30, &healthy);
         let (busy, quiet) = (|t| (90 * t, 90 * every(0)(t)), |t| (10 * t, 10 * every(period / 2)(t)));
         settles(&[&busy, &quiet], 3 * period + 30, &healthy);
+        for curves in [&[&busy as Curve<'_>][..], &[&quiet], &[&busy, &quiet]] {
+            settles(curves, 0, &[Unknown, Progressing, CaughtUp]);
+        }
     }
+}
+
+#[test]
+fn grace_period_ends() {
+    settles(&[&|t| (40 * t, 0)], 310, &[Stalled]);
 }
 
 #[test]
