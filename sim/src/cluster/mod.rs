@@ -104,6 +104,8 @@ summary! {
     commits,
     /// Times a member left its group.
     members_left,
+    /// Bad records that an operator moved a group past.
+    records_skipped,
     /// Forced resets of a consumer group.
     group_resets,
     /// Runs of the `reads` world in which the exactly-once checks applied until the disturbance.

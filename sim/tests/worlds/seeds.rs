@@ -66,7 +66,7 @@ fn cluster() {
 #[test]
 fn groups() {
     let total = run("groups", 0..6);
-    exceeds(&total, &[("delivered", 4000), ("redelivered", 50), ("commits", 400)]);
+    exceeds(&total, &[("delivered", 4000), ("redelivered", 50), ("commits", 400), ("records_skipped", 5)]);
     exceeds(&total, &[("pushes", 200), ("members_left", 20), ("consumer_errors", 15)]);
 }
 

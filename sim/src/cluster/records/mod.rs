@@ -321,7 +321,12 @@ pub fn run(seed: u64, options: Options) -> Outcome {
 
 /// Runs one seed of the `groups` world, which adds consumer groups.
 pub fn run_groups(seed: u64, options: Options) -> Outcome {
-    run_with(seed, options, |records| records.groups = Groups::new(seed, records.topics.len()))
+    run_with(seed, options, |records| {
+        records.groups = Groups::new(seed, records.topics.len());
+        if seed % 2 == 1 {
+            records.groups.add_bad_records(records.producers[0].topic);
+        }
+    })
 }
 
 /// Runs one seed of the `loss` world, in which records expire or lose every replica.

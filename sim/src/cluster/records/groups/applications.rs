@@ -18,6 +18,7 @@ use types::{Instant, limits};
 use wire::request::Process;
 
 use super::checker::{Page, Responder};
+use crate::cluster::records::model::RecordId;
 use crate::cluster::records::sockets::{Client, FEATURES, Socket, check_error};
 use crate::cluster::world::World;
 use crate::invariants::{Violation, ensure};
@@ -54,6 +55,8 @@ pub(super) struct Application {
     commit: Option<(Page, Arc<AtomicBool>)>,
     /// A newer process with its name has been started.
     is_replaced: bool,
+    /// When the bad record that it holds crashes it, and that record if a skip lets it go on instead.
+    crash: Option<(u64, Option<RecordId>)>,
 }
 
 #[derive(Debug)]
@@ -80,7 +83,14 @@ impl World {
                 self.start_application(seat);
             }
             for index in both {
-                self.application_tick(index)?;
+                if self.records.groups.running.contains_key(&index) {
+                    let roll = self.roll_for_member();
+                    self.application_tick(index, roll)?;
+                }
+                // These take one record at a time, and must keep up all the same.
+                if self.records.groups.skips.group == Some(self.records.groups.seats[seat].group) {
+                    (0..8).try_for_each(|_| self.application_tick(index, u32::MAX))?;
+                }
                 self.run_member(index)?;
             }
         }
@@ -128,25 +138,30 @@ impl World {
             page: None,
             commit: None,
             is_replaced: false,
+            crash: None,
         };
         groups.running.insert(index, application);
     }
 
-    fn application_tick(&mut self, index: usize) -> Result<(), Violation> {
+    fn application_tick(&mut self, index: usize, roll: u32) -> Result<(), Violation> {
         if !self.records.groups.running.contains_key(&index) {
             return Ok(());
         }
-        let (roll, now, is_healing) = (self.roll_for_member(), self.clock.now, self.healing);
+        let (now, is_healing) = (self.clock.now, self.healing);
         let crate::cluster::records::Records { groups, rng, .. } = &mut self.records;
         let (seat, app) = (&mut groups.seats[index / 2], groups.running.get_mut(&index).expect("it runs"));
+        let has_bad_records = groups.skips.group == Some(seat.group);
+        app.crash.take_if(|(_, record)| record.is_some_and(|record| groups.skips.is_skipped(record)));
         match roll {
             0..2 => self.stop_member(index),
+            _ if app.crash.is_some_and(|(at, _)| at <= now) => self.stop_member(index),
+            _ if app.crash.is_some() => {}
             _ if is_healing && seat.hangs && app.is_replaced => self.stop_member(index),
             _ if is_healing && seat.hangs || now < app.busy_until => {}
             2..6 => app.busy_until = now + rng.random_range(0..12_000_000),
             6..30 => app.busy_until = now + rng.random_range(0..2_000_000),
             _ => {
-                let commits = app.is_manual || !self.is_scenario && rng.random_bool(0.2);
+                let commits = app.is_manual || has_bad_records || !self.is_scenario && rng.random_bool(0.2);
                 if let Some(page) = app.page.take().filter(|_| commits) {
                     let is_done = Arc::new(AtomicBool::new(false));
                     app.inbox.request_commit(None, Box::new(Committed(Arc::clone(&is_done))));
@@ -154,7 +169,8 @@ impl World {
                 }
                 let max = if is_healing { u32::MAX } else { [1, 3, u32::MAX][rng.random_range(0..3)] };
                 (app.longest_pause, app.polled_at) = (app.longest_pause.max(now - app.polled_at), now);
-                match app.inbox.poll_up_to(Waker::noop(), seat.record_micros.map_or(max, |_| 1)) {
+                let max = if has_bad_records || seat.record_micros.is_some() { 1 } else { max };
+                match app.inbox.poll_up_to(Waker::noop(), max) {
                     Poll::Ready(Some(Ok(Event::Records(records)))) => self.on_records(index, &records)?,
                     Poll::Ready(Some(Ok(event))) => {
                         seat.evictions += u32::from(matches!(event, Event::Evicted(_)));
@@ -187,8 +203,16 @@ impl World {
         self.summary.delivered += records.len() as u64;
         self.summary.redelivered += group.redelivered - before;
         let generation = cursor.member.map_or(0, |member| member.generation.0);
+        let suspect = record_ids.first().copied().filter(|_| groups.skips.group == Some(seat.group));
+        let may_turn_bad = group.redelivered == before && !self.records.is_draining;
         app.page = Some(Page { cursor: token, generation, record_ids });
         app.busy_until = self.clock.now + seat.record_micros.unwrap_or(0);
+        if let Some(record) = suspect.filter(|record| groups.is_bad(*record, may_turn_bad)) {
+            self.clock.log(|| format!("{caller} fails at the bad record {record:?}"));
+            let at = self.clock.now + [0, 100_000, 500_000, 3_000_000][groups.rng.random_range(0..4)];
+            let may_go_on = !groups.skips.is_skipped(record) && groups.rng.random_bool(0.5);
+            groups.running.get_mut(&index).expect("it runs").crash = Some((at, may_go_on.then_some(record)));
+        }
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use crate::invariants::Violation;
 impl World {
     /// Lets the consumers catch up and then leave.
     pub(in crate::cluster::records) fn heal_groups(&mut self) -> Result<(), Violation> {
+        self.wait_for(|world| Ok(world.find_unskipped()))?;
         // The members that hang must have lost their ranges for this, and must not have taken any since.
         self.wait_for(|world| Ok(world.find_undelivered().or_else(|| world.find_unfenced())))?;
         self.stop_applications(|seat| seat.hangs);

@@ -4,12 +4,13 @@
 //!
 //! [`applications`] runs the Rust client's consumer. This module drives clients that poll, or that subscribe as
 //! older ones did, and that do what the Rust client never would. Some groups have both kinds. [`checker`] checks
-//! deliveries and [`heal`] checks the final state.
+//! deliveries and [`heal`] checks the final state. In [`skips`], an operator moves a group past bad records.
 
 mod applications;
 mod checker;
 mod heal;
 pub(super) mod scenarios;
+mod skips;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +48,9 @@ pub(super) enum ConsumerOp {
     /// Acknowledges this many records.
     Ack(u32),
     CloseStream,
+    ListNext,
+    /// Skips the bad record with this index.
+    Skip(usize),
 }
 
 /// A client that reads for a consumer group.
@@ -78,6 +82,7 @@ pub(super) struct Groups {
     groups: Vec<Group>,
     consumers: Vec<Consumer>,
     seats: Vec<Seat>,
+    skips: skips::Skips,
     running: BTreeMap<usize, Application>,
     /// Each node's latest description of each group, with the time it was requested.
     descriptions: BTreeMap<(usize, NodeId), (u64, GroupInfo)>,
@@ -94,6 +99,7 @@ impl Default for Groups {
             groups: Vec::new(),
             consumers: Vec::new(),
             seats: Vec::new(),
+            skips: skips::Skips::default(),
             running: BTreeMap::new(),
             descriptions: BTreeMap::new(),
             abandoned: BTreeSet::new(),
@@ -179,7 +185,11 @@ impl World {
         let consumer = &groups.consumers[index];
         let (is_member, is_draining) = (consumer.member.is_some(), self.records.is_draining);
         if consumer.is_observer {
-            let is_due = !consumer.in_flight && (is_draining || groups.rng.random_bool(0.1));
+            let (group, is_idle) = (consumer.group, !consumer.in_flight);
+            if is_idle && let Some(op) = groups.operator_op(group) {
+                return self.send_consumer_op(index, op);
+            }
+            let is_due = is_idle && (is_draining || groups.rng.random_bool(0.1));
             return if is_due { self.send_consumer_op(index, ConsumerOp::Describe) } else { Ok(()) };
         }
         if consumer.has_left && groups.is_leaving {
@@ -341,8 +351,15 @@ impl World {
             }
             ConsumerOp::Leave => (Request::Wire(wire::Request::LeaveGroup { topic, group: name, member }), 0),
             ConsumerOp::Describe => (Request::Wire(wire::Request::DescribeGroup { topic, group: name }), 0),
+            ConsumerOp::ListNext => (
+                wire::Request::NextRecords { topic, group: name, ranges: Vec::new(), from_range: 0 }.into(),
+                0,
+            ),
+            ConsumerOp::Skip(bad) => {
+                (wire::Request::SkipRecord { topic, group: name, id: groups.skips.attempt(bad) }.into(), 0)
+            }
         };
-        if op != ConsumerOp::Describe {
+        if op != ConsumerOp::Describe && !consumer.is_observer {
             consumer.node = Some(id);
         }
         consumer.in_flight = true;
@@ -445,6 +462,11 @@ impl World {
                 groups.descriptions.insert((consumer.group, id), (sent_at, info));
                 Ok(())
             }
+            (ConsumerOp::ListNext, Reply::Ok(Payload::NextRecords(page))) => {
+                self.on_next_records(&page.records);
+                Ok(())
+            }
+            (ConsumerOp::Skip(bad), _) => self.on_skip_reply(bad, reply),
             (_, Reply::Failed(reason)) => {
                 let is_illegal = matches!(
                     reason,
